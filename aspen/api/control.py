@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from aspen.api.kv import Handle
+from aspen.base.addresses import split_host_port
 from aspen.base.z32 import encode_key
 from aspen.config import format_address
 from aspen.errors import ControlPlaneError, IdentityError
@@ -183,7 +184,7 @@ class RaftControlClient:
 
 
 def _split_address(text: str) -> tuple[str, int]:
-    host, _, port = text.rpartition(":")
-    if not host or not port.isdigit() or not 0 < int(port) < 65_536:
-        raise ControlPlaneError.InvalidRequest(f"not a host:port address: {text!r}")
-    return host.strip("[]"), int(port)
+    address = split_host_port(text)
+    if address is None:
+        raise ControlPlaneError.InvalidRequest(f"{text!r} is not host:port (or [v6]:port)")
+    return address

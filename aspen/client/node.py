@@ -9,6 +9,7 @@ from typing import Self
 import aiohttp
 from yarl import URL
 
+from aspen.base.bodies import read_body
 from aspen.base.text import to_bytes, to_optional_bytes
 from aspen.client.calls import (
     DEFAULT_ADDR,
@@ -224,11 +225,7 @@ class NodeClient(NodeCalls):
 
 async def _read_bounded(response: aiohttp.ClientResponse) -> bytes:
     """Read the whole response body. Raises `ClientError` if it exceeds the size limit."""
-    chunks: list[bytes] = []
-    size = 0
-    async for chunk in response.content.iter_any():
-        size += len(chunk)
-        if size > CLIENT_RESPONSE_BYTES:
-            raise ClientError(response.status, "answer_too_large", "the node's response is too large")
-        chunks.append(chunk)
-    return b"".join(chunks)
+    body = await read_body(response, CLIENT_RESPONSE_BYTES)
+    if len(body) > CLIENT_RESPONSE_BYTES:
+        raise ClientError(response.status, "answer_too_large", "the node's response is too large")
+    return body

@@ -17,6 +17,7 @@ from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin, 
 import msgspec
 
 from aspen import limits
+from aspen.base.addresses import split_host_port
 from aspen.base.files import decode_text, read_bounded
 from aspen.errors import ConfigError, IdentityError
 from aspen.identity import EndpointId, parse_endpoint_id
@@ -189,34 +190,18 @@ class ManualPeer:
 
 def parse_address(setting: str, text_untrusted: str) -> tuple[str, int]:
     """Parse `host:port`, or `[::1]:8080` for IPv6. Raises `ConfigError`, naming `setting`, if invalid."""
-    host, colon, port = text_untrusted.strip().rpartition(":")
-    if host.startswith("[") and host.endswith("]"):
-        host = host[1:-1]
-    elif ":" in host:
-        host = ""  # an IPv6 address without brackets is ambiguous: its last group could be the port
-    is_well_formed = colon and host and port.isascii() and port.isdigit()
-    if not is_well_formed or int(port) > 65_535:
+    address = split_host_port(text_untrusted.strip(), min_port=0)
+    if address is None:
         raise ConfigError(f"{setting}: {short_repr(text_untrusted)} is not host:port (or [v6]:port)")
-    return host, int(port)
+    return address
 
 
 def parse_host_and_optional_port(setting: str, text_untrusted: str, default_port: int) -> tuple[str, int]:
     """Parse `host` or `host:port`. Raises `ConfigError`, naming `setting`, if invalid."""
-    text = text_untrusted.strip()
-    # Skip any bracketed IPv6 address. A single colon then separates the port, whereas an IPv6 address without
-    # brackets has at least two colons.
-    has_port = text.rpartition("]")[2].count(":") == 1
-    if not has_port:
-        is_bare_ipv6 = ":" in text and not text.startswith("[")
-        text = f"[{text}]:{default_port}" if is_bare_ipv6 else f"{text}:{default_port}"
-    message = f"{setting}: {short_repr(text_untrusted)} is not a host or host:port"
-    try:
-        host, port = parse_address(setting, text)
-    except ConfigError:
-        raise ConfigError(message) from None
-    is_valid_host = host.isascii() and host.isprintable() and set(host).isdisjoint(" /@")
-    if port == 0 or not is_valid_host:
-        raise ConfigError(message)
+    host, port = split_host_port(text_untrusted.strip(), default_port) or ("", 0)
+    is_valid_host = host and host.isascii() and host.isprintable() and set(host).isdisjoint(" /@")
+    if not is_valid_host:
+        raise ConfigError(f"{setting}: {short_repr(text_untrusted)} is not a host or host:port")
     return host, port
 
 

@@ -10,6 +10,7 @@ import asyncio
 import secrets
 import socket
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -17,9 +18,12 @@ import aiohttp
 from yarl import URL
 
 from aspen import limits
+from aspen.base.addresses import split_host_port
+from aspen.base.bodies import read_body
 from aspen.base.files import read_bounded
 from aspen.base.happy_eyeballs import DIAL_NEXT_S, interleave_families
 from aspen.config.values import is_address
+from aspen.dns.exchange import Server, TcpSession, udp_exchange, udp_socket
 from aspen.dns.wire.message import (
     FLAG_RD,
     FLAG_TC,
@@ -38,8 +42,6 @@ DNS_PORT: Final = 53
 REFUSED: Final = "dns_refused"
 """The `NetworkError` code for a reply with an error response code."""
 _HEADERS: Final = dict.fromkeys(("Content-Type", "Accept"), "application/dns-message")
-
-Server = tuple[str, int]
 
 
 class DnsClient(Protocol):
@@ -108,7 +110,9 @@ class DohDns:
                     raise NetworkError(
                         "dns_unreachable", f"{self._url} returned HTTP status {response.status}"
                     )
-                reply = await _read_body(response.content)
+                reply = await read_body(response, limits.DNS_TCP_MESSAGE_BYTES)
+            if len(reply) > limits.DNS_TCP_MESSAGE_BYTES:
+                raise DnsWireError("the response body is too long for a DNS message")
             return _validate_reply(query, reply)
         except (TimeoutError, aiohttp.ClientError, OSError, DnsWireError) as error:
             reason = f"{self._url}: {str(error) or 'timed out'}"
@@ -139,16 +143,10 @@ def parse_server(text: str) -> Server:
 
     Raises `ConfigError` if it is invalid.
     """
-    host, colon, port = text.rpartition(":")
-    is_bare_ipv6 = text.count(":") > 1 and not text.startswith("[")
-    if is_bare_ipv6 or not colon or text.endswith("]"):
-        host = text
-        port = str(DNS_PORT)
-    host = host.removeprefix("[").removesuffix("]")
-    is_valid_port = port.isascii() and port.isdigit() and len(port) <= 5 and 0 < int(port) < 65_536
-    if not host or not is_valid_port:
+    server = split_host_port(text, DNS_PORT)
+    if server is None:
         raise ConfigError(f"not a valid DNS server address: {text!r} (expected something like 192.0.2.1:53)")
-    return host, int(port)
+    return server
 
 
 async def _query_server(server: Server, name: bytes, rrtype: int, *, tcp_only: bool) -> bytes:
@@ -209,20 +207,12 @@ async def _race_addresses(
 
 
 async def _query_udp_address(server: Server, query: bytes) -> bytes:
-    loop = asyncio.get_running_loop()
-    with socket.socket(socket.AF_INET6 if ":" in server[0] else socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        sock.setblocking(False)
-        await loop.sock_connect(sock, server)
-        await loop.sock_sendall(sock, query)
-        while True:
-            reply = await loop.sock_recv(sock, limits.DNS_TCP_MESSAGE_BYTES)
-            if matches_query(reply, query):
-                return reply
-            await asyncio.sleep(0)  # Keep a flood of unrelated datagrams from blocking the event loop.
+    with udp_socket(server) as sock:
+        return await udp_exchange(sock, query)
 
 
 async def query_tcp(server: Server, query: bytes) -> bytes:
-    """Send a query over a new connection, and return the raw reply. Raises `OSError` or `DnsWireError`."""
+    """Send a query over a new connection, and return the raw reply. Raises `OSError`."""
     host, _ = server
     if is_address(host):
         return await _query_tcp_address(server, query)
@@ -230,22 +220,6 @@ async def query_tcp(server: Server, query: bytes) -> bytes:
 
 
 async def _query_tcp_address(server: Server, query: bytes) -> bytes:
-    reader, writer = await asyncio.open_connection(*server)
-    try:
-        writer.write(len(query).to_bytes(2, "big") + query)
-        length = int.from_bytes(await reader.readexactly(2), "big")
-        return await reader.readexactly(length)
-    except asyncio.IncompleteReadError:
-        raise DnsWireError("the server closed the connection before sending a complete reply") from None
-    finally:
-        writer.close()
-
-
-async def _read_body(content: aiohttp.StreamReader) -> bytes:
-    """Read a body of at most the size of a DNS message. Raises `DnsWireError`."""
-    body = b""
-    async for chunk in content.iter_any():
-        body += chunk
-        if len(body) > limits.DNS_TCP_MESSAGE_BYTES:
-            raise DnsWireError("the response body is too long for a DNS message")
-    return body
+    with closing(await TcpSession.open(server)) as session:
+        session.send(query)
+        return await session.receive()

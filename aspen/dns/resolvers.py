@@ -31,8 +31,9 @@ import structlog
 
 from aspen import limits
 from aspen.base.ratelimit import keep_latest
-from aspen.base.tasks import Tasks, readable
-from aspen.dns.client import Server, query_tcp
+from aspen.base.tasks import Tasks
+from aspen.dns.client import query_tcp
+from aspen.dns.exchange import Server, udp_exchange, udp_socket
 from aspen.dns.wire.message import (
     FLAG_RD,
     FLAG_TC,
@@ -90,13 +91,9 @@ class Resolver:
         self.server = server
         self.text = format_address(server).removesuffix(":53")
         try:
-            # This call doesn't block. It converts the scope of a link-local address to an interface index.
-            infos = socket.getaddrinfo(*server, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)
+            socket.getaddrinfo(*server, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)
         except OSError as error:
             raise ConfigError(f"the resolver {self.text} is not a usable IP address: {error}") from None
-        family, _, _, _, socket_address = infos[0]
-        self.family = family
-        self.socket_address = socket_address
         self.outcomes: Counter[Outcome] = Counter()
         self.fault: Outcome | None = None
         """`SILENT` or `REFUSED` while the resolver is unusable, and None otherwise."""
@@ -318,21 +315,17 @@ def _refuses_recursion(response: Response) -> bool:
 
 async def _query_udp(resolver: Resolver, query: bytes) -> bytes:
     """Send a query from a new socket, and wait for the matching datagram. Raises `OSError`."""
-    with socket.socket(resolver.family, socket.SOCK_DGRAM) as sock:
-        sock.setblocking(False)
-        sock.connect(resolver.socket_address)
-        sock.send(query)
-        while True:
-            await readable(sock)
-            with suppress(BlockingIOError):
-                # The extra byte reveals a datagram that was cut off.
-                message = sock.recv(limits.DNS_UPSTREAM_UDP_BYTES + 1)
-                if matches_query(message, query) or _is_bare_error(message, query):
-                    break
+    with udp_socket(resolver.server) as sock:
+        # The extra byte reveals a datagram that was cut off.
+        message = await udp_exchange(sock, query, _is_response, limits.DNS_UPSTREAM_UDP_BYTES + 1)
     resolver.response_count += 1
     if resolver.fault is Outcome.SILENT:
         resolver.set_fault(None)
     return message
+
+
+def _is_response(message_untrusted: bytes, query: bytes) -> bool:
+    return matches_query(message_untrusted, query) or _is_bare_error(message_untrusted, query)
 
 
 def _is_bare_error(message_untrusted: bytes, query: bytes) -> bool:

@@ -12,6 +12,7 @@ import aiohttp
 import msgspec
 from yarl import URL
 
+from aspen.base.bodies import read_body
 from aspen.client.calls import check_header_value
 from aspen.dns.client import parse_server
 from aspen.dns.text.presentation import format_rdata, type_number
@@ -79,7 +80,6 @@ class _Api:
     async def get(self, kind: type[_T], *segments: str) -> _T:
         """Return a resource below the server's. Raises `NetworkError`, which never quotes the response."""
         path = "/".join((_SERVER_PATH, *(quote(segment, safe="=") for segment in segments)))
-        body = bytearray()
         try:
             async with self._session.get(
                 URL(self._base + path, encoded=True), allow_redirects=False
@@ -90,10 +90,9 @@ class _Api:
                     raise NetworkError(
                         "powerdns_failed", f"GET {path} returned HTTP status {response.status}"
                     )
-                async for chunk in response.content.iter_any():
-                    body += chunk
-                    if len(body) > MIGRATE_READ_BYTES:
-                        raise NetworkError("powerdns_failed", f"the response to GET {path} is too large")
+                body = await read_body(response, MIGRATE_READ_BYTES)
+            if len(body) > MIGRATE_READ_BYTES:
+                raise NetworkError("powerdns_failed", f"the response to GET {path} is too large")
             return msgspec.json.decode(body, type=kind)
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             reason = f"no PowerDNS API answers at {self._base} ({type(error).__name__})"

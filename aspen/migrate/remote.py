@@ -12,6 +12,7 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from aspen.dns.client import parse_server
+from aspen.dns.exchange import TcpSession, sign_request
 from aspen.dns.wire.message import (
     AAAA,
     CLASS_IN,
@@ -29,7 +30,7 @@ from aspen.dns.wire.message import (
 )
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.notification import NotifyTarget
-from aspen.dns.wire.tsig import AnswerVerifier, TsigError, TsigKey, TsigSigner
+from aspen.dns.wire.tsig import TsigError, TsigKey
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import ConfigError, DnsWireError, InputError, NetworkError, ZoneError
 from aspen.limits import MIGRATE_QUERY_MS
@@ -136,50 +137,43 @@ class RemoteServer:
         raise error
 
     async def _probe(self) -> None:
-        _, writer = await self._connect()
-        writer.close()
+        session = await self._connect()
+        session.close()
 
-    async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    async def _connect(self) -> TcpSession:
         if self._unreachable is None:
             try:
                 async with asyncio.timeout(_TIMEOUT_S):
-                    return await asyncio.open_connection(self._target.host, self._target.port)
+                    return await TcpSession.open((self._target.host, self._target.port))
             except (OSError, UnicodeError):
                 self._unreachable = NetworkError(_UNREACHABLE, f"no server accepts TCP connections at {self}")
         raise self._unreachable
 
     async def _query(self, rrsets: Iterable[RRsetKey], key: TsigKey | None) -> AsyncGenerator[Reply, None]:
         """Send the queries over TCP, where they are neither truncated nor rate-limited."""
-        reader, writer = await self._connect()
+        session = await self._connect()
         try:
             for rrset in rrsets:
                 try:
-                    reply = await self._exchange(reader, writer, rrset, key)
-                except (ConnectionError, asyncio.IncompleteReadError):
-                    writer.close()  # Servers may limit the number of queries on a connection.
-                    reader, writer = await self._connect()
-                    reply = await self._exchange(reader, writer, rrset, key)
+                    reply = await self._exchange(session, rrset, key)
+                except ConnectionError:
+                    session.close()  # Servers may limit the number of queries on a connection.
+                    session = await self._connect()
+                    reply = await self._exchange(session, rrset, key)
                 yield reply
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError:
             raise NetworkError(_UNREACHABLE, f"{self} doesn't answer") from None
         except DnsWireError as error:
             raise NetworkError(_REFUSED, f"{self} sent an invalid reply: {error}") from None
         finally:
-            writer.close()
+            session.close()
 
-    async def _exchange(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, rrset: RRsetKey, key: TsigKey | None
-    ) -> Reply:
+    async def _exchange(self, session: TcpSession, rrset: RRsetKey, key: TsigKey | None) -> Reply:
         query = build_query(secrets.randbits(16), *rrset, 0)
-        message = query
-        verifier = None
-        if key is not None:
-            signer = TsigSigner(key)
-            message = signer.sign(query, int(time.time()))
-            verifier = AnswerVerifier(key, signer.mac)
-        writer.write(len(message).to_bytes(2, "big") + message)
+        message, verifier = sign_request(query, key, time.time())
+        session.send(message)
         async with asyncio.timeout(_TIMEOUT_S):
-            reply = await reader.readexactly(int.from_bytes(await reader.readexactly(2), "big"))
+            reply = await session.receive()
         if not matches_query(reply, query):
             raise DnsWireError("it doesn't match the query")
         rcode = reply[RCODE_OFFSET] & RCODE_MASK

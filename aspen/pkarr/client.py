@@ -18,6 +18,7 @@ import structlog
 from yarl import URL
 
 from aspen import limits
+from aspen.base.bodies import read_body
 from aspen.base.tasks import Tasks
 from aspen.base.z32 import KEY_CHARS, encode_key
 from aspen.dns.client import DnsClient, PlainDns
@@ -158,8 +159,8 @@ class PkarrRelayClient:
                 headers={"Content-Type": _MEDIA_TYPE, **(headers or {})},
                 allow_redirects=False,
             ) as response:
-                # Read one extra byte, so that an oversized payload fails to parse instead of being truncated.
-                return response.status, await response.content.read(limits.PKARR_PAYLOAD_BYTES + 1)
+                # An oversized payload remains oversized, and fails to parse.
+                return response.status, await read_body(response, limits.PKARR_PAYLOAD_BYTES)
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             reason = f"{self.name} didn't respond: {str(error) or type(error).__name__}"
             raise NetworkError("relay_unreachable", reason) from None

@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 import structlog
 
 from aspen import limits
+from aspen.base.addresses import split_host_port
 from aspen.base.ratelimit import keep_latest
 from aspen.errors import BindError, ConfigError, InputError, NetworkError, PacketError
 from aspen.identity import Address
@@ -47,13 +48,12 @@ def parse_bootstrap(texts: Sequence[str] | None) -> list[Address]:
     """Parse the `host:port` of each bootstrap node, or return the defaults. Raises `ConfigError`."""
     addresses: list[Address] = []
     for text in texts or DEFAULT_BOOTSTRAP:
-        host, colon, port = text.strip().rpartition(":")
-        is_well_formed = colon and host and port.isascii() and port.isdigit()
-        if not is_well_formed or not 0 < int(port) < 65_536:
+        address = split_host_port(text.strip())
+        if address is None:
             raise ConfigError(
                 f"invalid DHT node {text!r}: expected host:port, such as {DEFAULT_BOOTSTRAP[0]}"
             )
-        addresses.append((host, int(port)))
+        addresses.append(address)
     return addresses
 
 

@@ -166,6 +166,7 @@ async def test_health_endpoints_reflect_the_checks(nodes):
 # --- Membership changes -----------------------------------------------------------------------------
 
 KEY = bytes(range(32))
+MALFORMED = ("h", "h:65536", "2001:db8::1", "[::1")
 MEMBER = {"node_id": 4, "endpoint_id": encode_key(KEY), "addresses": ["192.0.2.4:7300", "[2001:db8::4]:7300"]}
 ADDRESSES = (("192.0.2.4", 7300), ("2001:db8::4", 7300))
 
@@ -227,7 +228,7 @@ async def test_invalid_control_requests_are_rejected_early(empty_node):
         (400, "bad_json", "change-membership", {"members": "1"}),
         (400, "bad_query", "promote?node_id=1", one),
         (400, "invalid_request", "add-learner", MEMBER | {"endpoint_id": "no key"}),
-        (400, "invalid_request", "add-learner", *(MEMBER | {"addresses": [a]} for a in ("h", "h:65536"))),
+        (400, "invalid_request", "add-learner", *(MEMBER | {"addresses": [a]} for a in MALFORMED)),
         (413, "too_large", "promote", b" " * (HTTP_CONTROL_BYTES + 1)),
     ):
         for body in bodies:

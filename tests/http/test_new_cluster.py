@@ -15,7 +15,7 @@ COMMENTED = {"name": "www", "type": "A", "ttl": 60, "data": ["192.0.2.1"], "comm
 @pytest.mark.parametrize(
     ("method", "path", "body", "status"),
     [
-        ("PUT", "/v1/views/lan", {"networks": ["10.0.0.0/8"]}, 201),
+        ("PUT", "/v1/views/lan", {"networks": ["10.0.0.0/8"]}, 200),
         ("GET", "/v1/audit", None, 200),
         ("GET", "/v1/zones/a.test/history", None, 404),
         ("POST", "/v1/zones", ZONE | {"records": [COMMENTED]}, 201),

@@ -12,6 +12,7 @@ ALLOWED = {
         operations.kv_types limits limits.format base.z32
         cli.main migrate node pkarr.client""",
     "the translation of other servers' configurations": "migrate.core.*",
+    "the syntax of addresses, and the bound on responses": "base.addresses base.bodies",
     "wire formats": """dns.wire.* pkarr.core.* discovery.core.* net.handshake net.records net.streams
         nat_relay.core raft.node.snapshots pkarr.dht pkarr.dht_network tcp.proxy_header""",
     "the Raft core, and the order of its writes and messages": """raft.core.* telemetry.tracing

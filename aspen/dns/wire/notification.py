@@ -10,6 +10,7 @@ import ipaddress
 import struct
 from typing import Final, NamedTuple
 
+from aspen.base.addresses import split_host_port
 from aspen.dns.wire.message import CLASS_IN, FLAG_AA, SOA
 from aspen.dns.wire.writer import Records, ReplyWriter
 from aspen.errors import ConfigError
@@ -45,28 +46,19 @@ class NotifyTarget(NamedTuple):
 def parse_target(text: str, role: str = "secondary") -> NotifyTarget:
     """Parse a target. `role` names the kind of server in error messages. Raises `ConfigError`."""
     endpoint, separator, key = text.strip().partition("#")
-    host = endpoint
-    port = str(_DEFAULT_PORT)
-    if endpoint.startswith("["):
-        host, _, suffix = endpoint[1:].partition("]")
-        if suffix.startswith(":"):
-            port = suffix[1:]
-        elif suffix:
-            port = ""  # Rejected below.
-    elif endpoint.count(":") == 1:
-        host, _, port = endpoint.partition(":")
+    if endpoint.startswith("[") and "]" not in endpoint:  # Stored settings may lack the closing bracket.
+        endpoint += "]"
+    host, port = split_host_port(endpoint, _DEFAULT_PORT) or ("", 0)
     try:
         address = ipaddress.ip_address(host)
     except ValueError:
         raise ConfigError(
-            f"{text!r} is not a {role}: ADDRESS, ADDRESS:PORT or [ADDRESS]:PORT, with an optional #KEY"
+            f"{text!r} is not a {role}: ADDRESS, ADDRESS:PORT or [ADDRESS]:PORT, with an optional #KEY. "
+            "A port is 1 to 65535"
         ) from None
-    is_valid_port = port.isascii() and port.isdigit() and len(port) <= 5 and 0 < int(port) < 65_536
-    if not is_valid_port:
-        raise ConfigError(f"{text!r} has an invalid port: expected 1 to 65535")
     if separator and not key:
         raise ConfigError(f"{text!r} lacks a key name after #")
-    return NotifyTarget(str(address), int(port), key or None)
+    return NotifyTarget(str(address), port, key or None)
 
 
 def notify_message(message_id: int, soa: tuple[bytes, int, int, bytes]) -> bytes:

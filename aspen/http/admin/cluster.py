@@ -15,6 +15,7 @@ import structlog
 from aiohttp import web
 
 from aspen import errors, limits
+from aspen.base.addresses import split_host_port
 from aspen.base.aliases import DEPRECATED, fill_old_fields
 from aspen.dns.dnssec.rollover import format_utc_time
 from aspen.http.disclosures import record_disclosure
@@ -338,11 +339,11 @@ def add_control(
 
 
 def _parse_address(text_untrusted: str) -> Address:
-    host, _, port = text_untrusted.rpartition(":")
-    is_valid_port = port.isascii() and port.isdigit() and 0 < int(port) < 65_536
-    if not host or not is_valid_port:
-        raise errors.HttpError(400, "invalid_request", f"not a host:port address: {text_untrusted[:80]!r}")
-    return host.strip("[]"), int(port)
+    address = split_host_port(text_untrusted)
+    if address is None:
+        reason = f"{text_untrusted[:80]!r} is not host:port (or [v6]:port)"
+        raise errors.HttpError(400, "invalid_request", reason)
+    return address
 
 
 class Rotated(msgspec.Struct, frozen=True):

@@ -17,6 +17,7 @@ import struct
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, Self
 
+from aspen.base.addresses import split_host_port
 from aspen.base.z32 import encode_key
 from aspen.dns.text import presentation
 from aspen.dns.text.tokens import WORD, is_quoted, parse_name, quote_string
@@ -271,18 +272,11 @@ def texts_at(message: bytes, name: str) -> Sequence[str]:
 
 def parse_address(text_untrusted: str) -> Address | None:
     """Parse an address such as `192.0.2.1:7300` or `[2001:db8::1]:7300`. Return None if it is invalid."""
-    host, colon, port = text_untrusted.rpartition(":")
-    if host.startswith("[") and host.endswith("]"):
-        host = host[1:-1]
-    elif ":" in host:
-        return None
+    host, port = split_host_port(text_untrusted) or ("", 0)
     try:
-        ip = ipaddress.ip_address(host)
+        return str(ipaddress.ip_address(host)), port
     except ValueError:
         return None
-    if not colon or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65_536:
-        return None
-    return str(ip), int(port)
 
 
 def txt_strings(message: bytes, record: WireRecord) -> Iterator[bytes]:

@@ -12,13 +12,14 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-from aspen.dns.client import DNS_PORT, REFUSED, DnsClient, PlainDns, Server, parse_server
+from aspen.dns.client import DNS_PORT, REFUSED, DnsClient, PlainDns, parse_server
 from aspen.dns.dnssec.records import DNSKEY
+from aspen.dns.exchange import Server
 from aspen.dns.wire.message import AAAA, CLASS_IN, DS, NS, SOA, TXT, A, Rcode, WireRecord, read_records
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, read_name, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import make_rrset, soa_serial
-from aspen.errors import NetworkError
+from aspen.errors import ConfigError, NetworkError
 from aspen.limits import DNSSEC_PARENT_SERVERS
 from aspen.state.zones.tables import is_newer
 
@@ -60,9 +61,7 @@ class ServerChecker:
         if apex == ROOT:
             return []  # The root zone has no parent.
         if servers:
-            return await asyncio.gather(
-                *(_query_server(text, [parse_server(text)], apex, DS) for text in servers)
-            )
+            return await asyncio.gather(*(_query_listed_server(text, apex) for text in servers))
         for offset in label_offsets(apex)[1:]:  # Find the closest enclosing zone.
             names = await self._nameservers(apex[offset:])
             if names:
@@ -120,6 +119,14 @@ class ServerChecker:
             str(ip_address(reply[record.rdata_start : record.rdata_end]))
             for record in _records(reply, rrtype)
         ]
+
+
+async def _query_listed_server(text: str, apex: bytes) -> ServerAnswer:
+    try:
+        server = parse_server(text)
+    except ConfigError as error:  # An earlier version may have stored a malformed address.
+        return ServerAnswer(text, None, str(error))
+    return await _query_server(text, [server], apex, DS)
 
 
 async def _query_server(

@@ -19,18 +19,20 @@ import asyncio
 import secrets
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import cast
+from functools import partial
 
 import structlog
 
 from aspen import limits
 from aspen.base.tasks import Pace, Tasks
 from aspen.dns.answer.transfer import get_soa_record
+from aspen.dns.exchange import sign_request, udp_exchange, udp_socket
 from aspen.dns.wire.message import Rcode, is_reply
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.notification import NotifyTarget, notify_message, parse_target
-from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError, TsigSigner
+from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError
 from aspen.dns.zones.zone import NotifyingZone
 from aspen.errors import ConfigError, DnsWireError
 from aspen.state.ports import Proposer
@@ -171,60 +173,41 @@ class Notifier:
             if zone is None:
                 return None
             message = notify_message(secrets.randbits(16), get_soa_record(zone))
-        verifier = None
+        key = None
         if target.key is not None:
             key = self._keys.get(name_from_text(target.key.lower()))
             if key is None:
                 log.warning("notify_key_missing", zone=name_to_text(apex), key=target.key)
                 await asyncio.sleep(wait_s)
                 return None
-            signer = TsigSigner(key)
-            message = signer.sign(message, int(self._now_s()))
-            verifier = AnswerVerifier(key, signer.mac)
-        exchange = _Exchange(message, verifier, self._now_s)
-        source_address = target.source_address(self._local_host)
+        message, verifier = sign_request(message, key, self._now_s())
         try:
-            transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
-                lambda: exchange, remote_addr=(target.host, target.port), local_addr=source_address
-            )
+            sock = udp_socket((target.host, target.port), target.source_address(self._local_host))
         except OSError as error:
             log.info("notify_not_sent", zone=name_to_text(apex), target=str(target), error=str(error))
             await asyncio.sleep(wait_s)
             return None
         self.sent += 1
-        try:
+        with sock, suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
-                return await exchange.rcode
-        except TimeoutError:
-            return None
-        finally:
-            transport.close()
+                with suppress(OSError):
+                    return read_rcode(await udp_exchange(sock, message, partial(self._is_response, verifier)))
+                await asyncio.sleep(wait_s)  # A closed port is retried no sooner than a silent one.
+        return None
 
-
-class _Exchange(asyncio.DatagramProtocol):
-    """Sends one NOTIFY on a dedicated socket and awaits the response. Socket errors count as no response."""
-
-    def __init__(self, message: bytes, verifier: AnswerVerifier | None, now_s: Callable[[], float]) -> None:
-        self._message = message
-        self._verifier = verifier
-        self.rcode = asyncio.Future[int]()
-        self._now_s = now_s
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        cast(asyncio.DatagramTransport, transport).sendto(self._message)
-
-    def datagram_received(self, data: bytes, addr: object) -> None:
-        if self.rcode.done() or not is_reply(data, self._message):
-            return
-        rcode = read_rcode(data)
-        if self._verifier is not None:
-            try:
-                error = self._verifier.verify(data, int(self._now_s()))
-            except DnsWireError:
-                return
-            if error is not TsigError.NONE and rcode == Rcode.NOERROR:
-                return  # This response may be forged, so keep waiting for the secondary's real one.
-        self.rcode.set_result(rcode)
+    def _is_response(
+        self, verifier: AnswerVerifier | None, datagram_untrusted: bytes, message: bytes
+    ) -> bool:
+        if not is_reply(datagram_untrusted, message):
+            return False
+        if verifier is None:
+            return True
+        try:
+            error = verifier.verify(datagram_untrusted, int(self._now_s()))
+        except DnsWireError:
+            return False
+        # A success without a valid signature may be forged, so keep waiting for the secondary's real one.
+        return error is TsigError.NONE or read_rcode(datagram_untrusted) != Rcode.NOERROR
 
 
 class NotifyRecorder:

@@ -27,6 +27,7 @@ from typing import Final, NamedTuple, Self
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.transfer import TransferKind, may_be_newer
+from aspen.dns.exchange import TcpSession, sign_request
 from aspen.dns.wire.message import (
     AXFR,
     CLASS_IN,
@@ -45,7 +46,7 @@ from aspen.dns.wire.message import (
 )
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.notification import NotifyTarget, parse_target
-from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError, TsigSigner, read_tsig
+from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError, read_tsig
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import soa_serial, soa_timers
 from aspen.errors import ConfigError, DnsWireError, ZoneError
@@ -143,7 +144,7 @@ class IncomingTransfer:
         try:
             message = await self._send_query(_OPT_WITH_EXPIRE)
             if is_reply(message, self._query) and read_rcode(message) in _EDNS_REJECTIONS:
-                self._writer.close()
+                self._session.close()
                 message = await self._send_query(opt=b"")
             await self._process_message(message)
             self._expire_option_s = read_expire(message)
@@ -157,14 +158,10 @@ class IncomingTransfer:
     async def _send_query(self, opt: bytes) -> bytes:
         """Connect to the primary, send the query, and return the first message of the response."""
         self._query = _build_query(self.apex, self._soa, opt)
-        query = self._query
-        if self._key is not None:
-            signer = TsigSigner(self._key)
-            query = signer.sign(query, int(self._client.now_s()))
-            self._verifier = AnswerVerifier(self._key, signer.mac)
-        self._stream, self._writer = await self._connect()
+        query, self._verifier = sign_request(self._query, self._key, self._client.now_s())
+        self._session = await self._connect()
         self.is_connected = True
-        self._writer.write(len(query).to_bytes(2, "big") + query)
+        self._session.send(query)
         self._client.active_transfers.add(self)
         return await self._receive()
 
@@ -176,16 +173,12 @@ class IncomingTransfer:
         _, _, soa_expire_s = soa_timers(self.reader.soa.rdata)
         return self._expire_option_s if self._expire_option_s < soa_expire_s else None
 
-    async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    async def _connect(self) -> TcpSession:
         primary = self._primary
         try:
             async with asyncio.timeout(limits.DNS_TRANSFER_CONNECT_MS / 1_000):
-                return await asyncio.open_connection(
-                    primary.host,
-                    primary.port,
-                    limit=limits.DNS_TRANSFER_BUFFER_BYTES,
-                    local_addr=self._source_address,
-                )
+                server = (primary.host, primary.port)
+                return await TcpSession.open(server, self._source_address, limits.DNS_TRANSFER_BUFFER_BYTES)
         except TimeoutError:
             raise ZoneError.TransferFailed(
                 f"no server answers at {primary}: the connection timed out"
@@ -199,7 +192,7 @@ class IncomingTransfer:
         with suppress(OSError):  # The disk may be full.
             self._spool.close()
         if self.is_connected:
-            self._writer.close()
+            self._session.close()
 
     async def finish(self) -> None:
         """Receive the rest of the transfer."""
@@ -260,13 +253,13 @@ class IncomingTransfer:
         started_s = time.monotonic()
         try:
             async with asyncio.timeout(self._wait_budget_s):
-                length = int.from_bytes(await self._stream.readexactly(2), "big")
-                message = await self._stream.readexactly(length)
+                message = await self._session.receive()
         except TimeoutError:
             reason = f"{self._primary} has sent nothing or too little for {idle_timeout_s:.0f} s, {progress}"
             raise ZoneError.TransferFailed(reason) from None
-        except (asyncio.IncompleteReadError, OSError):
+        except OSError:
             raise ZoneError.TransferFailed(f"{self._primary} ended the transfer {progress}") from None
+        length = len(message)
         remaining_s = self._wait_budget_s - (time.monotonic() - started_s)
         self._wait_budget_s = min(idle_timeout_s, remaining_s + length / limits.DNS_TRANSFER_BYTES_PER_S)
         self._received_bytes += length
