@@ -31,7 +31,9 @@ def api(running, monkeypatch):
     old_member = {"cluster-level/9": b"6", "member/9": b'{"name": "dns9", "version": "0.2.0"}'}
     for name, value in (old_member | {"cluster-level": b"6"}).items():
         running.run(running.node.cluster_proposer.propose(SettingPut(name, value)))
-    running.node.cluster_proposer.level_gate._level = 6  # A real level never falls, so the node caches it.
+    gate = running.node.cluster_proposer.level_gate
+    gate.update_level = None
+    gate._level = 6  # A real level never falls, so the node caches it.
     return Api(url_of(running.node), running.node.dns.address)
 
 

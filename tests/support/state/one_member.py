@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from aspen import limits
 from aspen.cluster.level_gate import LevelGate
 from aspen.state.commands import Command, Result, encode_command, validate_command
 from aspen.state.machine import Machine
@@ -41,7 +42,9 @@ class OneMember:
         pass
 
     async def require_level(self, level: int, feature: str) -> None:
-        LevelGate(LmdbSettings(self.store)).check(level, feature)
+        gate = LevelGate(LmdbSettings(self.store))
+        await gate.wait(level, limits.CLUSTER_LEVEL_WAIT_MS)
+        gate.check(level, feature)
 
     def freshness(self) -> Freshness:
         return Freshness(self.index, 1, 0)
