@@ -24,7 +24,7 @@ from aspen.operations.audit import AuditEntry, AuditKind
 from aspen.state.audit.commands import DNSSEC, MEMBER, RECORDS, ZONE, ZONE_SETTINGS
 from aspen.state.audit.table import Entry, ZoneConfig, ZoneEffect
 from aspen.state.zones.aliases import read_aliases
-from aspen.zones.user_zone import annotation_view
+from aspen.zones.user_zone import annotation_rrset
 
 ITS_ZONE: Final = "its zone"
 """As `Topic.resource`, this stands for the zone or variant of each entry."""
@@ -149,7 +149,7 @@ def _record_lines(records: Iterable[ZoneRecord]) -> Iterator[str]:
             hidden = hidden_type(rdata)
             yield f"; hidden: {name}" if hidden == WHOLE_NAME else f"; hidden: {name} {type_name(hidden)}"
         elif is_annotation(rrtype):
-            rrset = annotation_view(owner, rrtype, RRset(ttl, (rdata,)))
+            rrset = annotation_rrset(owner, rrtype, RRset(ttl, (rdata,)))
             yield from (f"; {name} {rrset.type}: {comment.content}" for comment in rrset.comments)
             yield from (f"; disabled: {name} {rrset.ttl} IN {rrset.type} {data}" for data in rrset.disabled)
         else:

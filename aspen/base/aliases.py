@@ -1,4 +1,4 @@
-"""Helpers that keep the former names of JSON fields and keyword arguments working.
+"""Helpers that keep the former names of JSON fields, schemas and keyword arguments working.
 
 A renamed JSON field exists twice in its struct, so responses carry both names. The old field is annotated
 with `DEPRECATED`, which marks it in the OpenAPI document and hides it from the manual.
@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import force_setattr
 
 F = TypeVar("F", bound=Callable[..., Any])
+S = TypeVar("S", bound=msgspec.Struct)
 
 DEPRECATED: Final = msgspec.Meta(extra_json_schema={"deprecated": True})
 
@@ -43,6 +44,20 @@ def accept_old_fields(request: msgspec.Struct, **old_to_new: str) -> None:
         if getattr(request, new) not in (None, value):
             raise ValueError(f"`{old}` is the old name of `{new}`, but they have different values")
         force_setattr(request, new, value)
+
+
+def schema_name(released: str) -> Callable[[type[S]], type[S]]:
+    """Return a decorator that keeps the name of a renamed struct's schema in the OpenAPI document.
+
+    Generated clients name their classes after the schemas. msgspec takes a schema's name from `__name__`, so
+    only `__qualname__` has the struct's name in the source.
+    """
+
+    def decorate(struct: type[S]) -> type[S]:
+        struct.__name__ = released
+        return struct
+
+    return decorate
 
 
 def renamed_keyword(old: str, new: str) -> Callable[[F], F]:

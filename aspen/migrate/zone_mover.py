@@ -39,7 +39,7 @@ _PLACEHOLDER: Final = (
 )
 """The content of a private secondary zone while it is disabled and waits for its first transfer."""
 
-_View = Mapping[str, Any]
+_Details = Mapping[str, Any]
 """A zone as the HTTP API describes it."""
 
 
@@ -67,14 +67,14 @@ class Migration:
 class ZoneMover:
     """Makes a zone in the cluster match its description, changing only what differs."""
 
-    def __init__(self, migration: Migration, zone: ZoneDescription, view: _View | None) -> None:
+    def __init__(self, migration: Migration, zone: ZoneDescription, details: _Details | None) -> None:
         self._migration = migration
         self._zones = NodeZones(migration.client)
         self._zone = zone
         self._name = zone.name
-        self._view = view
+        self._details = details
         """The zone in the cluster, or None while it doesn't exist."""
-        self._existed = view is not None
+        self._existed = details is not None
         self._preview: dict[str, Any] = {}
         """The result of the import's dry run, if there was one."""
         self._old_settings = self._current_settings()
@@ -85,7 +85,7 @@ class ZoneMover:
             zone.source,
             len(zone.records),
             _dnssec_state(zone),
-            serial=zone.serial if view is None else view["serial"],
+            serial=zone.serial if details is None else details["serial"],
             settings=self._settings,
             primaries=zone.primaries,
             problems=zone.problems,
@@ -107,7 +107,7 @@ class ZoneMover:
         except AspenError as error:
             report.result = "failed"
             report.error = _describe(error)
-            if not self._existed and self._view is not None:
+            if not self._existed and self._details is not None:
                 await self._zones.delete(self._name)
             return report
         self._report_settings()
@@ -140,23 +140,23 @@ class ZoneMover:
 
     async def _move_secondary(self) -> None:
         primaries = list(self._zone.primaries)
-        view = self._view
-        if view is not None and _primaries(view) == primaries:
+        details = self._details
+        if details is not None and _primaries(details) == primaries:
             return
-        if view is not None and not _primaries(view) and not await self._is_placeholder():
+        if details is not None and not _primaries(details) and not await self._is_placeholder():
             self._require_replace("the cluster has it as a primary zone")
         self._report.changes.append("primaries")
         if self._migration.dry_run:
             # The cluster can try the transfer only with keys that it already has.
-            if view is None and not any(key_of(entry) in self._migration.new_keys for entry in primaries):
+            if details is None and not any(key_of(entry) in self._migration.new_keys for entry in primaries):
                 await DryRunZones(self._migration.client, {}).make_secondary(self._name, primaries)
             return
-        if view is None and self._settings["query_acl"]:
+        if details is None and self._settings["query_acl"]:
             await self._zones.import_zone(self._name, _chunks([_PLACEHOLDER]), replace=False, disabled=True)
-            self._view = await self._zones.show(self._name)
+            self._details = await self._zones.show(self._name)
         async with self._narrowed_access():
-            self._view = await self._zones.make_secondary(self._name, primaries, replace=True)
-        self._report.serial = self._view["serial"]
+            self._details = await self._zones.make_secondary(self._name, primaries, replace=True)
+        self._report.serial = self._details["serial"]
 
     async def _is_placeholder(self) -> bool:
         """Return True if the existing zone is the placeholder of an interrupted migration."""
@@ -169,8 +169,8 @@ class ZoneMover:
 
     async def _move_primary(self) -> None:
         zone = self._zone
-        view = self._view
-        signs_already = view is not None and view.get("signed", False) and not view.get("presigned")
+        details = self._details
+        signs_already = details is not None and details.get("signed", False) and not details.get("presigned")
         if zone.presigned and signs_already:
             raise InputError("the cluster signs it, but the old server's keys can't be moved any more")
         serial, is_behind = await self._choose_serial(is_exact_copy=zone.is_exact_copy and not signs_already)
@@ -190,7 +190,7 @@ class ZoneMover:
         self._report.serial = serial
         if self._migration.dry_run:
             return
-        if view is None:
+        if details is None:
             await self._create_primary(serial)
         else:
             await self._update_primary(serial, needs_keys=needs_keys)
@@ -201,7 +201,7 @@ class ZoneMover:
         stored = zone.serial
         if stored is None:
             raise InputError("it has no SOA record")
-        current = None if self._view is None else self._view["serial"]
+        current = None if self._details is None else self._details["serial"]
         if zone.presigned:  # The serial is signed, so it can't be changed.
             return stored, current is not None and may_be_newer(stored, current)
         served = await self._migration.old_server.serial(zone.apex, zone.credentials)
@@ -216,17 +216,17 @@ class ZoneMover:
 
     async def _records_differ(self, serial: int) -> bool:
         """Preview the import. Raises `InputError` if it would overwrite data that is the cluster's own."""
-        view = self._view
-        if view is None and not self._migration.dry_run:
+        details = self._details
+        if details is None and not self._migration.dry_run:
             return True
-        if view is not None and (_primaries(view) or view.get("presigned")):
+        if details is not None and (_primaries(details) or details.get("presigned")):
             # The zone is a copy of another server's, so nothing can be lost.
-            is_same_copy = self._zone.presigned and not _primaries(view) and view["serial"] == serial
+            is_same_copy = self._zone.presigned and not _primaries(details) and details["serial"] == serial
             return not is_same_copy
         preview = self._preview
         await self._import(DryRunZones(self._migration.client, preview), serial)
-        if view is None or not preview["rrsets"]:
-            return view is None
+        if details is None or not preview["rrsets"]:
+            return details is None
         if await self._was_edited(self._name):
             self._require_replace("it was edited in the cluster, and differs from the old server's")
         if 3 * preview["lost"] > preview["records"]:  # This is the limit of `aspen zone import`.
@@ -242,19 +242,19 @@ class ZoneMover:
 
     async def _create_primary(self, serial: int) -> None:
         await self._import(self._zones, serial, replace=False, disabled=True)
-        self._view = await self._zones.show(self._name)
+        self._details = await self._zones.show(self._name)
         if self._zone.signing_keys:
             await self._sign()
 
     async def _update_primary(self, serial: int, *, needs_keys: bool) -> None:
         """Sign first, so that a zone that has the old server's signatures is never served without any."""
         async with self._narrowed_access():
-            if self._view is not None and _primaries(self._view):
+            if self._details is not None and _primaries(self._details):
                 await self._zones.promote(self._name)
             if needs_keys:
                 await self._sign()
             await self._import(self._zones, serial)
-        self._view = await self._zones.show(self._name)
+        self._details = await self._zones.show(self._name)
 
     async def _import(self, zones: NodeZones, serial: int, **options: bool) -> None:
         chunks = _chunks(self._zone.zone_file(serial))
@@ -279,7 +279,7 @@ class ZoneMover:
     # --- variants -----------------------------------------------------------------------------
 
     def _has_variant(self, variant: ZoneDescription) -> bool:
-        return self._view is not None and variant.view in self._view.get("variants", ())
+        return self._details is not None and variant.view in self._details.get("variants", ())
 
     async def _check_variants(self) -> None:
         """Raise `InputError` if an import would overwrite edits, before anything has been changed."""
@@ -316,7 +316,7 @@ class ZoneMover:
 
     def _current_settings(self) -> dict[str, Any]:
         # An older node omits the settings that it doesn't have.
-        return settings_to_json(ZoneSettings()) | (self._view["settings"] if self._view else {})
+        return settings_to_json(ZoneSettings()) | (self._details["settings"] if self._details else {})
 
     def _described_settings(self) -> dict[str, Any]:
         if self._zone.chosen_settings is not None:
@@ -349,7 +349,7 @@ class ZoneMover:
         current = self._current_settings()
         changes = {name: value for name, value in wanted.items() if value != current[name]}
         if changes and not self._migration.dry_run:
-            self._view = await self._zones.configure(self._name, changes)
+            self._details = await self._zones.configure(self._name, changes)
 
     def _report_settings(self) -> None:
         report = self._report
@@ -360,7 +360,7 @@ class ZoneMover:
             report.changes.append(name)
             if isinstance(value, list) and (removed := [entry for entry in old_value if entry not in value]):
                 report.problems.append(f"{name} no longer has {', '.join(removed)}")
-        warnings = self._view.get("warnings", ()) if self._view else ()
+        warnings = self._details.get("warnings", ()) if self._details else ()
         report.problems += [warning["reason"] for warning in warnings if warning["rule"] == OPEN_UPDATES]
 
 
@@ -384,8 +384,8 @@ def _dnssec_state(zone: ZoneDescription) -> DnssecState:
     return "presigned" if apex_rdatas(zone, RRSIG) else "unsigned"
 
 
-def _primaries(view: _View) -> list[str]:
-    status = view.get("follows")  # All versions send the status of a secondary zone in this field.
+def _primaries(details: _Details) -> list[str]:
+    status = details.get("follows")  # All versions send the status of a secondary zone in this field.
     return list(status["primaries"]) if status else []
 
 

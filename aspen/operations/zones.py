@@ -82,7 +82,7 @@ CREATE: Final = _zones(
     "POST /v1/zones",
     "Create a zone",
     "The new zone.",
-    answer=_TYPES + "ZoneView",
+    answer=_TYPES + "ZoneDetails",
     errors={409: "The zone already exists.", **_RULES},
     body=Body(_ROUTES + "NewZone"),
     status=201,
@@ -91,7 +91,7 @@ SHOW: Final = _zone_or_variant(
     "GET /v1/zones/{zone}",
     "Get a zone",
     "The zone.",
-    answer=_TYPES + "ZoneView",
+    answer=_TYPES + "ZoneDetails",
     errors=_NO_ZONE,
     parameters=(CONSISTENCY,),
 )
@@ -99,7 +99,7 @@ CONFIGURE: Final = _zone(
     "PATCH /v1/zones/{zone}",
     "Change a zone's settings",
     "The updated zone.",
-    answer=_TYPES + "ZoneView",
+    answer=_TYPES + "ZoneDetails",
     errors={**_NO_ZONE, 422: "A setting is invalid."},
     body=Body(_TYPES + "SettingsChange"),
 )
@@ -210,7 +210,7 @@ MAKE_SECONDARY: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/primaries",
     "Create a secondary zone, or change its primaries",
     "The zone. The request performs the first transfer, unless the zone was already a secondary zone.",
-    answer=_TYPES + "ZoneView",
+    answer=_TYPES + "ZoneDetails",
     errors={
         409: "A primary zone with this name exists, and `replace` is false.",
         422: "Records violate zone rules. `mistakes` lists the first 50 errors.",
@@ -222,14 +222,14 @@ PROMOTE_SECONDARY: Final = _cluster_wide_zone(
     "DELETE /v1/zones/{zone}/primaries",
     "Promote a secondary zone to a primary zone, so that it can be edited",
     "The updated zone.",
-    answer=_TYPES + "ZoneView",
+    answer=_TYPES + "ZoneDetails",
     errors={**_NO_ZONE, 422: "The zone is not a secondary zone."},
 )
 RETRANSFER: Final = _zone(
     "POST /v1/zones/{zone}/retransfer",
     "Transfer a secondary zone in full, whatever serial its primary has",
     "The zone, which now has the primary's records and serial.",
-    answer=_TYPES + "ZoneView",
+    answer=_TYPES + "ZoneDetails",
     errors={
         **_NO_ZONE,
         409: "The zone changed while the transfer was being stored.",
@@ -241,7 +241,7 @@ CONSUME_CATALOG: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/consumer",
     "Consume another server's catalog zone (RFC 9432), or change its primaries",
     "The catalog zone. Its members are transferred in the background, and `consumer` reports the progress.",
-    answer=_TYPES + "ZoneView",
+    answer=_TYPES + "ZoneDetails",
     errors={
         422: "The zone is a primary zone, or is not a valid catalog.",
         424: "The zone couldn't be transferred from any primary; `reason` explains why.",
@@ -252,21 +252,21 @@ STOP_CONSUMING: Final = _cluster_wide_zone(
     "DELETE /v1/zones/{zone}/consumer",
     "Stop consuming a catalog zone",
     "The catalog zone. It and its members remain as secondary zones.",
-    answer=_TYPES + "ZoneView",
+    answer=_TYPES + "ZoneDetails",
     errors={**_NO_ZONE, 422: "The zone is not a consumed catalog."},
 )
 CONFIRM_REMOVALS: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/consumer/removals",
     "Confirm the removal of the zones that are held after leaving a consumed catalog",
     "The catalog zone. The held zones are deleted in the background.",
-    answer=_TYPES + "ZoneView",
+    answer=_TYPES + "ZoneDetails",
     errors={**_NO_ZONE, 422: "The zone is not a consumed catalog, or no removals are held."},
 )
 CATALOG: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/catalog",
     "Create a catalog zone (RFC 9432), which lists all other zones for secondary servers",
     "The catalog zone. It is populated within a second.",
-    answer=_TYPES + "ZoneView",
+    answer=_TYPES + "ZoneDetails",
     errors={409: "A catalog zone, or a zone with this name, already exists.", 422: "A setting is invalid."},
     body=Body(_TYPES + "SettingsChange", required=False, empty=b'{"settings": {}}'),
     status=201,

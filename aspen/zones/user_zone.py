@@ -11,6 +11,7 @@ from itertools import chain
 
 import msgspec
 
+from aspen.base.aliases import schema_name
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import name_to_text
@@ -25,7 +26,8 @@ from aspen.state.zones.content import count_records
 from aspen.state.zones.reader import LmdbZone
 
 
-class RecordSetView(msgspec.Struct, frozen=True, omit_defaults=True):
+@schema_name("RecordSetView")
+class UserRRset(msgspec.Struct, frozen=True, omit_defaults=True):
     """All records of one name and type."""
 
     name: str
@@ -70,13 +72,11 @@ class UserZone:
         stored = self.reader.walk_annotated()
         return ((owner, self.shown(owner, node)) for owner, node in stored) if self.aliases else stored
 
-    def rrsets(self, owner: bytes | None = None) -> Iterator[RecordSetView]:
+    def rrsets(self, owner: bytes | None = None) -> Iterator[UserRRset]:
         """Yield all RRsets, or those of one name, with ALIAS records last. Some may have no served data."""
         return chain(self.ordinary_rrsets(owner), self.alias_rrsets(owner))
 
-    def ordinary_rrsets(
-        self, owner: bytes | None = None, rrtype: int | None = None
-    ) -> Iterator[RecordSetView]:
+    def ordinary_rrsets(self, owner: bytes | None = None, rrtype: int | None = None) -> Iterator[UserRRset]:
         """Yield the RRsets that `alias_rrsets` doesn't."""
         reader = self.reader
         for name, node in (
@@ -84,7 +84,7 @@ class UserZone:
         ):
             yield from self.rrsets_of(name, node, rrtype)
 
-    def rrsets_of(self, owner: bytes, stored: Node, rrtype: int | None = None) -> Iterable[RecordSetView]:
+    def rrsets_of(self, owner: bytes, stored: Node, rrtype: int | None = None) -> Iterable[UserRRset]:
         """Like `ordinary_rrsets`, for a node that the caller has read."""
         if owner not in self.aliases:
             return record_sets(owner, stored, rrtype)
@@ -92,14 +92,14 @@ class UserZone:
         node.pop(ALIAS | ANNOTATION, None)
         return record_sets(owner, node, rrtype)
 
-    def alias_rrsets(self, owner: bytes | None = None, rrtype: int | None = None) -> Iterator[RecordSetView]:
+    def alias_rrsets(self, owner: bytes | None = None, rrtype: int | None = None) -> Iterator[UserRRset]:
         """Yield the ALIAS records that are in effect, with their annotations."""
         if rrtype not in (None, ALIAS):
             return
         for name in sorted(self.aliases, key=name_to_text) if owner is None else [owner]:
             if alias := self.aliases.get(name):
                 node = {**self.reader.annotated_node(name), ALIAS: RRset(alias.ttl, (alias.record.rdata,))}
-                yield annotated_view(name, node, ALIAS)
+                yield annotated_rrset(name, node, ALIAS)
 
     def record_count(self) -> int:
         count = self.reader.record_count() + len(self.aliases)
@@ -125,7 +125,7 @@ def read_user_type(text: str) -> int:
     return ALIAS if text.upper() == "ALIAS" else read_type(text)
 
 
-def record_sets(owner: bytes, node: Node, rrtype: int | None = None) -> Iterable[RecordSetView]:
+def record_sets(owner: bytes, node: Node, rrtype: int | None = None) -> Iterable[UserRRset]:
     """Yield the RRsets of one name in their API form, optionally only the one of type `rrtype`.
 
     If the node includes annotations, this also yields the RRsets that have only comments or disabled records.
@@ -134,22 +134,22 @@ def record_sets(owner: bytes, node: Node, rrtype: int | None = None) -> Iterable
         if rrtype not in (None, stored_type):
             continue
         if stored_type | ANNOTATION in node:
-            view = annotated_view(owner, node, stored_type)
-            if view.data or view.comments or view.disabled:
-                yield view
+            annotated = annotated_rrset(owner, node, stored_type)
+            if annotated.data or annotated.comments or annotated.disabled:
+                yield annotated
         else:
             rrset = node[stored_type]
             data = tuple(format_rdata(stored_type, rdata) for rdata in rrset.rdatas)
-            yield RecordSetView(name_to_text(owner), type_name(stored_type), rrset.ttl, data)
+            yield UserRRset(name_to_text(owner), type_name(stored_type), rrset.ttl, data)
 
 
-def annotated_view(owner: bytes, node: Node, rrtype: int) -> RecordSetView:
+def annotated_rrset(owner: bytes, node: Node, rrtype: int) -> UserRRset:
     """Return one RRset of a node with its annotation."""
     annotation = read_annotation(node, rrtype)
     served = node[rrtype].rdatas if rrtype in node else ()
     formatted = {rdata: format_rdata(rrtype, rdata) for rdata in (*served, *annotation.disabled)}
     texts = ((data, annotation.texts.get(record_id(rdata))) for rdata, data in formatted.items())
-    return RecordSetView(
+    return UserRRset(
         name_to_text(owner),
         type_name(rrtype),
         annotation.ttl,
@@ -160,6 +160,6 @@ def annotated_view(owner: bytes, node: Node, rrtype: int) -> RecordSetView:
     )
 
 
-def annotation_view(owner: bytes, annotation_type: int, annotation: RRset) -> RecordSetView:
+def annotation_rrset(owner: bytes, annotation_type: int, annotation: RRset) -> UserRRset:
     """Return an annotation on its own, as an RRset without served records. Diffs list it in this form."""
-    return annotated_view(owner, {annotation_type: annotation}, annotated_type(annotation_type))
+    return annotated_rrset(owner, {annotation_type: annotation}, annotated_type(annotation_type))

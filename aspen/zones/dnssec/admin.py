@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 import structlog
 
+from aspen.base.aliases import schema_name
 from aspen.dns.client import parse_server
 from aspen.dns.dnssec.key_files import check_key, with_roles
 from aspen.dns.dnssec.keys import ALGORITHMS, Role, StoredKey, ZoneKey, build_ds
@@ -56,7 +57,8 @@ _LONE_KSK_WARNING: Final = (
 )
 
 
-class KeyView(msgspec.Struct, frozen=True, omit_defaults=True):
+@schema_name("KeyView")
+class SigningKeyDetails(msgspec.Struct, frozen=True, omit_defaults=True):
     tag: int
     algorithm: int
     role: str
@@ -68,7 +70,7 @@ class KeyView(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ImportedKeys(msgspec.Struct, frozen=True, omit_defaults=True):
-    keys: tuple[KeyView, ...]
+    keys: tuple[SigningKeyDetails, ...]
     warnings: tuple[str, ...] = ()
     """Differences between these keys and those with which the previous server signed the zone."""
 
@@ -241,12 +243,12 @@ class DnssecAdmin:
             warnings = (_LONE_KSK_WARNING,)
         return ImportedKeys(self.list_keys(apex), warnings)
 
-    def list_keys(self, apex: bytes, *, private: bool = False) -> tuple[KeyView, ...]:
+    def list_keys(self, apex: bytes, *, private: bool = False) -> tuple[SigningKeyDetails, ...]:
         """Return a zone's keys, including the new keys of rollovers in progress."""
         keys = self._signers.get(apex).stored_keys()
         ring = KeyRing(()) if keys is None else keys.ring
         stored = (*ring.keys, *(new for rollover in ring.rollovers for new in rollover.new_keys))
-        return tuple(_key_view(apex, ZoneKey(key), private) for key in stored)
+        return tuple(_key_details(apex, ZoneKey(key), private) for key in stored)
 
     def keys_of(self, apex: bytes) -> ZoneKeys | None:
         """Return the keys that sign a zone or origin, or None if Aspen doesn't sign it."""
@@ -256,8 +258,8 @@ class DnssecAdmin:
         return int(self.changes.now_s())
 
 
-def _key_view(apex: bytes, key: ZoneKey, private: bool) -> KeyView:
-    return KeyView(
+def _key_details(apex: bytes, key: ZoneKey, private: bool) -> SigningKeyDetails:
+    return SigningKeyDetails(
         key.tag,
         key.algorithm,
         Role(key.role).name.lower(),

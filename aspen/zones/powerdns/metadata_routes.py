@@ -44,10 +44,10 @@ class MetadataRoutes:
 
     async def list_all(self, _call: Call, apex: bytes) -> object:
         settings = self._zones.existing(apex).settings
-        return [_view(settings, kind) for kind in metadata.read_metadata(settings)]
+        return [_metadata_entry(settings, kind) for kind in metadata.read_metadata(settings)]
 
     async def show(self, _call: Call, apex: bytes, kind: str) -> object:
-        return _view(self._zones.existing(apex).settings, _require_known(_kind_from_path(kind)))
+        return _metadata_entry(self._zones.existing(apex).settings, _require_known(_kind_from_path(kind)))
 
     async def add(self, call: Call, apex: bytes, body: bytes) -> object:
         requested = decode_body(body, PowerDnsMetadata)
@@ -78,7 +78,7 @@ class MetadataRoutes:
             require_permission(call.caller, old, new)
             return validate_zone_settings(new)
 
-        return _view(await self._editor.reconfigure(apex, change), kind)
+        return _metadata_entry(await self._editor.reconfigure(apex, change), kind)
 
 
 def _kind_from_path(raw_untrusted: str) -> str:
@@ -91,5 +91,5 @@ def _require_known(kind: str) -> str:
     return kind
 
 
-def _view(settings: ZoneSettings, kind: str) -> dict[str, object]:
+def _metadata_entry(settings: ZoneSettings, kind: str) -> dict[str, object]:
     return {"kind": kind, "metadata": metadata.read_metadata(settings).get(kind, ()), "type": "Metadata"}

@@ -23,7 +23,7 @@ from aspen.dns.zones.zone_file import view_marker
 from aspen.http.server.request import unquote
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
 from aspen.zones.routes.types import zone_name_from_path
-from aspen.zones.user_zone import RecordSetView
+from aspen.zones.user_zone import UserRRset
 
 SERVER_PATH: Final = "/api/v1/servers/localhost"
 SERVER: Final = {
@@ -157,19 +157,19 @@ def record_content(type_text: str, data: str) -> str:
     return data
 
 
-def content_as_sent(rrset: RecordSetView, data: str) -> str:
+def content_as_sent(rrset: UserRRset, data: str) -> str:
     """Return a record's data in the text in which a client has sent it, if that is known."""
     return rrset.as_sent.get(data) or record_content(rrset.type, data)
 
 
-def _records(rrset: RecordSetView, *, with_disabled: bool = True) -> Iterator[dict[str, object]]:
+def _records(rrset: UserRRset, *, with_disabled: bool = True) -> Iterator[dict[str, object]]:
     for is_disabled, records in ((False, rrset.data), (True, rrset.disabled if with_disabled else ())):
         for data in records:
             yield {"content": content_as_sent(rrset, data), "disabled": is_disabled}
 
 
 def zone_json(
-    fields: dict[str, object], rrsets: Iterable[RecordSetView | None], *, with_disabled: bool
+    fields: dict[str, object], rrsets: Iterable[UserRRset | None], *, with_disabled: bool
 ) -> Iterator[str]:
     """Yield the JSON of a zone in chunks. None stands for an RRset that a filter has excluded."""
     yield to_json(fields).removesuffix("}") + ', "rrsets": ['
@@ -197,7 +197,7 @@ def zone_json(
     yield "]}"
 
 
-def export(rrsets: Iterable[RecordSetView], view: str, *, as_json: bool) -> Iterator[str]:
+def export(rrsets: Iterable[UserRRset], view: str, *, as_json: bool) -> Iterator[str]:
     """Yield a zone export in chunks, as plain text or as a string inside a JSON object."""
     yield '{"zone": "' if as_json else ""
     for line in _export_lines(rrsets, view):
@@ -205,7 +205,7 @@ def export(rrsets: Iterable[RecordSetView], view: str, *, as_json: bool) -> Iter
     yield '"}' if as_json else ""
 
 
-def _export_lines(rrsets: Iterable[RecordSetView], view: str) -> Iterator[str]:
+def _export_lines(rrsets: Iterable[UserRRset], view: str) -> Iterator[str]:
     if view:
         yield view_marker(view)
     for rrset in rrsets:
@@ -218,7 +218,7 @@ def to_json(value: object) -> str:
     return msgspec.json.format(msgspec.json.encode(value), indent=0).decode()
 
 
-def search_result(name: str, rrset: RecordSetView | None) -> dict[str, object]:
+def search_result(name: str, rrset: UserRRset | None) -> dict[str, object]:
     """Format one search result: a zone, or one of its records or comments."""
     if rrset is None:
         return {"name": name, "object_type": "zone", "zone_id": zone_id(name)}

@@ -46,7 +46,7 @@ from aspen.zones.routes.defaults import ZoneDefaults
 from aspen.zones.routes.routes import send_zone
 from aspen.zones.routes.search import ZoneSearch, all_zones, readable_names
 from aspen.zones.secondary.transfer_client import TransferClient
-from aspen.zones.user_zone import RecordSetView, UserZone
+from aspen.zones.user_zone import UserRRset, UserZone
 from aspen.zones.variants.views import ViewAdmin
 
 _RECORD_OPERATIONS: Final = (operations.CHANGE, operations.NOTIFY, operations.RECTIFY)
@@ -222,7 +222,7 @@ class PowerDnsRoutes:
                 hidden_types.discard("NS")  # A client must be able to read the variant's own NS records.
             deleted = {(name_to_text(apex), type_text) for type_text in hidden_types}
 
-            def if_listed(rrset: RecordSetView) -> RecordSetView | None:
+            def if_listed(rrset: UserRRset) -> UserRRset | None:
                 if rrset_type not in ("", rrset.type):
                     return None
                 if (rrset.name, rrset.type) in deleted:  # It may still have comments.
@@ -243,7 +243,7 @@ class PowerDnsRoutes:
             lines = representations.export(self._rrsets(in_view(zone, name.view)), name.view, as_json=as_json)
             return await send_zone(call, apex, JSON if as_json else "text/plain; charset=us-ascii", lines)
 
-    def _rrsets(self, zone: LmdbZone, only_owner: bytes | None = None) -> Iterable[RecordSetView]:
+    def _rrsets(self, zone: LmdbZone, only_owner: bytes | None = None) -> Iterable[UserRRset]:
         if zone.secondary_status and zone.secondary_status.awaits_first_transfer:
             return ()  # The zone has only placeholders.
         return UserZone(zone).rrsets(only_owner)

@@ -28,7 +28,7 @@ from aspen.zones.powerdns.representations import content_as_sent
 from aspen.zones.powerdns.requests import PowerDnsChanges, decode_body, request_author
 from aspen.zones.routes.defaults import ZoneDefaults
 from aspen.zones.transaction.draft import ZoneDraft
-from aspen.zones.user_zone import RecordSetView, UserZone
+from aspen.zones.user_zone import UserRRset, UserZone
 
 
 class RRsetRoutes:
@@ -134,7 +134,7 @@ def _without_serial(soa_text: str) -> list[str]:
     return [primary, mailbox, *timers]
 
 
-def _serves(rrset: RecordSetView | None, change: RecordChange) -> bool:
+def _serves(rrset: UserRRset | None, change: RecordChange) -> bool:
     """Return True if the RRset's served records are those that a `set` or `delete` would leave."""
     if rrset is None or not rrset.data:
         return not change.data

@@ -15,7 +15,7 @@ from aspen.errors import HttpError
 from aspen.state.zones.history import ZoneHistory
 from aspen.zones.routes.types import Change, ExpectedRRset
 from aspen.zones.transaction.draft import ZoneDraft
-from aspen.zones.user_zone import RecordSetView, UserZone, read_user_type
+from aspen.zones.user_zone import UserRRset, UserZone, read_user_type
 
 
 async def check_expected(draft: ZoneDraft, changes: Sequence[Change]) -> None:
@@ -37,7 +37,7 @@ async def check_expected(draft: ZoneDraft, changes: Sequence[Change]) -> None:
             owner = owner_from_text(name, apex)
             type_text = type_name(read_user_type(type_text))
             rrsets = zone.rrsets(owner)
-            absent = RecordSetView(name_to_text(owner), type_text, ttl=0, data=())
+            absent = UserRRset(name_to_text(owner), type_text, ttl=0, data=())
             current = next((rrset for rrset in rrsets if rrset.type == type_text), absent)
             if not _is_expected(current, expected):
                 conflicts[owner, type_text] = {
@@ -59,7 +59,7 @@ async def check_expected(draft: ZoneDraft, changes: Sequence[Change]) -> None:
     raise HttpError(409, "changed_since", reason, details={"conflicts": list(conflicts.values())})
 
 
-def _is_expected(current: RecordSetView, expected: ExpectedRRset) -> bool:
+def _is_expected(current: UserRRset, expected: ExpectedRRset) -> bool:
     if expected.comments is not None and expected.comments != current.comments:
         return False
     if expected.disabled is not None and set(expected.disabled) != set(current.disabled):
@@ -67,7 +67,7 @@ def _is_expected(current: RecordSetView, expected: ExpectedRRset) -> bool:
     return _comparable(current, current.type) == _comparable(expected, current.type)
 
 
-def _content(rrset: RecordSetView) -> dict[str, object]:
+def _content(rrset: UserRRset) -> dict[str, object]:
     """Return an RRset in the format of `expected`."""
     annotation = {"comments": rrset.comments, "disabled": rrset.disabled}
     return {"data": rrset.data, "ttl": rrset.ttl} | {
@@ -75,7 +75,7 @@ def _content(rrset: RecordSetView) -> dict[str, object]:
     }
 
 
-def _comparable(rrset: ExpectedRRset | RecordSetView, type_text: str) -> set[tuple[object, ...]]:
+def _comparable(rrset: ExpectedRRset | UserRRset, type_text: str) -> set[tuple[object, ...]]:
     if type_text == "SOA":  # Ignore the serial (the third field), because every change increments it.
         return {(rrset.ttl, *fields[:2], *fields[3:]) for fields in map(str.split, rrset.data)}
     return {(rrset.ttl, data) for data in rrset.data}

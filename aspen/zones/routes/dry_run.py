@@ -47,7 +47,7 @@ from aspen.zones.routes.reverse import ptr_records
 from aspen.zones.routes.types import DryRun, RRsetDifference
 from aspen.zones.routes.variants import variant_findings
 from aspen.zones.transaction.staging import Stage
-from aspen.zones.user_zone import RecordSetView, UserZone, annotation_view, record_sets
+from aspen.zones.user_zone import UserRRset, UserZone, annotation_rrset, record_sets
 
 
 class DryRunProposer:
@@ -179,11 +179,11 @@ async def _report_differences(
     new_aliases = {} if new_zone is None else new_zone.aliases
     report.records = 0 if zone is None else zone.record_count()
     for owner in sorted({*old_aliases, *new_aliases}, key=canonical_order):
-        _add_difference(report, _alias_view(old_aliases.get(owner)), _alias_view(new_aliases.get(owner)))
+        _add_difference(report, _alias_rrset(old_aliases.get(owner)), _alias_rrset(new_aliases.get(owner)))
     changes = compare(_compared_nodes(zone, names), _compared_nodes(new_zone, names))
     async for batch in Pace().batches(changes, limits.ZONE_SLICE):
         for owner, rrtype, before, after in filter(None, batch):
-            _add_difference(report, _rrset_view(owner, rrtype, before), _rrset_view(owner, rrtype, after))
+            _add_difference(report, _user_rrset(owner, rrtype, before), _user_rrset(owner, rrtype, after))
         for stage in proposer.stages.values():
             await stage.keep_alive()  # This also counts as progress for a client that polls the import.
 
@@ -233,19 +233,19 @@ def _compared_nodes(zone: UserZone | None, names: list[bytes]) -> Iterator[tuple
         yield owner, node
 
 
-def _alias_view(alias: Alias | None) -> RecordSetView | None:
-    return RecordSetView(name_to_text(alias.owner), ALIAS, alias.ttl, (alias.target,)) if alias else None
+def _alias_rrset(alias: Alias | None) -> UserRRset | None:
+    return UserRRset(name_to_text(alias.owner), ALIAS, alias.ttl, (alias.target,)) if alias else None
 
 
-def _rrset_view(owner: bytes, rrtype: int, rrset: RRset | None) -> RecordSetView | None:
+def _user_rrset(owner: bytes, rrtype: int, rrset: RRset | None) -> UserRRset | None:
     if rrset is None:
         return None
     if is_annotation(rrtype):
-        return annotation_view(owner, rrtype, rrset)
+        return annotation_rrset(owner, rrtype, rrset)
     return next(iter(record_sets(owner, {rrtype: rrset})))
 
 
-def _add_difference(report: DryRun, before: RecordSetView | None, after: RecordSetView | None) -> None:
+def _add_difference(report: DryRun, before: UserRRset | None, after: UserRRset | None) -> None:
     """Add the difference between two versions of an RRset to the report."""
     old = {(before.ttl, data) for data in before.data} if before else set()
     new = {(after.ttl, data) for data in after.data} if after else set()
@@ -260,7 +260,7 @@ def _add_difference(report: DryRun, before: RecordSetView | None, after: RecordS
         report.more = True
 
 
-def _annotation_items(rrset: RecordSetView | None) -> set[object]:
+def _annotation_items(rrset: UserRRset | None) -> set[object]:
     if rrset is None:
         return set()
     return {*rrset.comments, *((rrset.ttl, data) for data in rrset.disabled)}

@@ -9,7 +9,7 @@ from typing import Annotated
 import msgspec
 
 from aspen import limits
-from aspen.base.aliases import DEPRECATED, fill_old_fields
+from aspen.base.aliases import DEPRECATED, fill_old_fields, schema_name
 from aspen.base.tasks import Pace
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.name import name_to_text
@@ -32,11 +32,12 @@ from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.history.past_change import PastChange, changed_records, find_entry
 from aspen.zones.history.undo import undo
 from aspen.zones.routes.types import ZoneChanged
-from aspen.zones.routes.variants import hidden_view
-from aspen.zones.user_zone import RecordSetView, annotation_view
+from aspen.zones.routes.variants import hidden_rrset
+from aspen.zones.user_zone import UserRRset, annotation_rrset
 
 
-class ChangeView(msgspec.Struct, frozen=True):
+@schema_name("ChangeView")
+class ChangeDetails(msgspec.Struct, frozen=True):
     number: int
     """The change's position in the history of this zone name. Unlike a serial, it never repeats."""
     serial: int
@@ -46,8 +47,8 @@ class ChangeView(msgspec.Struct, frozen=True):
     kind: Kind
     records: int
     """The number of records in the zone after the change, or at the time of its deletion."""
-    removed: tuple[RecordSetView, ...]
-    added: tuple[RecordSetView, ...]
+    removed: tuple[UserRRset, ...]
+    added: tuple[UserRRset, ...]
     """If the comments or disabled records of an RRset changed, `removed` and `added` have all of its old and
     new ones, in a separate item with empty `data`."""
     complete: bool
@@ -61,7 +62,7 @@ class ChangeView(msgspec.Struct, frozen=True):
 
 class ChangeList(msgspec.Struct, frozen=True):
     zone: str
-    changes: tuple[ChangeView, ...]
+    changes: tuple[ChangeDetails, ...]
     more: bool
     """True if there are earlier changes. To get them, pass the last number as `before`."""
 
@@ -76,7 +77,7 @@ class Undo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Undone(ZoneChanged, frozen=True):
-    undone: ChangeView
+    undone: ChangeDetails
 
 
 class HistoryRoutes:
@@ -89,19 +90,19 @@ class HistoryRoutes:
         await call.wait_for_consistency(self._proposer)
         await self._proposer.require_level(LEVELS[ZoneAttributed], "supports zone history")
         query = call.query
-        views: list[ChangeView] = []
+        changes: list[ChangeDetails] = []
         with ZoneHistory(self._zones.store, *name) as history:
             self._check_available(history)
             if "serial" in query:
                 entry = find_entry(history, query["serial"], number=None)
                 entry = await self._with_records(history, entry)
-                view = await _change_view(entry, limits.ZONE_PAGE_RECORDS, name.view)
-                return ChangeList(str(name), (view,), more=False)
+                change = await _change_details(entry, limits.ZONE_PAGE_RECORDS, name.view)
+                return ChangeList(str(name), (change,), more=False)
             entries = history.entries(query.get("before"))
             # Batches of one entry let the event loop run between entries.
             async for [entry] in Pace().batches(islice(entries, query["limit"]), 1):
-                views.append(await _change_view(entry, limits.HISTORY_SHOWN_RECORDS, name.view))
-            return ChangeList(str(name), tuple(views), more=next(entries, None) is not None)
+                changes.append(await _change_details(entry, limits.HISTORY_SHOWN_RECORDS, name.view))
+            return ChangeList(str(name), tuple(changes), more=next(entries, None) is not None)
 
     async def undo(self, call: Call, name: ZoneName, body: Undo) -> Undone:
         if body.serial is not None and body.number is not None:
@@ -119,8 +120,8 @@ class HistoryRoutes:
                 call.caller.require_access(ALL_ZONES, write=True)
         editor = self._editor.on_behalf_of(Author(call.caller.author_name, ChangeChannel.HTTP))
         result = await undo(editor, name, entry, since=body.since)
-        view = await _change_view(entry, limits.HISTORY_SHOWN_RECORDS, name.view)
-        return Undone(str(name), result.serial, result.changed, view)
+        change = await _change_details(entry, limits.HISTORY_SHOWN_RECORDS, name.view)
+        return Undone(str(name), result.serial, result.changed, change)
 
     def _check_available(self, history: ZoneHistory) -> None:
         if history.zone is None and next(history.entries(), None) is None:
@@ -157,11 +158,11 @@ class HistoryRoutes:
         return msgspec.structs.replace(entry, listed=True, removed=tuple(removed), added=tuple(added))
 
 
-async def _change_view(entry: Entry, max_records: int, view: str) -> ChangeView:
+async def _change_details(entry: Entry, max_records: int, view: str) -> ChangeDetails:
     removed = await _record_sets(entry.removed[:max_records], in_variant=bool(view))
     added = await _record_sets(entry.added[:max_records], in_variant=bool(view))
     has_records = entry.listed  # An entry for a deletion or a large import doesn't list its records.
-    return ChangeView(
+    return ChangeDetails(
         number=entry.number,
         serial=entry.serial,
         at_ms=entry.at_ms,
@@ -175,20 +176,18 @@ async def _change_view(entry: Entry, max_records: int, view: str) -> ChangeView:
     )
 
 
-async def _record_sets(
-    records: Sequence[ZoneRecord], *, in_variant: bool = False
-) -> tuple[RecordSetView, ...]:
-    views: list[RecordSetView] = []
+async def _record_sets(records: Sequence[ZoneRecord], *, in_variant: bool = False) -> tuple[UserRRset, ...]:
+    rrsets: list[UserRRset] = []
     groups = groupby(records, lambda record: (record.owner, record.rrtype, record.ttl))
     # Batches of one RRset let the event loop run between RRsets.
     async for [(key, group)] in Pace().batches(groups, 1):
         owner, rrtype, ttl = key
         rdatas = tuple(record.rdata for record in group)
         if is_annotation(rrtype):
-            views.append(annotation_view(owner, rrtype, RRset(ttl, rdatas)))
+            rrsets.append(annotation_rrset(owner, rrtype, RRset(ttl, rdatas)))
         elif rrtype == ABSENT and in_variant:
-            views += [hidden_view(owner, hidden_type(mark)) for mark in rdatas]
+            rrsets += [hidden_rrset(owner, hidden_type(mark)) for mark in rdatas]
         else:
             data = tuple(format_rdata(rrtype, rdata) for rdata in rdatas)
-            views.append(RecordSetView(name_to_text(owner), type_name(rrtype), ttl, data))
-    return tuple(views)
+            rrsets.append(UserRRset(name_to_text(owner), type_name(rrtype), ttl, data))
+    return tuple(rrsets)

@@ -14,7 +14,7 @@ from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.routes.types import RecordList, with_address
 from aspen.zones.routes.variants import VariantListing
-from aspen.zones.user_zone import RecordSetView, UserZone
+from aspen.zones.user_zone import UserRRset, UserZone
 
 _NAMES_PER_YIELD: Final = 16
 """Listing records yields to the event loop after this many names."""
@@ -46,18 +46,16 @@ class RecordListing:
             more = await self._fill(rrsets, reader.walk_annotations(after), limit)
         return RecordList(str(ZoneName(reader.apex, reader.view)), reader.serial, tuple(rrsets), more)
 
-    def _aliases(self, owner: bytes | None) -> list[RecordSetView]:
+    def _aliases(self, owner: bytes | None) -> list[UserRRset]:
         shown = self._zone.alias_rrsets(owner)
         return list(shown) if self._variant is None else self._variant.describe_aliases(shown, owner)
 
-    def _rrsets_of(self, owner: bytes, node: Node) -> list[RecordSetView]:
+    def _rrsets_of(self, owner: bytes, node: Node) -> list[UserRRset]:
         rrsets = self._zone.rrsets_of(owner, node, self._rrtype)
         shown = [with_address(rrset) for rrset in rrsets if rrset.data or self._lists_empty]
         return shown if self._variant is None else self._variant.describe(owner, shown)
 
-    async def _fill(
-        self, rrsets: list[RecordSetView], nodes: Iterable[tuple[bytes, Node]], limit: int
-    ) -> bool:
+    async def _fill(self, rrsets: list[UserRRset], nodes: Iterable[tuple[bytes, Node]], limit: int) -> bool:
         """Append RRsets until the page is full. Return True if nodes remain."""
         name_count = 0
         record_count = 0

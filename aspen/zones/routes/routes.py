@@ -63,11 +63,11 @@ from aspen.zones.routes.listing import RecordListing
 from aspen.zones.routes.reverse import ReverseRoutes, ptr_records
 from aspen.zones.routes.types import (
     RecordList,
-    SecondaryStatusView,
+    SecondaryDetails,
     ZoneChanged,
     ZoneChecked,
+    ZoneDetails,
     ZoneList,
-    ZoneView,
 )
 from aspen.zones.routes.variants import match_client, still_inherited, variant_findings
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
@@ -180,42 +180,42 @@ class ZoneRoutes:
                     if zone is not None:
                         call.caller.require_access(zone_resource(zone.apex, view_name), write=False)
                         require_view(zones, zone.apex, view_name)
-                        return ZoneList((self._view_zone(zone),), more=False)
+                        return ZoneList((self._zone_details(zone),), more=False)
             return ZoneList((), more=False)
         presigned = self._zones.presigned()
         catalog = self._zones.catalog()
         signed = {*self._zones.signed(), *presigned}
-        views: list[ZoneView] = []
+        listed: list[ZoneDetails] = []
         pace = Pace()
         more = True
-        while more and len(views) < limit:
+        while more and len(listed) < limit:
             with pace:
-                count = min(limit - len(views), limits.ZONE_SLICE)
+                count = min(limit - len(listed), limits.ZONE_SLICE)
                 summaries = self._zones.summaries(after, count + 1)
                 more = len(summaries) > count
                 for summary in summaries[:count]:
-                    view = self._view(
+                    details = self._listed_details(
                         zone=summary,
                         counters=summary,  # A summary includes the zone's counters.
                         catalog=catalog,
                         signed=summary.apex in signed,
                         presigned=summary.apex in presigned,
                     )
-                    views.append(view)
+                    listed.append(details)
                     after = summary.apex
             await pace.throttle()
-        return ZoneList(tuple(views), more)
+        return ZoneList(tuple(listed), more)
 
-    async def create(self, call: Call, new: NewZone) -> ZoneView:
+    async def create(self, call: Call, new: NewZone) -> ZoneDetails:
         await self._editor.on_behalf_of(_request_author(call)).create(new)
         return self._zone_response(call, apex_from_text(new.name))
 
-    async def show(self, call: Call, name: ZoneName) -> ZoneView:
+    async def show(self, call: Call, name: ZoneName) -> ZoneDetails:
         await call.wait_for_consistency(self._proposer)
         with self._read(name) as zone:
-            return self._view_zone(zone)
+            return self._zone_details(zone)
 
-    async def configure(self, call: Call, apex: bytes, change: types.SettingsChange) -> ZoneView:
+    async def configure(self, call: Call, apex: bytes, change: types.SettingsChange) -> ZoneDetails:
         if "notify" in change.settings:
             # Whoever sets `notify` can make the node send messages to any address and use any TSIG key.
             call.caller.require_access(ALL_ZONES, write=True)
@@ -343,33 +343,33 @@ class ZoneRoutes:
         result = await copy_zone(editor, source, apex, keep_targets=call.query["keep_targets"])
         return types.ZoneImported(name_to_text(apex), result.serial, result.changed, result.warnings)
 
-    async def make_secondary(self, call: Call, apex: bytes, body: types.Primaries) -> ZoneView:
+    async def make_secondary(self, call: Call, apex: bytes, body: types.Primaries) -> ZoneDetails:
         await self._secondary_zones.make_secondary(
             apex, body.primaries, _request_author(call), replace=body.replace
         )
         return self._zone_response(call, apex)
 
-    async def promote(self, call: Call, apex: bytes) -> ZoneView:
+    async def promote(self, call: Call, apex: bytes) -> ZoneDetails:
         await self._secondary_zones.promote(apex)
         return self._zone_response(call, apex)
 
-    async def retransfer(self, call: Call, apex: bytes) -> ZoneView:
+    async def retransfer(self, call: Call, apex: bytes) -> ZoneDetails:
         await self._secondary_zones.retransfer(apex, _request_author(call))
         return self._zone_response(call, apex)
 
-    async def consume_catalog(self, call: Call, apex: bytes, body: types.CatalogPrimaries) -> ZoneView:
+    async def consume_catalog(self, call: Call, apex: bytes, body: types.CatalogPrimaries) -> ZoneDetails:
         await self._catalog_admin.consume(apex, body.primaries, _request_author(call))
         return self._zone_response(call, apex)
 
-    async def stop_consuming(self, call: Call, apex: bytes) -> ZoneView:
+    async def stop_consuming(self, call: Call, apex: bytes) -> ZoneDetails:
         await self._catalog_admin.stop(apex)
         return self._zone_response(call, apex)
 
-    async def confirm_removals(self, call: Call, apex: bytes) -> ZoneView:
+    async def confirm_removals(self, call: Call, apex: bytes) -> ZoneDetails:
         await self._catalog_admin.confirm_removals(apex)
         return self._zone_response(call, apex)
 
-    async def create_catalog(self, call: Call, apex: bytes, body: types.SettingsChange) -> ZoneView:
+    async def create_catalog(self, call: Call, apex: bytes, body: types.SettingsChange) -> ZoneDetails:
         await create_catalog(
             self._dnssec_admin.changes, name_to_text(apex), body.settings, _request_author(call)
         )
@@ -462,27 +462,29 @@ class ZoneRoutes:
 
     # --- responses ----------------------------------------------------------------------------
 
-    def _zone_response(self, call: Call, apex: bytes) -> ZoneView:
+    def _zone_response(self, call: Call, apex: bytes) -> ZoneDetails:
         call.headers = freshness_headers(self._proposer) | call.headers
         with self._zones.existing(apex) as zone:
-            return self._view_zone(zone)
+            return self._zone_details(zone)
 
-    def _view_zone(self, zone: LmdbZone) -> ZoneView:
+    def _zone_details(self, zone: LmdbZone) -> ZoneDetails:
         signed = zone.signed is not None
         presigned = zone.presigned is not None
-        view = self._view(zone, zone.counters(), self._zones.catalog(), signed=signed, presigned=presigned)
+        details = self._listed_details(
+            zone, zone.counters(), self._zones.catalog(), signed=signed, presigned=presigned
+        )
         if isinstance(zone, VariantZone):
             name = str(ZoneName(zone.apex, zone.view))
-            view = msgspec.structs.replace(
-                view, name=name, records=zone.record_count(), view=zone.view, exists=zone.exists
+            details = msgspec.structs.replace(
+                details, name=name, records=zone.record_count(), view=zone.view, exists=zone.exists
             )
         return msgspec.structs.replace(
-            view,
+            details,
             annotation_revision=zone.annotation_revision or msgspec.UNSET,
             expires_at_ms=zone.expires_at_ms or msgspec.UNSET,
         )
 
-    def _view(
+    def _listed_details(
         self,
         zone: LmdbZone | ZoneSummary,
         counters: ZoneCounters | ZoneSummary,
@@ -490,16 +492,16 @@ class ZoneRoutes:
         *,
         signed: bool,
         presigned: bool,
-    ) -> ZoneView:
-        view = ZoneView(
+    ) -> ZoneDetails:
+        details = ZoneDetails(
             name_to_text(zone.apex),
             counters.serial,
             counters.records,
             counters.changed_at_ms,
-            types.ZoneSettingsView(**asdict(zone.settings)),
+            types.AllZoneSettings(**asdict(zone.settings)),
             self._keys.missing(zone.settings),
             signed,
-            _secondary_view(zone.secondary_status),
+            _secondary_details(zone.secondary_status),
             presigned,
             zone.apex == catalog,
             acl_warnings(zone.settings),
@@ -507,7 +509,7 @@ class ZoneRoutes:
         )
         consumer = self._consumed_catalogs.status(zone.zone_id) or msgspec.UNSET
         return msgspec.structs.replace(
-            view, consumer=consumer, member_of=self._member_of(zone.secondary_status) or msgspec.UNSET
+            details, consumer=consumer, member_of=self._member_of(zone.secondary_status) or msgspec.UNSET
         )
 
     def _member_of(self, zone: SecondaryZone | None) -> str | None:
@@ -516,11 +518,11 @@ class ZoneRoutes:
         return None if catalog is None else name_to_text(catalog)
 
 
-def _secondary_view(zone: SecondaryZone | None) -> SecondaryStatusView | None:
+def _secondary_details(zone: SecondaryZone | None) -> SecondaryDetails | None:
     if zone is None:
         return None
     state = zone.state
-    return SecondaryStatusView(
+    return SecondaryDetails(
         zone.primaries, state.refreshed_at_ms, zone.expired, state.error, state.failed_at_ms
     )
 

@@ -18,13 +18,13 @@ from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Caller
 from aspen.state.zones.reader import LmdbZone, LmdbZones, ZoneSummary
 from aspen.state.zones.variant_reader import VariantZone, in_view
-from aspen.zones.user_zone import RecordSetView, UserZone
+from aspen.zones.user_zone import UserRRset, UserZone
 
 
 class SearchHit(NamedTuple):
     zone: str
     """The name of a zone or variant."""
-    record: RecordSetView | None
+    record: UserRRset | None
     """An RRset with only the matching record or comment, or None if the zone's name matched."""
 
 
@@ -71,9 +71,9 @@ class ZoneSearch:
             text = text.lower()
             return bool(pattern.search(text) or pattern.search(text.removesuffix(".")))
 
-        def matching_parts(rrset: RecordSetView) -> Iterator[RecordSetView]:
+        def matching_parts(rrset: UserRRset) -> Iterator[UserRRset]:
             is_named = matches(rrset.name)
-            bare = RecordSetView(rrset.name, rrset.type, rrset.ttl, data=(), as_sent=rrset.as_sent)
+            bare = UserRRset(rrset.name, rrset.type, rrset.ttl, data=(), as_sent=rrset.as_sent)
             for data in rrset.data if records else ():
                 if is_named or matches(data):
                     yield msgspec.structs.replace(bare, data=(data,))
@@ -111,7 +111,7 @@ class ZoneSearch:
         self,
         caller: Caller,
         name: ZoneName,
-        matching_parts: Callable[[RecordSetView], Iterable[RecordSetView]],
+        matching_parts: Callable[[UserRRset], Iterable[UserRRset]],
         hits: list[SearchHit],
         limit: int,
         pace: Pace,
@@ -130,7 +130,7 @@ class ZoneSearch:
                     return
 
 
-def _differing_rrsets(variant: VariantZone) -> Iterator[RecordSetView | None]:
+def _differing_rrsets(variant: VariantZone) -> Iterator[UserRRset | None]:
     """Yield the RRsets that a view has and its zone doesn't. None follows each name, to allow for pacing."""
     view = UserZone(variant)
     zone = UserZone(variant.base)

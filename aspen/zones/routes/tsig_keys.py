@@ -11,6 +11,7 @@ from typing import Annotated
 
 import msgspec
 
+from aspen.base.aliases import schema_name
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.tsig_keys import (
     SHORT_SECRET_WARNING,
@@ -55,7 +56,8 @@ class KeyVerified(msgspec.Struct):
     matches: bool
 
 
-class TsigKeyView(msgspec.Struct, omit_defaults=True):
+@schema_name("TsigKeyView")
+class TsigKeyDetails(msgspec.Struct, omit_defaults=True):
     name: str
     algorithm: str
     only: tuple[str, ...] = ()
@@ -66,7 +68,7 @@ class KeyRemoved(msgspec.Struct):
 
 
 class TsigKeyList(msgspec.Struct):
-    keys: list[TsigKeyView]
+    keys: list[TsigKeyDetails]
 
 
 class KeyAdded(msgspec.Struct, omit_defaults=True):
@@ -80,7 +82,10 @@ def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
     async def get_all(_call: Call) -> TsigKeyList:
         await proposer.barrier(Consistency.CONSISTENT)
         return TsigKeyList(
-            [TsigKeyView(name_to_text(key.name), key.algorithm.text, key.update_rules) for key in keys.all()]
+            [
+                TsigKeyDetails(name_to_text(key.name), key.algorithm.text, key.update_rules)
+                for key in keys.all()
+            ]
         )
 
     async def put(call: Call, name: str, body: TsigKeyInput) -> KeyAdded:

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
-from aspen.base.aliases import DEPRECATED, accept_old_fields, fill_old_fields
+from aspen.base.aliases import DEPRECATED, accept_old_fields, fill_old_fields, schema_name
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.text.reverse import address_of
@@ -19,12 +19,13 @@ from aspen.dns.zones.zone import ZoneSettings
 from aspen.http.server.request import unquote
 from aspen.zones.aliases.reader import AliasLookup
 from aspen.zones.bulk.ptr import PtrOffer
-from aspen.zones.dnssec.admin import KeyView
+from aspen.zones.dnssec.admin import SigningKeyDetails
 from aspen.zones.secondary.catalog_state import ConsumerStatus
-from aspen.zones.user_zone import RecordSetView
+from aspen.zones.user_zone import UserRRset
 
 
-class SecondaryStatusView(msgspec.Struct, frozen=True):
+@schema_name("SecondaryStatusView")
+class SecondaryDetails(msgspec.Struct, frozen=True):
     """The refresh status of a secondary zone."""
 
     primaries: tuple[str, ...]
@@ -37,11 +38,13 @@ class SecondaryStatusView(msgspec.Struct, frozen=True):
     failed_at_ms: int = 0
 
 
-class ZoneSettingsView(ZoneSettings, frozen=True, omit_defaults=False):
+@schema_name("ZoneSettingsView")
+class AllZoneSettings(ZoneSettings, frozen=True, omit_defaults=False):
     """All settings of a zone, including those that have their default."""
 
 
-class ZoneView(msgspec.Struct, frozen=True):
+@schema_name("ZoneView")
+class ZoneDetails(msgspec.Struct, frozen=True):
     """A zone without its records."""
 
     name: str
@@ -49,12 +52,12 @@ class ZoneView(msgspec.Struct, frozen=True):
     serial: int
     records: int
     changed_at_ms: int
-    settings: ZoneSettingsView
+    settings: AllZoneSettings
     missing_keys: tuple[str, ...] = ()
     """TSIG keys that the settings refer to but that don't exist, so no client can sign with them."""
     signed: bool = False
     """True if the zone is signed with DNSSEC."""
-    secondary: SecondaryStatusView | None = None
+    secondary: SecondaryDetails | None = None
     """The status of a secondary zone, or null for a primary zone."""
     presigned: bool = False
     """True if another server has signed the zone, so its records can't be edited individually."""
@@ -77,14 +80,14 @@ class ZoneView(msgspec.Struct, frozen=True):
     """The view, if this is a variant. `records` then counts what the view shows."""
     exists: bool | msgspec.UnsetType = msgspec.UNSET
     """For a variant, false until its first change. The view then shows the zone's records."""
-    follows: Annotated[SecondaryStatusView | None, DEPRECATED] = None
+    follows: Annotated[SecondaryDetails | None, DEPRECATED] = None
 
     def __post_init__(self) -> None:
         fill_old_fields(self, follows="secondary")
 
 
 class ZoneList(msgspec.Struct, frozen=True):
-    zones: tuple[ZoneView, ...]
+    zones: tuple[ZoneDetails, ...]
     more: bool
     """True if there are more zones. To get them, pass the last name as `after`."""
 
@@ -92,7 +95,7 @@ class ZoneList(msgspec.Struct, frozen=True):
 class RecordList(msgspec.Struct, frozen=True):
     zone: str
     serial: int
-    records: tuple[RecordSetView, ...]
+    records: tuple[UserRRset, ...]
     more: bool
     """True if there are more names. To get them, pass the last name as `after`."""
 
@@ -152,8 +155,8 @@ class ZoneChecked(msgspec.Struct, frozen=True):
 
 
 class RRsetDifference(msgspec.Struct, frozen=True):
-    before: RecordSetView | None
-    after: RecordSetView | None
+    before: UserRRset | None
+    after: UserRRset | None
 
 
 class DryRun(msgspec.Struct):
@@ -250,7 +253,7 @@ class KeyImport(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class KeyList(msgspec.Struct, frozen=True):
-    keys: tuple[KeyView, ...]
+    keys: tuple[SigningKeyDetails, ...]
 
 
 class SettingsChange(msgspec.Struct, frozen=True):
@@ -259,7 +262,7 @@ class SettingsChange(msgspec.Struct, frozen=True):
     settings: dict[str, Any]
 
 
-def with_address(rrset: RecordSetView) -> RecordSetView:
+def with_address(rrset: UserRRset) -> UserRRset:
     """Add the address to an RRset at a reverse name."""
     address = address_of(rrset.name) if rrset.name.endswith(".arpa.") else None
     return rrset if address is None else msgspec.structs.replace(rrset, address=address)

@@ -39,13 +39,13 @@ from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.aliases.reader import TYPE as ALIAS_TYPE
 from aspen.zones.routes.types import Change
-from aspen.zones.user_zone import RecordSetView, annotated_view
+from aspen.zones.user_zone import UserRRset, annotated_rrset
 
 
-def hidden_view(owner: bytes, rrtype: int) -> RecordSetView:
+def hidden_rrset(owner: bytes, rrtype: int) -> UserRRset:
     """Return an absent mark in its API form. A mark for the whole name has the type ANY."""
     type_text = "ANY" if rrtype == WHOLE_NAME else type_name(rrtype)
-    return RecordSetView(name_to_text(owner), type_text, ttl=0, data=(), state=RRsetState.HIDDEN)
+    return UserRRset(name_to_text(owner), type_text, ttl=0, data=(), state=RRsetState.HIDDEN)
 
 
 class VariantListing:
@@ -72,7 +72,7 @@ class VariantListing:
         pairs = pair_walks(base, self._own.walk_annotated(after))
         return ((owner, zone.annotated_node(owner) if own else node) for owner, node, own in pairs)
 
-    def describe(self, owner: bytes, shown: Iterable[RecordSetView]) -> list[RecordSetView]:
+    def describe(self, owner: bytes, shown: Iterable[UserRRset]) -> list[UserRRset]:
         """Return the RRsets to list for a name, given those that the view shows."""
         own = self._own.annotated_node(owner)
         if not own:
@@ -91,7 +91,7 @@ class VariantListing:
             state = rrset_state(base, own, rrtype, is_apex=owner == self._zone.apex)
             rrset = by_type.get(type_name(rrtype))
             if rrset is None and state is RRsetState.HIDDEN and self._lists_hidden:
-                rrset = replace(hidden_view(owner, rrtype), ttl=base[rrtype].ttl if rrtype in base else 0)
+                rrset = replace(hidden_rrset(owner, rrtype), ttl=base[rrtype].ttl if rrtype in base else 0)
             elif rrset is not None and rrtype not in base and rrtype not in own:  # It has only an annotation.
                 state = RRsetState.ADDED if rrtype in map(annotated_type, own) else RRsetState.INHERITED
             if rrset is not None:
@@ -100,21 +100,21 @@ class VariantListing:
             return listed
         return self._differences(owner, [*listed, *self._hidden_annotations(owner, rrtypes)])
 
-    def _hidden_annotations(self, owner: bytes, shown_types: set[int]) -> Iterator[RecordSetView]:
+    def _hidden_annotations(self, owner: bytes, shown_types: set[int]) -> Iterator[UserRRset]:
         """Yield the RRsets that consist of an annotation in the zone, which the variant has removed."""
         for kind, rrset in sorted(self._own.annotated_node(owner).items()):
             rrtype = annotated_type(kind)
             if rrset != NO_ANNOTATION or rrtype in shown_types or self._rrtype not in (None, rrtype):
                 continue
             if rrtype != ALIAS or owner not in self._base_aliases:
-                yield hidden_view(owner, rrtype)
+                yield hidden_rrset(owner, rrtype)
 
-    def _differences(self, owner: bytes, rrsets: Iterable[RecordSetView]) -> list[RecordSetView]:
+    def _differences(self, owner: bytes, rrsets: Iterable[UserRRset]) -> list[UserRRset]:
         """Return those of a name's RRsets that differ in any way, with the zone's annotation of each."""
         base = self._zone.base.annotated_node(owner)
         own = self._own.annotated_node(owner)
         base_annotations = {
-            type_name(rrtype): annotated_view(owner, base, rrtype)
+            type_name(rrtype): annotated_rrset(owner, base, rrtype)
             for rrtype in map(annotated_type, filter(is_annotation, base))
         }
         annotated_by_variant = {type_name(annotated_type(kind)) for kind in filter(is_annotation, own)}
@@ -131,7 +131,7 @@ class VariantListing:
                 )
         return differing
 
-    def describe_aliases(self, shown: Iterable[RecordSetView], name: bytes | None) -> list[RecordSetView]:
+    def describe_aliases(self, shown: Iterable[UserRRset], name: bytes | None) -> list[UserRRset]:
         """Return the ALIAS records to list, given those that the view shows."""
         by_name = {rrset.name: rrset for rrset in shown}
         listed = []
@@ -140,7 +140,7 @@ class VariantListing:
             base_alias = self._base_aliases.get(owner)
             if rrset is None:
                 if base_alias is not None and self._lists_hidden and name in (None, owner):
-                    hidden = RecordSetView(name_to_text(owner), ALIAS_TYPE, base_alias.ttl, data=())
+                    hidden = UserRRset(name_to_text(owner), ALIAS_TYPE, base_alias.ttl, data=())
                     listed.append(_with_zone_alias(hidden, RRsetState.HIDDEN, base_alias))
             elif owner in self._own_aliases:
                 overrides = base_alias is not None or has_addresses(self._zone.base.node(owner) or {})
@@ -153,14 +153,14 @@ class VariantListing:
         return [each for rrset in listed for each in self._differences(name_from_text(rrset.name), [rrset])]
 
 
-def _with_state(rrset: RecordSetView, state: RRsetState, rrtype: int, base: RRset | None) -> RecordSetView:
+def _with_state(rrset: UserRRset, state: RRsetState, rrtype: int, base: RRset | None) -> UserRRset:
     if base is None or state is RRsetState.INHERITED:
         return replace(rrset, state=state)
     zone_data = tuple(format_rdata(rrtype, rdata) for rdata in base.rdatas)
     return replace(rrset, state=state, zone_data=zone_data, zone_ttl=base.ttl)
 
 
-def _with_zone_alias(rrset: RecordSetView, state: RRsetState, base: Alias | None) -> RecordSetView:
+def _with_zone_alias(rrset: UserRRset, state: RRsetState, base: Alias | None) -> UserRRset:
     if base is None:
         return replace(rrset, state=state)
     return replace(rrset, state=state, zone_data=(base.target,), zone_ttl=base.ttl)
