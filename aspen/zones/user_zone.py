@@ -109,6 +109,22 @@ class UserZone:
         return count
 
 
+class RecordedZone(UserZone):
+    """A zone as its history describes it: with the addresses of ALIAS records, and without any placeholder.
+
+    `reader` may be a retained copy, whose placeholders belong to ALIAS records that no longer exist.
+    """
+
+    def shown(self, owner: bytes, stored: Node) -> Node:
+        return without_placeholder(stored)
+
+    def node(self, owner: bytes) -> Node:
+        return self.shown(owner, self.reader.annotated_node(owner))
+
+    def nodes(self) -> Iterator[tuple[bytes, Node]]:
+        return ((owner, self.shown(owner, node)) for owner, node in self.reader.walk_annotated())
+
+
 def export_zone(reader: LmdbZone, *, differences: bool = False) -> Iterator[str]:
     """Yield the lines of a zone file. With `differences`, `reader` is what a variant stores.
 

@@ -19,7 +19,6 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import annotated_type, is_annotation
 from aspen.dns.zones.diff import ChangedRRset, compare
 from aspen.dns.zones.entry_checks import ZONEMD
-from aspen.dns.zones.placeholder import without_placeholder
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, canonical_order, make_rrset
 from aspen.errors import ZoneError
@@ -28,6 +27,7 @@ from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.aliases.edit import AliasEdit
 from aspen.zones.transaction.draft import AliasEntry, DraftEntry, RecordEntry
+from aspen.zones.user_zone import RecordedZone
 
 _ADDRESS_TYPES: Final = (A, AAAA)
 _ALIAS_RELATED_TYPES: Final = (ALIAS, CNAME, *_ADDRESS_TYPES)
@@ -118,25 +118,21 @@ def other_zone_error() -> ZoneError:
 class _Version:
     """A zone at one point in time. `nodes` overrides the stored records of some names.
 
-    Unlike the stored zone, it includes ALIAS records, DNSSEC key records and annotations. Like the history,
-    it omits the placeholders of ALIAS records, which the ALIAS stage adds where they are needed.
+        Its nodes also include ALIAS records and DNSSEC key records, which are stored elsewhere.
+    needed.
     """
 
-    def __init__(self, stored: LmdbZone, nodes: dict[bytes, Node]) -> None:
+    def __init__(self, stored: RecordedZone, nodes: dict[bytes, Node]) -> None:
         self.stored = stored
         self.nodes = nodes
 
     def node(self, owner: bytes) -> Node:
         if owner in self.nodes:
             return self.nodes[owner]
-        return without_placeholder(self.stored.annotated_node(owner))
+        return self.stored.node(owner)
 
     def walk(self) -> Iterator[tuple[bytes, Node]]:
-        stored = (
-            (owner, without_placeholder(node))
-            for owner, node in self.stored.walk_annotated()
-            if owner not in self.nodes
-        )
+        stored = ((owner, node) for owner, node in self.stored.nodes() if owner not in self.nodes)
         return merge(stored, sorted(self.nodes.items(), key=_canonical_key), key=_canonical_key)
 
     def revert(self, entry: Entry) -> None:
@@ -184,7 +180,7 @@ class PastChange:
         self._apex = zone.apex
         self._separate_types = {ALIAS, *(KEY_TYPES if zone.signatures_id else ())}
         """The record types that are stored separately from the zone's ordinary records."""
-        now = _Version(zone, {})
+        now = _Version(RecordedZone(zone), {})
         self._now = now
         self._before = now
         self._after = now
@@ -242,7 +238,7 @@ class PastChange:
             self._later_imports.append((entry, retained, after))
         else:
             self._affected_owners = None
-        before = _Version(retained, {})
+        before = _Version(RecordedZone(retained), {})
         for owner, node in after.nodes.items():
             separate = {rrtype: rrset for rrtype, rrset in node.items() if rrtype in self._separate_types}
             if separate:
