@@ -185,6 +185,13 @@ def test_data_directory_is_made_private(tmp_path, careless_umask):
     assert modes(tmp_path, "keys") == [0o700]
 
 
+def test_new_volume_is_made_private(tmp_path):
+    (tmp_path / "lost+found").mkdir()
+    tmp_path.chmod(0o755)
+    start(tmp_path)
+    assert modes(tmp_path, ".") == [0o700]
+
+
 @pytest.mark.parametrize(("mode", "files"), [(0o755, ["somebody's"]), (0o1777, [])])
 def test_shared_directory_keeps_its_permissions(tmp_path, careless_umask, mode, files):
     for name in files:

@@ -32,7 +32,7 @@ from typing import Any, Final, Protocol, Self
 import lmdb
 
 from aspen import limits
-from aspen.base.files import replace_file, sync_directory
+from aspen.base.files import directory_contents, replace_file, sync_directory
 from aspen.errors import StorageError, StorageFull
 from aspen.state.store.durable_root import DurableRoot, data_file_size, restore_root
 from aspen.state.store.renewals.journal import RenewalJournal
@@ -123,7 +123,7 @@ class DataDirectoryLock:
         """Acquire the lock. Raises `StorageError`, with the holder's PID, if another process has it."""
         belongs_to_node = any((data_dir / name).exists() for name in (CURRENT_FILE, "identity.key"))
         # Don't change the mode of a directory that contains unrelated files.
-        if belongs_to_node or not data_dir.exists() or not any(data_dir.iterdir()):
+        if belongs_to_node or not directory_contents(data_dir):
             make_private(data_dir)
         self._path = data_dir / "lock"
         self._descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
