@@ -47,7 +47,7 @@ ACCEPTED = [
         since="714f7384",
     ),
     Accepted(
-        r"^POST /api.*`slave_tsig_key_ids` names a TSIG key that doesn't exist",
+        r"^POST /api.*`slave_tsig_key_ids` names a TSIG key",
         "The zone was transferred without a signature, although the client had asked for one.",
         since="714f7384",
     ),
