@@ -118,7 +118,9 @@ class Node(NodeBase):
         self.join_server = JoinServer(self, network)
         self._membership = membership = Membership(self, network, http.server, on_join)
         self._replication = Replication(self, network, membership.process)
-        self.view = NodeStatus(self, self, network, membership.process, dns, self._replication.divergence)
+        self.status_source = NodeStatus(
+            self, self, network, membership.process, dns, self._replication.divergence
+        )
         self.rotation = IdentityRotation(self)
         self.health = NodeHealth(self, dns)
         pkarr_discovery = PkarrDiscovery(self, pkarr.dht)
@@ -141,7 +143,7 @@ class Node(NodeBase):
             pkarr,
             dns,
             None if dns is None else EncryptedDns(self, dns, tls),
-            self.view,
+            self.status_source,
             NodeMetrics(self, dns),
             self.rotation,
             http,

@@ -77,7 +77,7 @@ async def test_unreachable_voter_is_replaced_by_a_spare(start, fast_replacement)
 
     def plan():
         assert len(voters(replica)) == 3
-        return replica.view.status().replacement
+        return replica.status_source.status().replacement
 
     await eventually(
         lambda: plan() and (plan().node_id, plan().by) == (stopped.node_id, 0), "no spare is available"
@@ -88,7 +88,7 @@ async def test_unreachable_voter_is_replaced_by_a_spare(start, fast_replacement)
     assert stopped.node_id in voters(replica)  # A node configured as a learner is never promoted.
     newcomer = await start(4, 3)
     await eventually(lambda: newcomer.node_id in voters(replica), "the new node is a voter")
-    await eventually(lambda: replica.view.status().replacement is None, "no replacement is pending")
+    await eventually(lambda: replica.status_source.status().replacement is None, "no replacement is pending")
     assert set(voters(replica)) == {1, 2, 3, newcomer.node_id} - {stopped.node_id}
 
 

@@ -77,7 +77,11 @@ async def get(node, path: str) -> tuple[int, str]:
 
 
 def faults_seen_by(node) -> dict[int, str]:
-    return {member.node_id: member.disk_fault for member in node.view.status().members if member.disk_fault}
+    return {
+        member.node_id: member.disk_fault
+        for member in node.status_source.status().members
+        if member.disk_fault
+    }
 
 
 @pytest.mark.parametrize("fault", ["full", "stalled"])
@@ -85,7 +89,7 @@ async def test_every_member_shows_a_disk_fault_in_a_quiet_cluster(nodes, disks, 
     leader, failed, other = members = await three_voters(nodes)
     disks.fail(failed, fault)
     await eventually(lambda: all(faults_seen_by(node) == {failed.node_id: fault} for node in members))
-    assert [node.view.status().losses_borne for node in members] == [0, 0, 0]
+    assert [node.status_source.status().losses_borne for node in members] == [0, 0, 0]
     assert (await get(failed, "/readyz"))[0] == 503
     assert f"has a {fault} disk: 2 of 3 voters can write" in (await get(other, "/health"))[1]
     metrics = (await get(other, "/metrics"))[1]
@@ -94,7 +98,7 @@ async def test_every_member_shows_a_disk_fault_in_a_quiet_cluster(nodes, disks, 
     with pytest.raises(ControlPlaneError.Failed, match="unable to write to disk"):
         await leader.control.transfer_leader(failed.node_id)
     disks.heal()
-    await eventually(lambda: all(node.view.status().losses_borne == 1 for node in members))
+    await eventually(lambda: all(node.status_source.status().losses_borne == 1 for node in members))
 
 
 async def test_dns_answers_go_stale_during_a_disk_fault(nodes, disks):
@@ -134,5 +138,5 @@ async def test_a_voter_with_a_full_disk_is_replaced(nodes, disks, fast_replaceme
     await eventually(lambda: len(voters(first)) == 3)
     full = next(n for n in nodes.started[1:] if n.node_id in voters(first) and not n.consensus.is_leader)
     disks.fail(full, "full")
-    await eventually(lambda: "has a full disk" in str(first.view.status().replacement))
+    await eventually(lambda: "has a full disk" in str(first.status_source.status().replacement))
     await eventually(lambda: set(voters(first)) == {1, 2, 3, 4} - {full.node_id})

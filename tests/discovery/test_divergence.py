@@ -69,7 +69,7 @@ async def test_status_names_the_diverged_member(nodes):
     await members[0].check(30_000)
     await states_become(members, "degraded", "degraded", "unhealthy")
     for node in members:
-        assert [member.node_id for member in node.view.status().members if member.diverged] == [3]
+        assert [member.node_id for member in node.status_source.status().members if member.diverged] == [3]
 
 
 async def test_a_diverged_member_rejects_backups(nodes):

@@ -254,7 +254,8 @@ async def test_removal_invalidates_the_node_and_tickets_it_may_have_seen(nodes, 
     assert not member.discovery.peers().peers
     assert key not in member.address_book.peers()
     await eventually(
-        lambda: "removed" in member.view.status().refusals, "the removed node's reconnection is rejected"
+        lambda: "removed" in member.status_source.status().refusals,
+        "the removed node's reconnection is rejected",
     )
     assert not member.discovery.peers().peers
     assert key not in tracked_peers(member)[0]
@@ -342,7 +343,7 @@ async def test_ticket_clients_are_limited_and_time_out_independently(member, str
     for _ in range(2):
         await eventually((await stranger()).paths)
     await (await stranger()).wait_for_refusal("too_many")
-    assert member.view.status().refusals["too_many"] == 1
+    assert member.status_source.status().refusals["too_many"] == 1
     assert not set(member.address_book.peers()) & {client.id for client in waiting}
 
 

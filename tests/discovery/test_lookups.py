@@ -186,7 +186,7 @@ async def test_node_is_discoverable_by_dns_and_key_probe(nodes, host_name):
     # Only the first probe finds a new address.
     assert [await found.by_bootstrap((host_name, address[1])) for _ in range(2)] == [True, False]
     assert found == {(key, address): "bootstrap"}
-    assert not node.view.status().refusals  # A key probe doesn't count as a rejected handshake.
+    assert not node.status_source.status().refusals  # A key probe doesn't count as a rejected handshake.
 
 
 async def test_rfc8305_dns_server_is_queried_at_the_address_that_responds(two_addresses):

@@ -83,7 +83,7 @@ NOT_REPLICATED = {
     "aspen.state.store.durable_root": "when the store is synced",
     "aspen.state.store.environment": "how the store's files are opened and synced",
     "aspen.state.store.renewals.merge": "when deferred renewals reach their tables",
-    "aspen.state.store.renewals.view": "how pending renewals are indexed in memory",
+    "aspen.state.store.renewals.logical_packets": "how pending renewals are indexed in memory",
     "aspen.state.store.renewals.writer": "which renewals are deferred",
     "aspen.state.state_hash": "the state hashes that a node keeps in memory",
     "aspen.limits.DNS_CHANGE_RING_SIZE": "when a node empties its DNS caches",

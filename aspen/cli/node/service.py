@@ -25,7 +25,7 @@ _KEEPALIVES_PER_TIMEOUT: Final = 3
 
 def status_line(node: Node) -> str:
     """Return the text that `systemctl status` shows."""
-    status = node.view.status()
+    status = node.status_source.status()
     health = node.health.health()
     leader = f"leader is node {status.leader_id}" if status.leader_id else "no leader is known"
     parts = [

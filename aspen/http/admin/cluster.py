@@ -441,7 +441,7 @@ class PeerSource(Protocol):
         ...
 
 
-def add_peers(router: Router, view: PeerSource, proposer: Proposer) -> None:
+def add_peers(router: Router, source: PeerSource, proposer: Proposer) -> None:
     async def ticket(call: Call) -> TicketResponse:
         lifetime_s = call.query.get("ttl")
         signed = call.query.get("signed")
@@ -449,8 +449,8 @@ def add_peers(router: Router, view: PeerSource, proposer: Proposer) -> None:
             raise bad_query("ttl applies only to signed tickets; a plain ticket doesn't expire")
         try:
             if not signed:
-                return TicketResponse(view.ticket())
-            text, expires_at_s = view.signed_ticket(lifetime_s or limits.TICKET_LIFETIME_S)
+                return TicketResponse(source.ticket())
+            text, expires_at_s = source.signed_ticket(lifetime_s or limits.TICKET_LIFETIME_S)
         except errors.TicketError as error:
             raise errors.HttpError(409, "no_cluster", str(error)) from None
         expiry = f"expires: {format_utc_time(expires_at_s)}"
@@ -458,7 +458,7 @@ def add_peers(router: Router, view: PeerSource, proposer: Proposer) -> None:
         return TicketResponse(text, expires_at_s)
 
     async def peers(call: Call) -> PeersStatus:
-        return view.peers()
+        return source.peers()
 
     router.add({operations.PEERS: peers, operations.TICKET: ticket})
 

@@ -368,12 +368,12 @@ class LmdbPackets:
         """
         payloads: list[tuple[bytes, bytes]] = []
         start = after + b"\0" if after else b""
-        with self._store.renewals.read() as view:
+        with self._store.renewals.read() as packets:
             # mypyc would turn a generator expression into a list of the whole table.
-            for key, value in pairs_under(view.txn, self._store.packets_table, start=start):
+            for key, value in pairs_under(packets.txn, self._store.packets_table, start=start):
                 if len(payloads) == limit:
                     break
-                record = decode_record(key, view.logical_value(key, value))
+                record = decode_record(key, packets.logical_value(key, value))
                 if not record.tombstone:
                     payloads.append((key, record.payload))
         return payloads

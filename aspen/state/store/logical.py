@@ -11,8 +11,8 @@ from typing import Any
 
 from aspen import limits
 from aspen.state.store.environment import Txn
+from aspen.state.store.renewals.logical_packets import LogicalPackets, RenewalIndex
 from aspen.state.store.renewals.rows import read_extent
-from aspen.state.store.renewals.view import LogicalPackets, RenewalIndex
 
 Pair = tuple[bytes, bytes]
 
@@ -27,7 +27,7 @@ class LogicalState:
     """The logical tables as seen by one read transaction, which may stay open for a long time."""
 
     def __init__(self, txn: Txn, tables: dict[str, Any]) -> None:
-        self._view = LogicalPackets(txn, tables, RenewalIndex())
+        self._packets = LogicalPackets(txn, tables, RenewalIndex())
 
     def pairs(self, name: str, start: bytes = b"") -> Iterator[Pair | None]:
         """Iterate over the pairs of a table, starting at the key `start`.
@@ -35,28 +35,28 @@ class LogicalState:
         If finding the next pair takes long, the iterator yields None in between. That gives the caller a
         chance to let the event loop run, or to abort.
         """
-        view = self._view
-        cursor = view.txn.cursor(db=view.tables[name])
+        packets = self._packets
+        cursor = packets.txn.cursor(db=packets.tables[name])
         stored: Iterator[Pair] = iter(cursor) if cursor.set_range(start) else iter(())
-        if view.extent.row_count and name == "packets":
+        if packets.extent.row_count and name == "packets":
             return self._with_renewals_applied(stored)
-        if view.extent.stale_age_count and name == "packets_by_age":
+        if packets.extent.stale_age_count and name == "packets_by_age":
             return self._without_stale_ages(stored)
         return stored
 
     def _with_renewals_applied(self, stored: Iterator[Pair]) -> Iterator[Pair | None]:
         yield from self._build_index()
         for public_key, value in stored:
-            yield public_key, self._view.logical_value(public_key, value)
+            yield public_key, self._packets.logical_value(public_key, value)
 
     def _without_stale_ages(self, stored: Iterator[Pair]) -> Iterator[Pair | None]:
         yield from self._build_index()
         for count, pair in enumerate(stored, 1):
-            if not self._view.is_stale(pair[0]):
+            if not self._packets.is_stale(pair[0]):
                 yield pair
             if count % limits.RENEWAL_BATCH_ROWS == 0:
                 yield None
 
     def _build_index(self) -> Iterator[None]:
-        while not self._view.index_some():
+        while not self._packets.index_some():
             yield None

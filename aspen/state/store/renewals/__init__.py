@@ -34,7 +34,7 @@ versions reject the store too.
 | module | purpose |
 |---|---|
 | `rows` | the formats of the rows and of the journal's metadata |
-| `view` | the index, and reads of the logical state within one transaction |
+| `logical_packets` | the index, and reads of the logical state within one transaction |
 | `writer`, `merge` | writes to the logical state, and merging |
 | `journal` | the state that all users of one environment share |
 """

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from aspen.state.store.renewals.view import LogicalPackets, RenewalIndex
+from aspen.state.store.renewals.logical_packets import LogicalPackets, RenewalIndex
 from aspen.state.store.renewals.writer import PacketWriter
 
 
@@ -35,8 +35,8 @@ class RenewalJournal:
 
     def load(self) -> None:
         """Build the index now rather than on the first lookup that needs it."""
-        with self.read() as view:
-            view.index_all()
+        with self.read() as packets:
+            packets.index_all()
 
     def get(self, public_key: bytes) -> bytes | None:
         """Return the current logical value of a key in `packets`."""
@@ -48,7 +48,7 @@ class RenewalJournal:
 
     @contextmanager
     def read(self) -> Iterator[LogicalPackets]:
-        """Provide a view of the current logical state. Keep the block short, because it blocks the writer."""
+        """Provide the current logical state. Keep the block short, because it blocks the writer."""
         with self._lock, self._begin() as txn:
             yield LogicalPackets(txn, self._tables, self._index)
 

@@ -21,6 +21,7 @@ import heapq
 from collections.abc import Iterator
 
 from aspen import limits
+from aspen.state.store.renewals.logical_packets import LogicalPackets, read_rows
 from aspen.state.store.renewals.rows import (
     AGE_KEY_BYTES,
     JOURNAL_TABLE,
@@ -30,15 +31,14 @@ from aspen.state.store.renewals.rows import (
     is_renewal,
     replaced_age_key,
 )
-from aspen.state.store.renewals.view import LogicalPackets, read_rows
 
 
 class Merge:
     """One merge in progress."""
 
-    def __init__(self, view: LogicalPackets) -> None:
-        self._view = view
-        self._phases = self._run(view.extent.first, view.extent.end)
+    def __init__(self, packets: LogicalPackets) -> None:
+        self._packets = packets
+        self._phases = self._run(packets.extent.first, packets.extent.end)
         self.floor_after_merge = NO_FLOOR
         """The value that `Extent.floor` gets when this merge is complete.
 
@@ -46,24 +46,24 @@ class Merge:
         are appended during the merge will remain, so the writer lowers this value as it appends them.
         """
 
-    def advance(self, view: LogicalPackets, steps: int) -> bool:
-        """Run about `steps` steps in the view's write transaction. Return True if the merge is complete."""
-        self._view = view
+    def advance(self, packets: LogicalPackets, steps: int) -> bool:
+        """Run about `steps` steps in a write transaction. Return True if the merge is complete."""
+        self._packets = packets
         for steps_done in self._phases:
             steps -= steps_done
             if steps <= 0:
                 return False
-        view.extent.floor = self.floor_after_merge
+        packets.extent.floor = self.floor_after_merge
         return True
 
     def _run(self, first: int, end: int) -> Iterator[int]:
-        """Run the phases, yielding step counts. After each `yield`, `_view` may have a new transaction."""
+        """Run the phases, yielding step counts. After each `yield`, `_packets` may have a new transaction."""
         public_keys = _Sorter(KEY_BYTES)
         age_keys = _Sorter(AGE_KEY_BYTES)
         # One step is one row, so a batch of this size fits the smallest step budget of a transaction.
         for start in range(first, end, limits.RENEWAL_MERGE_MIN_STEPS):
             stop = min(end, start + limits.RENEWAL_MERGE_MIN_STEPS)
-            for row in filter(is_renewal, read_rows(self._view.txn, self._view.tables, start, stop)):
+            for row in filter(is_renewal, read_rows(self._packets.txn, self._packets.tables, start, stop)):
                 public_keys.add(row[:KEY_BYTES])
                 age_keys.add(replaced_age_key(row))
             yield stop - start
@@ -73,8 +73,8 @@ class Merge:
         for age_key in age_keys.distinct():
             # Check again that the entry is stale. The packet may since have been rewritten with the same
             # receive time, which makes its old age entry valid again.
-            if self._view.is_stale(age_key):
-                delete_stale_age(self._view, age_key)
+            if self._packets.is_stale(age_key):
+                delete_stale_age(self._packets, age_key)
             yield 1
         for start in range(first, end, limits.RENEWAL_MERGE_MIN_STEPS):
             stop = min(end, start + limits.RENEWAL_MERGE_MIN_STEPS)
@@ -82,25 +82,25 @@ class Merge:
             yield stop - start
 
     def _write_value(self, public_key: bytes) -> None:
-        view = self._view
-        stored = view.txn.get(public_key, db=view.tables["packets"])
+        packets = self._packets
+        stored = packets.txn.get(public_key, db=packets.tables["packets"])
         if stored is None:
             return
-        value = view.logical_value(public_key, stored)
+        value = packets.logical_value(public_key, stored)
         if value != stored:
-            view.txn.put(public_key, value, db=view.tables["packets"])
+            packets.txn.put(public_key, value, db=packets.tables["packets"])
 
     def _delete_rows(self, start: int, stop: int) -> None:
-        view = self._view
+        packets = self._packets
         for number in range(start, stop):
-            view.txn.delete(ROW_NUMBER.pack(number), db=view.tables[JOURNAL_TABLE])
-        view.extent.first = stop
+            packets.txn.delete(ROW_NUMBER.pack(number), db=packets.tables[JOURNAL_TABLE])
+        packets.extent.first = stop
 
 
-def delete_stale_age(view: LogicalPackets, age_key: bytes) -> None:
+def delete_stale_age(packets: LogicalPackets, age_key: bytes) -> None:
     """Delete a stale age entry if it still exists."""
-    if view.txn.delete(age_key, db=view.tables["packets_by_age"]):
-        view.extent.stale_age_count -= 1
+    if packets.txn.delete(age_key, db=packets.tables["packets_by_age"]):
+        packets.extent.stale_age_count -= 1
 
 
 class _Sorter:

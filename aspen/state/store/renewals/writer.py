@@ -12,9 +12,9 @@ from typing import Any
 
 from aspen import limits
 from aspen.errors import invariant
+from aspen.state.store.renewals.logical_packets import LogicalPackets, RenewalIndex
 from aspen.state.store.renewals.merge import Merge, delete_stale_age
 from aspen.state.store.renewals.rows import JOURNAL_TABLE, META_EXTENT, ROW_NUMBER, received_at, renewal_row
-from aspen.state.store.renewals.view import LogicalPackets, RenewalIndex
 from aspen.state.store.schema import SCHEMA, SCHEMA_WITH_RENEWALS, put_schema, read_schema
 
 
