@@ -79,7 +79,8 @@ test-nightly: $(VENV)/.installed-test $(VENV)/.test-programs build/clients/.inst
 lint: $(VENV)/.installed-test scripts/javascript/node_modules/.installed
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
-	$(BIN)/mypy
+	$(BIN)/python scripts/client_types.py build/types
+	$(BIN)/mypy $(foreach file,requests.py responses.py,--shadow-file aspen/client/$(file) build/types/$(file))
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/javascript/lint.py
 

@@ -7,6 +7,8 @@
 | docs/reference/configuration.md | The fields and docstrings of the configuration structs          |
 | docs/reference/python-api.md    | The signatures and docstrings of the public packages            |
 | aspen/client/sync.pyi           | The signatures of the asyncio classes that `sync.py` wraps      |
+| aspen/client/requests.py        | The request structs of the zone operations                      |
+| aspen/client/responses.py       | The response structs of the zone operations                     |
 
 In configuration.md and python-api.md, only the text between the `BEGIN` and `END` markers is replaced.
 """
@@ -31,6 +33,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
+import client_types
 import msgspec
 from manual_page import documented_commands
 from typer.testing import CliRunner
@@ -634,7 +637,7 @@ def _signature_block(name: str, function: Any, *, is_constructor: bool = False) 
 
 def _format_annotation(annotation: Any) -> str:
     """Return an annotation as it is written in the source, without module prefixes."""
-    return re.sub(r"\b[a-z_]+\.(?=[A-Z])", "", str(annotation))
+    return re.sub(r"\b[a-z_]+\.(?=[A-Z])", "", str(annotation)).replace("'", '"')
 
 
 def _format_value(value: Any, function: Any = None) -> str:
@@ -712,7 +715,7 @@ def _error_subclasses(error: type[Exception]) -> Iterator[type[Exception]]:
             yield from _error_subclasses(subclass)
 
 
-# --- type stubs for aspen.client.sync ---------------------------------------------------------
+# --- types for aspen.client -------------------------------------------------------------------
 
 SYNC_CLASSES: Final = (
     sync.SyncClient,
@@ -804,9 +807,17 @@ def _blocking_annotation(annotation: Any, function: Any, imports: Imports) -> An
     return _Verbatim(text)
 
 
-def _run_ruff(source: str, *arguments: str) -> str:
-    """Pipe the source of the stub file through a ruff command."""
-    options = ["--stdin-filename=sync.pyi", f"--config={DOCS.parent}/pyproject.toml"]
+def body_types() -> dict[Path, str]:
+    """Return the source of the modules that describe the bodies of the zone operations, by path."""
+    return {
+        SYNC_TYPES.with_name(name): _run_ruff(source, "format", file_name=name)
+        for name, source in client_types.modules().items()
+    }
+
+
+def _run_ruff(source: str, *arguments: str, file_name: str = SYNC_TYPES.name) -> str:
+    """Pipe the source of a generated file through a ruff command."""
+    options = [f"--stdin-filename={file_name}", f"--config={DOCS.parent}/pyproject.toml"]
     command = [sys.executable, "-m", "ruff", *arguments, *options, "-"]
     return subprocess.run(command, input=source, capture_output=True, text=True, check=True).stdout  # noqa: S603
 
@@ -817,6 +828,8 @@ def main() -> None:
     SETTINGS_PAGE.write_text(settings_page(SETTINGS_PAGE.read_text("utf-8")), "utf-8")
     PYTHON_PAGE.write_text(python_page(PYTHON_PAGE.read_text("utf-8")), "utf-8")
     SYNC_TYPES.write_text(sync_types(), "utf-8")
+    for path, source in body_types().items():
+        path.write_text(source, "utf-8")
 
 
 if __name__ == "__main__":

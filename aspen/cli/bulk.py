@@ -5,13 +5,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 from aspen.cli.command import argument, option
 from aspen.cli.common import json_text, printable
 from aspen.cli.dry_run import DryRunNodes
 from aspen.cli.failures import Exit
-from aspen.cli.findings import finding_as_warning, format_diagnostic, print_warnings
+from aspen.cli.findings import finding_as_warning, format_diagnostic, mistakes_of, print_warnings
 from aspen.cli.names import zone_argument
 from aspen.cli.ptr import Ptr, exit_if_ptr_failed, print_ptr_results
 from aspen.cli.table import pluralize
@@ -19,6 +19,7 @@ from aspen.errors import ClientError, InputError
 from aspen.limits import PASTE_BYTES
 
 if TYPE_CHECKING:
+    from aspen.client import responses
     from aspen.client.zones import NodeZones
 
 
@@ -42,7 +43,7 @@ def paste(
     except ClientError as error:
         if nodes.as_json or not error.mistakes:
             raise
-        lines = [format_diagnostic({**mistake, "file": file_name}) for mistake in error.mistakes]
+        lines = [format_diagnostic(mistake, file_name) for mistake in mistakes_of(error)]
         print("aspen: nothing was added:", *map(printable, lines), sep="\n  ", file=sys.stderr)
         raise SystemExit(Exit.FAILED) from None
     for note in result.get("notes", ()):
@@ -50,7 +51,7 @@ def paste(
     changed = f"{result['zone']} changed, serial {result['serial']}"
     nodes.show(result, changed if result["changed"] else "nothing to change")
     if not nodes.as_json:
-        print_warnings({**warning, "file": file_name} for warning in result.get("warnings", ()))
+        print_warnings(result.get("warnings", ()), file_name)
         print_ptr_results(result.get("ptr", ()), dry_run=nodes.dry_run)
     exit_if_ptr_failed(result.get("ptr", ()))
 
@@ -97,8 +98,8 @@ def replace_address(
     AAAA record has it.
     """
 
-    def send(*, dry_run: bool, expected: dict[str, str] | None = None) -> dict[str, Any]:
-        async def action(zones: NodeZones) -> dict[str, Any]:
+    def send(*, dry_run: bool, expected: dict[str, str] | None = None) -> responses.AddressReplaced:
+        async def action(zones: NodeZones) -> responses.AddressReplaced:
             return await zones.replace_address(
                 old, new, zones=zone or (), expected=expected, ptr=ptr, dry_run=dry_run
             )
@@ -127,7 +128,7 @@ def replace_address(
     exit_if_ptr_failed(report["ptr"])
 
 
-def _print_report(report: dict[str, Any], *, is_preview: bool, has_ptr: bool) -> None:
+def _print_report(report: responses.AddressReplaced, *, is_preview: bool, has_ptr: bool) -> None:
     for zone in report["zones"]:
         if zone["status"] == "ready":
             print(f"{zone['zone']}:", *_diff_lines(report, zone), sep="\n")
@@ -143,7 +144,7 @@ def _print_report(report: dict[str, Any], *, is_preview: bool, has_ptr: bool) ->
     if report["more_mentions"]:
         print("warning: more records mention the address", file=sys.stderr)
     if has_ptr:
-        offers = [
+        offers: list[responses.PtrOffer] = [
             {**offer, "status": "done"} if offer["status"] == "ready" else offer for offer in report["ptr"]
         ]
         print_ptr_results(offers, dry_run=is_preview)
@@ -154,21 +155,21 @@ def _print_report(report: dict[str, Any], *, is_preview: bool, has_ptr: bool) ->
         print("note: --ptr would change the PTR records too", file=sys.stderr)
 
 
-def _describe_mention(mention: dict[str, Any]) -> str:
+def _describe_mention(mention: responses.AddressMention) -> str:
     record = f"{mention['name']} {mention['type']} {mention['data']}"
     if mention["inherited"]:
         return f"{mention['zone']} inherits `{record}`: change it in the zone, or override it in the variant"
     return f"`{record}` has the address too, and is left as it is"
 
 
-def _diff_lines(report: dict[str, Any], zone: dict[str, Any]) -> Iterator[str]:
+def _diff_lines(report: responses.AddressReplaced, zone: responses.ZoneReplacement) -> Iterator[str]:
     for record in zone["records"]:
         start = f"{'; disabled: ' if record['disabled'] else ''}{record['name']} {record['ttl']} IN"
         yield f"-{start} {record['type']} {report['old']}"
         yield f"+{start} {record['type']} {report['new']}"
 
 
-def _summary(report: dict[str, Any], *, is_preview: bool) -> str:
+def _summary(report: responses.AddressReplaced, *, is_preview: bool) -> str:
     if not report["zones"]:
         has_inherited = any(mention["inherited"] for mention in report["mentions"])
         subject = "apart from inherited ones, no A or AAAA record" if has_inherited else "no A or AAAA record"

@@ -5,12 +5,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, cast
 
 from aspen.cli.command import option
 from aspen.cli.common import Addrs, Json, Nodes, Token, printable
 
 if TYPE_CHECKING:
+    from aspen.client import responses
     from aspen.client.calls import NodeCalls
     from aspen.client.zones import NodeZones
 
@@ -29,23 +30,28 @@ class DryRunNodes(Nodes):
     ) -> None:
         super().__init__(as_json, addr, token)
         self.dry_run = dry_run
-        self.diff: dict[str, Any] = {}
+        self._found: dict[str, Any] = {}
+
+    @property
+    def diff(self) -> responses.DryRun:
+        """The response to the last dry run. It is empty if there was none."""
+        return cast("responses.DryRun", self._found)
 
     def _zones(self, client: NodeCalls) -> NodeZones:
         from aspen.client.zones import DryRunZones
 
-        return DryRunZones(client, self.diff) if self.dry_run else super()._zones(client)
+        return DryRunZones(client, self._found) if self.dry_run else super()._zones(client)
 
     def show(self, document: Any, text: object) -> None:
         if self.dry_run:
             # Leave out `answer` and `check`, because the command has already received them as call results.
             diff = {key: value for key, value in self.diff.items() if key not in ("answer", "check")}
             document = {**document, "dry_run": diff}
-            text = partial(print_record_lines, _diff_lines(diff))
+            text = partial(print_record_lines, _diff_lines(self.diff))
         super().show(document, text)
 
 
-def _diff_lines(diff: dict[str, Any]) -> Iterator[str]:
+def _diff_lines(diff: responses.DryRun) -> Iterator[str]:
     for rrset in diff["rrsets"]:
         old = set(record_lines([rrset["before"]] if rrset["before"] else []))
         new = set(record_lines([rrset["after"]] if rrset["after"] else []))
@@ -69,7 +75,7 @@ def print_record_lines(lines: Iterable[str], *, with_comments: bool = False) -> 
         print(line, file=comment_file if is_comment(line) else sys.stdout)
 
 
-def record_lines(rrsets: Iterable[dict[str, Any]]) -> Iterator[str]:
+def record_lines(rrsets: Iterable[responses.UserRRset]) -> Iterator[str]:
     """Yield each record and comment of the given RRsets as a line in zone file format."""
     for rrset in rrsets:
         if rrset.get("state") == "hidden":

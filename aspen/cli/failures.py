@@ -32,8 +32,6 @@ EXIT_CODES: Final = (
     "5 a write was sent but its outcome is unknown, 6 a precondition failed (nothing was changed)."
 )
 _MAX_VALUE_CHARS: Final = 60
-_UNKNOWN_TO_NODE: Final = ("unknown field", "Invalid enum value")
-"""How a node rejects a field or an operation that was added after its version."""
 _EXIT_INTERRUPTED: Final = 130  # 128 + SIGINT, by shell convention
 
 
@@ -136,10 +134,13 @@ def _hint(error: AspenError) -> str:
             return "Pass the same -n everywhere. To change it, first let all holders and waiters finish."
         case ClientError(code="key_exists"):
             return "Add --replace to overwrite it."
-        case ClientError(code="bad_json") if any(phrase in str(error) for phrase in _UNKNOWN_TO_NODE):
-            return (
-                "The node probably runs an older version that lacks this feature: upgrade all members first."
-            )
+        case ClientError(status=400):
+            from aspen.client.calls import unknown_input  # Commands that send no request don't load this.
+
+            if unknown_input(error) is not None:
+                return (
+                    "The node probably runs an older version without this feature: upgrade all members first."
+                )
         case ClientError(code="certificate"):
             return "Aspen trusts the system CAs and those in the file named by SSL_CERT_FILE."
         case ClientError(code="no_right"):  # The token lacks a permission.

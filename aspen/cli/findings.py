@@ -5,11 +5,12 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Final, Literal, cast
 
 from aspen.errors import ClientError
 
 if TYPE_CHECKING:
+    from aspen.client import responses
     from aspen.client.zones import NodeZones
 
 Level = Literal["ok", "warning", "problem", "skipped"]
@@ -49,7 +50,7 @@ def format_counts(problems: int, warnings: int) -> str:
 
 async def lint_after_change(
     zones: NodeZones, zone: str, name: str | None = None, rrtype: str | None = None
-) -> list[dict[str, Any]]:
+) -> list[responses.ImportRemark]:
     """Lint a zone after a change, optionally only one name or one RRset.
 
     The findings are returned in the same format as the warnings of a zone import.
@@ -66,7 +67,7 @@ async def lint_after_change(
     ]
 
 
-def finding_as_warning(finding: dict[str, Any]) -> dict[str, Any]:
+def finding_as_warning(finding: responses.ZoneFinding) -> responses.ImportRemark:
     """Convert a finding of the zone check to the format of an import's warnings."""
     return {
         "line": 0,  # The finding doesn't come from a file.
@@ -76,18 +77,23 @@ def finding_as_warning(finding: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def print_warnings(warnings: Iterable[dict[str, Any]]) -> None:
+def mistakes_of(error: ClientError) -> list[responses.ImportRemark]:
+    """Return the errors in the records that a node has rejected."""
+    return cast("list[responses.ImportRemark]", list(error.mistakes))
+
+
+def print_warnings(warnings: Iterable[responses.ImportRemark], file: str = "") -> None:
     for diagnostic in warnings:
-        print("warning: " + format_diagnostic(diagnostic), file=sys.stderr)
+        print("warning: " + format_diagnostic(diagnostic, file), file=sys.stderr)
 
 
-def format_diagnostic(diagnostic: dict[str, Any]) -> str:
+def format_diagnostic(diagnostic: responses.ImportRemark, file: str = "") -> str:
     """Format an error or warning as `file:line: record: reason`, omitting the parts that it lacks."""
-    location = f"{diagnostic['file']}:{diagnostic['line']}: " if diagnostic["line"] else ""
+    location = f"{file}:{diagnostic['line']}: " if diagnostic["line"] else ""
     record = f"`{diagnostic['record']}`: " if diagnostic.get("record") else ""
-    return location + record + str(diagnostic["reason"])
+    return location + record + diagnostic["reason"]
 
 
-def accepts_unsigned_updates(zone: dict[str, Any]) -> bool:
+def accepts_unsigned_updates(zone: responses.ZoneDetails) -> bool:
     """Return True if the zone's status shows that it accepts unsigned updates from any address."""
     return any(finding["rule"] == "open-updates" for finding in zone.get("warnings", ()))

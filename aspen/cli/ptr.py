@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 from aspen.cli.command import option
 from aspen.cli.failures import Exit
 from aspen.errors import ClientError, ConfigError
 
 if TYPE_CHECKING:
+    from aspen.client import responses
     from aspen.client.zones import NodeZones
 
 Ptr = Annotated[
@@ -24,7 +25,7 @@ def check_ptr_applies(rrtype: str | None) -> None:
         raise ConfigError(f"--ptr applies to A and AAAA records, not to {rrtype}")
 
 
-def print_ptr_results(offers: Iterable[dict[str, Any]], *, dry_run: bool) -> None:
+def print_ptr_results(offers: Iterable[responses.PtrOffer], *, dry_run: bool) -> None:
     """Print each PTR change as a diff, and warn about those that weren't made."""
     for offer in offers:
         if offer["status"] != "done":
@@ -34,13 +35,14 @@ def print_ptr_results(offers: Iterable[dict[str, Any]], *, dry_run: bool) -> Non
             print(f"warning: {reason}", file=sys.stderr)
             continue
         print(f"{offer['zone']} {'would change' if dry_run else 'changed'}:")
-        for sign, hosts, others in (("-", "before", "after"), ("+", "after", "before")):
-            for host in offer[hosts]:
-                if host not in offer[others]:
+        before, after = offer["before"], offer["after"]
+        for sign, hosts, others in (("-", before, after), ("+", after, before)):
+            for host in hosts:
+                if host not in others:
                     print(f"{sign}{offer['name']} {offer['ttl']} IN PTR {host}")
 
 
-def exit_if_ptr_failed(offers: Iterable[dict[str, Any]]) -> None:
+def exit_if_ptr_failed(offers: Iterable[responses.PtrOffer]) -> None:
     if any(offer["status"] == "failed" for offer in offers):
         raise SystemExit(Exit.FAILED)
 

@@ -7,7 +7,7 @@ Each command receives a `Nodes` object, which holds the common options and sends
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 from aspen.cli import bulk
 from aspen.cli.command import Group, argument, option
@@ -31,6 +31,7 @@ from aspen.dns.zones.variant_name import split_view
 from aspen.errors import ClientNotFound, ConfigError
 
 if TYPE_CHECKING:
+    from aspen.client import requests, responses
     from aspen.client.zones import NodeZones
 
 app = Group("Show and change DNS records.", aliases={"add": ["set", "--add"]})
@@ -97,20 +98,21 @@ def set_records(
     inline_ttl, rrtype, data = _parse_record_arguments([rrtype, *data], nodes)
     if ptr:
         check_ptr_applies(rrtype)
-    change: dict[str, Any] = {
-        "op": "add" if add or disabled else "set",
-        "type": rrtype,
-        "ttl": inline_ttl if ttl is None else ttl,
-    }
-    if comments:
-        change["comments"] = _comment_objects(comments)
 
-    async def action(zones: NodeZones) -> tuple[dict[str, Any], list[dict[str, Any]]]:
+    async def action(zones: NodeZones) -> tuple[responses.RecordsChanged, list[responses.ImportRemark]]:
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         qualifier = _make_qualifier(nodes, zones, zone_name)
         qualified = [qualifier.qualify_data(rrtype, text) for text in data]
-        field = "disabled" if disabled else "data"
-        result = await zones.change(zone_name, [{**change, "name": owner, field: qualified}], ptr=ptr)
+        change: requests.Change = {
+            "op": "add" if add or disabled else "set",
+            "name": owner,
+            "type": rrtype,
+            "ttl": inline_ttl if ttl is None else ttl,
+        }
+        change["disabled" if disabled else "data"] = qualified
+        if comments:
+            change["comments"] = _comment_objects(comments)
+        result = await zones.change(zone_name, [change], ptr=ptr)
         warnings = [] if nodes.as_json else await lint_after_change(zones, zone_name, owner, rrtype)
         return result, warnings
 
@@ -119,7 +121,9 @@ def set_records(
     if not nodes.as_json:
         _print_alias_lookups(result.get("aliases", ()))
     # `_print_changed` has already printed the warnings in the result.
-    printed = {warning["reason"] for report in (result, nodes.diff) for warning in report.get("warnings", ())}
+    printed = {
+        warning["reason"] for warning in (*result.get("warnings", ()), *nodes.diff.get("warnings", ()))
+    }
     warnings = [warning for warning in warnings if warning["reason"] not in printed]
     print_warnings(warnings)
 
@@ -143,9 +147,9 @@ def delete(
     if ptr:
         check_ptr_applies(rrtype)
 
-    async def action(zones: NodeZones) -> tuple[dict[str, Any], str]:
+    async def action(zones: NodeZones) -> tuple[responses.RecordsChanged, str]:
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
-        change = {"op": "delete", "name": owner, "type": rrtype, "data": data or ()}
+        change: requests.Change = {"op": "delete", "name": owner, "type": rrtype, "data": data or ()}
         if rrtype is not None and data:
             change["data"] = await _qualify_stored_data(nodes, zones, zone_name, owner, rrtype, data)
         result = await zones.change(zone_name, [change], ptr=ptr)
@@ -169,9 +173,10 @@ def reset(nodes: DryRunNodes, name: Owner, rrtype: OnlyType = None, zone: Zone =
     if not any(split_view(text)[1] for text in (name, zone or name)):
         raise ConfigError(f"only a name in a view can be reset: write {with_view(name, 'VIEW')}")
 
-    async def action(zones: NodeZones) -> tuple[dict[str, Any], str]:
+    async def action(zones: NodeZones) -> tuple[responses.RecordsChanged, str]:
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
-        return await zones.change(zone_name, [{"op": "reset", "name": owner, "type": rrtype}]), owner
+        change: requests.Change = {"op": "reset", "name": owner, "type": rrtype}
+        return await zones.change(zone_name, [change]), owner
 
     result, owner = nodes.call_zones(action)
     _print_changed(result, nodes, f"{_describe_target(owner, rrtype)} follows the zone again")
@@ -194,16 +199,22 @@ def enable(
 
 
 def _switch_records(
-    op: str, nodes: DryRunNodes, name: str, words: list[str], zone: str | None, *, ptr: bool
+    op: Literal["disable", "enable"],
+    nodes: DryRunNodes,
+    name: str,
+    words: list[str],
+    zone: str | None,
+    *,
+    ptr: bool,
 ) -> None:
     _, rrtype, data = _parse_record_arguments(words, nodes)
     if ptr:
         check_ptr_applies(rrtype)
 
-    async def action(zones: NodeZones) -> dict[str, Any]:
+    async def action(zones: NodeZones) -> responses.RecordsChanged:
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         qualified = await _qualify_stored_data(nodes, zones, zone_name, owner, rrtype, data)
-        change = {"op": op, "name": owner, "type": rrtype, "data": qualified}
+        change: requests.Change = {"op": op, "name": owner, "type": rrtype, "data": qualified}
         return await zones.change(zone_name, [change], ptr=ptr)
 
     _print_changed(nodes.call_zones(action), nodes)
@@ -228,13 +239,12 @@ def comment(
         nodes.note(f"the arguments after {rrtype} are read as one comment: {printable(texts[0])}")
     comments = _comment_objects(texts or ())
 
-    async def action(zones: NodeZones) -> dict[str, Any]:
+    async def action(zones: NodeZones) -> responses.RecordsChanged:
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         if comments and not await zones.records(zone_name, owner, rrtype, inactive=True):
             nodes.note(f"{name} has no {rrtype} records")
-        return await zones.change(
-            zone_name, [{"op": "comment", "name": owner, "type": rrtype, "comments": comments}]
-        )
+        change: requests.Change = {"op": "comment", "name": owner, "type": rrtype, "comments": comments}
+        return await zones.change(zone_name, [change])
 
     _print_changed(nodes.call_zones(action), nodes)
 
@@ -250,7 +260,7 @@ def get(
 ) -> None:
     """Print the records of NAME, with comments and disabled records. Exits 3 if there are no records."""
 
-    async def action(zones: NodeZones) -> list[dict[str, Any]]:
+    async def action(zones: NodeZones) -> list[responses.UserRRset]:
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         records = await zones.records(zone_name, owner, rrtype, consistency, inactive=True)
         if not any(rrset["data"] or rrset.get("disabled") for rrset in records):
@@ -390,7 +400,7 @@ async def _qualify_stored_data(
     return [qualifier.qualify_data(rrtype, text) for text in data]
 
 
-def _comment_objects(texts: Iterable[str]) -> list[dict[str, str]]:
+def _comment_objects(texts: Iterable[str]) -> list[requests.Comment]:
     """Convert comments to their form in the API. An empty text stands for no comment."""
     return [{"content": text} for text in texts if text]
 
@@ -409,7 +419,7 @@ def _describe_target(owner: str, rrtype: str | None) -> str:
     return owner if rrtype is None else f"{owner} {rrtype.upper()}"
 
 
-def _print_changed(result: dict[str, Any], output: DryRunNodes, effect_in_view: str = "") -> None:
+def _print_changed(result: responses.RecordsChanged, output: DryRunNodes, effect_in_view: str = "") -> None:
     """Print the result of a change. For a variant, `effect_in_view` replaces the number of records."""
     changed = f"{result['zone']} changed, serial {result['serial']}"
     _, view = split_view(result["zone"])
@@ -429,7 +439,7 @@ def _print_changed(result: dict[str, Any], output: DryRunNodes, effect_in_view: 
     exit_if_ptr_failed(ptr_offers)
 
 
-def _print_alias_lookups(lookups: Iterable[dict[str, Any]]) -> None:
+def _print_alias_lookups(lookups: Iterable[responses.AliasLookup]) -> None:
     """Print the addresses of external ALIAS targets. A target without any is among the lint warnings."""
     for lookup in lookups:
         if lookup["addresses"]:

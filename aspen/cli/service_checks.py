@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any, Literal, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple
 
 from aspen import limits
 from aspen.cli.command import argument, option
@@ -23,6 +23,7 @@ from aspen.dns.zones.variant_name import split_view
 from aspen.errors import AspenError, ClientError, InputError
 
 if TYPE_CHECKING:
+    from aspen.client import requests
     from aspen.client.calls import NodeCalls
     from aspen.client.services import Services
     from aspen.client.zones import NodeZones
@@ -36,7 +37,7 @@ class _NewAlias(NamedTuple):
 
     zone: str
     name: str
-    changes: list[dict[str, Any]]
+    changes: list[requests.Change]
     """The record changes that write it."""
     has_addresses: bool
     """True if the name has A or AAAA records, which it keeps until the leader has filled in the ALIAS."""
@@ -201,7 +202,7 @@ async def _plan_alias(name: str, preview: CheckWritten, client: NodeCalls) -> _N
     config = preview.config
     rrsets = {rrset["type"]: rrset["data"] for rrset in await zones.records(zone, owner)}
     cname = next(iter(rrsets.get("CNAME", ())), "")
-    changes: list[dict[str, Any]] = [{"op": "delete", "name": owner, "type": "CNAME"}] if cname else []
+    changes: list[requests.Change] = [{"op": "delete", "name": owner, "type": "CNAME"}] if cname else []
     changes.append(
         {"op": "set", "name": owner, "type": "ALIAS", "ttl": config.ttl_s, "data": [preview.names[0]]}
     )
@@ -213,7 +214,7 @@ async def _plan_alias(name: str, preview: CheckWritten, client: NodeCalls) -> _N
     return _NewAlias(zone, owner, changes, has_addresses=bool(current), cname=cname, dropped=dropped)
 
 
-async def _change_zone(zone: str, changes: list[dict[str, Any]], zones: NodeZones) -> None:
+async def _change_zone(zone: str, changes: list[requests.Change], zones: NodeZones) -> None:
     await zones.change(zone, changes)
 
 
@@ -397,19 +398,19 @@ def _name_in_view(alias: ServiceAlias | _NewAlias) -> str:
     return with_view(alias.name, view)
 
 
-def _replace_alias(alias: ServiceAlias, addresses: Sequence[str], ttl_s: int) -> list[dict[str, Any]]:
+def _replace_alias(alias: ServiceAlias, addresses: Sequence[str], ttl_s: int) -> list[requests.Change]:
     """Return the record changes that replace an ALIAS with A and AAAA records."""
-    deletion = {"op": "delete", "name": alias.name, "type": "ALIAS"}
+    deletion: requests.Change = {"op": "delete", "name": alias.name, "type": "ALIAS"}
     return [deletion, *_set_addresses(alias.name, addresses, ttl_s)]
 
 
-def _set_addresses(name: str, addresses: Sequence[str], ttl_s: int) -> list[dict[str, Any]]:
+def _set_addresses(name: str, addresses: Sequence[str], ttl_s: int) -> list[requests.Change]:
     """Return the record changes that give a name these addresses."""
     by_type = {
         "A": [address for address in addresses if ":" not in address],
         "AAAA": [address for address in addresses if ":" in address],
     }
-    changes: list[dict[str, Any]] = []
+    changes: list[requests.Change] = []
     for rrtype, data in by_type.items():
         if data:
             served = data[: limits.ALIAS_SERVICE_ADDRESSES]

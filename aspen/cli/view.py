@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, print_table, warn
 from aspen.cli.names import view_argument, with_view
+
+if TYPE_CHECKING:
+    from aspen.client import responses
 
 app = Group(
     "Manage views for split-horizon DNS.\n\n"
@@ -81,16 +84,16 @@ def _split(values: list[str] | None) -> list[str] | None:
     return None if values is None else " ".join(values).replace(",", " ").split()
 
 
-def _key_names(view: dict[str, Any]) -> list[str]:
+def _key_names(view: responses.ViewDetails) -> list[str]:
     return [key.removesuffix(".") for key in view["keys"]]
 
 
-def _client_lists(view: dict[str, Any]) -> dict[str, str]:
+def _client_lists(view: responses.ViewDetails) -> dict[str, str]:
     lists = {"networks": view["networks"], "keys": _key_names(view), "secondaries": view["secondaries"]}
     return {title: ", ".join(entries) or "–" for title, entries in lists.items()}
 
 
-def _describe_clients(view: dict[str, Any]) -> str:
+def _describe_clients(view: responses.ViewDetails) -> str:
     clients = [
         *view["networks"],
         *(f"key {key}" for key in _key_names(view)),

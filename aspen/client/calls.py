@@ -11,8 +11,8 @@ import logging
 import os
 import re
 from collections.abc import AsyncGenerator, AsyncIterable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 from urllib.parse import quote, urlsplit
 
 import msgspec
@@ -35,6 +35,8 @@ from aspen.operations.folders import FolderChanged, FolderPreview
 
 if TYPE_CHECKING:
     from yarl import URL
+
+    from aspen.client import requests, responses
 
 log = logging.getLogger("aspen.client")
 
@@ -72,6 +74,8 @@ _SUB_PATH: Final = re.compile(r"(/(?!\.\.?(/|$))([\w.~+@:=-]|%[0-9A-F]{2})+)*", 
 _OWN_PATH: Final = re.compile(r"/(ui|v1|pkarr|dns-query)$")
 # The reasons with which a node answers 404 for a route that it lacks. It may take the path for a pkarr key.
 _UNKNOWN_ROUTE: Final = ("no such route", "unknown path", "there is nothing at this path")
+# The reasons with which a node rejects a query parameter, a field or a field's value that it doesn't know.
+_UNKNOWN_INPUT: Final = r"(?:unknown parameter|unknown field|Invalid enum value) ['`]?([^'`\s]*)"
 # The error codes for operations that a node is too old for, by route. All others have the code `unsupported`.
 _TOO_OLD_CODES: Final = {
     **dict.fromkeys((bulk.PASTE.route, bulk.COPY.route, bulk.REPLACE_ADDRESS.route), "no_bulk_changes"),
@@ -177,7 +181,32 @@ def response_error(status: int, body: bytes, is_write: bool, path: str = "") -> 
     return errors.ClientError(status, code, reason, mistakes=details.mistakes)
 
 
-def too_old_error(base: object, missing: str, code: str, status: int = 0) -> errors.ClientError:
+# --- older nodes ------------------------------------------------------------------------------
+
+# Only this section knows how a node reveals that it lacks a route, a parameter or a field.
+
+
+def unknown_input(error: errors.ClientError) -> str | None:
+    """Return the parameter, field or value that the node rejected because it doesn't know it, if any."""
+    if error.code not in ("bad_query", "bad_json"):
+        return None
+    match = re.search(_UNKNOWN_INPUT, str(error))
+    return match[1] if match else None
+
+
+async def require_route(client: NodeCalls, operation: Operation, feature: str, code: str) -> None:
+    """Raise `ClientError` with `code` unless the node's OpenAPI document lists the operation's path.
+
+    This costs a request. It is for features that an older node would reject without a useful reason, or by
+    closing the connection in the middle of an upload.
+    """
+    with suppress(errors.ClientNotFound):
+        if operation.path.encode() in (await client.call("GET", "/openapi.json")).body:
+            return
+    raise _too_old_error(client.base, feature, code)
+
+
+def _too_old_error(base: object, missing: str, code: str, status: int = 0) -> errors.ClientError:
     """Return the exception for a node that lacks a feature. `missing` completes the message "… has no …"."""
     return errors.ClientError(
         status, code, f"the version at {base} has no {missing}: upgrade all members first"
@@ -190,12 +219,18 @@ def explaining_old_node(client: KvCalls, operation: Operation) -> Iterator[None]
     try:
         yield
     except errors.ClientError as error:
+        base = client.base if isinstance(client, NodeCalls) else "one of the addresses"
+        if operation is zones.CHANGE and unknown_input(error) == "ptr":
+            reason = f"the version at {base} can't change PTR records along with addresses"
+            raise errors.ClientError(0, "no_ptr", reason) from None
         # If an older node mistakes the path for the key of a pkarr packet, it may reject the method.
         if error.code != "method_not_allowed" and not str(error).startswith(_UNKNOWN_ROUTE):
             raise
-        base = client.base if isinstance(client, NodeCalls) else "one of the addresses"
         code = _TOO_OLD_CODES.get(operation.route, "unsupported")
-        raise too_old_error(base, f"`{operation.route}`", code, error.status) from None
+        raise _too_old_error(base, f"`{operation.route}`", code, error.status) from None
+
+
+# --- encoding and decoding --------------------------------------------------------------------
 
 
 def _json_object(body: bytes) -> Json:
@@ -813,9 +848,9 @@ class NodeCalls(KvCalls):
         """Return the node's health report. This doesn't raise if the node is unhealthy."""
         return (await self.request("GET", admin.HEALTH.path, accept=(503,))).read(dict[str, Any])
 
-    async def tsig_keys(self) -> list[dict[str, Any]]:
+    async def tsig_keys(self) -> list[responses.TsigKeyDetails]:
         """Return the name and algorithm of each TSIG key."""
-        return list((await self.perform(zones.TSIG_KEYS, Json))["keys"])
+        return cast("responses.TsigKeyList", await self.perform(zones.TSIG_KEYS, Json))["keys"]
 
     async def tsig_key_put(
         self,
@@ -826,7 +861,7 @@ class NodeCalls(KvCalls):
         replace: bool = False,
         only: Sequence[str] = (),
         allow_short_secret: bool = False,
-    ) -> dict[str, Any]:
+    ) -> responses.KeyAdded:
         """Add a TSIG key.
 
         `secret` is in base64. If it is None, the node generates a secret and returns it. `only` restricts the
@@ -835,26 +870,28 @@ class NodeCalls(KvCalls):
 
         Raises `ClientError` with status 409 if the key already exists and `replace` is false.
         """
-        body: dict[str, Any] = {"algorithm": algorithm}
+        body: requests.TsigKeyInput = {"algorithm": algorithm}
         if only:
             body["only"] = list(only)
         if secret is not None:
             body["secret"] = secret
         if allow_short_secret:
             body["allow_short_secret"] = True
-        return await self.perform(
+        response = await self.perform(
             zones.ADD_TSIG_KEY, Json, _strip_final_dot(name), replace=replace, body=body
         )
+        return cast("responses.KeyAdded", response)
 
     async def tsig_key_matches(self, name: str, algorithm: str, secret: str) -> bool:
         """Return True if a TSIG key has this algorithm and base64 secret. Raises `ClientNotFound`."""
-        body = {"algorithm": algorithm, "secret": secret}
+        body: requests.KeyCandidate = {"algorithm": algorithm, "secret": secret}
         response = await self.perform(zones.VERIFY_TSIG_KEY, Json, _strip_final_dot(name), body=body)
-        return bool(response["matches"])
+        return cast("responses.KeyVerified", response)["matches"]
 
-    async def tsig_key_delete(self, name: str) -> dict[str, Any]:
+    async def tsig_key_delete(self, name: str) -> responses.KeyRemoved:
         """Delete a TSIG key. Raises `ClientNotFound` if it doesn't exist."""
-        return await self.perform(zones.REMOVE_TSIG_KEY, Json, _strip_final_dot(name))
+        response = await self.perform(zones.REMOVE_TSIG_KEY, Json, _strip_final_dot(name))
+        return cast("responses.KeyRemoved", response)
 
     async def tokens(self) -> list[dict[str, Any]]:
         """Return the scoped API tokens, without their secrets."""

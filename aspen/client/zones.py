@@ -13,12 +13,20 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import aclosing, suppress
-from typing import Any, Final, NamedTuple
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, cast
 
 import msgspec
 
-from aspen.client.calls import Json, NodeCalls, build_path, build_query, explaining_old_node, too_old_error
+from aspen.client.calls import (
+    Json,
+    NodeCalls,
+    build_path,
+    build_query,
+    explaining_old_node,
+    require_route,
+    unknown_input,
+)
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown
 from aspen.limits import (
     CLIENT_IDLE_TIMEOUT_MS,
@@ -28,6 +36,9 @@ from aspen.limits import (
     ZONE_CHECK_MS,
 )
 from aspen.operations import Operation, bulk, reverse, views, zones
+
+if TYPE_CHECKING:
+    from aspen.client import requests, responses
 
 _VIEW_SUFFIX: Final = re.compile(r"(?<!\\)\.\.[\w-]+\.?$")
 _REJECTED_STATUSES: Final = (400, 404, 422)
@@ -39,15 +50,18 @@ class ViewAnswer(NamedTuple):
 
     response: bytes
     """The DNS response in wire format."""
-    views: list[dict[str, str]]
+    views: list[responses.MatchedView]
     """The client's views in order of precedence, each with its name in `view` and the matching `network`."""
 
 
 class NodeZones:
     """Manages zones and their records through an open `NodeClient`.
 
-    Arguments and results are the JSON objects of the HTTP API. Failures raise subclasses of `ClientError`:
-    `ClientNotFound` if the zone doesn't exist, and status 422 with code `rule_broken` for invalid records.
+    Arguments and results are the JSON objects of the HTTP API, as plain dictionaries. The `TypedDict`s in
+    `aspen.client.requests` and `aspen.client.responses` describe them. An older node omits newer fields.
+
+    Failures raise subclasses of `ClientError`: `ClientNotFound` if the zone doesn't exist, and status 422
+    with code `rule_broken` for invalid records.
 
     In the methods for records, imports, exports and history, the zone name `example.com..internal` selects
     the zone's variant for the view `internal`. A node that is too old for views causes the code `no_views`.
@@ -58,7 +72,7 @@ class NodeZones:
         self._has_views = False
         """True once the node is known to support views."""
 
-    async def _call(self, operation: Operation, *zone: str, **options: Any) -> dict[str, Any]:
+    async def _call(self, operation: Operation, *zone: str, **options: Any) -> Any:
         """Send an operation. `zone` is empty for operations that have no zone name in their path."""
         try:
             return await self._client.perform(operation, Json, *zone, **options)
@@ -67,57 +81,59 @@ class NodeZones:
                 await self._require_views()
             raise
 
-    async def _has_route(self, operation: Operation) -> bool:
-        """Return True if the node's OpenAPI document lists the operation's path."""
-        with suppress(ClientNotFound):
-            return operation.path.encode() in (await self._client.call("GET", "/openapi.json")).body
-        return False
-
     async def _require_views(self) -> None:
-        self._has_views = self._has_views or await self._has_route(views.VIEWS)
         if not self._has_views:
-            raise too_old_error(self._client.base, "views", "no_views")
+            await require_route(self._client, views.VIEWS, "views", "no_views")
+            self._has_views = True
 
-    async def list_all(self, consistency: str = "consistent") -> list[dict[str, Any]]:
+    async def list_all(self, consistency: str = "consistent") -> list[responses.ZoneDetails]:
         """Return all zones, sorted by name."""
         return [zone async for page in self.pages(consistency) for zone in page]
 
     async def pages(
         self, consistency: str = "consistent", *, after: str = ""
-    ) -> AsyncIterator[list[dict[str, Any]]]:
+    ) -> AsyncIterator[list[responses.ZoneDetails]]:
         """Yield pages of zones, sorted by name and starting after the zone `after`."""
-        async for page in self._pages(zones.LIST, "zones", after=after, consistency=consistency):
-            yield page
+        while True:
+            page: responses.ZoneList = await self._call(
+                zones.LIST, after=after or None, consistency=consistency
+            )
+            yield page["zones"]
+            if not (page["more"] and page["zones"]):
+                return
+            after = page["zones"][-1]["name"]
 
     async def find_zone(self, name: str, consistency: str = "consistent") -> str:
         """Return the zone that contains an absolute name. Raises `ClientNotFound` if there is none."""
-        page = await self._call(zones.LIST, for_=name, consistency=consistency)
+        page: responses.ZoneList = await self._call(zones.LIST, for_=name, consistency=consistency)
         if not page["zones"]:
             raise ClientNotFound(404, "no_such_zone", f"{name} is in none of the zones")
-        return str(page["zones"][0]["name"])
+        return page["zones"][0]["name"]
 
-    async def create(self, new: Mapping[str, Any]) -> dict[str, Any]:
+    async def create(self, new: Mapping[str, Any]) -> responses.ZoneDetails:
         """Create a primary zone. `new` is the request body of `POST /v1/zones`."""
         return await self._call(zones.CREATE, body=new)
 
-    async def default_nameservers(self, wanted: Iterable[str] | None = None) -> dict[str, Any]:
+    async def default_nameservers(self, wanted: Iterable[str] | None = None) -> responses.Defaults:
         """Return the default name servers. If `wanted` is given, first make it the new list of defaults.
 
         The defaults apply to zones that are created through the PowerDNS API without name servers.
         """
         if wanted is None:
             return await self._call(zones.DEFAULTS)
-        return await self._call(zones.SET_DEFAULTS, body={"nameservers": [*wanted]})
+        body: requests.Defaults = {"nameservers": [*wanted]}
+        return await self._call(zones.SET_DEFAULTS, body=body)
 
-    async def show(self, zone: str, consistency: str = "consistent") -> dict[str, Any]:
+    async def show(self, zone: str, consistency: str = "consistent") -> responses.ZoneDetails:
         """Return a zone's serial, record count and settings."""
         return await self._call(zones.SHOW, zone, consistency=consistency)
 
-    async def configure(self, zone: str, settings: Mapping[str, Any]) -> dict[str, Any]:
+    async def configure(self, zone: str, settings: Mapping[str, Any]) -> responses.ZoneDetails:
         """Change the given settings of a zone."""
-        return await self._call(zones.CONFIGURE, zone, body={"settings": settings})
+        body: requests.SettingsChange = {"settings": settings}
+        return await self._call(zones.CONFIGURE, zone, body=body)
 
-    async def delete(self, zone: str) -> dict[str, Any]:
+    async def delete(self, zone: str) -> responses.ZoneChanged:
         """Delete a zone and all of its records."""
         return await self._call(zones.DELETE, zone)
 
@@ -129,7 +145,7 @@ class NodeZones:
         consistency: str = "consistent",
         *,
         inactive: bool = False,
-    ) -> list[dict[str, Any]]:
+    ) -> list[responses.UserRRset]:
         """Return a zone's RRsets in canonical order, optionally filtered by owner name and type.
 
         With `inactive`, the result includes RRsets that have only comments or disabled records.
@@ -146,7 +162,7 @@ class NodeZones:
         after: str = "",
         names: int | None = None,
         inactive: bool = False,
-    ) -> AsyncIterator[list[dict[str, Any]]]:
+    ) -> AsyncIterator[list[responses.UserRRset]]:
         """Yield pages of a zone's RRsets in canonical order, starting after the owner name `after`.
 
         `names` limits the number of owner names per page. For `inactive`, see `records`.
@@ -156,19 +172,24 @@ class NodeZones:
             yield page
 
     async def _record_pages(
-        self, zone: str, inactive: bool, **query: Any
-    ) -> AsyncIterator[list[dict[str, Any]]]:
-        try:
-            async for page in self._pages(zones.RECORDS, "records", zone, inactive=inactive, **query):
-                yield page
-        except ClientError as error:
-            # An older node rejects the parameter. Its cluster can't have any inactive RRsets.
-            if not (error.code == "bad_query" and "'inactive'" in str(error)):
-                raise
-            async for page in self._pages(zones.RECORDS, "records", zone, **query):
-                yield page
+        self, zone: str, inactive: bool, after: str = "", **query: Any
+    ) -> AsyncIterator[list[responses.UserRRset]]:
+        while True:
+            try:
+                page: responses.RecordList = await self._call(
+                    zones.RECORDS, zone, after=after or None, inactive=inactive, **query
+                )
+            except ClientError as error:
+                if not (inactive and unknown_input(error) == "inactive"):
+                    raise
+                inactive = False  # The cluster of such an old node can't have any inactive RRsets.
+                continue
+            yield page["records"]
+            if not (page["more"] and page["records"]):
+                return
+            after = page["records"][-1]["name"]
 
-    async def differences(self, variant: str, consistency: str = "consistent") -> list[dict[str, Any]]:
+    async def differences(self, variant: str, consistency: str = "consistent") -> list[responses.UserRRset]:
         """Return the RRsets that a variant such as `example.com..internal` overrides, adds or hides.
 
         Each has a `state`, which is `inherited` if only its comments or disabled records differ. The zone's
@@ -180,37 +201,32 @@ class NodeZones:
 
     async def change(
         self, zone: str, changes: Iterable[Mapping[str, Any]], *, ptr: bool = False
-    ) -> dict[str, Any]:
+    ) -> responses.RecordsChanged:
         """Apply a list of record changes atomically. See `POST /v1/zones/{zone}/records` for their format.
 
         With `ptr`, the PTR records of the addresses are changed afterwards. The result's field `ptr` says
         what became of each.
         """
-        body: Json = {"changes": [_with_old_field_name(change) for change in changes]}
+        renamed = [_with_old_field_name(change) for change in changes]
+        body: requests.RecordChanges = {"changes": cast("list[requests.Change]", renamed)}
         if ptr:
             body["ptr"] = True
-        try:
-            return await self._call(zones.CHANGE, zone, body=body)
-        except ClientError as error:
-            if error.code == "bad_json" and "unknown field `ptr`" in str(error):
-                reason = f"the version at {self._client.base} can't change PTR records along with addresses"
-                raise ClientError(0, "no_ptr", reason) from None
-            raise
+        return await self._call(zones.CHANGE, zone, body=body)
 
-    async def reverse_zones(self, network: str, consistency: str = "consistent") -> dict[str, Any]:
+    async def reverse_zones(self, network: str, consistency: str = "consistent") -> responses.ReverseZones:
         """Return the reverse `zones` of a network or an address, and those that are `missing`."""
         return await self._call(reverse.FIND_REVERSE_ZONES, network=network, consistency=consistency)
 
     async def create_reverse_zones(
         self, network: str, nameservers: Iterable[str], **fields: Any
-    ) -> dict[str, Any]:
+    ) -> responses.ReverseZonesCreated:
         """Create the missing reverse zones of a network. `fields` may be `responsible` and `settings`."""
-        body = {"network": network, "nameservers": [*nameservers], **fields}
-        return await self._call(reverse.CREATE_REVERSE_ZONES, body=body)
+        body: requests.NewReverseZones = {"network": network, "nameservers": [*nameservers]}
+        return await self._call(reverse.CREATE_REVERSE_ZONES, body={**body, **fields})
 
     async def paste(
         self, zone: str, text: str | bytes, *, replace: bool = False, ptr: bool = False
-    ) -> dict[str, Any]:
+    ) -> responses.Pasted:
         """Add the records in a text to a zone atomically. `ClientError.mistakes` lists any invalid lines.
 
         With `replace`, they replace the records that have the same name and type. With `ptr`, the PTR records
@@ -219,7 +235,7 @@ class NodeZones:
         body = text.encode() if isinstance(text, str) else text
         return await self._call_signing(bulk.PASTE, zone, body=body, replace=replace, ptr=ptr)
 
-    async def copy(self, source: str, zone: str, *, keep_targets: bool = False) -> dict[str, Any]:
+    async def copy(self, source: str, zone: str, *, keep_targets: bool = False) -> responses.ZoneImported:
         """Create `zone` with the records of `source`.
 
         Records that point to a name of the source point to its copy, unless `keep_targets` is set.
@@ -236,16 +252,23 @@ class NodeZones:
         expected: Mapping[str, str] | None = None,
         ptr: bool = False,
         dry_run: bool = False,
-    ) -> dict[str, Any]:
+    ) -> responses.AddressReplaced:
         """Replace an address in the A or AAAA records of the given zones, or of all zones.
 
         Each zone changes independently, so check `complete` in the result. To change only what a dry run has
         reported, pass its zones and their `digest` as `expected`. With `ptr`, the PTR records follow.
         """
         operation = bulk.DRY_RUNS[bulk.REPLACE_ADDRESS] if dry_run else bulk.REPLACE_ADDRESS
-        body = {"old": old, "new": new, "zones": list(zones), "expected": expected, "ptr": ptr}
+        body: requests.AddressChange = {
+            "old": old,
+            "new": new,
+            "zones": list(zones),
+            "expected": expected,
+            "ptr": ptr,
+        }
         timeout_ms = REPLACE_ADDRESS_MS + CLIENT_REQUEST_MS
-        return await self._client.perform(operation, Json, body=body, timeout_ms=timeout_ms)
+        response = await self._client.perform(operation, Json, body=body, timeout_ms=timeout_ms)
+        return cast("responses.AddressReplaced", response)
 
     async def import_zone(
         self,
@@ -256,7 +279,7 @@ class NodeZones:
         drop_dnssec: bool = False,
         presigned: bool = False,
         disabled: bool = False,
-    ) -> dict[str, Any]:
+    ) -> responses.ZoneImported:
         """Import a zone file, which `pieces` yields in chunks.
 
         With `disabled` and `replace=False`, the new zone isn't served until `configure` enables it.
@@ -296,7 +319,7 @@ class NodeZones:
         replace: bool = True,
         drop_dnssec: bool = False,
         presigned: bool = False,
-    ) -> dict[str, Any]:
+    ) -> responses.ZoneImported:
         """Import a zone once by zone transfer from `primary`, given as `ADDRESS[:PORT][#TSIG_KEY]`."""
         query = build_query(
             zones.IMPORT, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, from_=primary
@@ -305,41 +328,46 @@ class NodeZones:
 
     async def make_secondary(
         self, zone: str, primaries: Iterable[str], *, replace: bool = False
-    ) -> dict[str, Any]:
+    ) -> responses.ZoneDetails:
         """Make the zone a secondary zone of the given primaries, or change its primaries.
 
         For a new secondary zone, this returns after the first zone transfer. Set `replace` to allow replacing
         an existing primary zone.
         """
-        body = msgspec.json.encode({"primaries": list(primaries), "replace": replace})
-        return await self._import(zones.MAKE_SECONDARY, zone, {}, body, _nothing_uploaded)
+        body: requests.Primaries = {"primaries": list(primaries), "replace": replace}
+        return await self._import(
+            zones.MAKE_SECONDARY, zone, {}, msgspec.json.encode(body), _nothing_uploaded
+        )
 
-    async def retransfer(self, zone: str) -> dict[str, Any]:
+    async def retransfer(self, zone: str) -> responses.ZoneDetails:
         """Transfer a secondary zone in full, even if its primary has the same or a lower serial."""
         return await self._import(zones.RETRANSFER, zone, {}, None, _nothing_uploaded)
 
-    async def consume_catalog(self, zone: str, primaries: Iterable[str] = ()) -> dict[str, Any]:
+    async def consume_catalog(self, zone: str, primaries: Iterable[str] = ()) -> responses.ZoneDetails:
         """Serve the zones that another server's catalog zone lists, or change the catalog's primaries.
 
         This returns once the catalog has been transferred. Its members follow in the background, and `show`
         reports the progress in the field `consumer`.
         """
-        body = msgspec.json.encode({"primaries": list(primaries)})
-        return await self._import(zones.CONSUME_CATALOG, zone, {}, body, _nothing_uploaded)
+        body: requests.CatalogPrimaries = {"primaries": list(primaries)}
+        return await self._import(
+            zones.CONSUME_CATALOG, zone, {}, msgspec.json.encode(body), _nothing_uploaded
+        )
 
-    async def confirm_removals(self, zone: str) -> dict[str, Any]:
+    async def confirm_removals(self, zone: str) -> responses.ZoneDetails:
         """Allow the deletion of the zones that are held after leaving a consumed catalog."""
         return await self._call(zones.CONFIRM_REMOVALS, zone)
 
-    async def stop_consuming(self, zone: str) -> dict[str, Any]:
+    async def stop_consuming(self, zone: str) -> responses.ZoneDetails:
         """Stop consuming a catalog zone. It and its members remain as secondary zones."""
         return await self._call(zones.STOP_CONSUMING, zone)
 
-    async def create_catalog(self, zone: str, settings: Mapping[str, Any]) -> dict[str, Any]:
+    async def create_catalog(self, zone: str, settings: Mapping[str, Any]) -> responses.ZoneDetails:
         """Create a catalog zone, from which secondary servers learn about all other zones."""
-        return await self._call(zones.CATALOG, zone, body={"settings": settings})
+        body: requests.SettingsChange = {"settings": settings}
+        return await self._call(zones.CATALOG, zone, body=body)
 
-    async def promote(self, zone: str) -> dict[str, Any]:
+    async def promote(self, zone: str) -> responses.ZoneDetails:
         """Turn a secondary zone into a primary zone, keeping its current records."""
         return await self._call(zones.PROMOTE_SECONDARY, zone)
 
@@ -350,7 +378,7 @@ class NodeZones:
         query: dict[str, str | bytes],
         body: bytes | AsyncIterable[bytes] | None,
         bytes_sent: Callable[[], int],
-    ) -> dict[str, Any]:
+    ) -> Any:
         """Send a long-running request, and wait for the response as long as the import makes progress."""
         import asyncio  # This import is slow, and the other methods don't need it.
 
@@ -360,7 +388,7 @@ class NodeZones:
         request = asyncio.ensure_future(
             self._client.request(operation.method, path, query, body=body, timeout_ms=0)  # no timeout
         )
-        previous_progress: tuple[int, list[Any]] | None = None
+        previous_progress: tuple[int, list[responses.ImportProgress]] | None = None
         try:
             while True:
                 done, _ = await asyncio.wait({request}, timeout=CLIENT_IDLE_TIMEOUT_MS / 1_000)
@@ -386,9 +414,9 @@ class NodeZones:
         """
         return max((running["records"] for running in await self._running_imports(zone)), default=0)
 
-    async def _running_imports(self, zone: str) -> list[Any]:
-        imports: list[Any] = (await self._call(zones.IMPORTS, zone))["imports"]
-        return imports
+    async def _running_imports(self, zone: str) -> list[responses.ImportProgress]:
+        response: responses.ImportList = await self._call(zones.IMPORTS, zone)
+        return response["imports"]
 
     async def export(self, zone: str, consistency: str = "consistent", *, differences: bool = False) -> bytes:
         """Return the zone as a zone file. With `differences`, a variant omits the records it inherits."""
@@ -416,7 +444,7 @@ class NodeZones:
         *,
         signatures: bool = True,
         address: str | None = None,
-    ) -> dict[str, Any]:
+    ) -> responses.ZoneChecked:
         """Check a zone, or a single name in it, and return the errors and lint warnings.
 
         With `address`, this checks the variant that a client at that address sees. Otherwise the result names
@@ -428,7 +456,7 @@ class NodeZones:
         timeout_ms = ZONE_CHECK_MS + CLIENT_REQUEST_MS
         return await self._call(zones.CHECK, zone, timeout_ms=timeout_ms, **query)
 
-    async def history(self, zone: str, consistency: str = "consistent", **query: Any) -> dict[str, Any]:
+    async def history(self, zone: str, consistency: str = "consistent", **query: Any) -> responses.ChangeList:
         """Return one page of the zone's change history, newest first.
 
         Page through it with `limit` and `before` (a change number), or pass `serial` to get a single change.
@@ -439,65 +467,73 @@ class NodeZones:
 
     async def undo(
         self, zone: str, serial: int | None = None, *, number: int | None = None, since: bool = False
-    ) -> dict[str, Any]:
+    ) -> responses.Undone:
         """Undo the change with the given serial or number, or the latest change if neither is given.
 
         With `since=True`, all later changes are undone as well.
         """
-        body = {"serial": serial, "number": number, "since": since}
+        body: requests.Undo = {"serial": serial, "number": number, "since": since}
         return await self._call_signing(zones.UNDO, zone, body=body)
 
-    async def dnssec(self, zone: str) -> dict[str, Any]:
+    async def dnssec(self, zone: str) -> responses.SigningStatus:
         """Return the zone's DNSSEC status, including its keys and any rollover in progress."""
         return await self._call_signing(zones.DNSSEC, zone)
 
-    async def secure(self, zone: str, policy: Mapping[str, Any] | None = None) -> dict[str, Any]:
+    async def secure(self, zone: str, policy: Mapping[str, Any] | None = None) -> responses.SigningStatus:
         """Enable DNSSEC and return once the whole zone is signed. `policy` sets key types and lifetimes."""
-        return await self._call_signing(zones.SECURE, zone, body={"policy": policy or {}})
+        return await self._signing_step(zone, {"policy": cast("requests.PolicyChange", policy or {})})
 
-    async def roll_over(self, zone: str, role: str = "csk") -> dict[str, Any]:
+    async def roll_over(
+        self, zone: str, role: Literal["csk", "ksk", "zsk"] = "csk"
+    ) -> responses.SigningStatus:
         """Start a key rollover. `role` is `ksk`, `zsk`, or `csk` for all keys."""
-        return await self._call_signing(zones.SECURE, zone, body={"step": "rollover", "role": role})
+        return await self._signing_step(zone, {"step": "rollover", "role": role})
 
-    async def check_parent(self, zone: str) -> dict[str, Any]:
+    async def check_parent(self, zone: str) -> responses.SigningStatus:
         """Query the parent zone now instead of at the next scheduled check, and return the DNSSEC status."""
         # All versions accept `look`, the step's original name.
-        return await self._call_signing(zones.SECURE, zone, body={"step": "look"})
+        return await self._signing_step(zone, {"step": "look"})
 
-    async def ds_seen(self, zone: str) -> dict[str, Any]:
+    async def ds_seen(self, zone: str) -> responses.SigningStatus:
         """Confirm that the parent zone has the new key's DS record, so that the rollover can continue."""
-        return await self._call_signing(zones.SECURE, zone, body={"step": "ds-seen"})
+        return await self._signing_step(zone, {"step": "ds-seen"})
 
-    async def key_seen(self, zone: str) -> dict[str, Any]:
+    async def key_seen(self, zone: str) -> responses.SigningStatus:
         """Confirm that the zone's other providers publish the new key, so that the rollover can continue."""
-        return await self._call_signing(zones.SECURE, zone, body={"step": "key-seen"})
+        return await self._signing_step(zone, {"step": "key-seen"})
 
-    async def unsecure(self, zone: str, *, force: bool = False) -> dict[str, Any]:
+    async def unsecure(self, zone: str, *, force: bool = False) -> responses.SigningStatus:
         """Disable DNSSEC once validators no longer expect signatures, or immediately with `force`."""
         return await self._call_signing(zones.UNSECURE, zone, force=force)
 
-    async def signing_keys(self, zone: str, *, private: bool = False) -> list[dict[str, Any]]:
+    async def signing_keys(self, zone: str, *, private: bool = False) -> list[responses.SigningKeyDetails]:
         """Return the zone's DNSSEC keys. With `private`, they include the private keys."""
-        response = await self._call(zones.SIGNING_KEYS, zone, private=private)
-        return list(response["keys"])
+        response: responses.KeyList = await self._call(zones.SIGNING_KEYS, zone, private=private)
+        return response["keys"]
 
-    async def import_signing_keys(self, zone: str, keys: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    async def import_signing_keys(
+        self, zone: str, keys: Iterable[Mapping[str, Any]]
+    ) -> list[responses.SigningKeyDetails]:
         """Call `import_dnssec_keys`, and return only the keys."""
         response = await self.import_dnssec_keys(zone, keys)
-        return list(response["keys"])
+        return response["keys"]
 
-    async def import_dnssec_keys(self, zone: str, keys: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
+    async def import_dnssec_keys(
+        self, zone: str, keys: Iterable[Mapping[str, Any]]
+    ) -> responses.ImportedKeys:
         """Import DNSSEC keys from another server. They are used once the zone is signed.
 
         The result has the stored `keys`, and `warnings` if they differ from the zone's previous keys.
         """
-        return await self._call(zones.IMPORT_KEYS, zone, body={"keys": list(keys)})
+        body: requests.KeyImport = {"keys": cast("list[requests.ImportedKey]", list(keys))}
+        return await self._call(zones.IMPORT_KEYS, zone, body=body)
 
-    async def views(self) -> list[dict[str, Any]]:
+    async def views(self) -> list[responses.ViewDetails]:
         """Return all views, each with its clients and the `zones` that have a variant for it."""
-        return list((await self._call(views.VIEWS))["views"])
+        response: responses.ViewList = await self._call(views.VIEWS)
+        return response["views"]
 
-    async def view(self, name: str) -> dict[str, Any]:
+    async def view(self, name: str) -> responses.ViewDetails:
         """Return one view. Raises `ClientNotFound` if it doesn't exist."""
         return await self._call(views.VIEW, name)
 
@@ -508,24 +544,26 @@ class NodeZones:
         networks: Sequence[str] | None = None,
         keys: Sequence[str] | None = None,
         secondaries: Sequence[str] | None = None,
-    ) -> dict[str, Any]:
+    ) -> responses.ViewStored:
         """Create a view, or replace the given lists of an existing one. The result may have `warnings`.
 
         `networks` select the view for queries, `secondaries` for transfers and updates, and the TSIG `keys`
         for all three.
         """
-        lists = {"networks": networks, "keys": keys, "secondaries": secondaries}
+        lists: requests.ViewInput = {"networks": networks, "keys": keys, "secondaries": secondaries}
         body = {field: entries for field, entries in lists.items() if entries is not None}
         return await self._call(views.CHANGE_VIEW, name, body=body)
 
-    async def delete_view(self, name: str) -> dict[str, Any]:
+    async def delete_view(self, name: str) -> responses.ViewDeleted:
         """Delete a view. Raises `ClientError` with code `view_in_use` while a zone has a variant for it."""
         return await self._call(views.DELETE_VIEW, name)
 
     async def query_as(self, address: str | None, query: bytes, *, key: str | None = None) -> ViewAnswer:
         """Answer a DNS query in wire format as if it came from `address`, or were signed with `key`."""
         encoded = base64.urlsafe_b64encode(query).decode().rstrip("=")
-        result = await self._call(views.QUERY_AS, address=address, key=key, dns=encoded)
+        result: responses.QueryAnswered = await self._call(
+            views.QUERY_AS, address=address, key=key, dns=encoded
+        )
         return ViewAnswer(base64.b64decode(result["message"]), result["views"])
 
     # Aliases for backward compatibility.
@@ -535,20 +573,12 @@ class NodeZones:
     unfollow = promote
     look = check_parent
 
-    async def _call_signing(self, operation: Operation, zone: str, **options: Any) -> dict[str, Any]:
+    async def _call_signing(self, operation: Operation, zone: str, **options: Any) -> Any:
         """Send a request that may have to sign the whole zone, and therefore needs a longer timeout."""
         return await self._call(operation, zone, timeout_ms=DNSSEC_SIGN_MS + CLIENT_REQUEST_MS, **options)
 
-    async def _pages(
-        self, operation: Operation, field: str, *zone: str, after: str = "", **query: object
-    ) -> AsyncIterator[list[dict[str, Any]]]:
-        """Yield the list in `field` from each page of a paginated operation."""
-        while True:
-            page = await self._call(operation, *zone, after=after or None, **query)
-            yield page[field]
-            if not (page["more"] and page[field]):
-                return
-            after = page[field][-1]["name"]
+    async def _signing_step(self, zone: str, step: requests.SigningStep) -> responses.SigningStatus:
+        return await self._call_signing(zones.SECURE, zone, body=step)
 
 
 def _is_variant(name: str) -> bool:
@@ -588,28 +618,30 @@ class DryRunZones(NodeZones):
         super().__init__(client)
         self.found = found
 
-    async def _get_dry_run_variant(self, operation: Operation) -> Operation:
-        # Look for the route in the node's OpenAPI document first. An older node would reject the request
-        # without a useful reason, and might close the connection in the middle of an upload.
-        dry_run = (zones.DRY_RUNS | bulk.DRY_RUNS)[operation]
-        if await self._has_route(dry_run):
-            return dry_run
-        raise too_old_error(self._client.base, "dry runs", "no_dry_run")
+    @property
+    def report(self) -> responses.DryRun:
+        """`found`, with the type that it has after a change."""
+        return cast("responses.DryRun", self.found)
 
-    async def _call(self, operation: Operation, *zone: str, **options: Any) -> dict[str, Any]:
+    async def _get_dry_run_variant(self, operation: Operation) -> Operation:
+        dry_run = (zones.DRY_RUNS | bulk.DRY_RUNS)[operation]
+        await require_route(self._client, dry_run, "dry runs", "no_dry_run")
+        return dry_run
+
+    async def _call(self, operation: Operation, *zone: str, **options: Any) -> Any:
         if operation.method == "GET":
             return await super()._call(operation, *zone, **options)
         options["timeout_ms"] = ZONE_CHECK_MS + CLIENT_REQUEST_MS
         self.found |= await super()._call(await self._get_dry_run_variant(operation), *zone, **options)
-        return dict(self.found["answer"])
+        return dict(self.report["answer"])
 
-    async def _import(self, operation: Operation, *arguments: Any) -> dict[str, Any]:
+    async def _import(self, operation: Operation, *arguments: Any) -> Any:
         self.found |= await super()._import(await self._get_dry_run_variant(operation), *arguments)
-        return dict(self.found["answer"])
+        return dict(self.report["answer"])
 
-    async def replace_address(self, old: str, new: str, **options: Any) -> dict[str, Any]:
+    async def replace_address(self, old: str, new: str, **options: Any) -> responses.AddressReplaced:
         return await super().replace_address(old, new, **(options | {"dry_run": True}))
 
-    async def check(self, *_: Any, **__: Any) -> dict[str, Any]:
+    async def check(self, *_: Any, **__: Any) -> responses.ZoneChecked:
         """Return the check result that came with the last dry run, without sending a request."""
-        return dict(self.found["check"])
+        return self.report["check"].copy()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Collection, Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
@@ -28,6 +28,9 @@ from aspen.migrate.core.description import (
 )
 from aspen.migrate.report import KeyReport
 
+if TYPE_CHECKING:
+    from aspen.client import responses
+
 
 class KeyMover:
     """Moves the keys of one server, and then restricts its zones to the keys that were moved."""
@@ -36,16 +39,20 @@ class KeyMover:
         self._client = client
         self._server = server
         self._dry_run = dry_run
-        self._existing: dict[str, dict[str, Any]] = {}
+        self._existing: dict[str, responses.TsigKeyDetails] = {}
         self._moved: set[str] = set()
         self._barred_from_updates: set[str] = set()
 
-    async def move_all(self, cluster_zones: Mapping[str, Mapping[str, Any]]) -> list[KeyReport]:
+    async def move_all(self, cluster_zones: Mapping[str, responses.ZoneDetails]) -> list[KeyReport]:
         """Raises `ClientError` if the cluster is unavailable."""
         self._existing = {key["name"]: key for key in await self._client.tsig_keys()}
         migrated = {zone.name for zone in self._server.zones}
         other_zones = [zone for name, zone in cluster_zones.items() if name not in migrated]
-        used_elsewhere = {name for zone in other_zones for name in update_key_names(zone["settings"])}
+        used_elsewhere = {
+            name
+            for zone in other_zones
+            for name in update_key_names(zone["settings"]["update_keys"], zone["settings"]["update_acl"])
+        }
         used_elsewhere |= {name for name in self._existing if _has_self_rules_in(other_zones, name)}
         reports = []
         for name, key in sorted(self._server.keys.items()):
@@ -110,7 +117,7 @@ class KeyMover:
         return zone
 
 
-def _has_self_rules_in(zones: Collection[Mapping[str, Any]], key: str) -> bool:
+def _has_self_rules_in(zones: Collection[responses.ZoneDetails], key: str) -> bool:
     """Return True if the self rules of one of these zones of the cluster apply to a key."""
     return any(
         has_self_access(msgspec.convert(zone["settings"], ZoneSettings), name_from_text(zone["name"]), key)

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.migrate.core.description import ServerDescription
 from aspen.migrate.report import ViewReport
+
+if TYPE_CHECKING:
+    from aspen.client import responses
 
 _LISTS: Final = ("networks", "keys", "secondaries")
 
@@ -66,7 +69,7 @@ def _recording_failure(report: ViewReport) -> Iterator[None]:
 
 
 def _plan_update(
-    report: ViewReport, existing: Mapping[str, Any], migrated: Collection[str], *, may_replace: bool
+    report: ViewReport, existing: responses.ViewDetails, migrated: Collection[str], *, may_replace: bool
 ) -> None:
     """Report what changes in an existing view. Raises `InputError` if that would affect other zones."""
     old = {entry for name in _LISTS for entry in existing[name]}

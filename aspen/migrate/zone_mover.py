@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Collection, Iterable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from aspen.client import NodeClient
 from aspen.client.zones import DryRunZones, NodeZones
@@ -31,6 +31,9 @@ from aspen.migrate.core.differences import differing_rrsets
 from aspen.migrate.remote import RemoteServer
 from aspen.migrate.report import DnssecState, ZoneReport
 
+if TYPE_CHECKING:
+    from aspen.client import responses
+
 _KEPT_SETTINGS: Final = ("default_ttl_s", "consistency")
 """The zone settings that other servers don't have, and that a migration therefore leaves alone."""
 _PLACEHOLDER_NS: Final = "invalid."
@@ -38,9 +41,6 @@ _PLACEHOLDER: Final = (
     f"@ 0 SOA {_PLACEHOLDER_NS} {_PLACEHOLDER_NS} 1 3600 600 604800 0\n@ 0 NS {_PLACEHOLDER_NS}\n"
 )
 """The content of a private secondary zone while it is disabled and waits for its first transfer."""
-
-_Details = Mapping[str, Any]
-"""A zone as the HTTP API describes it."""
 
 
 @dataclass
@@ -67,7 +67,9 @@ class Migration:
 class ZoneMover:
     """Makes a zone in the cluster match its description, changing only what differs."""
 
-    def __init__(self, migration: Migration, zone: ZoneDescription, details: _Details | None) -> None:
+    def __init__(
+        self, migration: Migration, zone: ZoneDescription, details: responses.ZoneDetails | None
+    ) -> None:
         self._migration = migration
         self._zones = NodeZones(migration.client)
         self._zone = zone
@@ -75,8 +77,8 @@ class ZoneMover:
         self._details = details
         """The zone in the cluster, or None while it doesn't exist."""
         self._existed = details is not None
-        self._preview: dict[str, Any] = {}
-        """The result of the import's dry run, if there was one."""
+        self._preview_check: responses.ZoneChecked | None = None
+        """The zone check that came with the import's dry run, if there was one."""
         self._old_settings = self._current_settings()
         self._settings = self._old_settings | self._described_settings()
         self._report = ZoneReport(
@@ -123,12 +125,14 @@ class ZoneMover:
         if not names:
             return []
         if self._migration.dry_run:
-            check = self._preview.get("check") or {}
+            check = self._preview_check
         else:
             check = await self._zones.check(self._name, signatures=False)
+        if check is None:
+            return []
         return [
             f"the ALIAS at {finding['name']}: {finding['reason']}"
-            for finding in check.get("findings", ())
+            for finding in check["findings"]
             if finding["type"] == "ALIAS" and finding["name"] in names
         ]
 
@@ -223,8 +227,10 @@ class ZoneMover:
             # The zone is a copy of another server's, so nothing can be lost.
             is_same_copy = self._zone.presigned and not _primaries(details) and details["serial"] == serial
             return not is_same_copy
-        preview = self._preview
-        await self._import(DryRunZones(self._migration.client, preview), serial)
+        dry_run = DryRunZones(self._migration.client, {})
+        await self._import(dry_run, serial)
+        preview = dry_run.report
+        self._preview_check = preview.get("check")
         if details is None or not preview["rrsets"]:
             return details is None
         if await self._was_edited(self._name):
@@ -304,9 +310,9 @@ class ZoneMover:
                 await self._import_variant(self._zones, variant)
 
     async def _variant_differs(self, variant: ZoneDescription) -> bool:
-        preview: dict[str, Any] = {}
-        await self._import_variant(DryRunZones(self._migration.client, preview), variant)
-        return bool(preview["rrsets"])
+        dry_run = DryRunZones(self._migration.client, {})
+        await self._import_variant(dry_run, variant)
+        return bool(dry_run.report["rrsets"])
 
     async def _import_variant(self, zones: NodeZones, variant: ZoneDescription) -> None:
         serial = (await self._zones.show(self._name))["serial"]
@@ -316,7 +322,7 @@ class ZoneMover:
 
     def _current_settings(self) -> dict[str, Any]:
         # An older node omits the settings that it doesn't have.
-        return settings_to_json(ZoneSettings()) | (self._details["settings"] if self._details else {})
+        return settings_to_json(ZoneSettings()) | (dict(self._details["settings"]) if self._details else {})
 
     def _described_settings(self) -> dict[str, Any]:
         if self._zone.chosen_settings is not None:
@@ -384,7 +390,7 @@ def _dnssec_state(zone: ZoneDescription) -> DnssecState:
     return "presigned" if apex_rdatas(zone, RRSIG) else "unsigned"
 
 
-def _primaries(details: _Details) -> list[str]:
+def _primaries(details: responses.ZoneDetails) -> list[str]:
     status = details.get("follows")  # All versions send the status of a secondary zone in this field.
     return list(status["primaries"]) if status else []
 

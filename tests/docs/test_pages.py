@@ -33,6 +33,11 @@ def test_http_page_settings_page_and_sync_types_are_fresh():
     assert pages.sync_types() == pages.SYNC_TYPES.read_text("utf-8"), "run make pages"
 
 
+def test_request_and_response_types_are_fresh():
+    for path, source in pages.body_types().items():
+        assert source == path.read_text("utf-8"), "run make pages"
+
+
 def test_python_api_page_is_fresh():
     assert pages.python_page(DOCS[pages.PYTHON_PAGE]) == DOCS[pages.PYTHON_PAGE], "run make pages"
 

@@ -229,6 +229,26 @@ async def test_older_node_is_told_apart(run_client, call, reason):
     assert caught.value.code == "unsupported"
 
 
+@pytest.mark.parametrize(("field", "code"), [(b"ptr", "no_ptr"), (b"comments", "bad_json")])
+async def test_field_that_an_older_node_lacks_has_its_released_code(run_client, field, code):
+    body = b'{"error": "bad_json", "reason": "Object contains unknown field `%s`"}' % field
+    async with fake_node(http_response(400, body)) as node:
+        with pytest.raises(ClientError) as caught:
+            await run_client(node.address, lambda client: NodeZones(client).change("a.test", [], ptr=True))
+    assert caught.value.code == code
+
+
+async def test_records_are_listed_by_a_node_that_lacks_inactive_records():
+    rrsets = [{"name": "a.test."}, {"name": "b.a.test."}]
+
+    async def perform(*_, inactive, after, **__):
+        if inactive:
+            raise ClientError(400, "bad_query", "unknown parameter 'inactive' (known: after, name, type)")
+        return {"records": rrsets[1:] if after else rrsets[:1], "more": not after}
+
+    assert await NodeZones(SimpleNamespace(perform=perform)).records("a.test", inactive=True) == rrsets
+
+
 async def test_wrong_sub_path_is_not_a_missing_key(run_client):
     unknown = b'{"error": "not_found", "reason": "no such route"}'
     async with fake_node(http_response(404, unknown, "Connection: close\r\n")) as node:

@@ -6,7 +6,7 @@ import shutil
 import sys
 import tempfile
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, cast
 
 from aspen.cli import bulk
 from aspen.cli.command import Group, argument, option
@@ -48,6 +48,7 @@ from aspen.errors import ClientError, ConfigError
 from aspen.limits import ZONE_SHOWN_RECORDS, ZONE_TTL_DEFAULT_S
 
 if TYPE_CHECKING:
+    from aspen.client import requests, responses
     from aspen.client.zones import NodeZones
 
 app = Group(
@@ -118,11 +119,11 @@ def create(
     if "." in responsible:
         responsible = qualifier.qualify(responsible)
     default_ttl = settings.values.get("default_ttl_s", ZONE_TTL_DEFAULT_S)
-    rrsets = [
+    rrsets: list[requests.RecordSet] = [
         {"name": owner, "type": rrtype, "ttl": default_ttl if ttl is None else ttl, "data": [data]}
         for owner, ttl, rrtype, data in records
     ]
-    request: dict[str, Any] = {
+    request: requests.NewZone = {
         "name": name,
         "nameservers": servers,
         "responsible": responsible,
@@ -130,7 +131,7 @@ def create(
     }
     if negative_ttl is not None:  # Older nodes don't know the field.
         request["negative_ttl_s"] = negative_ttl
-    request["settings"] = settings.values
+    request["settings"] = cast("requests.ZoneSettings", settings.values)
     if other_names:
         _create_missing_zones(nodes, [name, *other_names], request)
         return
@@ -143,7 +144,7 @@ def create(
         print_warnings(warning for warning in warnings if warning["reason"] not in printed)
 
 
-def _create_missing_zones(nodes: DryRunNodes, names: list[str], request: dict[str, Any]) -> None:
+def _create_missing_zones(nodes: DryRunNodes, names: list[str], request: requests.NewZone) -> None:
     """Create zones that differ only in their names. One request for each also works with older nodes."""
     outcomes: dict[str, list[str]] = {"created": [], "existing": []}
 
@@ -244,7 +245,7 @@ def show(
 ) -> None:
     """Show a zone's settings and its first records. Exits 3 if the zone does not exist."""
 
-    async def action(zones: NodeZones) -> tuple[dict[str, Any], list[dict[str, Any]]]:
+    async def action(zones: NodeZones) -> tuple[responses.ZoneDetails, list[responses.UserRRset]]:
         zone = await zones.show(name, consistency)
         if nodes.as_json:
             return zone, []
@@ -350,7 +351,7 @@ def check(
     and overly permissive ACLs.
     """
 
-    def check_one(zone: str) -> dict[str, Any]:
+    def check_one(zone: str) -> responses.ZoneChecked:
         return nodes.call_zones(lambda zones: zones.check(zone, consistency, address=address))
 
     report = check_one(name)
@@ -366,7 +367,7 @@ def check(
         raise SystemExit(Exit.FAILED)
 
 
-def _print_check(report: dict[str, Any], address: str | None) -> None:
+def _print_check(report: responses.ZoneChecked, address: str | None) -> None:
     if checked_view := variants.describe_checked_view(report, address):
         print(checked_view)
     rows = [
@@ -387,7 +388,7 @@ app.add_group("key", tsig.app)
 app.add_group("dnssec-key", dnssec.key_app)
 
 
-def _row(zone: dict[str, Any]) -> tuple[str, str, str, str]:
+def _row(zone: responses.ZoneDetails) -> tuple[str, str, str, str]:
     notes = []
     if not zone["settings"]["enabled"]:
         notes.append("disabled")
@@ -396,7 +397,7 @@ def _row(zone: dict[str, Any]) -> tuple[str, str, str, str]:
     if accepts_unsigned_updates(zone):
         notes.append("open to unsigned updates")
     notes += [f"variant {view}" for view in zone.get("variants", ())]
-    if "consumer" in zone:
+    if zone.get("consumer"):
         notes.append("consumed catalog")
     if "member_of" in zone:
         notes.append(f"member of {zone['member_of']}")
@@ -406,7 +407,7 @@ def _row(zone: dict[str, Any]) -> tuple[str, str, str, str]:
     return zone["name"], str(zone["serial"]), str(zone["records"]), ", ".join(notes)
 
 
-def _print_created(zone: dict[str, Any], output: Output, given: ZoneSettings) -> None:
+def _print_created(zone: responses.ZoneDetails, output: Output, given: ZoneSettings) -> None:
     """Confirm a new zone. A terminal shows only the settings that were given, and a pipe gets them all."""
     heading = f"created {zone['name']}"
     if output.as_json or not sys.stdout.isatty():
@@ -425,14 +426,17 @@ def _format_setting(value: object) -> str:
     return str(value).lower()
 
 
-def _print_zone(zone: dict[str, Any], output: Output, heading: str = "") -> None:
+def _print_zone(zone: responses.ZoneDetails, output: Output, heading: str = "") -> None:
     if output.as_json:
         print_json(zone)
         return
     if heading:
         print(heading)
-    # Only `signed` may be missing and needs `lower`, which prints it as `true` or `false`.
-    rows = [(name, str(zone.get(name, False)).lower()) for name in ("serial", "records", "signed")]
+    rows = [
+        ("serial", str(zone["serial"])),
+        ("records", str(zone["records"])),
+        ("signed", _format_setting(zone.get("signed", False))),
+    ]
     if secondary_status := zone.get("follows"):
         rows += secondary_rows(secondary_status).items()
         rows += expiry_rows(zone)
@@ -450,7 +454,7 @@ def _print_zone(zone: dict[str, Any], output: Output, heading: str = "") -> None
     _print_zone_warnings(zone)
 
 
-def _print_zone_warnings(zone: dict[str, Any]) -> None:
+def _print_zone_warnings(zone: responses.ZoneDetails) -> None:
     for warning in zone.get("warnings", ()):
         print(f"warning: zone {zone['name']}: {warning['reason']}", file=sys.stderr)
     for key in zone.get("missing_keys", ()):

@@ -7,7 +7,7 @@ import re
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, Any, Final, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, print_json, print_table
@@ -16,7 +16,10 @@ from aspen.cli.failures import Exit
 from aspen.cli.zone.options import Name
 from aspen.errors import InputError
 
-_ALGORITHM_NUMBERS: Final = {"ecdsap256sha256": 13, "ed25519": 15}
+if TYPE_CHECKING:
+    from aspen.client import requests, responses
+
+_ALGORITHM_NUMBERS: Final[dict[str, Literal[13, 15]]] = {"ecdsap256sha256": 13, "ed25519": 15}
 _RSA_ALGORITHM_NUMBERS: Final = {"rsasha256": 8, "rsasha512": 10}
 _BIND_FILE_NAME: Final = re.compile(r"K(.*\.)\+\d{3}\+\d{5}\.private")
 """Matches `K<zone>+<algorithm>+<key tag>.private`. Group 1 is the zone, with percent escapes."""
@@ -63,7 +66,7 @@ def secure(
 
     Run the command again to change the signing policy. This starts a key rollover if one is needed.
     """
-    options = {
+    options: requests.PolicyChange = {
         "algorithm": None if algorithm is None else _ALGORITHM_NUMBERS[algorithm],
         "single_type_signing": single_type_signing,
         "ksk_lifetime_s": None if ksk_lifetime is None else days_to_seconds(ksk_lifetime),
@@ -147,7 +150,7 @@ def unsecure(
 COMMANDS: Final[tuple[Callable[..., None], ...]] = (secure, dnssec, ds, rollover, ds_seen, key_seen, unsecure)
 
 
-def _show_status(nodes: Nodes, status: dict[str, Any]) -> None:
+def _show_status(nodes: Nodes, status: responses.SigningStatus) -> None:
     def print_text() -> None:
         print(status["next"])
         if status["signed"]:
@@ -159,8 +162,9 @@ def _show_status(nodes: Nodes, status: dict[str, Any]) -> None:
     nodes.show(status, print_text)
 
 
-def _key_row(key: dict[str, Any]) -> tuple[str, str]:
-    states = [state for state in ("published", "signs") if key[state]]
+def _key_row(key: responses.KeyStatus) -> tuple[str, str]:
+    flags = {"published": key["published"], "signs": key["signs"]}
+    states = [state for state, is_set in flags.items() if is_set]
     return key["role"], ", ".join([f"{key['tag']} of algorithm {key['algorithm']}", *states])
 
 
@@ -250,7 +254,7 @@ def export(
     nodes.show({"files": written}, "\n".join(written) or "the zone has no keys")
 
 
-def _write_key_files(directory: Path, name: str, key: dict[str, Any]) -> str:
+def _write_key_files(directory: Path, name: str, key: responses.SigningKeyDetails) -> str:
     import base64
 
     from aspen.dns.dnssec.key_files import private_file
@@ -270,7 +274,7 @@ def _write_key_files(directory: Path, name: str, key: dict[str, Any]) -> str:
     return str(private)
 
 
-def _show_keys(nodes: Nodes, result: dict[str, Any]) -> None:
+def _show_keys(nodes: Nodes, result: responses.KeyList) -> None:
     keys = result["keys"]
     rows = [(str(key["tag"]), str(key["algorithm"]), key["role"], key["dnskey"]) for key in keys]
     nodes.show_table(result, ("tag", "algorithm", "role", "dnskey"), rows)

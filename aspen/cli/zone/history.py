@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import sys
 import time
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 from aspen.cli.command import argument, option
 from aspen.cli.common import Consistency, Nodes, printable
@@ -22,6 +22,9 @@ from aspen.cli.table import truncate_on_terminal
 from aspen.cli.zone.options import Name
 from aspen.errors import AspenError, ClientNotFound, ConfigError
 from aspen.limits import HISTORY_PAGE, HISTORY_ROW_CHARS
+
+if TYPE_CHECKING:
+    from aspen.client import requests, responses
 
 Serial = Annotated[int | None, argument("[SERIAL]", "SOA serial of the change.", min=0, max=2**32 - 1)]
 Number = Annotated[
@@ -52,8 +55,8 @@ def log(
             )
         nodes.show(found, lambda: print_record_lines(_describe_change(found["changes"][0])))
         return
-    changes: list[dict[str, Any]] = []
-    page: dict[str, Any] = {"more": True}
+    changes: list[responses.ChangeDetails] = []
+    page: responses.ChangeList = {"zone": name, "changes": [], "more": True}
     while page["more"] and len(changes) < limit:
         query = {"serial": serial, "limit": min(limit - len(changes), HISTORY_PAGE)}
         query["before"] = changes[-1]["number"] if changes else None
@@ -86,7 +89,7 @@ def undo(
     touched the same name and type. Exits 3 if the zone or change does not exist.
     """
     _check_selection(serial, number)
-    selector: dict[str, Any] = {"serial": serial, "number": number, "since": since}
+    selector: requests.Undo = {"serial": serial, "number": number, "since": since}
     if serial is None and number is None and not (yes or nodes.dry_run):
         changes = nodes.call_zones(lambda zones: zones.history(name, limit=1))["changes"]
         if not changes:
@@ -121,18 +124,18 @@ def _check_selection(serial: int | None, number: int | None) -> None:
         raise ConfigError("select a change either by SERIAL or by --number")
 
 
-def _has_own_serial(change: dict[str, Any]) -> bool:
+def _has_own_serial(change: responses.ChangeDetails) -> bool:
     """Return False for a change of only comments or disabled records, which repeats the previous serial."""
     return change["kind"] != "changed" or any(
         rrset["data"] or rrset.get("state") == "hidden" for rrset in (*change["removed"], *change["added"])
     )
 
 
-def _format_time(change: dict[str, Any]) -> str:
+def _format_time(change: responses.ChangeDetails) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(change["at_ms"] // 1_000))
 
 
-def _diff_lines(removed: list[dict[str, Any]], added: list[dict[str, Any]]) -> list[str]:
+def _diff_lines(removed: list[responses.UserRRset], added: list[responses.UserRRset]) -> list[str]:
     old = list(record_lines(removed))
     new = list(record_lines(added))
     unchanged = set(old) & set(new)  # Both sides list all comments and disabled records of a changed RRset.
@@ -142,7 +145,7 @@ def _diff_lines(removed: list[dict[str, Any]], added: list[dict[str, Any]]) -> l
     ]
 
 
-def _zone_event(change: dict[str, Any]) -> str:
+def _zone_event(change: responses.ChangeDetails) -> str:
     """Describe a change to the zone as a whole, such as its creation. Return "" for a change of records."""
     if change["kind"] == "changed":
         return ""
@@ -150,7 +153,7 @@ def _zone_event(change: dict[str, Any]) -> str:
     return f"{change['kind']} with {records}"
 
 
-def _summary(change: dict[str, Any]) -> str:
+def _summary(change: responses.ChangeDetails) -> str:
     lines = _diff_lines(change["removed"], change["added"])
     if not _has_own_serial(change):
         lines.insert(0, f"number {change['number']}")
@@ -159,7 +162,7 @@ def _summary(change: dict[str, Any]) -> str:
     return _zone_event(change) or truncate_on_terminal(", ".join(lines), HISTORY_ROW_CHARS)
 
 
-def _describe_change(change: dict[str, Any]) -> list[str]:
+def _describe_change(change: responses.ChangeDetails) -> list[str]:
     author = printable(change["by"])
     head = f"serial {change['serial']}, {_format_time(change)} UTC, by {author} ({change['way']})"
     if zone_event := _zone_event(change):

@@ -1,8 +1,6 @@
 """The command that loads a zone from a file or from another server.
 
 `aspen zone import` uploads a zone file with its includes, or has the node transfer the zone once.
-
-If the node rejects a zone, the result of the import has the field `mistakes`, which lists the errors.
 """
 
 from __future__ import annotations
@@ -10,16 +8,17 @@ from __future__ import annotations
 import shutil
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Annotated, Any
+from typing import IO, TYPE_CHECKING, Annotated, Any, NamedTuple, NotRequired, TypeVar, cast
 
 from aspen.cli.command import argument, option
-from aspen.cli.common import Nodes, json_text, progress
+from aspen.cli.common import Nodes, Output, json_text, progress
 from aspen.cli.dry_run import DryRunNodes
 from aspen.cli.failures import Exit
-from aspen.cli.findings import format_diagnostic, lint_after_change, print_warnings
+from aspen.cli.findings import format_diagnostic, lint_after_change, mistakes_of, print_warnings
+from aspen.cli.table import pluralize
 from aspen.cli.zone.includes import IncludeExpander
 from aspen.cli.zone.options import Name
 from aspen.cli.zone.variants import IMPORT_SCOPES
@@ -27,7 +26,15 @@ from aspen.errors import ClientError, InputError
 from aspen.limits import CLIENT_PROGRESS_MS, ZONE_AUTO_CHECK_RECORDS
 
 if TYPE_CHECKING:
+    from aspen.client import responses
     from aspen.client.zones import NodeZones
+
+    class _Diagnostic(responses.ImportRemark):
+        file: NotRequired[str]
+        """The file that `line` refers to."""
+
+
+T = TypeVar("T")
 
 _LINT_RULE = "doubt"
 """The `rule` that the API reports for input that is valid but probably not what the user meant."""
@@ -78,15 +85,17 @@ def import_zone(
     """
     options = {"replace": replace is not False, "drop_dnssec": drop_dnssec, "presigned": presigned}
     if source is not None and file is None:
-        result = _import_with_confirmation(
-            nodes, name, replace, lambda zones: zones.transfer(name, source, **options)
-        )
+        with reporting_rejection(nodes):
+            result = _import_with_confirmation(
+                nodes, name, replace, lambda zones: zones.transfer(name, source, **options)
+            )
         _show_import(nodes, result)
         return
     if file is None or source is not None:
         raise InputError("specify either FILE or --from")
     with _open_seekable(file) as (stream, line_count):
         expander = IncludeExpander(file, include or ())
+        upload = _Upload(file, expander)
 
         async def read_chunks() -> AsyncIterator[bytes]:
             stream.seek(0)  # This may be a retry on another node, or follow a dry run.
@@ -94,27 +103,44 @@ def import_zone(
             for chunk in expander.read_chunks(stream):
                 yield chunk
 
-        result = _import_with_confirmation(
-            nodes, name, replace, lambda zones: zones.import_zone(name, read_chunks(), **options), line_count
-        )
-    # The node's line numbers refer to the uploaded text, in which includes are inlined. Map them back to the
-    # original files.
-    for diagnostic in (*result.get("mistakes", ()), *result.get("warnings", ())):
-        if diagnostic["line"]:
-            diagnostic["reason"] = expander.include_errors.get(diagnostic["line"], diagnostic["reason"])
-            path, diagnostic["line"] = expander.locate(diagnostic["line"])
+        with reporting_rejection(nodes, upload):
+            result = _import_with_confirmation(
+                nodes,
+                name,
+                replace,
+                lambda zones: zones.import_zone(name, read_chunks(), **options),
+                line_count,
+            )
+    _show_import(nodes, result, upload)
+
+
+class _Upload(NamedTuple):
+    """A zone file, and the expander through which it was read."""
+
+    file: Path
+    expander: IncludeExpander
+
+    def warnings(self) -> list[_Diagnostic]:
+        """Return the warnings that the node can't give, because it doesn't see the original files."""
+        reasons = []
+        if self.expander.has_octal_star:
+            reasons.append(
+                r"Route 53 exports `*` as the octal escape `\052`, but escapes in a zone file are decimal, "
+                "so it was read as `4`: write `*` for a Route 53 wildcard"
+            )
+        reasons += _companion_warnings(self.file)
+        return [{"line": 0, "reason": reason, "rule": _LINT_RULE} for reason in reasons]
+
+
+def _located(remarks: Iterable[responses.ImportRemark], upload: _Upload | None) -> Iterator[_Diagnostic]:
+    """Map line numbers in the uploaded text, in which includes are inlined, back to the original files."""
+    for remark in remarks:
+        diagnostic = cast("_Diagnostic", remark.copy())
+        if upload is not None and remark["line"]:
+            diagnostic["reason"] = upload.expander.include_errors.get(remark["line"], remark["reason"])
+            path, diagnostic["line"] = upload.expander.locate(remark["line"])
             diagnostic["file"] = str(path)
-    if expander.has_octal_star:
-        reason = (
-            r"Route 53 exports `*` as the octal escape `\052`, but escapes in a zone file are decimal, so it "
-            "was read as `4`: write `*` for a Route 53 wildcard"
-        )
-        result.setdefault("warnings", []).append({"line": 0, "reason": reason, "rule": _LINT_RULE})
-    for reason in _companion_warnings(file):
-        result.setdefault("warnings", []).append({"line": 0, "reason": reason, "rule": _LINT_RULE})
-    if "mistakes" in result:
-        result["reason"] = format_diagnostic(result["mistakes"][0])
-    _show_import(nodes, result)
+        yield diagnostic
 
 
 def _companion_warnings(file: Path) -> Iterator[str]:
@@ -135,16 +161,16 @@ def _import_with_confirmation(
     nodes: DryRunNodes,
     name: str,
     replace: bool | None,
-    send: Callable[[NodeZones], Coroutine[Any, Any, dict[str, Any]]],
+    send: Callable[[NodeZones], Coroutine[Any, Any, responses.ZoneImported]],
     line_count: int | None = None,
-) -> dict[str, Any]:
+) -> responses.ZoneImported:
     """Run the import by calling `send`.
 
     `replace` is None if the user passed neither --replace nor --no-replace. In that case, first do a dry run,
     and ask for confirmation if many records would be lost.
     """
 
-    def run(target: Nodes) -> dict[str, Any]:
+    def run(target: Nodes) -> responses.ZoneImported:
         return target.call_zones_async(lambda zones: with_progress(zones, name, send(zones), line_count))
 
     if replace is not None or nodes.dry_run:
@@ -152,9 +178,7 @@ def _import_with_confirmation(
     trial = DryRunNodes(dry_run=True, as_json=nodes.as_json, addr=nodes.addrs, token=nodes.token)
     try:
         nodes.call_zones(lambda zones: zones.show(name))  # Raises `no_such_zone` for a new zone.
-        trial_result = run(trial)
-        if "mistakes" in trial_result:
-            return trial_result
+        run(trial)
     except ClientError as error:
         if error.code == "no_such_zone":
             return run(nodes)
@@ -177,12 +201,13 @@ def _import_with_confirmation(
     return run(nodes)
 
 
-def _show_import(nodes: Nodes, result: dict[str, Any]) -> None:
+def _show_import(nodes: Nodes, result: responses.ZoneImported, upload: _Upload | None = None) -> None:
     """Print the result of an import, together with lint warnings."""
-    exit_if_rejected(result, nodes.as_json)
     # Linting a large zone takes too long, so only its apex (`@`) is checked. None means the whole zone.
     lint_name = None if result["changed"] <= ZONE_AUTO_CHECK_RECORDS else "@"
-    warnings = result.get("warnings", [])
+    warnings = list(_located(result.get("warnings", ()), upload))
+    if upload is not None:
+        warnings += upload.warnings()
     # Skip lint findings about a name or RRset that the import has already warned about.
     already_warned: set[str] = set()
     for warning in warnings:
@@ -190,10 +215,11 @@ def _show_import(nodes: Nodes, result: dict[str, Any]) -> None:
             owner, _ttl, _class, rrtype = fields[:4]
             already_warned.update((owner, f"{owner} {rrtype}"))
     findings = nodes.call_zones(lambda zones: lint_after_change(zones, result["zone"], lint_name))
-    warnings += [finding for finding in findings if finding["record"] not in already_warned]
+    warnings += [finding for finding in _located(findings, upload) if finding["record"] not in already_warned]
     if warnings:
-        result["warnings"] = warnings
-    print_warnings(warnings)
+        result["warnings"] = list(warnings)
+    for warning in warnings:
+        print_warnings([warning], warning.get("file", ""))
     nodes.show(
         result, f"imported {result['changed']} records into {result['zone']}, serial {result['serial']}"
     )
@@ -201,19 +227,26 @@ def _show_import(nodes: Nodes, result: dict[str, Any]) -> None:
         print(IMPORT_SCOPES[result["scope"]])
 
 
-def exit_if_rejected(result: dict[str, Any], as_json: bool) -> None:
-    """If the node rejected the zone, print its errors and exit."""
-    if "mistakes" not in result:
-        return
-    if as_json:
-        print(json_text(result), file=sys.stderr)
-        raise SystemExit(Exit.FAILED)
-    count = len(result["mistakes"])
-    noun = "errors" if count > 1 else "error"
-    print(f"aspen: nothing was imported: {count} {noun}", file=sys.stderr)
-    for error in result["mistakes"]:
-        print("  " + format_diagnostic(error), file=sys.stderr)
-    raise SystemExit(Exit.FAILED)
+@contextmanager
+def reporting_rejection(output: Output, upload: _Upload | None = None) -> Iterator[None]:
+    """If the node rejects the zone that the block imports, print its errors and exit."""
+    try:
+        yield
+    except ClientError as error:
+        if not error.mistakes:
+            raise
+        mistakes = list(_located(mistakes_of(error), upload))
+        lines = [format_diagnostic(mistake, mistake.get("file", "")) for mistake in mistakes]
+        if output.as_json:
+            reason = str(error) if upload is None else lines[0]
+            document = {"mistakes": mistakes, "error": error.code, "reason": reason}
+            if upload is not None and (warnings := upload.warnings()):
+                document["warnings"] = warnings
+            print(json_text(document), file=sys.stderr)
+        else:
+            heading = f"aspen: nothing was imported: {pluralize(len(lines), 'error')}"
+            print(heading, *lines, sep="\n  ", file=sys.stderr)
+        raise SystemExit(Exit.FAILED) from None
 
 
 @contextmanager
@@ -232,8 +265,8 @@ def _open_seekable(file: Path) -> Iterator[tuple[IO[bytes], int]]:
 
 
 async def with_progress(
-    zones: NodeZones, name: str, importing: Coroutine[Any, Any, dict[str, Any]], line_count: int | None = None
-) -> dict[str, Any]:
+    zones: NodeZones, name: str, importing: Coroutine[Any, Any, T], line_count: int | None = None
+) -> T:
     """Wait for an import while showing its progress. `line_count` estimates the number of records."""
     import asyncio
 
@@ -250,9 +283,4 @@ async def with_progress(
                 increment = records - shown_records
                 advance(increment, records)
                 shown_records = records
-    try:
-        return await import_task
-    except ClientError as error:
-        if not error.mistakes:
-            raise
-        return {"mistakes": error.mistakes, "error": error.code, "reason": str(error)}
+    return await import_task

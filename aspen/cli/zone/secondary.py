@@ -5,24 +5,21 @@ from __future__ import annotations
 import sys
 import time
 from datetime import timedelta
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 from aspen.cli.command import option
 from aspen.cli.common import Nodes
 from aspen.cli.dry_run import DryRunNodes
-from aspen.cli.zone.importing import exit_if_rejected, with_progress
+from aspen.cli.zone.importing import reporting_rejection, with_progress
 from aspen.cli.zone.options import Name
 from aspen.errors import InputError
+
+if TYPE_CHECKING:
+    from aspen.client import responses
 
 _PRIMARY_HELP = (
     "Primary of the catalog and its members: ADDRESS[:PORT][#KEY], where KEY is a TSIG key. Repeatable."
 )
-_MEMBER_COUNTS = {
-    "pending": "pending",
-    "failed": "failed",
-    "clashes": "clashing",
-    "detached": "detached",
-}
 
 
 def secondary(
@@ -42,12 +39,13 @@ def secondary(
     the zone is already a secondary zone, the command replaces its primaries. To replace its records too, run
     `aspen zone retransfer` afterwards.
     """
-    result = nodes.call_zones_async(
-        lambda zones: with_progress(zones, name, zones.make_secondary(name, primary, replace=replace))
-    )
-    exit_if_rejected(result, nodes.as_json)
+    with reporting_rejection(nodes):
+        result = nodes.call_zones_async(
+            lambda zones: with_progress(zones, name, zones.make_secondary(name, primary, replace=replace))
+        )
     nodes.show(result, f"{result['name']} is a secondary of {', '.join(primary)}, serial {result['serial']}")
-    error = (result.get("follows") or {}).get("error")
+    status = result.get("follows")
+    error = status["error"] if status else ""
     if error and not nodes.as_json:
         print(f"warning: the last refresh failed, and is being retried: {error}", file=sys.stderr)
 
@@ -63,8 +61,8 @@ def retransfer(nodes: DryRunNodes, name: Name) -> None:
 
     If the transfer fails, the zone is unchanged.
     """
-    result = nodes.call_zones_async(lambda zones: with_progress(zones, name, zones.retransfer(name)))
-    exit_if_rejected(result, nodes.as_json)
+    with reporting_rejection(nodes):
+        result = nodes.call_zones_async(lambda zones: with_progress(zones, name, zones.retransfer(name)))
     nodes.show(
         result, f"transferred {result['name']}: serial {result['serial']}, {result['records']} records"
     )
@@ -93,16 +91,16 @@ def consume(
         zone = nodes.call_zones(lambda zones: zones.confirm_removals(name))
         nodes.show(zone, f"deleting the zones that have left {zone['name']}")
     else:
-        zone = nodes.call_zones_async(
-            lambda zones: with_progress(zones, name, zones.consume_catalog(name, primary or ()))
-        )
-        exit_if_rejected(zone, nodes.as_json)
+        with reporting_rejection(nodes):
+            zone = nodes.call_zones_async(
+                lambda zones: with_progress(zones, name, zones.consume_catalog(name, primary or ()))
+            )
         nodes.show(
             zone, f"consuming {zone['name']}; to see its members, run `aspen zone show {zone['name']}`"
         )
 
 
-def secondary_rows(status: dict[str, Any]) -> dict[str, str]:
+def secondary_rows(status: responses.SecondaryDetails) -> dict[str, str]:
     """Return table rows for a secondary zone: its primaries, its last refresh and any error."""
     age_s = max(0, int(time.time() - status["refreshed_at_ms"] / 1_000))
     rows = {"follows": ", ".join(status["primaries"]), "refreshed": f"{age_s} s ago"}
@@ -115,15 +113,16 @@ def secondary_rows(status: dict[str, Any]) -> dict[str, str]:
     return rows
 
 
-def expiry_rows(zone: dict[str, Any]) -> list[tuple[str, str]]:
+def expiry_rows(zone: responses.ZoneDetails) -> list[tuple[str, str]]:
     """Return the table row with the time until a secondary zone expires, unless it has already expired."""
-    if "expires_at_ms" not in zone or zone["follows"]["expired"]:
+    status = zone["follows"]
+    if "expires_at_ms" not in zone or status is None or status["expired"]:
         return []
     remaining_s = max(0, int(zone["expires_at_ms"] / 1_000 - time.time()))
     return [("expires", f"in {timedelta(seconds=remaining_s)}")]
 
 
-def catalog_rows(zone: dict[str, Any]) -> list[tuple[str, str]]:
+def catalog_rows(zone: responses.ZoneDetails) -> list[tuple[str, str]]:
     """Return the table rows for a consumed catalog or a member of one. Other zones have none."""
     rows = []
     if "member_of" in zone:
@@ -131,7 +130,13 @@ def catalog_rows(zone: dict[str, Any]) -> list[tuple[str, str]]:
     status = zone.get("consumer")
     if status is None:
         return rows
-    counts = [f"{status[field]} {text}" for field, text in _MEMBER_COUNTS.items() if status[field]]
+    by_state = {
+        "pending": status["pending"],
+        "failed": status["failed"],
+        "clashing": status["clashes"],
+        "detached": status["detached"],
+    }
+    counts = [f"{count} {state}" for state, count in by_state.items() if count]
     members = "not processed yet" if status["serial"] is None else f"{status['members']} listed"
     rows.append(("catalog members", ", ".join([members, *counts])))
     if status["error"]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import re
 import sys
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Final, Literal
 
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, read_stdin
@@ -99,7 +99,7 @@ def add(
 @app.command("list")
 def list_keys(nodes: Nodes) -> None:
     """List the TSIG keys. Secrets are not shown."""
-    keys: list[dict[str, Any]] = nodes.call(lambda client: client.tsig_keys())
+    keys = nodes.call(lambda client: client.tsig_keys())
     rows = [(key["name"], key["algorithm"], "; ".join(key.get("only", ()))) for key in keys]
     nodes.show_table({"keys": keys}, ("key", "algorithm", "only"), rows)
 

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from typing import Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 from aspen.cli.command import argument
 from aspen.cli.common import Consistency, Nodes
 from aspen.cli.names import with_view, zone_argument
 from aspen.dns.zones.variant_name import split_view
 from aspen.errors import InputError
+
+if TYPE_CHECKING:
+    from aspen.client import responses
 
 IMPORT_SCOPES: Final = {
     "view": "The file has an SOA record, so it is the whole view: records that it lacks are hidden.",
@@ -41,7 +44,7 @@ def diff(
         print(f"{name} has the same records as the zone")
 
 
-def _diff_row(rrset: dict[str, Any]) -> tuple[str, str, str, str]:
+def _diff_row(rrset: responses.UserRRset) -> tuple[str, str, str, str]:
     is_inherited = rrset["state"] == "inherited"  # Only its comments or disabled records differ.
     zone_data = rrset["data"] if is_inherited else rrset.get("zone_data", ())
     in_view = _records_text(rrset["data"], rrset.get("disabled", ()))
@@ -63,11 +66,11 @@ def _records_text(served: Iterable[str], disabled: Iterable[str]) -> str:
     return ", ".join([*served, *(f"{data} (disabled)" for data in disabled)])
 
 
-def _comments_text(comments: Iterable[dict[str, Any]]) -> str:
+def _comments_text(comments: Iterable[responses.Comment]) -> str:
     return "".join(f" ; {comment['content']}" for comment in comments)
 
 
-def describe_checked_view(report: dict[str, Any], address: str | None) -> str:
+def describe_checked_view(report: responses.ZoneChecked, address: str | None) -> str:
     """Say which view a zone check has examined. Return "" for an ordinary check of the zone itself."""
     if "view" not in report:
         return f"{address} sees {report['zone']} itself: no variant applies to it" if address else ""
@@ -78,7 +81,9 @@ def describe_checked_view(report: dict[str, Any], address: str | None) -> str:
     return f"{address} is in {report['network']}: {summary}" if "network" in report else summary
 
 
-def without_inherited_findings(report: dict[str, Any], zone_report: dict[str, Any]) -> dict[str, Any]:
+def without_inherited_findings(
+    report: responses.ZoneChecked, zone_report: responses.ZoneChecked
+) -> responses.ZoneChecked:
     """Return the report on a variant without the findings that the report on its zone already lists."""
     listed = zone_report["findings"]
     inherited = Counter(finding["level"] for finding in report["findings"] if finding in listed)

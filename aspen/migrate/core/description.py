@@ -195,9 +195,9 @@ def key_of(entry: str) -> str:
     return entry.partition("#")[2]
 
 
-def update_key_names(settings: Mapping[str, Sequence[str]]) -> set[str]:
+def update_key_names(update_keys: Sequence[str], update_acl: Sequence[str]) -> set[str]:
     """Return the keys that a zone's settings list for dynamic updates."""
-    names = (*settings["update_keys"], *map(key_of, settings["update_acl"]))
+    names = (*update_keys, *map(key_of, update_acl))
     return {absolute_name(name) for name in names if name}
 
 

@@ -1,0 +1,163 @@
+"""The requests of the zone operations. `make pages` generates this module."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Literal, NotRequired, TypedDict
+
+
+class Comment(TypedDict):
+    content: str
+    account: NotRequired[str]
+    modified_at: NotRequired[int]
+
+
+class RecordSet(TypedDict):
+    name: str
+    type: str
+    ttl: int
+    data: Sequence[str]
+    comments: NotRequired[Sequence[Comment]]
+    disabled: NotRequired[Sequence[str]]
+
+
+class ZoneSettings(TypedDict):
+    enabled: NotRequired[bool]
+    default_ttl_s: NotRequired[int]
+    consistency: NotRequired[Literal["consistent", "leader", "stale"]]
+    query_acl: NotRequired[Sequence[str]]
+    transfer_acl: NotRequired[Sequence[str]]
+    transfer_keys: NotRequired[Sequence[str]]
+    update_acl: NotRequired[Sequence[str]]
+    update_keys: NotRequired[Sequence[str]]
+    notify: NotRequired[Sequence[str]]
+    rotate_addresses: NotRequired[bool]
+    update_self: NotRequired[Sequence[str]]
+    update_selfsub: NotRequired[Sequence[str]]
+    powerdns_metadata: NotRequired[Sequence[str]]
+
+
+class NewZone(TypedDict):
+    name: str
+    nameservers: Sequence[str]
+    responsible: NotRequired[str]
+    ttl: NotRequired[int | None]
+    records: NotRequired[Sequence[RecordSet]]
+    settings: NotRequired[ZoneSettings]
+    negative_ttl_s: NotRequired[int]
+
+
+class SettingsChange(TypedDict):
+    settings: Mapping[str, Any]
+
+
+class ExpectedRRset(TypedDict):
+    data: NotRequired[Sequence[str]]
+    ttl: NotRequired[int]
+    comments: NotRequired[Sequence[Comment] | None]
+    disabled: NotRequired[Sequence[str] | None]
+
+
+class Change(TypedDict):
+    op: Literal["add", "comment", "delete", "disable", "enable", "reset", "set"]
+    name: str
+    type: NotRequired[str | None]
+    data: NotRequired[Sequence[str]]
+    ttl: NotRequired[int | None]
+    comments: NotRequired[Sequence[Comment] | None]
+    disabled: NotRequired[Sequence[str] | None]
+    verbatim: NotRequired[bool]
+    expected: NotRequired[ExpectedRRset | None]
+    was: NotRequired[ExpectedRRset | None]
+
+
+class RecordChanges(TypedDict):
+    changes: Sequence[Change]
+    ptr: NotRequired[bool]
+
+
+class Primaries(TypedDict):
+    primaries: Sequence[str]
+    replace: NotRequired[bool]
+
+
+class CatalogPrimaries(TypedDict):
+    primaries: NotRequired[Sequence[str]]
+
+
+class Undo(TypedDict):
+    serial: NotRequired[int | None]
+    number: NotRequired[int | None]
+    since: NotRequired[bool]
+
+
+class PolicyChange(TypedDict):
+    algorithm: NotRequired[Literal[13, 15] | None]
+    single_type_signing: NotRequired[bool | None]
+    ksk_lifetime_s: NotRequired[int | None]
+    zsk_lifetime_s: NotRequired[int | None]
+    parents: NotRequired[Sequence[str] | None]
+
+
+class SigningStep(TypedDict):
+    step: NotRequired[Literal["check-parent", "ds-seen", "key-seen", "look", "rollover", "secure"]]
+    policy: NotRequired[PolicyChange]
+    role: NotRequired[Literal["csk", "ksk", "zsk"]]
+
+
+class ImportedKey(TypedDict):
+    private_key: bytes | str
+    algorithm: NotRequired[int]
+    role: NotRequired[Literal["csk", "ksk", "zsk"]]
+
+
+class KeyImport(TypedDict):
+    keys: Sequence[ImportedKey]
+
+
+class Defaults(TypedDict):
+    nameservers: Sequence[str]
+
+
+class TsigKeyInput(TypedDict):
+    algorithm: NotRequired[str]
+    secret: NotRequired[bytes | str | None]
+    only: NotRequired[Sequence[str]]
+    allow_short_secret: NotRequired[bool]
+
+
+class KeyCandidate(TypedDict):
+    algorithm: str
+    secret: bytes | str
+
+
+class AddressChange(TypedDict):
+    old: str
+    new: str
+    zones: NotRequired[Sequence[str]]
+    expected: NotRequired[Mapping[str, str] | None]
+    ptr: NotRequired[bool]
+
+
+class NewReverseZones(TypedDict):
+    network: str
+    nameservers: Sequence[str]
+    responsible: NotRequired[str]
+    settings: NotRequired[ZoneSettings]
+
+
+class TypedRecord(TypedDict):
+    name: str
+    type: str
+    data: str
+
+
+class Typed(TypedDict):
+    zone: str
+    records: NotRequired[Sequence[TypedRecord]]
+    unsaved_names: NotRequired[Sequence[str]]
+    view: NotRequired[str]
+
+
+class ViewInput(TypedDict):
+    networks: NotRequired[Sequence[str] | None]
+    keys: NotRequired[Sequence[str] | None]
+    secondaries: NotRequired[Sequence[str] | None]

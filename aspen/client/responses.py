@@ -1,0 +1,442 @@
+"""The responses of the zone operations. `make pages` generates this module."""
+
+from typing import Any, Literal, NotRequired, TypedDict
+
+
+class AllZoneSettings(TypedDict):
+    enabled: bool
+    default_ttl_s: int
+    consistency: Literal["consistent", "leader", "stale"]
+    query_acl: list[str]
+    transfer_acl: list[str]
+    transfer_keys: list[str]
+    update_acl: list[str]
+    update_keys: list[str]
+    notify: list[str]
+    rotate_addresses: bool
+    update_self: list[str]
+    update_selfsub: list[str]
+    powerdns_metadata: list[str]
+
+
+class SecondaryDetails(TypedDict):
+    primaries: list[str]
+    refreshed_at_ms: int
+    expired: bool
+    error: str
+    failed_at_ms: int
+
+
+class AclWarning(TypedDict):
+    setting: str
+    rule: str
+    reason: str
+
+
+class MemberNote(TypedDict):
+    zone: str
+    state: Literal["clash", "detached", "failed", "held"]
+    reason: str
+
+
+class ConsumerStatus(TypedDict):
+    serial: int | None
+    changed_at_ms: int
+    error: str
+    members: int
+    pending: int
+    failed: int
+    clashes: int
+    held: int
+    detached: int
+    notes: list[MemberNote]
+
+
+class ZoneDetails(TypedDict):
+    name: str
+    serial: int
+    records: int
+    changed_at_ms: int
+    settings: AllZoneSettings
+    missing_keys: list[str]
+    signed: bool
+    secondary: SecondaryDetails | None
+    presigned: bool
+    catalog: bool
+    warnings: list[AclWarning]
+    annotation_revision: NotRequired[int]
+    expires_at_ms: NotRequired[int]
+    consumer: NotRequired[ConsumerStatus]
+    member_of: NotRequired[str]
+    variants: NotRequired[list[str]]
+    view: NotRequired[str]
+    exists: NotRequired[bool]
+    follows: SecondaryDetails | None
+
+
+class ZoneList(TypedDict):
+    zones: list[ZoneDetails]
+    more: bool
+
+
+class ZoneChanged(TypedDict):
+    zone: str
+    serial: int
+    changed: int
+
+
+class Comment(TypedDict):
+    content: str
+    account: NotRequired[str]
+    modified_at: NotRequired[int]
+
+
+class UserRRset(TypedDict):
+    name: str
+    type: str
+    ttl: int
+    data: list[str]
+    comments: NotRequired[list[Comment]]
+    disabled: NotRequired[list[str]]
+    as_sent: NotRequired[dict[str, str]]
+    address: NotRequired[str]
+    state: NotRequired[Literal["inherited", "overridden", "added", "hidden"]]
+    zone_data: NotRequired[list[str]]
+    zone_ttl: NotRequired[int]
+    zone_comments: NotRequired[list[Comment]]
+    zone_disabled: NotRequired[list[str]]
+
+
+class RecordList(TypedDict):
+    zone: str
+    serial: int
+    records: list[UserRRset]
+    more: bool
+
+
+class AliasLookup(TypedDict):
+    name: str
+    target: str
+    addresses: list[str]
+    interval_s: int
+    error: str
+
+
+class PtrOffer(TypedDict):
+    address: str
+    host: str
+    status: Literal[
+        "delegated", "done", "failed", "forbidden", "no-zone", "read-only", "ready", "taken", "wildcard"
+    ]
+    reason: str
+    zone: str
+    name: str
+    ttl: int
+    before: list[str]
+    after: list[str]
+
+
+class Fix(TypedDict):
+    label: str
+    remove: list[str]
+    add: list[str]
+
+
+class ZoneFinding(TypedDict):
+    level: Literal["problem", "warning"]
+    name: str
+    type: str
+    rule: str
+    reason: str
+    fix: NotRequired[Fix]
+
+
+class RecordsChanged(TypedDict):
+    zone: str
+    serial: int
+    changed: int
+    aliases: NotRequired[list[AliasLookup]]
+    ptr: NotRequired[list[PtrOffer]]
+    warnings: NotRequired[list[ZoneFinding]]
+
+
+class ImportProgress(TypedDict):
+    records: int
+    steps: int
+
+
+class ImportList(TypedDict):
+    imports: list[ImportProgress]
+
+
+class ImportRemark(TypedDict):
+    line: int
+    reason: str
+    rule: NotRequired[str]
+    record: NotRequired[str]
+
+
+class ZoneImported(TypedDict):
+    zone: str
+    serial: int
+    changed: int
+    warnings: NotRequired[list[ImportRemark]]
+    scope: NotRequired[Literal["differences", "view"]]
+
+
+class ZoneChecked(TypedDict):
+    zone: str
+    serial: int
+    problems: int
+    warnings: int
+    findings: list[ZoneFinding]
+    more: int
+    view: NotRequired[str]
+    network: NotRequired[str]
+    differing_names: NotRequired[int]
+    unchecked_variants: NotRequired[list[str]]
+
+
+class ChangeDetails(TypedDict):
+    number: int
+    serial: int
+    at_ms: int
+    by: str
+    source: Literal["http", "powerdns", "dyndns", "update", "transfer", "python"]
+    kind: Literal["changed", "created", "imported", "deleted", "restored"]
+    records: int
+    removed: list[UserRRset]
+    added: list[UserRRset]
+    complete: bool
+    way: Literal["http", "powerdns", "dyndns", "update", "transfer", "python"]
+
+
+class ChangeList(TypedDict):
+    zone: str
+    changes: list[ChangeDetails]
+    more: bool
+
+
+class Undone(TypedDict):
+    zone: str
+    serial: int
+    changed: int
+    undone: ChangeDetails
+
+
+class KeyStatus(TypedDict):
+    tag: int
+    algorithm: int
+    role: str
+    published: bool
+    signs: bool
+    since_ms: int
+    lifetime_s: int
+
+
+class StepStatus(TypedDict):
+    stage: str
+    state: Literal["done", "later", "now"]
+    until_ms: int
+    waits_for: str
+
+
+class SigningStatus(TypedDict):
+    zone: str
+    serial: int
+    signed: bool
+    next: str
+    key_tag: int
+    algorithm: int
+    dnskey: str
+    ds: str
+    renews_at_ms: int
+    expires_at_ms: int
+    warnings: list[str]
+    keys: list[KeyStatus]
+    steps: list[StepStatus]
+    parent: str
+
+
+class SigningKeyDetails(TypedDict):
+    tag: int
+    algorithm: int
+    role: str
+    dnskey: str
+    ds: NotRequired[str]
+    private_key: NotRequired[str]
+
+
+class KeyList(TypedDict):
+    keys: list[SigningKeyDetails]
+
+
+class ImportedKeys(TypedDict):
+    keys: list[SigningKeyDetails]
+    warnings: NotRequired[list[str]]
+
+
+class Defaults(TypedDict):
+    nameservers: list[str]
+
+
+class TsigKeyDetails(TypedDict):
+    name: str
+    algorithm: str
+    only: NotRequired[list[str]]
+
+
+class TsigKeyList(TypedDict):
+    keys: list[TsigKeyDetails]
+
+
+class KeyAdded(TypedDict):
+    name: str
+    algorithm: str
+    secret: NotRequired[str]
+    warnings: NotRequired[list[str]]
+
+
+class KeyVerified(TypedDict):
+    matches: bool
+
+
+class KeyRemoved(TypedDict):
+    name: str
+
+
+class Pasted(TypedDict):
+    zone: str
+    serial: int
+    changed: int
+    warnings: NotRequired[list[ImportRemark]]
+    notes: NotRequired[list[str]]
+    ptr: NotRequired[list[PtrOffer]]
+
+
+class AddressRecord(TypedDict):
+    name: str
+    type: str
+    ttl: int
+    disabled: bool
+
+
+class ZoneReplacement(TypedDict):
+    zone: str
+    records: list[AddressRecord]
+    digest: str
+    status: Literal["done", "failed", "ready", "skipped", "unknown"]
+    reason: str
+    serial: int
+    warnings: list[ZoneFinding]
+
+
+class AddressMention(TypedDict):
+    zone: str
+    name: str
+    type: str
+    data: str
+    inherited: bool
+
+
+class AddressReplaced(TypedDict):
+    old: str
+    new: str
+    searched: int
+    zones: list[ZoneReplacement]
+    complete: bool
+    mentions: list[AddressMention]
+    more_mentions: bool
+    ptr: list[PtrOffer]
+    variants_without_ptr: list[str]
+
+
+class ReverseZone(TypedDict):
+    name: str
+    network: str
+
+
+class ReverseZones(TypedDict):
+    network: str
+    zones: list[ReverseZone]
+    missing: list[ReverseZone]
+    more: bool
+
+
+class ReverseZonesCreated(TypedDict):
+    created: list[ReverseZone]
+    existing: list[ReverseZone]
+
+
+class ParsedZone(TypedDict):
+    name: str
+    network: str
+
+
+class ParsedRecord(TypedDict):
+    name: str
+    data: str
+    address: str
+    error: str
+
+
+class Parsed(TypedDict):
+    zones: list[ParsedZone]
+    records: list[ParsedRecord]
+
+
+class ViewDetails(TypedDict):
+    name: str
+    networks: list[str]
+    keys: list[str]
+    secondaries: list[str]
+    zones: list[str]
+
+
+class ViewList(TypedDict):
+    views: list[ViewDetails]
+
+
+class ViewStored(TypedDict):
+    name: str
+    networks: list[str]
+    keys: list[str]
+    secondaries: list[str]
+    zones: list[str]
+    created: bool
+    warnings: list[str]
+
+
+class ViewDeleted(TypedDict):
+    name: str
+
+
+class MatchedView(TypedDict):
+    view: str
+    network: str
+
+
+class QueryAnswered(TypedDict):
+    views: list[MatchedView]
+    message: str
+    response: dict[str, Any]
+
+
+class RRsetDifference(TypedDict):
+    before: UserRRset | None
+    after: UserRRset | None
+
+
+class DryRun(TypedDict):
+    answer: Any
+    records: int
+    removed: int
+    added: int
+    lost: int
+    rrsets: list[RRsetDifference]
+    more: bool
+    check: Any
+    warnings: list[ZoneFinding]
+    more_warnings: bool
+    ptr: list[PtrOffer]
+    more_ptr: bool

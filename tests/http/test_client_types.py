@@ -1,0 +1,82 @@
+"""The types of the zone client agree with what a node sends, and mypy rejects the keys that they lack."""
+
+import inspect
+import re
+import subprocess
+import sys
+from pkgutil import resolve_name
+
+import msgspec
+import pytest
+
+from aspen.client import NodeClient, responses
+from aspen.client import zones as client_module
+from aspen.client.zones import DryRunZones, NodeZones
+from tests.support.cli.documented import ROOT
+from tests.support.real_node import level_raised, node_in_thread, url_of
+
+
+def test_methods_are_annotated_with_the_response_of_their_operation():
+    checked = set()
+    for name, method in inspect.getmembers(NodeZones, inspect.isfunction):
+        source = inspect.getsource(method)
+        annotated = re.findall(r"(?:->|:) responses\.(\w+)", source)
+        for module, operation in re.findall(r"[(\[]\s*(zones|bulk|reverse|views)\.([A-Z_]+)\b", source):
+            answer = getattr(getattr(client_module, module), operation).answer
+            if annotated:
+                assert resolve_name(answer).__qualname__ in annotated, name
+                checked.add(name)
+    assert checked >= {"show", "pages", "import_zone", "replace_address", "set_view"}
+
+
+def assert_has_type(response, kind):
+    assert msgspec.convert(response, kind) == response  # The conversion would drop an undeclared key.
+
+
+def test_responses_have_their_generated_types(tmp_path):
+    change = {"op": "set", "name": "www", "type": "A", "data": ["192.0.2.1"], "comments": [{"content": "x"}]}
+
+    async def scenario(node):
+        await level_raised(node)
+        async with NodeClient(url_of(node)) as client:
+            zones = NodeZones(client)
+            created = await zones.create({"name": "a.test", "nameservers": ["ns.example."]})
+            assert_has_type(created, responses.ZoneDetails)
+            dry_run = DryRunZones(client, {})
+            await dry_run.change("a.test", [change])
+            assert_has_type(dry_run.report, responses.DryRun)
+            assert_has_type(await dry_run.check("a.test"), responses.ZoneChecked)
+            assert_has_type(await zones.change("a.test", [change], ptr=True), responses.RecordsChanged)
+            assert_has_type(await zones.records("a.test"), list[responses.UserRRset])
+            assert_has_type(await zones.history("a.test"), responses.ChangeList)
+            assert_has_type(await zones.secure("a.test"), responses.SigningStatus)
+            keys = await zones.signing_keys("a.test", private=True)
+            assert_has_type(keys, list[responses.SigningKeyDetails])
+
+    with node_in_thread(tmp_path) as thread:
+        thread.run(scenario(thread.node))
+
+
+LOOKUPS = """
+from typing import NotRequired, TypedDict, assert_type
+
+class Zone(TypedDict):
+    signed: NotRequired[bool]
+
+def show(zone: Zone) -> None:
+    assert_type(zone.get("signed", False), bool)
+    print(zone["indexed"], zone.get("optional"))
+    if "tested" in zone:
+        print(zone["tested"])
+"""
+
+
+@pytest.mark.source
+def test_mypy_rejects_reading_an_unknown_key(tmp_path):
+    module = tmp_path / "lookups.py"
+    module.write_text(LOOKUPS)
+    command = [sys.executable, "-m", "mypy", f"--cache-dir={tmp_path}", str(module)]
+    output = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120).stdout
+    assert re.findall(r"error: (.*?)  \[", output) == [
+        f'TypedDict "Zone" has no key "{key}"' for key in ("indexed", "optional", "tested")
+    ]
