@@ -14,4 +14,5 @@ HEADER
 # The manifest is public, so it refers to Secrets instead of containing them. Blank lines vary between Helm's versions.
 helm template aspen deploy/helm/aspen --namespace default \
   --set existingSecret=aspen,tls.existingSecret=aspen-tls,backup.enabled=true |
-  grep --invert-match --regexp '^# Source: ' --regexp '^$'
+  grep --invert-match --regexp '^# Source: ' --regexp '^$' |
+  sed 's/ *$//'

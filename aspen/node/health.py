@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -154,9 +154,10 @@ def _sort_position(check: Check) -> int:
 
 
 class NodeHealth(Part):
-    def __init__(self, node: NodeBase, dns: NodeDns | None) -> None:
+    def __init__(self, node: NodeBase, dns: NodeDns | None, awaits_promotion: Callable[[], bool]) -> None:
         super().__init__(node)
         self._dns = dns
+        self._awaits_promotion = awaits_promotion
         self._states: dict[str, HealthState] = {}
         """The last logged status of each check."""
         DESCRIPTORS.keep_reserve()
@@ -239,4 +240,5 @@ class NodeHealth(Part):
             alive=alive,
             answers=can_answer_dns and not has_diverged,
             ready=ready and not has_diverged,
+            awaits_promotion=self._awaits_promotion(),
         )

@@ -14,7 +14,7 @@ from aspen.config import format_address
 from aspen.config.joined import read_joined
 from aspen.errors import ControlPlaneError
 from aspen.http.server.listeners import HttpServer
-from aspen.limits import JOIN_REPORT_MS, RAFT_MEMBERS, RAFT_REMOVED_GRACE_MS
+from aspen.limits import JOIN_REPORT_MS, LEADERLESS_MS, RAFT_MEMBERS, RAFT_REMOVED_GRACE_MS
 from aspen.net.endpoint import ALPN_RAFT
 from aspen.net.handshake import AuthenticatedPeer
 from aspen.net.local_addresses import reachable_addresses
@@ -22,6 +22,7 @@ from aspen.node.base import NodeBase, Part
 from aspen.node.join import Report, without_repeats
 from aspen.node.network import Network
 from aspen.node.own_addresses import OwnAddresses
+from aspen.node.status import Reachability
 from aspen.raft.core.admission import InitialMember
 from aspen.tls.order_selection import requested_certificate
 
@@ -91,6 +92,23 @@ class Membership(Part):
         if rejection == "removed" and not is_id_reused:
             return None
         return rejection
+
+    def awaits_promotion(self, reachability: Reachability) -> bool:
+        """Return True if this node is a spare, and the cluster lacks a voter.
+
+        An orchestrator counts ready nodes to decide whether it may stop one, and must not mistake such a
+        spare for the missing voter. A surplus spare doesn't wait, because it would block evictions forever.
+        """
+        conf_state = self._consensus.roster.conf_state
+        # Until a joint configuration ends, writes still need a majority of the outgoing voters.
+        established_voters = conf_state.voters_outgoing or conf_state.voters
+        if not self._target_voters or self._consensus.node_id in established_voters:
+            return False
+        # A learner remembers its leader however long that is silent, but after a restart it knows none.
+        leaderless_ms = max(self._consensus.since_contact_ms(), self._consensus.driver.leaders.without_ms)
+        if not reachability.voters_reachable and leaderless_ms > LEADERLESS_MS:
+            return False  # There is no quorum left to protect, and no voter to answer DNS queries.
+        return reachability.voters_working < max(reachability.voters, self._target_voters)
 
     async def _seek_promotion(self) -> None:
         """Report a new learner's progress, and request promotion once it has caught up and is needed."""

@@ -137,7 +137,10 @@ READYZ: Final = _health(
     "The node has a leader and has caught up. With `for=dns`, the node is answering DNS queries.",
     answer=_HEALTH_TYPES + "ProbeResponse",
     errors={503: "The node is not ready: it can't write, or it is lagging."},
-    parameters=(Parameter("for", "`dns` checks only whether the node can serve DNS.", ("all", "dns")),),
+    parameters=(
+        Parameter("for", "`dns` checks only whether the node can serve DNS.", ("all", "dns")),
+        Parameter("promoted", "Also fail while the node is a spare and the cluster lacks a voter.", bool),
+    ),
 )
 HEALTH: Final = _health(
     "GET /health",

@@ -36,6 +36,7 @@ ENV ASPEN_DATA_DIR=/var/lib/aspen \
 VOLUME /var/lib/aspen
 # DNS, cluster traffic, HTTP and, if configured, HTTPS
 EXPOSE 5300/udp 5300/tcp 7300/udp 7300/tcp 8080/tcp 8443/tcp
-HEALTHCHECK --interval=30s --timeout=5s --start-period=60s --retries=3 \
-    CMD ["python3", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:8080/healthz', timeout=4)"]
+# The empty ProxyHandler ignores http_proxy, which Docker may set in every container.
+HEALTHCHECK --interval=10s --timeout=5s --start-period=60s --retries=9 \
+    CMD ["python3", "-c", "from urllib.request import ProxyHandler, build_opener; build_opener(ProxyHandler({})).open('http://127.0.0.1:8080/healthz', timeout=4)"]
 ENTRYPOINT ["aspen", "node", "run"]

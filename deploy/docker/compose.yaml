@@ -1,9 +1,9 @@
 # Three nodes that discover each other and bootstrap a cluster. Run these commands in this directory:
-#   export ASPEN_CLUSTER_SECRET=$(openssl rand -hex 32)
+#   [ -e .env ] || (umask 077 && echo "ASPEN_CLUSTER_SECRET=$(openssl rand -hex 32)" > .env)
 #   docker compose up --build --wait
 #   docker compose exec aspen-1 aspen cluster status
 #   dig @127.0.0.1 -p 5301 version.bind CH TXT
-# Save the secret. It must stay the same when you recreate the containers.
+# Keep .env. The secret must stay the same when you recreate the containers.
 # Only this machine can reach the nodes. compose.production.yaml opens them to other machines.
 name: aspen
 
@@ -20,10 +20,9 @@ x-node: &node
   tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  ulimits:
-    nofile: 65536
+  env_file: [require-secret.env]
   environment:
-    # ASPEN_COOKIE is the old name of this variable. A node doesn't start without a secret.
+    # ASPEN_COOKIE is the old name of this variable.
     ASPEN_CLUSTER_SECRET: ${ASPEN_CLUSTER_SECRET:-${ASPEN_COOKIE:-}}
     # The first three nodes bootstrap the cluster. Any further nodes join it.
     ASPEN_AUTO_CLUSTER: "3"

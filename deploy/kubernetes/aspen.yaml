@@ -91,7 +91,7 @@ spec:
         app.kubernetes.io/name: aspen
     spec:
       # The time for the preStop hook, plus up to a minute for the node to shut down.
-      terminationGracePeriodSeconds: 75
+      terminationGracePeriodSeconds: 375
       automountServiceAccountToken: false
       # Service links would inject variables such as ASPEN_PORT, which Aspen rejects as unknown settings.
       enableServiceLinks: false
@@ -130,6 +130,7 @@ spec:
             - {name: ASPEN_DNS_SERVER_QUERY_LOG_EVERY, value: "100"}
             - {name: ASPEN_IROH_BOOTSTRAP_NODES, value: "aspen-peers:7300"}
             - {name: ASPEN_IROH_ENABLE_MDNS, value: "false"}
+            - {name: ASPEN_REPLACE_AFTER_SECS, value: "60"}
           ports:
             - {name: dns, containerPort: 5300, protocol: UDP}
             - {name: dns-tcp, containerPort: 5300, protocol: TCP}
@@ -137,9 +138,54 @@ spec:
             - {name: raft, containerPort: 7300, protocol: TCP}
             - {name: http, containerPort: 8080, protocol: TCP}
             - {name: https, containerPort: 8443, protocol: TCP}
-          # Keep serving while Kubernetes removes the terminating pod from its endpoints.
           lifecycle:
-            preStop: {exec: {command: [sleep, "15"]}}
+            preStop:
+              exec:
+                command:
+                  - python3
+                  - -c
+                  - |
+                    """Delays the shutdown of a node. The arguments are quorumWaitSeconds and drainSeconds.
+
+                    A rolling update ignores the disruption budget, and deletes a pod even if one with a lower number is unready.
+                    A voter therefore waits here while another voter is missing and the quorum depends on this one.
+                    """
+
+                    import http.client
+                    import json
+                    import os
+                    import sys
+                    import time
+                    from urllib.parse import urlsplit
+
+
+                    def is_needed_for_quorum() -> bool:
+                        token = os.environ.get("ASPEN_ADMIN_TOKEN", "").strip()
+                        headers = {"Authorization": f"Bearer {token}"} if token else {}
+                        connection = http.client.HTTPConnection(urlsplit(os.environ["ASPEN_ADDR"]).netloc, timeout=10)
+                        connection.request("GET", "/v1/cluster/status", headers=headers)
+                        response = connection.getresponse()
+                        if response.status != 200:
+                            sys.exit(f"can't check the quorum: {response.status} {response.read().decode()}")
+                        status = json.load(response)
+                        voters = [member for member in status["members"] if member["role"] == "voter"]
+                        working = [voter["node_id"] for voter in voters if voter["reachable"] and not voter.get("disk_fault")]
+                        is_voter_missing = len(working) < len(voters)
+                        return is_voter_missing and status["failure_tolerance"] == 0 and status["node_id"] in working
+
+
+                    quorum_wait_s, drain_s = map(int, sys.argv[1:])
+                    deadline_s = time.monotonic() + quorum_wait_s
+                    try:
+                        while is_needed_for_quorum():
+                            if time.monotonic() >= deadline_s:
+                                sys.exit("stopping although the quorum depends on this node")
+                            time.sleep(1)
+                    finally:
+                        # Keep serving while Kubernetes removes the pod from its endpoints.
+                        time.sleep(drain_s)
+                  - "300"
+                  - "15"
           # A large store can take a while to open. The liveness probe starts only after this probe has passed.
           startupProbe:
             httpGet: {path: /healthz, port: http}
@@ -151,8 +197,9 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 3
           # A node answers DNS queries from its local replica, so it stays ready even without a leader.
+          # One that has lost its volume is unready until it votes again, so the disruption budget counts it as missing.
           readinessProbe:
-            httpGet: {path: "/readyz?for=dns", port: http}
+            httpGet: {path: "/readyz?for=dns&promoted=true", port: http}
             periodSeconds: 5
             timeoutSeconds: 3
           resources:

@@ -4,6 +4,7 @@ Such a machine has the container's environment variables, secrets and command, a
 """
 
 import json
+import secrets
 import shlex
 import shutil
 from collections.abc import Iterator
@@ -163,6 +164,7 @@ def test_compose_serves_other_machines(request, site):
     folder = site.operator.home / "deploy/docker"
     fake_engines(site.state)
     (site.state / "created").write_text("image aspen\n")
+    (folder / ".env").write_text(f"ASPEN_CLUSTER_SECRET={secrets.token_hex(32)}\n")
     site.run(f"cd {folder}\n{start}")
     services = compose_services(folder, {})
     backup_service = services.pop("backup")

@@ -7,6 +7,7 @@ their containers would have. tests/docs/test_containers.py does this for the pro
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -46,7 +47,11 @@ PORTS = {
     "http": (8080, "TCP"),
     "https": (8443, "TCP"),
 }
-PROBES = {"startupProbe": "/healthz", "livenessProbe": "/healthz", "readinessProbe": "/readyz?for=dns"}
+PROBES = {
+    "startupProbe": "/healthz",
+    "livenessProbe": "/healthz",
+    "readinessProbe": "/readyz?for=dns&promoted=true",
+}
 LINTERS = {
     "hadolint": ["--failure-threshold", "info", DOCKERFILE],
     "check-jsonschema": ["--builtin-schema", "vendor.compose-spec", COMPOSE, COMPOSE_PRODUCTION],
@@ -114,9 +119,11 @@ def test_kubernetes_names_and_ports_are_consistent():
 
 
 def test_pod_keeps_serving_while_it_is_drained():
-    program, seconds = CONTAINER["lifecycle"]["preStop"]["exec"]["command"]
-    assert program == "sleep"  # available in the image, whose root is read-only
-    assert POD["terminationGracePeriodSeconds"] >= int(seconds) + 60  # TimeoutStopSec= of the systemd unit
+    program, _, _, quorum_wait_s, drain_s = CONTAINER["lifecycle"]["preStop"]["exec"]["command"]
+    assert program == "python3"  # available in the image, whose root is read-only
+    assert int(quorum_wait_s) > int(POD_VARIABLES["ASPEN_REPLACE_AFTER_SECS"]) > 0
+    hook_s = int(quorum_wait_s) + int(drain_s)
+    assert POD["terminationGracePeriodSeconds"] >= hook_s + 60  # TimeoutStopSec= of the systemd unit
 
 
 def test_compose_nodes_list_each_other():
@@ -182,10 +189,12 @@ def test_compose_variables_form_a_cluster(request, tmp_path):
             assert http_request(node.public_port, "GET", path).status == status
     check = json.loads(IMAGE["HEALTHCHECK"][IMAGE["HEALTHCHECK"].index("[") :])[-1]
     assert "http://127.0.0.1:8080/healthz" in check
+    proxy = {"http_proxy": f"http://127.0.0.1:{free_port()}"}
     for port, code in ((nodes[0].public_port, 0), (free_port(), 1)):
-        assert subprocess.call([sys.executable, "-c", check.replace(":8080", f":{port}")]) == code
+        assert subprocess.call([sys.executable, "-c", check.replace(":8080", f":{port}")], env=proxy) == code
     if found("dig") and found("openssl"):
-        (block,) = blocks_for(request)["how-to/containers.md"]
-        shown = run_block(block, nodes[0], tmp_path / "state")
+        build, start = blocks_for(request)["how-to/containers.md"]
+        shutil.copytree(COMPOSE.parent, tmp_path / "deploy/docker", ignore=shutil.ignore_patterns(".env"))
+        shown = run_block(f"{build}cd {tmp_path}\n{start}", nodes[0], tmp_path / "state")
         assert '"Aspen"' in shown
         assert len(re.findall(r"\bvoter\b", shown)) == 3

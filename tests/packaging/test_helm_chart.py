@@ -93,6 +93,24 @@ def test_settings_reach_the_node():
     assert config.iroh.enable_mdns is True
 
 
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [
+        ({}, 60),
+        ({"settings": {"replace_after_secs": 0}}, 0),
+        ({"settings": {"auto_cluster": 0, "init": True}}, 0),
+        ({"extraEnv": [{"name": "ASPEN_REPLACE_AFTER_SECS", "value": "90"}]}, 90),
+    ],
+)
+def test_lost_voters_are_replaced_unless_configured_otherwise(values, expected):
+    assert node_config(**values).replace_after_secs == expected
+
+
+def test_image_tag_may_be_a_number():
+    assert "image: aspen:1234\n" in helm("template", CHART, "--set", "image.tag=1234").stdout
+    assert "image: aspen:20260101\n" in helm("template", CHART, image={"tag": 20260101}).stdout
+
+
 def test_local_access_keeps_the_admin_routes_on_loopback():
     config = node_config(adminAccess="local")
     assert config.admin_listen == ("127.0.0.1", 8081)
@@ -137,6 +155,7 @@ def test_prometheus_rule_has_the_shipped_alerts():
     ("values", "reason"),
     [
         ({"replicaCount": 3}, "replicaCount"),
+        ({"image": {"tag": 1.10}}, "tag"),
         ({"replicas": 0}, "replicas"),
         ({"persistence": {"size": "10"}}, "size"),
         *(({"settings": {name: "plain"}}, "as plain text") for name in sorted(SECRET_SETTINGS)),

@@ -2,7 +2,8 @@
 
 - `/healthz` is the liveness probe. A 503 means that the process should be restarted.
 - `/readyz` is the readiness probe. A 503 means that requests should go to another node. With `?for=dns` it
-  considers only DNS, which a node keeps answering even when it is cut off from the cluster.
+  considers only DNS, which a node keeps answering even when it is cut off from the cluster. With
+  `?promoted=true` it also fails on a spare that has yet to take the place of a missing voter.
 - `/health` lists all checks. An `unhealthy` node (503) needs attention now, and a `degraded` node soon.
 - `/metrics` serves the Prometheus text format.
 
@@ -52,6 +53,8 @@ class Health(msgspec.Struct, frozen=True):
     """Whether DNS queries are answered, possibly from stale data."""
     ready: bool = True
     """Whether the node knows a leader and its data is up to date."""
+    awaits_promotion: bool = False
+    """Whether the node is a spare, and the cluster lacks a voter."""
 
     @property
     def state(self) -> HealthState:
@@ -87,6 +90,10 @@ def add_health(router: Router, get_health: Callable[[], Health]) -> None:
     async def readyz(call: Call) -> web.StreamResponse:
         health = get_health()
         is_ok = health.answers if call.query.get("for") == "dns" else health.ready
+        if call.query.get("promoted") and health.awaits_promotion:
+            check = Check("membership", HealthState.DEGRADED, "this node is waiting to become a voter")
+            health = msgspec.structs.replace(health, checks=(check, *health.checks))
+            is_ok = False
         return _health_response(health, is_ok, "not_ready")
 
     async def checks(call: Call) -> web.StreamResponse:

@@ -6,6 +6,7 @@ fullnameOverride: ""
 # Build the image from deploy/docker/Dockerfile, and push it to a registry that your cluster can pull from.
 image:
   repository: aspen
+  # Quote a tag such as "1.10" or "0123", which YAML would read as another number.
   tag: latest
   # A digest (sha256:…) takes precedence over the tag.
   digest: ""
@@ -42,7 +43,7 @@ tls:
 
 # Settings of the nodes, in the same structure as aspen.toml (docs/reference/configuration.md). For example:
 #   settings:
-#     replace_after_secs: 1800
+#     replace_after_secs: 120
 #     dns_server:
 #       origins: [keys.example.com]
 # The chart rejects secrets here, because they would appear in the StatefulSet. Use existingSecret or extraEnv.
@@ -129,6 +130,9 @@ podLabels: {}
 
 # How long a terminating pod keeps serving. Increase this if your load balancer checks its backends less often.
 drainSeconds: 15
+# The longest time that a terminating voter waits for a missing voter, if writes would stop without both of them.
+# It must be enough for an empty pod to start, copy the data and be promoted.
+quorumWaitSeconds: 300
 
 podSecurityContext:
   runAsNonRoot: true

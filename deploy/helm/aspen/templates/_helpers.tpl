@@ -20,7 +20,9 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{/* The image and its pull policy, as fields of a container. */}}
 {{- define "aspen.image" -}}
 {{- with .Values.image -}}
-image: {{ .repository }}{{ if .digest }}@{{ .digest }}{{ else }}:{{ .tag }}{{ end }}
+{{- /* Helm reads numbers as floats, and would write the tag 20260101 as 2.0260101e+07. */ -}}
+{{- $tag := ternary .tag (int64 .tag) (kindIs "string" .tag) -}}
+image: {{ .repository }}{{ if .digest }}@{{ .digest }}{{ else }}:{{ $tag }}{{ end }}
 {{- with .pullPolicy }}
 imagePullPolicy: {{ . }}
 {{- end }}

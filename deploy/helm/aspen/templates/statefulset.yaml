@@ -1,6 +1,8 @@
 {{- $name := include "aspen.name" . }}
 {{- $hasToken := ne .Values.adminAccess "local" }}
 {{- $hasTls := eq .Values.adminAccess "https" }}
+{{- /* `helm upgrade --reuse-values` omits the values that the installed chart didn't have. */}}
+{{- $quorumWaitSeconds := .Values.quorumWaitSeconds | default 300 | int }}
 
 {{- /* The chart's own settings come first, so that .Values.settings can override them. */}}
 {{- $variables := dict }}
@@ -19,12 +21,19 @@
   {{- $_ := set $variables "ASPEN_DNS_SERVER_HTTPS_CONFIG_ENABLE_DOQ" "false" }}
 {{- end }}
 {{- include "aspen.addSettings" (dict "settings" .Values.settings "prefix" "ASPEN" "variables" $variables) }}
+{{- /* A pod that has lost its volume replaces its former member. This requires auto_cluster. */}}
+{{- if ne $variables.ASPEN_AUTO_CLUSTER "0" }}
+  {{- $_ := merge $variables (dict "ASPEN_REPLACE_AFTER_SECS" "60") }}
+{{- end }}
 {{- /* This pattern covers SECRET_SETTINGS in aspen/config/values.py. */}}
 {{- $secrets := "_((CLUSTER_SECRET|COOKIE|ADMIN_TOKEN)(_ACCEPTED)?|TICKET|SECRET_KEY|HMAC_KEY)$" }}
 {{- range keys $variables }}
   {{- if regexMatch $secrets (replace "-" "_" .) }}
     {{- fail (printf "settings would put %s into the StatefulSet as plain text: use existingSecret or extraEnv instead" .) }}
   {{- end }}
+{{- end }}
+{{- range .Values.extraEnv }}
+  {{- $_ := unset $variables .name }}
 {{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -53,7 +62,7 @@ spec:
       {{- end }}
     spec:
       # The time for the preStop hook, plus up to a minute for the node to shut down.
-      terminationGracePeriodSeconds: {{ add .Values.drainSeconds 60 }}
+      terminationGracePeriodSeconds: {{ add $quorumWaitSeconds .Values.drainSeconds 60 }}
       {{- include "aspen.podFields" . | nindent 6 }}
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ . }}
@@ -108,9 +117,16 @@ spec:
             {{- if $hasTls }}
             - {name: https, containerPort: 8443, protocol: TCP}
             {{- end }}
-          # Keep serving while Kubernetes removes the terminating pod from its endpoints.
           lifecycle:
-            preStop: {exec: {command: [sleep, {{ quote .Values.drainSeconds }}]}}
+            preStop:
+              exec:
+                command:
+                  - python3
+                  - -c
+                  - |
+                    {{- .Files.Get "files/pre_stop.py" | trim | nindent 20 }}
+                  - {{ quote $quorumWaitSeconds }}
+                  - {{ quote .Values.drainSeconds }}
           # A large store can take a while to open. The liveness probe starts only after this probe has passed.
           startupProbe:
             httpGet: {path: /healthz, port: http}
@@ -122,8 +138,9 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 3
           # A node answers DNS queries from its local replica, so it stays ready even without a leader.
+          # One that has lost its volume is unready until it votes again, so the disruption budget counts it as missing.
           readinessProbe:
-            httpGet: {path: "/readyz?for=dns", port: http}
+            httpGet: {path: "/readyz?for=dns&promoted=true", port: http}
             periodSeconds: 5
             timeoutSeconds: 3
           resources:

@@ -1,0 +1,39 @@
+"""Delays the shutdown of a node. The arguments are quorumWaitSeconds and drainSeconds.
+
+A rolling update ignores the disruption budget, and deletes a pod even if one with a lower number is unready.
+A voter therefore waits here while another voter is missing and the quorum depends on this one.
+"""
+
+import http.client
+import json
+import os
+import sys
+import time
+from urllib.parse import urlsplit
+
+
+def is_needed_for_quorum() -> bool:
+    token = os.environ.get("ASPEN_ADMIN_TOKEN", "").strip()
+    headers = {"Authorization": f"Bearer {token}"} if token else {}
+    connection = http.client.HTTPConnection(urlsplit(os.environ["ASPEN_ADDR"]).netloc, timeout=10)
+    connection.request("GET", "/v1/cluster/status", headers=headers)
+    response = connection.getresponse()
+    if response.status != 200:
+        sys.exit(f"can't check the quorum: {response.status} {response.read().decode()}")
+    status = json.load(response)
+    voters = [member for member in status["members"] if member["role"] == "voter"]
+    working = [voter["node_id"] for voter in voters if voter["reachable"] and not voter.get("disk_fault")]
+    is_voter_missing = len(working) < len(voters)
+    return is_voter_missing and status["failure_tolerance"] == 0 and status["node_id"] in working
+
+
+quorum_wait_s, drain_s = map(int, sys.argv[1:])
+deadline_s = time.monotonic() + quorum_wait_s
+try:
+    while is_needed_for_quorum():
+        if time.monotonic() >= deadline_s:
+            sys.exit("stopping although the quorum depends on this node")
+        time.sleep(1)
+finally:
+    # Keep serving while Kubernetes removes the pod from its endpoints.
+    time.sleep(drain_s)
