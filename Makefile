@@ -6,6 +6,7 @@
 #   make test-all        also run those and the `slow` tests against the wheel, as CI does; fails on unexpected skips
 #   make test-installed  run only the half of test-all that uses the wheel, which has the newest dependencies
 #   make test-nightly    run everything that is too slow for CI, with larger sizes and new seeds (SEED=… repeats a run)
+#   make test-containers run the image in private Docker and Kubernetes daemons, or in yours (KUBE_CONTEXT=… REPOSITORY=…)
 #   make lint            check formatting, lint rules, types and import layers
 #   make audit           look up the pinned dependencies in a database of known vulnerabilities
 #   make lowest          test a cluster with the lowest dependency versions that pyproject.toml allows (needs python3.11)
@@ -37,7 +38,7 @@ PYTHON ?= $(shell for p in /usr/bin/python3 python3 python3.13 python3.12 python
 ARGS ?=
 
 .PHONY: run cluster test test-all test-installed test-nightly wheel lint audit lowest docs pages manifest sim mutants
-.PHONY: faults lost-disks soak bench scripts fmt clean venv install uninstall deb test-deb
+.PHONY: faults lost-disks soak bench scripts fmt clean venv install uninstall deb test-deb test-containers
 .DEFAULT_GOAL := run
 
 # ASPEN_DEV_MAKE tells `aspen dev` which target started it, so that its hints can suggest make commands.
@@ -75,6 +76,20 @@ test-all: build/clients/.installed
 
 test-nightly: $(VENV)/.installed-test $(VENV)/.test-programs build/clients/.installed
 	scripts/nightly.sh $(SEED)
+
+# Only make's command line can select an existing cluster. A variable in the environment doesn't.
+KUBE_CONTEXT :=
+REPOSITORY :=
+CONTAINER_TESTS = $(BIN)/python -m pytest --nightly --verbose --numprocesses 2 --dist loadfile tests/containers $(ARGS)
+
+test-containers: $(VENV)/.installed-test $(VENV)/.test-programs
+ifeq ($(KUBE_CONTEXT)$(REPOSITORY),)
+	scripts/container-programs.sh
+	tests/support/containers/private-engines.sh $(CONTAINER_TESTS)
+else
+	@test -n "$(KUBE_CONTEXT)" -a -n "$(REPOSITORY)" || { echo "Set both KUBE_CONTEXT and REPOSITORY."; exit 2; }
+	ASPEN_TEST_KUBE_CONTEXT="$(KUBE_CONTEXT)" ASPEN_TEST_REPOSITORY="$(REPOSITORY)" $(CONTAINER_TESTS)
+endif
 
 lint: $(VENV)/.installed-test scripts/javascript/node_modules/.installed
 	$(BIN)/ruff format --check .

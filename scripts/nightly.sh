@@ -55,6 +55,7 @@ done
 stage wheel make wheel
 stage debian-package make deb WHEEL_FILE="$(echo build/wheel/*.whl)"
 stage wheel-tests make test-installed ARGS="$options -m '(slow or nightly) and not source'"
+stage containers make test-containers
 wait
 
 echo

@@ -1,0 +1,57 @@
+#!/usr/bin/env bash
+# Installs what `make test-containers` needs to run a private Docker daemon and a private Kubernetes cluster. It needs
+# root, Debian and micromamba. The daemons are only unpacked into build/containers, so that no service is installed.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+[[ $EUID -eq 0 ]] || { echo "Private daemons need root. To use your own, see docs/contributing.md."; exit 1; }
+scripts/test-programs.sh mmdebstrap iptables conntrack
+mkdir -p build/containers
+cd build/containers
+
+if [[ ! -d debian ]]; then
+  echo "Unpacking Docker and containerd."
+  rm -rf debian.partial
+  mkdir debian.partial
+  (cd debian.partial && apt-get download -qq docker.io docker-registry containerd runc containernetworking-plugins)
+  for package in debian.partial/*.deb; do
+    dpkg --extract "$package" debian.partial
+    rm "$package"
+  done
+  mv debian.partial debian
+fi
+
+if [[ ! -e conda/.installed ]]; then
+  command -v micromamba >/dev/null || { echo "Install micromamba, which provides Kubernetes, Helm and Compose."; exit 1; }
+  echo "Installing Kubernetes, Helm and Compose."
+  # Later versions of Kubernetes support neither the containerd of Debian 12 nor cgroup v1.
+  micromamba create --yes --quiet --prefix "$PWD/conda" --override-channels --channel conda-forge \
+    docker-compose kubernetes-helm kubernetes-{server,node,client}=1.34
+  touch conda/.installed
+fi
+
+# This file system takes the place of the Dockerfile's base images, so that no image has to be pulled.
+if [[ ! -e base.tar ]]; then
+  echo "Building a Debian base image, which takes a few minutes."
+  mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' 'Identifier: Packages' | sed -n 1p)
+  [[ $mirror ]] || { echo "apt knows no Debian mirror. Run apt-get update."; exit 1; }
+  unshare --mount mmdebstrap --quiet --variant=essential \
+    --include=python3,python3-venv,python-is-python3,ca-certificates,passwd \
+    bookworm base.partial.tar "deb $mirror bookworm main"
+  mv base.partial.tar base.tar
+fi
+
+# The private daemon has no network, so the image is built from these files.
+if [[ ! wheels/.downloaded -nt ../../constraints.txt || ! wheels/.downloaded -nt ../../pyproject.toml ]]; then
+  echo "Downloading the Python packages of the image."
+  ../../.venv/bin/python - >requirements.txt <<'EOF'
+import pathlib, tomllib
+file = tomllib.loads(pathlib.Path("../../pyproject.toml").read_text())
+project = file["project"]
+print(*file["build-system"]["requires"], *project["dependencies"], *project["optional-dependencies"]["acme"], sep="\n")
+EOF
+  rm -rf wheels
+  ../../.venv/bin/pip download --quiet --dest wheels --python-version 3.11 --only-binary :all: \
+    --requirement requirements.txt --constraint ../../constraints.txt
+  touch wheels/.downloaded
+fi

@@ -1,0 +1,5 @@
+# The image registry of private-engines.sh.
+version: 0.1
+http: {addr: "127.0.0.1:5000"}
+storage:
+  filesystem: {rootdirectory: registry}
