@@ -26,8 +26,8 @@ from aspen.dns.answer.lookup import DnsSettings
 from aspen.dns.answer.packet_zone import build_answer_block
 from aspen.dns.dnssec.keys import StoredKey
 from aspen.dns.dnssec.rollover import KeyRing
-from aspen.dns.server.cookie_secret import SETTING
-from aspen.dns.server.origin_keys import SIGNED_ORIGIN
+from aspen.dns.server.cookie_secret import COOKIE_SECRETS
+from aspen.dns.server.origin_keys import SIGNED_ORIGINS
 from aspen.dns.server.sockets import bind_udp, bind_udp_and_tcp
 from aspen.dns.server.udp import UdpWorkers
 from aspen.dns.wire.cookie_secrets import CookieSecrets
@@ -36,7 +36,6 @@ from aspen.limits import ZONE_STAGE_RECORDS
 from aspen.state.commands import Rejected, encode_command
 from aspen.state.machine import Machine
 from aspen.state.packets.table import PacketRecord, encode_record
-from aspen.state.settings import SettingPut
 from aspen.state.store.environment import Store
 from aspen.state.store.preload import Preloader
 from aspen.state.store.status_page import StatusPage
@@ -96,8 +95,7 @@ def make_message(z32: str) -> bytes:
 
 def fill(store: Store, data: Data) -> None:
     """Write the data directly into the store, as DNS would see it after PUTs and a zone import."""
-    secret = msgspec.msgpack.encode(CookieSecrets(COOKIE_SECRET, bytes(16)))
-    apply(store, [SettingPut(SETTING, secret)])
+    apply(store, [COOKIE_SECRETS.put(CookieSecrets(COOKIE_SECRET, bytes(16)))])
     message = make_message(TEMPLATE_Z32)
     # Names are stored relative to the key, so all keys can share the same precomputed answers.
     answers = build_answer_block(message, TEMPLATE_Z32.encode())
@@ -161,7 +159,7 @@ def aspen(folder: Path, data: Data, workers: int = 1) -> Iterator[Server]:
     store = Store.open(folder)
     fill(store, data)
     if data.signed:
-        apply(store, [SettingPut(SIGNED_ORIGIN.format(f"{ORIGIN}."), b"")])
+        apply(store, [SIGNED_ORIGINS.put(f"{ORIGIN}.", b"")])
     with aspen_over(store, folder, workers, signed=data.signed) as server:
         yield server
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from aspen.dns.wire.message import A
-from aspen.dns.zones.views import ViewDefinition, encode_view, view_setting
-from aspen.state.settings import SettingPut
+from aspen.dns.zones.views import ViewDefinition
 from aspen.state.store.environment import Store
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneEdit, ZoneStatus
+from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from bench.dns_signed import zone_changes
 
 VIEWS = 10
@@ -25,7 +25,7 @@ async def add_views(store: Store, apex: bytes, names: int) -> None:
         if view == CLIENT_VIEW:
             networks[0] = "127.0.0.0/8"
         definition = ViewDefinition(tuple(networks))
-        await changes.proposer.propose(SettingPut(view_setting(view), encode_view(definition)))
+        await changes.proposer.propose(VIEW_DEFINITIONS.put(view, definition))
     updates: list[RecordUpdate] = []
     for number in range(0, names, OVERRIDE_EVERY):
         label = b"h%d" % number

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, get_args
 
 from aspen import limits
-from aspen.audit.settings import describe_setting, find_described, is_bookkeeping
+from aspen.audit.settings import SettingNotes
 from aspen.audit.signing_keys import SIGNING_PREFIXES, SigningKeyNotes
 from aspen.state.audit.actor import AUTOMATIC, current_actor
 from aspen.state.audit.commands import Actor, Audited, Note
 from aspen.state.commands import Command
 from aspen.state.level import AUDIT_LEVEL, cluster_level
+from aspen.state.setting_kinds import Declaration
 from aspen.state.settings import LmdbSettings, SettingCommand, SettingDelete, SettingPut, SettingsSwap
 from aspen.state.store.environment import TableStore
 from aspen.state.zones import commands as zones
@@ -38,6 +39,7 @@ class Auditor:
     def __init__(
         self,
         store: TableStore,
+        declarations: Sequence[Declaration[Any]],
         encryptor: Encryptor,
         read_barrier: Callable[[], Awaitable[None]],
         wait_for_level: Callable[[int, int], Awaitable[None]],
@@ -45,6 +47,7 @@ class Auditor:
         """`wait_for_level` is `LevelGate.wait`."""
         self._store = store
         self._settings = LmdbSettings(store)
+        self._setting_notes = SettingNotes(declarations)
         self._signing_keys = SigningKeyNotes(store, encryptor)
         self._read_barrier = read_barrier
         self._wait_for_level = wait_for_level
@@ -68,20 +71,23 @@ class Auditor:
         actor = current_actor()
         name = command.name
         is_signing = name.startswith(SIGNING_PREFIXES)
-        is_requested = actor != AUTOMATIC and not is_bookkeeping(name)
-        if not (is_signing or is_requested or find_described(name)) or not await self.may_record(actor):
+        is_recorded = is_signing or self._setting_notes.is_recorded(name, is_requested=actor != AUTOMATIC)
+        if not is_recorded or not await self.may_record(actor):
             return command
         if is_signing:
             notes = self._signing_keys.for_setting(command)
         else:
             await self._read_barrier()  # The old value may have just been written through another node.
             new_value = command.value if isinstance(command, SettingPut) else None
-            notes = (describe_setting(name, self._settings.get(name), new_value),)
+            notes = (self._setting_notes.describe(name, self._settings.get(name), new_value),)
         return Audited(command, actor, notes=notes) if notes else command
 
     def _wrap_swap(self, command: SettingsSwap) -> Command:
         """The old values need no read barrier, because the command has no effect if they are outdated."""
-        notes = [describe_setting(name, self._settings.get(name), value) for name, value in command.values]
+        notes = [
+            self._setting_notes.describe(name, self._settings.get(name), value)
+            for name, value in command.values
+        ]
         return Audited(command, current_actor(), notes=tuple(notes))
 
     async def _wrap_zone_command(self, command: zones.ZoneCommand) -> Command:

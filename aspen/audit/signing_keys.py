@@ -15,19 +15,17 @@ from aspen.audit.notes import build_note, property_lines
 from aspen.base.files import DECODE_ERRORS
 from aspen.dns.dnssec.keys import ALGORITHMS, Role, StoredKey, ZoneKey
 from aspen.dns.dnssec.rollover import KeyRing, Rollover, Stage
-from aspen.dns.server.origin_keys import SIGNED_ORIGIN
+from aspen.dns.server.origin_keys import SIGNED_ORIGINS
 from aspen.dns.wire.name import name_from_text
 from aspen.errors import CertificateError
 from aspen.state.audit.commands import DNSSEC, Note
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.state.store.environment import TableStore
-from aspen.state.zones.apply import SIGNING_KEY_SETTING
+from aspen.state.zones.apply import SEALED_RINGS
 from aspen.state.zones.tables import ZoneTables
 from aspen.zones.signing.incremental import Encryptor
 
-_RING_PREFIX: Final = SIGNING_KEY_SETTING.format("")
-_ORIGIN_PREFIX: Final = SIGNED_ORIGIN.format("")
-SIGNING_PREFIXES: Final = (_RING_PREFIX, _ORIGIN_PREFIX)
+SIGNING_PREFIXES: Final = (SEALED_RINGS.prefix, SIGNED_ORIGINS.prefix)
 """The prefixes of the settings that `SigningKeyNotes.for_setting` describes."""
 
 _NO_KEYS: Final = KeyRing(())
@@ -48,16 +46,16 @@ class SigningKeyNotes:
 
     def for_zone(self, apex: bytes, zone_id: int, sealed: bytes) -> tuple[Note, ...]:
         """Describe the replacement of a zone's keys. The result is empty if nothing of interest changes."""
-        setting = SIGNING_KEY_SETTING.format(zone_id)
+        setting = SEALED_RINGS.name(zone_id)
         return _compare(apex, self._stored_ring(setting), self._open(setting, sealed))
 
     def for_setting(self, command: SettingPut | SettingDelete) -> tuple[Note, ...]:
-        if command.name.startswith(_ORIGIN_PREFIX):
-            apex = name_from_text(command.name.removeprefix(_ORIGIN_PREFIX))
+        if command.name.startswith(SIGNED_ORIGINS.prefix):
+            apex = name_from_text(SIGNED_ORIGINS.key(command.name))
             return (Note(DNSSEC, "signed" if isinstance(command, SettingPut) else "unsigned", apex=apex),)
         if not isinstance(command, SettingPut):
             return ()  # A ring is deleted only after its successor has been stored.
-        owner = command.name.removeprefix(_RING_PREFIX)
+        owner = SEALED_RINGS.key(command.name)
         new = self._open(command.name, command.value)
         if owner.isdigit():
             old = self._stored_ring(command.name)
@@ -65,8 +63,8 @@ class SigningKeyNotes:
             return () if old == new else _compare(self._apex_of(int(owner)), old, new)
         # Each version of a pkarr origin's ring is a separate setting, `ORIGIN/NUMBER`.
         origin, _, _number = owner.rpartition("/")
-        earlier = [name for name in self._settings.under(f"{_RING_PREFIX}{origin}/") if name <= command.name]
-        old = self._stored_ring(earlier[-1]) if earlier else _NO_KEYS
+        earlier = [key for key in SEALED_RINGS.keys(self._settings, f"{origin}/") if key <= owner]
+        old = self._stored_ring(SEALED_RINGS.name(earlier[-1])) if earlier else _NO_KEYS
         return _compare(name_from_text(origin), old, new)
 
     def _apex_of(self, zone_id: int) -> bytes:

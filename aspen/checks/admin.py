@@ -7,14 +7,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-import msgspec
 import structlog
 
 from aspen import limits
 from aspen.checks.core.config import ServiceCheck, validate_config, validate_load
 from aspen.checks.core.decision import AddressRecord
 from aspen.checks.leader import plan_update, read_registrations
-from aspen.checks.store import SETTING_PREFIX, CheckStore
+from aspen.checks.store import CHECK_CONFIGS, CheckStore
 from aspen.errors import CheckError, InputError
 from aspen.operations import registry
 from aspen.operations.checks import (
@@ -27,7 +26,6 @@ from aspen.operations.checks import (
     CheckWritten,
 )
 from aspen.state.ports import Consistency, Proposer, propose_setting
-from aspen.state.settings import SettingDelete, SettingPut
 
 log = structlog.get_logger("aspen.checks")
 
@@ -60,8 +58,7 @@ class CheckAdmin:
             previous = checks.get(service)
             changed = previous is None or previous.config != config
             if changed and not dry_run:
-                setting = SettingPut(SETTING_PREFIX + service, msgspec.json.encode(config))
-                await propose_setting(self.proposer, setting)
+                await propose_setting(self.proposer, CHECK_CONFIGS.put(service, config))
                 log.info("check_configured", service=service, addresses=len(check.targets))
         before = {} if previous is None else previous.targets
         return CheckWritten(
@@ -93,7 +90,7 @@ class CheckAdmin:
         await self.proposer.barrier(Consistency.CONSISTENT)
         check = self._require_check(service)
         if not dry_run:
-            await propose_setting(self.proposer, SettingDelete(SETTING_PREFIX + service))
+            await propose_setting(self.proposer, CHECK_CONFIGS.delete(service))
             log.info("check_removed", service=service)
             await _poll(lambda: self._has_ended(check), limits.CHECK_REMOVE_MS)
         return CheckRemoved(service, tuple(target.address for target in check.targets.values()), dry_run)

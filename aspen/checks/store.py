@@ -30,15 +30,27 @@ from aspen.operations import registry
 from aspen.operations.checks import CheckConfig, ServiceAlias
 from aspen.operations.kv_types import KvEntry
 from aspen.state.kv.reader import KvRange, LmdbKv, prefix_range
+from aspen.state.setting_kinds import Description, Properties, SettingKind, json_codec
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones import aliases
 
 T = TypeVar("T")
 
-SETTING_PREFIX: Final = "check/"
 KEY_PREFIX: Final = b"aspen/checks/"
 _BALLOTS: Final = KEY_PREFIX + b"ballots/"
 _DECISIONS: Final = KEY_PREFIX + b"decisions/"
+
+
+def _describe_check(config: CheckConfig) -> Properties:
+    url, separator, _query = config.check.partition("?")  # A query string may contain a password.
+    return msgspec.structs.asdict(config) | {"check": url + ("?…" if separator else "")}
+
+
+CHECK_CONFIGS: Final = SettingKind(
+    "check/",
+    json_codec(CheckConfig),
+    audit=Description("health_check", _describe_check, hidden_change="query string: replaced"),
+)
 
 
 def ballot_key(node_id: int) -> bytes:
@@ -95,26 +107,28 @@ class CheckStore:
 
     def is_in_use(self) -> bool:
         """Return True if there is a check, or a ballot or decision that has yet to be deleted."""
-        return self._settings.any_under(SETTING_PREFIX) or self.kv.has_at_least(prefix_range(KEY_PREFIX), 1)
+        return self._settings.any_under(CHECK_CONFIGS.prefix) or self.kv.has_at_least(
+            prefix_range(KEY_PREFIX), 1
+        )
 
     def checks(self) -> Mapping[str, ServiceCheck]:
         """Return all checks, sorted by service. An unchanged check, or mapping, is the same object again."""
-        stored = self._settings.under(SETTING_PREFIX)
+        stored = self._settings.under(CHECK_CONFIGS.prefix)
         if stored != self._stored:
             checks = {}
             for name, value in stored.items():
-                service = name.removeprefix(SETTING_PREFIX)
+                service = CHECK_CONFIGS.key(name)
                 if value == self._stored.get(name):
                     checks[service] = self._checks[service]
                 else:
-                    checks[service] = ServiceCheck(service, msgspec.json.decode(value, type=CheckConfig))
+                    checks[service] = ServiceCheck(service, CHECK_CONFIGS.codec.decode(value))
             self._checks = checks
             self._stored = stored
         return self._checks
 
     def is_current(self, service: str, check: ServiceCheck | None) -> bool:
         """Return True if `check` is still the service's check. None stands for a service without one."""
-        name = SETTING_PREFIX + service
+        name = CHECK_CONFIGS.name(service)
         return self._checks.get(service) is check and self._settings.get(name) == self._stored.get(name)
 
     def votes(self, voters: Sequence[int]) -> Votes:
@@ -160,7 +174,7 @@ class CheckStore:
             ServiceAlias(
                 str(ZoneName(alias.apex, alias.view)), name_to_text(alias.owner), alias.target, alias.ttl
             )
-            for alias in aliases.read_aliases(self._settings.under(aliases.PREFIX).items())
+            for alias in aliases.read_aliases(self._settings.under(aliases.STORED_ALIASES.prefix).items())
             if alias.target.lower() in targets
         )
 
@@ -171,7 +185,7 @@ class CheckStore:
         if not key.startswith(registry.PREFIX):
             return False
         service, _, instance_id = key.removeprefix(registry.PREFIX).decode("latin-1").partition("/")
-        if not registry.is_label(service) or self._settings.get(SETTING_PREFIX + service) is None:
+        if not registry.is_label(service) or not CHECK_CONFIGS.exists(self._settings, service):
             return False
         check = self.checks().get(service)
         return check is not None and instance_id in check.targets

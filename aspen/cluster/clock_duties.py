@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import ClassVar, Final
 
-import msgspec
 import structlog
 
 from aspen import limits
@@ -19,12 +18,13 @@ from aspen.raft.node.cluster import Consensus
 from aspen.state.commands import ClockRewind, ClockRewindResult
 from aspen.state.level import cluster_level, required_level
 from aspen.state.rewind import is_rewind_unfinished, stored_time_ms
-from aspen.state.settings import LmdbSettings, SettingPut
+from aspen.state.setting_kinds import Setting, json_codec
+from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
 
 log = structlog.get_logger("aspen.clock")
 
-_JUMPS_SETTING: Final = "clock-jumps"
+_JUMPS: Final = Setting("clock-jumps", json_codec(tuple[Jump, ...]))
 
 
 class ClockHandover:
@@ -98,7 +98,7 @@ class StoredTimeRepair:
 
 
 def stored_jumps(settings: LmdbSettings) -> tuple[Jump, ...]:
-    return msgspec.json.decode(settings.get(_JUMPS_SETTING) or b"[]", type=tuple[Jump, ...])
+    return _JUMPS.get(settings) or ()
 
 
 class JumpReplication:
@@ -121,7 +121,7 @@ class JumpReplication:
         if jumps == stored_jumps(self._proposer.settings) or is_disputed:
             return False
         if _has_compared_clocks(self._proposer, self._clock, led_for_ms):
-            await self._proposer.propose(SettingPut(_JUMPS_SETTING, msgspec.json.encode(jumps)))
+            await self._proposer.propose(_JUMPS.put(jumps))
         return False
 
 

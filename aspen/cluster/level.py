@@ -8,29 +8,34 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final
 
-import msgspec
 import structlog
 
 from aspen.cluster.proposer import ClusterProposer
 from aspen.errors import ProposalError
 from aspen.identity import EndpointId
 from aspen.limits import CLUSTER_LEVEL_CHECK_MS, CLUSTER_LEVEL_FAST_CHECK_MS
-from aspen.state.level import CLUSTER_SETTING, MEMBER_SETTING, MEMBER_SETTINGS, cluster_level, member_level
-from aspen.state.level import DASHBOARD_SETTING as DASHBOARD_SETTING
-from aspen.state.level import PROCESS_SETTING as PROCESS_SETTING
-from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.level import (
+    CLUSTER_LEVEL,
+    MEMBER_LEVELS,
+    MEMBER_SETTINGS,
+    PROCESS_LABELS,
+    ProcessLabel,
+    cluster_level,
+    member_level,
+)
+from aspen.state.setting_kinds import SettingKind, json_codec
+from aspen.state.settings import LmdbSettings
 from aspen.telemetry.logs import set_member_names
 from aspen.tls.order_selection import CertificateRequest
 
 log = structlog.get_logger("aspen.level")
 
 
-class Process(msgspec.Struct, frozen=True):
+class Process(ProcessLabel, frozen=True):
     """Describes the process that is running as a member."""
 
-    name: str = ""
-    version: str = ""
     incarnation: str = ""
     """The random ID of this run of the process, in hex. It shows whether `version` predates a restart."""
     wants_vote: bool = False
@@ -41,9 +46,12 @@ class Process(msgspec.Struct, frozen=True):
     """The address of the member's HTTPS listener (`0.0.0.0:8443`), if that serves the admin routes."""
 
 
+PROCESSES: Final = SettingKind(PROCESS_LABELS.prefix, json_codec(Process))
+
+
 def member_process(settings: LmdbSettings, node_id: int) -> Process:
     """Return the `Process` that a member has published, or one with default values if there is none."""
-    return msgspec.json.decode(settings.get(PROCESS_SETTING.format(node_id)) or b"{}", type=Process)
+    return PROCESSES.get(settings, node_id) or Process()
 
 
 class MemberSettingsUpdater:
@@ -53,13 +61,13 @@ class MemberSettingsUpdater:
         self,
         proposer: ClusterProposer,
         own_level: int,
-        published: Mapping[str, bytes],
+        published: Mapping[SettingKind[Any], object],
         reachable_nodes: Callable[[], set[tuple[EndpointId, str]]],
         record_membership: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """`own_level` is this member's feature level.
 
-        `published` maps setting name templates, such as `DASHBOARD_SETTING`, to this member's values.
+        `published` maps kinds of setting, such as `PROCESSES`, to this member's values.
         `reachable_nodes` returns the endpoint ID and incarnation of each node that this member can reach.
         `record_membership` brings the audit log up to date with the membership.
         """
@@ -80,25 +88,24 @@ class MemberSettingsUpdater:
         if not consensus.driver.leader_id or own_id not in members:
             return
         if member_level(settings, own_id) != self._own_level:
-            await self._proposer.propose(SettingPut(MEMBER_SETTING.format(own_id), b"%d" % self._own_level))
-        for template, value in self._published.items():
-            if settings.get(template.format(own_id)) != value:
-                await self._proposer.propose(SettingPut(template.format(own_id), value))
+            await self._proposer.propose(MEMBER_LEVELS.put(own_id, self._own_level))
+        for kind, value in self._published.items():
+            command = kind.put(own_id, value)
+            if settings.get(command.name) != command.value:
+                await self._proposer.propose(command)
         set_member_names({node_id: member_process(settings, node_id).name for node_id in members})
         if not consensus.is_leader:
             return
         lowest_level = min(member_level(settings, node_id) for node_id in members)
         if lowest_level > cluster_level(settings) and self._are_published_levels_current():
-            await self._proposer.propose(SettingPut(CLUSTER_SETTING, b"%d" % lowest_level))
+            await self._proposer.propose(CLUSTER_LEVEL.put(lowest_level))
             log.info("feature_level_raised", feature_level=lowest_level)
         if self._record_membership is not None:
             await self._record_membership()
         # Delete the settings of members that have been removed.
-        for template in MEMBER_SETTINGS:
-            prefix = template.format("")
-            current_names = {template.format(node_id) for node_id in members}
-            for name in settings.under(prefix).keys() - current_names:
-                await self._proposer.propose(SettingDelete(name))
+        for kind in MEMBER_SETTINGS:
+            for key in set(kind.keys(settings)) - set(map(str, members)):
+                await self._proposer.propose(kind.delete(key))
 
     def _are_published_levels_current(self) -> bool:
         """Return True if every member is still running the process that published its level.

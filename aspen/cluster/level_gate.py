@@ -18,7 +18,7 @@ from typing import Any
 
 from aspen import limits
 from aspen.errors import ProposalError
-from aspen.state.level import FIRST_LEVEL, MEMBER_SETTING, cluster_level, level_too_low
+from aspen.state.level import FIRST_LEVEL, MEMBER_LEVELS, cluster_level, level_too_low
 from aspen.state.settings import LmdbSettings
 
 
@@ -28,7 +28,7 @@ class LevelGate:
         self.update_level: Callable[[], Coroutine[Any, Any, None]] | None = None
         """Set by the node. It publishes this member's level and, on the leader, raises the cluster's."""
         self._level = FIRST_LEVEL
-        self._announced: dict[str, bytes] | None = None
+        self._announced: dict[str, int] | None = None
         self._announced_at_s = 0.0
 
     def has(self, level: int) -> bool:
@@ -45,13 +45,13 @@ class LevelGate:
     async def wait(self, level: int, limit_ms: int) -> None:
         """Wait until the cluster has a level, or is unlikely to reach it soon."""
         while not self.has(level):
-            announced = self._settings.under(MEMBER_SETTING.format(""))
+            announced = MEMBER_LEVELS.all(self._settings)
             if announced != self._announced:
                 self._announced = announced
                 self._announced_at_s = time.monotonic()
                 await self._update_now()
                 continue
-            has_older_member = any(int(value) < level for value in announced.values())
+            has_older_member = any(member_level < level for member_level in announced.values())
             if has_older_member or time.monotonic() >= self._announced_at_s + limit_ms / 1_000:
                 return
             await asyncio.sleep(limits.CLUSTER_LEVEL_FAST_CHECK_MS / 1_000)

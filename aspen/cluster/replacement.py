@@ -31,23 +31,20 @@ from aspen.operations.member_names import add_member_names
 from aspen.raft.core.roster import Roster
 from aspen.raft.node.cluster import Consensus
 from aspen.raft.node.disk_faults import DiskFault
-from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.setting_kinds import Setting, json_codec
+from aspen.state.settings import LmdbSettings
 
-REPLACEMENT_SETTING: Final = "replacement"
-"""The setting that holds the leader's plan, a `Replacement` as JSON, so that every member can report it."""
+_PLAN: Final = Setting("replacement", json_codec(Replacement))
+"""The leader's plan. It is replicated so that every member can report it."""
 _STALL_INTERVALS: Final = 3
 """A gap of this many intervals between two runs means that the leader was stalled, or is new."""
 
 log = structlog.get_logger("aspen.replacement")
 
 
-def _stored_plan(settings: LmdbSettings) -> Replacement | None:
-    return msgspec.json.decode(settings.get(REPLACEMENT_SETTING) or b"null", type=Replacement | None)
-
-
 def was_replaced(settings: LmdbSettings, roster: Roster, node_id: int) -> bool:
     """Return True if a removed member was replaced by a spare according to the stored plan."""
-    plan = _stored_plan(settings)
+    plan = _PLAN.get(settings)
     if plan is None or plan.node_id != node_id:
         return False
     spare_id = plan.by
@@ -58,7 +55,7 @@ def pending_replacement(
     settings: LmdbSettings, roster: Roster, names: Mapping[int, str], disk_faults: Mapping[int, DiskFault]
 ) -> Replacement | None:
     """Return the leader's pending replacement plan, with a human-readable message, or None."""
-    plan = _stored_plan(settings)
+    plan = _PLAN.get(settings)
     if plan is None or plan.node_id not in roster.conf_state.voters:
         return None
     when = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(plan.at_s))
@@ -160,8 +157,8 @@ class VoterReplacement:
         lost_voter = max(voters, key=lambda voter: outage_ms.get(voter, 0))
         voter_outage_ms = outage_ms.get(lost_voter, 0)
         if voter_outage_ms < limits.REPLACE_ANNOUNCE_MS:
-            if self._settings.get(REPLACEMENT_SETTING) is not None:
-                await self._proposer.propose(SettingDelete(REPLACEMENT_SETTING))
+            if _PLAN.exists(self._settings):
+                await self._proposer.propose(_PLAN.delete())
             return False
         spare = self._best_spare()
         lost_since_ms = wall_ms - voter_outage_ms
@@ -208,11 +205,11 @@ class VoterReplacement:
 
     async def _publish_plan(self, plan: Replacement) -> None:
         """Store the plan if it has changed, ignoring small differences in its time caused by clock drift."""
-        stored = _stored_plan(self._settings) or Replacement(node_id=0, by=0, at_s=0)
+        stored = _PLAN.get(self._settings) or Replacement(node_id=0, by=0, at_s=0)
         is_rescheduled = abs(stored.at_s - plan.at_s) * 1000 >= limits.REPLACE_ANNOUNCE_MS
         have_nodes_changed = stored.node_id != plan.node_id or stored.by != plan.by
         if is_rescheduled or have_nodes_changed:
             log.warning(
                 "voter_unreachable", node_id=plan.node_id, replaced_by=plan.by or None, at_s=plan.at_s
             )
-            await self._proposer.propose(SettingPut(REPLACEMENT_SETTING, msgspec.json.encode(plan)))
+            await self._proposer.propose(_PLAN.put(plan))

@@ -17,7 +17,7 @@ from aspen.http.server.routing import Call, Router
 from aspen.operations import BINARY, OCTETS, Operation, PathParameter, Permission
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.settings import LmdbSettings
-from aspen.tls.acme import CHALLENGE
+from aspen.tls.acme import CHALLENGES
 
 _TOKEN: Final = re.compile(r"[A-Za-z0-9_-]{20,128}")
 _GET: Final = Operation(
@@ -37,10 +37,10 @@ def add_acme_challenge(router: Router, settings: LmdbSettings, proposer: Propose
     async def get(_call: Call, token_untrusted: str) -> web.StreamResponse:
         authorization = None
         if _TOKEN.fullmatch(token_untrusted):
-            authorization = settings.get(CHALLENGE + token_untrusted)
+            authorization = CHALLENGES.get(settings, token_untrusted)
             if authorization is None:
                 await proposer.barrier(Consistency.CONSISTENT)
-                authorization = settings.get(CHALLENGE + token_untrusted)
+                authorization = CHALLENGES.get(settings, token_untrusted)
         if authorization is None:
             return problem(404, "not_found", "unknown challenge token")
         headers = {"Content-Type": OCTETS, "Cache-Control": "no-store"}

@@ -12,7 +12,6 @@ from typing import Final
 import msgspec
 import structlog
 
-from aspen.base.files import DECODE_ERRORS
 from aspen.errors import HttpError, InputError
 from aspen.http.permissions import ScopedCaller, TokenPermissions, validate_permissions
 from aspen.http.server.request import unquote
@@ -21,11 +20,10 @@ from aspen.http.server.sso import User, is_valid_name
 from aspen.limits import SSO_GRANTS, SSO_NAME_BYTES, TOKEN_RESOURCES
 from aspen.operations import grants as operations
 from aspen.state.ports import Consistency, Proposer, propose_setting, require_data
-from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.setting_kinds import Description, Properties, SettingKind, json_codec
+from aspen.state.settings import LmdbSettings
 
 log = structlog.get_logger("aspen.http")
-
-PREFIX: Final = "grant/"
 
 
 class GrantedAccess(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -55,7 +53,14 @@ class GrantRevoked(msgspec.Struct, frozen=True):
     subject: str
 
 
-_decoder: Final = msgspec.json.Decoder(GrantedAccess)
+def _describe_access(access: GrantedAccess) -> Properties:
+    return {"admin": access.admin or "", "read": access.read, "write": access.write}
+
+
+GRANTS: Final = SettingKind(
+    "grant/", json_codec(GrantedAccess), audit=Description("grant", _describe_access), skips_undecodable=True
+)
+"""A grant with unknown fields gives nothing, because they might restrict it."""
 
 
 def parse_subject(path_untrusted: str) -> str:
@@ -84,16 +89,13 @@ class Grants:
         """Return a caller with the user's permissions. Raises `NotReady` if this node has no data yet."""
         require_data(self._proposer)
         subjects = [f"user:{user.name}", *(f"group:{group}" for group in user.groups)]
-        stored = {
-            subject: value
-            for subject in subjects
-            if (value := self._settings.get(PREFIX + subject)) is not None
-        }
+        names = map(GRANTS.name, subjects)
+        stored = {name: value for name in names if (value := self._settings.get(name)) is not None}
 
         def is_valid() -> bool:
-            return all(self._settings.get(PREFIX + subject) == value for subject, value in stored.items())
+            return all(self._settings.get(name) == value for name, value in stored.items())
 
-        granted = [access for access in map(_decode_access, stored.values()) if access is not None]
+        granted = [access for access in map(GRANTS.decode, stored.values()) if access is not None]
         caller = _combine(user.name, granted, is_valid)
         caller.user = user
         return caller
@@ -104,24 +106,23 @@ class Grants:
 
     async def get_all(self, call: Call) -> GrantList:
         await self._proposer.barrier(Consistency.CONSISTENT)
-        grants = []
-        for setting, value in self._settings.under(PREFIX).items():
-            access = _decode_access(value)
-            if access is not None:
-                grants.append(Grant(setting.removeprefix(PREFIX), access.read, access.write, access.admin))
+        grants = [
+            Grant(subject, access.read, access.write, access.admin)
+            for subject, access in GRANTS.all(self._settings).items()
+        ]
         return GrantList(tuple(grants), self._sso_enabled)
 
     async def put(self, call: Call, subject: str, body: GrantedAccess) -> Grant:
         access = _validate_access(body)
-        existing = self._settings.under(PREFIX)
-        if len(existing) >= SSO_GRANTS and PREFIX + subject not in existing:
+        existing = GRANTS.keys(self._settings)
+        if len(existing) >= SSO_GRANTS and subject not in existing:
             raise HttpError(409, "too_many", f"the limit of {SSO_GRANTS} grants is reached; revoke one first")
-        await propose_setting(self._proposer, SettingPut(PREFIX + subject, msgspec.json.encode(access)))
+        await propose_setting(self._proposer, GRANTS.put(subject, access))
         log.info("grant_set", subject=subject, read=access.read, write=access.write, admin=access.admin)
         return Grant(subject, access.read, access.write, access.admin)
 
     async def revoke(self, call: Call, subject: str) -> GrantRevoked:
-        if not await propose_setting(self._proposer, SettingDelete(PREFIX + subject)):
+        if not await propose_setting(self._proposer, GRANTS.delete(subject)):
             raise HttpError(404, "not_found", f"{subject} has no grant")
         log.info("grant_revoked", subject=subject)
         return GrantRevoked(subject)
@@ -146,11 +147,3 @@ def _validate_access(access: GrantedAccess) -> GrantedAccess:
         raise InputError(f"a grant must give admin access, or access to 1 to {TOKEN_RESOURCES} resources")
     permissions = validate_permissions(access.read, access.write, only=())
     return GrantedAccess(permissions.read, permissions.write)
-
-
-def _decode_access(value: bytes) -> GrantedAccess | None:
-    """Decode a stored grant. One with unknown fields gives nothing, because they might restrict it."""
-    try:
-        return _decoder.decode(value)
-    except DECODE_ERRORS:
-        return None

@@ -17,18 +17,18 @@ from typing import Annotated, Final
 import msgspec
 import structlog
 
-from aspen.base.files import DECODE_ERRORS
+from aspen.dns.dnssec.rollover import format_utc_time
 from aspen.errors import HttpError, InputError
 from aspen.http.permissions import ScopedCaller, TokenPermissions, validate_permissions
 from aspen.http.server.routing import Call, Caller, Router
 from aspen.limits import TOKEN_MAX_LIFETIME_S, TOKENS
 from aspen.operations import admin as operations
 from aspen.state.ports import Consistency, Proposer, propose_setting, require_data
-from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.setting_kinds import Description, Properties, SettingKind, json_codec
+from aspen.state.settings import LmdbSettings
 
 log = structlog.get_logger("aspen.http")
 
-PREFIX: Final = "token/"
 _NAME: Final = re.compile(r"[a-z0-9]([a-z0-9_-]{0,62})", re.ASCII)
 _SECRET_BYTES: Final = 32
 
@@ -82,7 +82,15 @@ class TokenRevoked(msgspec.Struct, frozen=True):
     name: str
 
 
-_decoder: Final = msgspec.json.Decoder(_StoredToken)
+def _describe_token(token: _StoredToken) -> Properties:
+    rights = token.rights
+    expires = format_utc_time(token.expires_s) if token.expires_s else ""
+    return {"read": rights.read, "write": rights.write + rights.edit, "only": rights.only, "expires": expires}
+
+
+STORED_TOKENS: Final = SettingKind(
+    "token/", json_codec(_StoredToken), audit=Description("token", _describe_token), skips_undecodable=True
+)
 
 
 class Tokens:
@@ -105,14 +113,15 @@ class Tokens:
         if not secret or not _NAME.fullmatch(name):
             return None
         require_data(self._proposer)
-        value = self._settings.get(PREFIX + name)
-        stored = None if value is None else _decode_token(value)
+        setting = STORED_TOKENS.name(name)
+        value = self._settings.get(setting)
+        stored = STORED_TOKENS.decode(value)
         if stored is None or not hmac.compare_digest(_hash(secret), stored.hash):
             return None
         expires_s = stored.expires_s or math.inf
 
         def is_valid() -> bool:
-            return self._now_s() < expires_s and self._settings.get(PREFIX + name) == value
+            return self._now_s() < expires_s and self._settings.get(setting) == value
 
         return ScopedCaller(name, stored.rights, is_valid) if is_valid() else None
 
@@ -122,12 +131,8 @@ class Tokens:
 
     async def get_all(self, call: Call) -> TokenList:
         await self._proposer.barrier(Consistency.CONSISTENT)
-        tokens = []
-        for setting, value in self._settings.under(PREFIX).items():
-            stored = _decode_token(value)
-            if stored is not None:
-                tokens.append(_token_info(setting[len(PREFIX) :], stored))
-        return TokenList(tuple(tokens))
+        tokens = STORED_TOKENS.all(self._settings)
+        return TokenList(tuple(_token_info(name, stored) for name, stored in tokens.items()))
 
     async def get_own(self, call: Call, name: str) -> TokenInfo:
         """Describe the caller's own token. `name` comes from the path, and must be `self`."""
@@ -137,7 +142,7 @@ class Tokens:
             return TokenInfo(call.caller.name, read=(), write=(), created_s=0, admin=True)
         stored = None
         if name == "self":
-            stored = _decode_token(self._settings.get(PREFIX + call.caller.name) or b"")
+            stored = STORED_TOKENS.get(self._settings, call.caller.name)
         if stored is None:
             raise HttpError(404, "not_found", "only /v1/tokens/self can be read; /v1/tokens lists all tokens")
         return _token_info(call.caller.name, stored)
@@ -146,13 +151,13 @@ class Tokens:
         if not _NAME.fullmatch(name):
             raise InputError("a token name must be 1 to 63 characters from a-z, 0-9, - and _")
         rights = validate_permissions(body.read, body.write, body.only)
-        if len(self._settings.under(PREFIX)) >= TOKENS:
+        if len(STORED_TOKENS.keys(self._settings)) >= TOKENS:
             raise HttpError(409, "too_many", f"the limit of {TOKENS} tokens is reached; revoke one first")
         secret = secrets.token_urlsafe(_SECRET_BYTES)
         now_s = int(self._now_s())
         expires_s = now_s + body.expires_in_s if body.expires_in_s else 0
         stored = _StoredToken(_hash(secret), rights, now_s, expires_s)
-        command = SettingPut(PREFIX + name, msgspec.json.encode(stored), only_if_absent=True)
+        command = STORED_TOKENS.put(name, stored, only_if_absent=True)
         if not await propose_setting(self._proposer, command):
             raise HttpError(409, "token_exists", f"token {name} already exists; revoke it first")
         info = _token_info(name, stored, f"{name}.{secret}")
@@ -160,19 +165,11 @@ class Tokens:
         return info
 
     async def revoke(self, call: Call, name: str) -> TokenRevoked:
-        command = SettingDelete(PREFIX + name)
+        command = STORED_TOKENS.delete(name)
         if not _NAME.fullmatch(name) or not await propose_setting(self._proposer, command):
             raise HttpError(404, "not_found", f"token {name[:63]} not found")
         log.info("token_revoked", access=name)
         return TokenRevoked(name)
-
-
-def _decode_token(value: bytes) -> _StoredToken | None:
-    """Decode a stored token. Return None if a newer version wrote it in an unknown format."""
-    try:
-        return _decoder.decode(value)
-    except DECODE_ERRORS:
-        return None
 
 
 def _hash(secret: str) -> bytes:

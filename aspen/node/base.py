@@ -33,12 +33,12 @@ from aspen.config.forwarding import parse_resolver
 from aspen.dns.answer.origin import compile_origins
 from aspen.dns.client import PlainDns
 from aspen.dns.wire.networks import Networks
-from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.http.admin.health import Check
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address, ClusterSecrets, Identity
 from aspen.identity.key_encryption import KeyEncryptor
 from aspen.net.address_book import AddressBook
+from aspen.node.audited_settings import AUDITED_SETTINGS
 from aspen.node.bootstrap import joined_cluster
 from aspen.raft.core.ports import Clock
 from aspen.raft.node.cluster import Consensus, Timing
@@ -48,6 +48,7 @@ from aspen.state.machine import Machine
 from aspen.state.packets.table import LmdbPackets, PacketClock
 from aspen.state.ports import Proposer
 from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.tsig_keys import TsigKeys
 from aspen.tcp.proxies import Proxies
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.dnssec.parent_checks import ServerChecker
@@ -204,7 +205,9 @@ class NodeBase:
         # The write path.
         encryptor = KeyEncryptor(self.cluster_secrets)
         self.cluster_proposer = ClusterProposer(consensus, lambda: not early_start.initial_sync.is_pending)
-        auditor = Auditor(store, encryptor, consensus.read_barrier, self.cluster_proposer.level_gate.wait)
+        auditor = Auditor(
+            store, AUDITED_SETTINGS, encryptor, consensus.read_barrier, self.cluster_proposer.level_gate.wait
+        )
         self.cluster_proposer.auditor = self.auditor = auditor
         self.proposer: Proposer = self.cluster_proposer
         """`cluster_proposer`, typed as the narrower interface that the in-memory test node also provides."""

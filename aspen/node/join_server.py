@@ -17,14 +17,13 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-import msgspec
 import structlog
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
 from aspen.base.ratelimit import RateLimiter
 from aspen.base.z32 import encode_key
-from aspen.cluster.level import PROCESS_SETTING, Process
+from aspen.cluster.level import PROCESSES, Process
 from aspen.discovery.core import bootstrap, join
 from aspen.discovery.core.gossip import per_minute
 from aspen.errors import ControlPlaneError, InputError, Overloaded, ProposalError, TicketError
@@ -36,7 +35,6 @@ from aspen.net.streams import FrameStream
 from aspen.node.base import NodeBase, Part
 from aspen.node.network import Network
 from aspen.raft.core.roster import Roster
-from aspen.state.settings import SettingPut
 from aspen.telemetry.metrics import counters
 
 log = structlog.get_logger("aspen.join")
@@ -258,8 +256,7 @@ class JoinServer(Part):
         learner automatically even if it dies before then (see `aspen.cluster.replacement`).
         """
         if request.wants_vote:
-            process = msgspec.json.encode(Process(wants_vote=True))
-            await self.node.cluster_proposer.propose(SettingPut(PROCESS_SETTING.format(node_id), process))
+            await self.node.cluster_proposer.propose(PROCESSES.put(node_id, Process(wants_vote=True)))
 
     def _build_admission(self, node_id: int, by_ticket: bool) -> join.Admitted:
         roster = self._consensus.roster

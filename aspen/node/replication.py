@@ -4,20 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-import msgspec
 import structlog
 from prometheus_client.metrics_core import Metric
 
 from aspen.cluster.divergence import Divergence, PeriodicHashCheck
 from aspen.cluster.duties import LeaderTask
 from aspen.cluster.hash_check import HashCheckRunner
-from aspen.cluster.level import (
-    DASHBOARD_SETTING,
-    PROCESS_SETTING,
-    MemberSettingsUpdater,
-    Process,
-    member_process,
-)
+from aspen.cluster.level import PROCESSES, MemberSettingsUpdater, Process, member_process
 from aspen.http.admin.health import Check, HealthState
 from aspen.net.endpoint import ALPN_RAFT
 from aspen.node.base import NodeBase, Part
@@ -25,7 +18,7 @@ from aspen.node.network import Network
 from aspen.operations.member_names import add_member_names
 from aspen.raft.core.roster import Roster
 from aspen.raft.node.shell import Listeners
-from aspen.state.level import LEVEL, check_level
+from aspen.state.level import DASHBOARDS, LEVEL, check_level
 from aspen.telemetry.metrics import gauge, gauges
 from aspen.telemetry.slow_log import SlowLog
 
@@ -40,9 +33,12 @@ class Replication(Part):
         self._network = network
         config = node.config
         dashboard = config.admin_addr if config.admin_addr is not None else config.http_addr
-        published = {DASHBOARD_SETTING: dashboard.encode(), PROCESS_SETTING: msgspec.json.encode(process)}
         self._level = MemberSettingsUpdater(
-            node.cluster_proposer, LEVEL, published, network.reachable_nodes, node.membership_audit.catch_up
+            node.cluster_proposer,
+            LEVEL,
+            {DASHBOARDS: dashboard, PROCESSES: process},
+            network.reachable_nodes,
+            node.membership_audit.catch_up,
         )
         node.cluster_proposer.level_gate.update_level = self._level.update
         self.divergence = Divergence(node.hashes, node.cluster_proposer)

@@ -14,7 +14,7 @@ from aspen.base.z32 import encode_key
 from aspen.cluster.backup import Backups
 from aspen.cluster.divergence import Divergence
 from aspen.cluster.duties import LeaderTask
-from aspen.cluster.level import DASHBOARD_SETTING, Process, member_process
+from aspen.cluster.level import Process, member_process
 from aspen.cluster.rejoin import find_archived_data
 from aspen.cluster.replacement import VoterReplacement, pending_replacement
 from aspen.config import format_address, is_loopback, parse_address
@@ -36,6 +36,7 @@ from aspen.node.network import Network
 from aspen.operations.member_names import add_member_names
 from aspen.raft.core.roster import NO_CLUSTER, Member, Roster
 from aspen.raft.node.disk_faults import DiskFault
+from aspen.state.level import DASHBOARDS
 from aspen.telemetry.metrics import counter, gauge, gauges
 
 
@@ -51,7 +52,7 @@ class NodeStatus(Part):
         dns: NodeDns | None,
         divergence: Divergence,
     ) -> None:
-        """`process` is the description that this member publishes in `PROCESS_SETTING`."""
+        """`process` is the description that this member publishes in `PROCESSES`."""
         super().__init__(node)
         self._consensus = node.consensus
         self._settings = node.settings
@@ -164,7 +165,7 @@ class NodeStatus(Part):
         is_version_current = is_unreachable or (member.endpoint_id, process.incarnation) in reachable_nodes
         conf_state = self._consensus.roster.conf_state
         is_voter = member.node_id in conf_state.voters or member.node_id in conf_state.voters_outgoing
-        listener = self._settings.get(DASHBOARD_SETTING.format(member.node_id)) or b""
+        listener = DASHBOARDS.get(self._settings, member.node_id) or ""
         hosts = [host for host, _port in member.addresses]
         return MemberStatus(
             node_id=member.node_id,
@@ -172,7 +173,7 @@ class NodeStatus(Part):
             role="voter" if is_voter else "learner",
             addresses=tuple(map(format_address, member.addresses)),
             reachable=not is_unreachable,
-            dashboard=dashboard_url("http", listener.decode(), hosts),
+            dashboard=dashboard_url("http", listener, hosts),
             dashboard_https=dashboard_url("https", process.admin_https, hosts) or msgspec.UNSET,
             name=process.name,
             version=process.version if is_version_current else "",

@@ -27,11 +27,11 @@ from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.dht_publisher import DhtPublisher, Publication
 from aspen.state.packets.table import LmdbPackets
 from aspen.state.ports import Consistency, Proposer, propose_setting
-from aspen.state.settings import LmdbSettings, SettingPut
+from aspen.state.setting_kinds import Setting, json_codec
+from aspen.state.settings import LmdbSettings
 
 log = structlog.get_logger("aspen.pkarr.republish")
 
-_SETTING: Final = "dht/republish"
 _BEFORE_FIRST_KEY: Final = b""
 _QUEUED_RUNS: Final = 2
 """The queue is filled with enough packets to last this many runs of `DhtRepublish`. The reserve keeps the
@@ -46,6 +46,9 @@ class Round(msgspec.Struct, frozen=True):
     """All keys up to and including this one have been republished. None means that the round is complete."""
     last_took_ms: int = 0
     """The duration of the last complete round."""
+
+
+_SAVED_ROUND: Final = Setting("dht/republish", json_codec(Round))
 
 
 class DhtRepublish:
@@ -80,7 +83,7 @@ class DhtRepublish:
         """
         count = self._packets.count()
         durations_ms = [limits.DHT_REPUBLISH_MS, 1_000 * count // self._publisher.per_s]
-        if count and (saved := self._load_round()) is not None:
+        if count and (saved := _SAVED_ROUND.get(self._settings)) is not None:
             durations_ms += [saved.last_took_ms, now_ms - saved.began_ms]
         return max(durations_ms) / 1_000
 
@@ -94,7 +97,7 @@ class DhtRepublish:
             # This is a new term, so another leader may have advanced the position.
             self._round = None
             await self._proposer.barrier(Consistency.CONSISTENT)
-            current = self._load_round() or Round(began_ms=now_ms, after=_BEFORE_FIRST_KEY)
+            current = _SAVED_ROUND.get(self._settings) or Round(began_ms=now_ms, after=_BEFORE_FIRST_KEY)
             self._rewind(current)
             self._saved_at_ms = led_for_ms
         self._led_for_ms = led_for_ms
@@ -152,22 +155,18 @@ class DhtRepublish:
         else:
             self._pending.append(self._publisher.republish(packet))
 
-    def _load_round(self) -> Round | None:
-        value = self._settings.get(_SETTING)
-        return None if value is None else msgspec.json.decode(value, type=Round)
-
     async def _save_round(self, current: Round, led_for_ms: int) -> None:
         """Save the position if it is time to do so.
 
         Every change of a setting flushes the DNS caches, so the position is saved infrequently. A new leader
         saves it more often, so that the round makes progress even if leadership changes all the time.
         """
-        saved = self._load_round()
+        saved = _SAVED_ROUND.get(self._settings)
         if current == saved or (saved is None and not self._packets.count()):
             return
         interval_ms = min(limits.DHT_REPUBLISH_SAVE_MS, led_for_ms // limits.DHT_REPUBLISH_SAVE_DIVISOR)
         if current.after is None or led_for_ms - self._saved_at_ms >= interval_ms:
-            await propose_setting(self._proposer, SettingPut(_SETTING, msgspec.json.encode(current)))
+            await propose_setting(self._proposer, _SAVED_ROUND.put(current))
             self._saved_at_ms = led_for_ms
 
 

@@ -14,7 +14,7 @@ read the log or the state, and refuses to start.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -24,6 +24,7 @@ from aspen.state.audit.commands import Audited, AuditMembership, AuditTrim
 from aspen.state.commands import ClockRewind, Command
 from aspen.state.kv.commands import LeaseCheckpoint
 from aspen.state.packets.commands import PacketReplace, PacketsEvict, PacketsFrom, PacketsPut
+from aspen.state.setting_kinds import DECIMAL, TEXT, Setting, SettingKind, json_codec
 from aspen.state.settings import LmdbSettings, SettingsSwap
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones import commands as zones
@@ -81,13 +82,23 @@ AUDIT_LEVEL: Final = LEVELS[Audited]
 SIGNING_ALGORITHM_LEVELS: Final = {10: 7, 14: 7}
 """The level from which members can sign with a DNSSEC algorithm, if they couldn't from the start."""
 CLUSTER_SETTING: Final = "cluster-level"
-MEMBER_SETTING: Final = "cluster-level/{}"
-DASHBOARD_SETTING: Final = "dashboard/{}"
-"""The setting with the address of a member's admin listener, as configured (`0.0.0.0:8080`)."""
-PROCESS_SETTING: Final = "member/{}"
-"""The setting that describes a member's process, as JSON. Members of an early release don't have one."""
-MEMBER_SETTINGS: Final = (MEMBER_SETTING, DASHBOARD_SETTING, PROCESS_SETTING)
-"""The settings that each member publishes. Format them with its node ID."""
+CLUSTER_LEVEL: Final = Setting(CLUSTER_SETTING, DECIMAL)
+MEMBER_LEVELS: Final = SettingKind("cluster-level/", DECIMAL)
+DASHBOARDS: Final = SettingKind("dashboard/", TEXT)
+"""The address of each member's admin listener, as configured (`0.0.0.0:8080`)."""
+
+
+class ProcessLabel(msgspec.Struct, frozen=True):
+    """The part of `aspen.cluster.level.Process` that identifies a member in messages."""
+
+    name: str = ""
+    version: str = ""
+
+
+PROCESS_LABELS: Final = SettingKind("member/", json_codec(ProcessLabel))
+"""Members of an early release don't have this setting."""
+MEMBER_SETTINGS: Final[tuple[SettingKind[Any], ...]] = (MEMBER_LEVELS, DASHBOARDS, PROCESS_LABELS)
+"""The settings that each member publishes under its node ID."""
 
 
 def required_level(command: Command) -> int:
@@ -120,17 +131,18 @@ def settings_level(settings: ZoneSettings) -> tuple[int, str]:
 
 def cluster_level(settings: LmdbSettings) -> int:
     """Return the cluster's feature level, which every member supports."""
-    return _parse_level(settings.get(CLUSTER_SETTING))
+    return _or_first_level(CLUSTER_LEVEL.get(settings))
 
 
 def read_cluster_level(store: TableStore, txn: Txn) -> int:
     """Return the cluster's feature level as seen by `txn`."""
-    return _parse_level(txn.get(CLUSTER_SETTING.encode(), db=store.tables["settings"]))
+    encoded = txn.get(CLUSTER_SETTING.encode(), db=store.tables["settings"])
+    return _or_first_level(CLUSTER_LEVEL.decode(encoded))
 
 
 def member_level(settings: LmdbSettings, node_id: int) -> int:
     """Return the feature level that a member has announced."""
-    return _parse_level(settings.get(MEMBER_SETTING.format(node_id)))
+    return _or_first_level(MEMBER_LEVELS.get(settings, node_id))
 
 
 def level_too_low(settings: LmdbSettings, level: int, feature: str) -> LevelTooLow:
@@ -138,8 +150,7 @@ def level_too_low(settings: LmdbSettings, level: int, feature: str) -> LevelTooL
 
     `feature` completes the message "… runs a version that …".
     """
-    prefixes = [template.format("") for template in MEMBER_SETTINGS]
-    node_ids = {int(name.removeprefix(prefix)) for prefix in prefixes for name in settings.under(prefix)}
+    node_ids = {int(key) for kind in MEMBER_SETTINGS for key in kind.keys(settings)}
     old_members = [
         _describe_member(settings, node_id)
         for node_id in sorted(node_ids)
@@ -154,8 +165,8 @@ def level_too_low(settings: LmdbSettings, level: int, feature: str) -> LevelTooL
 
 
 def _describe_member(settings: LmdbSettings, node_id: int) -> str:
-    process = msgspec.json.decode(settings.get(PROCESS_SETTING.format(node_id)) or b"{}")
-    details = ", ".join(filter(None, (process.get("name"), process.get("version"))))
+    process = PROCESS_LABELS.get(settings, node_id) or ProcessLabel()
+    details = ", ".join(filter(None, (process.name, process.version)))
     return f"node {node_id} ({details})" if details else f"node {node_id}"
 
 
@@ -169,5 +180,5 @@ def check_level(settings: LmdbSettings, own: int = LEVEL) -> None:
         )
 
 
-def _parse_level(value: bytes | None) -> int:
-    return FIRST_LEVEL if value is None else int(value)
+def _or_first_level(level: int | None) -> int:
+    return FIRST_LEVEL if level is None else level

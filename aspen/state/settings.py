@@ -1,7 +1,7 @@
 """Cluster-wide settings: small named values that are replicated to every member.
 
 They hold shared secrets (for DNS cookies, TSIG keys and certificates) and switches that apply to all nodes.
-The format of each value is defined by the module that owns its name.
+The module that owns a name declares the format of its value (see `aspen.state.setting_kinds`).
 """
 
 from __future__ import annotations

@@ -40,7 +40,8 @@ from aspen.errors import CertificateError, ProposalError, RateLimited
 from aspen.identity import fingerprint
 from aspen.identity.key_encryption import KeyEncryptor
 from aspen.state.ports import Consistency, Proposer
-from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.setting_kinds import RAW, Setting, SettingKind
+from aspen.state.settings import LmdbSettings
 from aspen.tls import certificates
 from aspen.tls.certificates import CERTIFICATE, Bundle, SharedCertificate, key_pem
 from aspen.tls.order_selection import CertificateRequest, Issuer, reconcile
@@ -52,14 +53,13 @@ log = structlog.get_logger("aspen.tls.acme")
 
 ChallengeType = Literal["http-01", "tls-alpn-01", "dns-01"]
 
-CHALLENGE: Final = "tls/acme-challenge/"
-"""The prefix of the settings that contain challenge responses. HTTP-01 responses are keyed by token."""
-_ALPN_CHALLENGE: Final = CHALLENGE + "alpn/"
-"""The prefix for TLS-ALPN-01 responses, keyed by the server name that the CA requests (RFC 6066 §3)."""
-
-DNS_CHALLENGE: Final = CHALLENGE + "dns/"
-"""The prefix of the settings that list the published DNS-01 records, as `<name>/<text>`. They allow a new
-leader to remove records that the previous leader added."""
+CHALLENGES: Final = SettingKind("tls/acme-challenge/", RAW)
+"""All challenge responses, including the two kinds below. HTTP-01 responses are keyed by token."""
+_ALPN_CHALLENGES: Final = SettingKind(CHALLENGES.name("alpn/"), RAW)
+"""The TLS-ALPN-01 responses, keyed by the server name that the CA requests (RFC 6066 §3)."""
+_DNS_CHALLENGES: Final = SettingKind(CHALLENGES.name("dns/"), RAW)
+"""The published DNS-01 records, keyed by `<name>/<text>`. They allow a new leader to remove records that the
+previous leader added."""
 
 ALPN: Final = "acme-tls/1"
 _ALPN_WIRE: Final = bytes((len(ALPN),)) + ALPN.encode()  # as encoded in a ClientHello (RFC 7301 §3.1)
@@ -100,7 +100,7 @@ class AlpnResponder:
             await self._proposer.barrier(Consistency.CONSISTENT)
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         # The callback runs in the TLS thread, so read the settings now.
-        context.sni_callback = partial(self._select_certificate, self._settings.under(_ALPN_CHALLENGE))
+        context.sni_callback = partial(self._select_certificate, _ALPN_CHALLENGES.all(self._settings))
         return context
 
     def _select_certificate(
@@ -111,7 +111,7 @@ class AlpnResponder:
         _context: ssl.SSLContext,
     ) -> int | None:
         """Select the certificate for the requested name, or abort the handshake with an alert."""
-        response = challenges.get(_ALPN_CHALLENGE + name.lower()) if name else None
+        response = challenges.get(name.lower()) if name else None
         if response is None:
             return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
         identifier, key_authorization = response.decode().split()
@@ -200,14 +200,14 @@ async def _respond_to_challenges(
         response = client.key_authorization(challenge.token)
         if challenge_type == "dns-01":  # RFC 8555 §8.4
             text = urlsafe_b64encode(hashlib.sha256(response.encode()).digest()).decode().rstrip("=")
-            await proposer.propose(SettingPut(f"{DNS_CHALLENGE}{name}/{text}", b""))
+            await proposer.propose(_DNS_CHALLENGES.put(f"{name}/{text}", b""))
             await records.add(name, text)
             txt_records.append((name, text))
         elif challenge_type == "http-01":
-            await proposer.propose(SettingPut(CHALLENGE + challenge.token, response.encode()))
+            await proposer.propose(CHALLENGES.put(challenge.token, response.encode()))
         else:
             server_name = ip_address(name).reverse_pointer if is_address(name) else name  # RFC 8738 §6
-            await proposer.propose(SettingPut(_ALPN_CHALLENGE + server_name, f"{name} {response}".encode()))
+            await proposer.propose(_ALPN_CHALLENGES.put(server_name, f"{name} {response}".encode()))
         answered.append((url, challenge))
     if txt_records:
         await _wait_for_propagation(records, txt_records)
@@ -312,8 +312,9 @@ class _RenewalSuggestion:
 
 ACCOUNT: Final = "tls/acme-account/"
 """The prefix of the settings that contain encrypted account keys, keyed by a hash of the CA's URL."""
-ORDER: Final = "tls/acme-order"
+ORDER: Final = Setting("tls/acme-order", RAW)
 """The setting that contains the latest order, encrypted."""
+_SEALED_CERTIFICATE: Final = Setting(CERTIFICATE, RAW)
 
 
 @dataclass(eq=False, repr=False)
@@ -371,11 +372,11 @@ class AcmeRenewalTask:
 
     async def _reencrypt(self) -> None:
         """Re-encrypt the stored values with the new cluster secret during a rotation."""
-        for name in (CERTIFICATE, self._account_setting, ORDER):
-            ciphertext = self._settings.get(name)
-            if ciphertext is not None and self._encryptor.needs_reencryption(name, ciphertext):
-                await self._put_encrypted(name, self._encryptor.open(name, ciphertext))
-                log.info("acme_setting_reencrypted", setting=name)
+        for setting in (_SEALED_CERTIFICATE, self._account_setting, ORDER):
+            ciphertext = setting.get(self._settings)
+            if ciphertext is not None and self._encryptor.needs_reencryption(setting.name, ciphertext):
+                await self._put_encrypted(setting, self._encryptor.open(setting.name, ciphertext))
+                log.info("acme_setting_reencrypted", setting=setting.name)
 
     # --- scheduling -----------------------------------------------------------------------------
 
@@ -448,7 +449,9 @@ class AcmeRenewalTask:
     @property
     def _stored_certificate(self) -> SharedCertificate | None:
         try:
-            return certificates.decrypt_certificate(self._encryptor, self._settings.get(CERTIFICATE) or b"")
+            return certificates.decrypt_certificate(
+                self._encryptor, _SEALED_CERTIFICATE.get(self._settings) or b""
+            )
         except CertificateError:
             return None
 
@@ -466,7 +469,7 @@ class AcmeRenewalTask:
     @property
     def _stored_order(self) -> StoredOrder | None:
         try:
-            content = self._encryptor.open(ORDER, self._settings.get(ORDER) or b"")
+            content = self._encryptor.open(ORDER.name, ORDER.get(self._settings) or b"")
             return msgspec.msgpack.decode(content, type=StoredOrder)
         except (CertificateError, *DECODE_ERRORS):
             return None
@@ -508,14 +511,15 @@ class AcmeRenewalTask:
 
     async def _remove_challenges(self) -> None:
         """Delete all challenge responses, including the TXT records for DNS-01."""
-        for setting in self._settings.under(CHALLENGE):
-            if setting.startswith(DNS_CHALLENGE):
-                name, text = setting.removeprefix(DNS_CHALLENGE).split("/")
+        for key in CHALLENGES.keys(self._settings):
+            setting = CHALLENGES.name(key)
+            if setting.startswith(_DNS_CHALLENGES.prefix):
+                name, text = _DNS_CHALLENGES.key(setting).split("/")
                 try:
                     await self._records.remove(name, text)
                 except CertificateError as error:  # The zone no longer exists.
                     log.warning("acme_challenge_cleanup_failed", reason=str(error))
-            await self._proposer.propose(SettingDelete(setting))
+            await self._proposer.propose(CHALLENGES.delete(key))
 
     async def _record_failure(self, stored: StoredOrder, reason: str, pause_ms: int = 0) -> None:
         """Log and store a failure. `pause_ms` is the delay that the CA's rate limit requires."""
@@ -544,7 +548,7 @@ class AcmeRenewalTask:
         )
         bundle = Bundle.parse(chain_pem, stored.key_pem)
         shared = SharedCertificate(wanted.authority, bundle.chain_pem, bundle.key_pem, wanted.profile)
-        await self._put_encrypted(CERTIFICATE, msgspec.msgpack.encode(shared))
+        await self._put_encrypted(_SEALED_CERTIFICATE, msgspec.msgpack.encode(shared))
         await self._save_order(stored, url="", key_pem=b"", failed=False)
 
     async def _connect(self) -> AcmeClient:
@@ -563,28 +567,31 @@ class AcmeRenewalTask:
     # --- replicated settings --------------------------------------------------------------------
 
     @property
-    def _account_setting(self) -> str:
-        return ACCOUNT + fingerprint(self._request.authority.encode())
+    def _account_setting(self) -> Setting[bytes]:
+        return Setting(ACCOUNT + fingerprint(self._request.authority.encode()), RAW)
 
     async def _account_key(self) -> bytes:
         """Return the account key in PEM format, creating it if no leader has done so yet."""
-        name = self._account_setting
-        if self._settings.get(name) is None:
+        setting = self._account_setting
+        if setting.get(self._settings) is None:
             new_key = key_pem(ec.generate_private_key(ec.SECP256R1()))
-            await self._put_encrypted(name, new_key, only_if_absent=True)
+            await self._put_encrypted(setting, new_key, only_if_absent=True)
             await self._proposer.barrier(Consistency.CONSISTENT)
-        ciphertext = self._settings.get(name)
+        ciphertext = setting.get(self._settings)
         if ciphertext is None:
             raise CertificateError("the ACME account key could not be stored")
-        return self._encryptor.open(name, ciphertext)
+        return self._encryptor.open(setting.name, ciphertext)
 
     async def _save_order(self, stored: StoredOrder, **changes: Any) -> StoredOrder:
         changed = msgspec.structs.replace(stored, **changes)
         await self._put_encrypted(ORDER, msgspec.msgpack.encode(changed))
         return changed
 
-    async def _put_encrypted(self, name: str, value: bytes, *, only_if_absent: bool = False) -> None:
-        await self._proposer.propose(SettingPut(name, self._encryptor.seal(name, value), only_if_absent))
+    async def _put_encrypted(
+        self, setting: Setting[bytes], value: bytes, *, only_if_absent: bool = False
+    ) -> None:
+        sealed = self._encryptor.seal(setting.name, value)
+        await self._proposer.propose(setting.put(sealed, only_if_absent=only_if_absent))
 
 
 def _create_client(directory_url: str, account_key: bytes, ca_file: str | None) -> AcmeClient:

@@ -12,7 +12,6 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Final
 
-import msgspec
 import structlog
 
 from aspen.base.files import DECODE_ERRORS
@@ -20,20 +19,19 @@ from aspen.dns.wire.cookie_secrets import SECRET_BYTES, CookieSecrets
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.limits import DNS_COOKIE_CHECK_MS, DNS_COOKIE_SECRET_MS
 from aspen.state.ports import Proposer
-from aspen.state.settings import LmdbSettings, SettingPut
+from aspen.state.setting_kinds import Setting, msgpack_codec
+from aspen.state.settings import LmdbSettings
 
 log = structlog.get_logger("aspen.dns.cookies")
 
-SETTING: Final = "dns/cookie-secret"
+COOKIE_SECRETS: Final = Setting("dns/cookie-secret", msgpack_codec(CookieSecrets))
 
 
 def read_cookie_maker(settings: LmdbSettings) -> CookieMaker | None:
     """Return a cookie maker for the stored secrets, or None if they are missing or can't be decoded."""
-    value = settings.get(SETTING)
-    if value is None:
-        return None
     try:
-        return CookieMaker(msgspec.msgpack.decode(value, type=CookieSecrets))
+        stored = COOKIE_SECRETS.get(settings)
+        return None if stored is None else CookieMaker(stored)
     except (ValueError, *DECODE_ERRORS) as error:
         log.error("cookie_secret_unreadable", error=str(error))
         return None
@@ -70,5 +68,5 @@ class CookieSecretRotation:
             value = maker.secrets.rotate(next_secret, now_ms)
         else:
             return False
-        await self._proposer.propose(SettingPut(SETTING, msgspec.msgpack.encode(value)))
+        await self._proposer.propose(COOKIE_SECRETS.put(value))
         return False

@@ -23,6 +23,7 @@ from aspen.dns.dnssec.online import OnlineSigning
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.errors import SigningKeyUnusable
 from aspen.limits import SETTING_VALUE_BYTES
+from aspen.state.setting_kinds import RAW, SettingKind
 from aspen.state.settings import LmdbSettings
 
 if TYPE_CHECKING:
@@ -30,8 +31,8 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger("aspen.dnssec")
 
-SIGNED_ORIGIN: Final = "dnssec/origin/{}"
-"""The name of the setting that exists for each signed origin."""
+SIGNED_ORIGINS: Final = SettingKind("dnssec/origin/", RAW)
+"""An empty setting for each signed origin."""
 
 _MESSAGE: Final = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw])
 """Decodes a message to a worker: an origin's name and its encoded `KeyRing`."""
@@ -39,8 +40,7 @@ _MESSAGE: Final = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw])
 
 def signed_origins(settings: LmdbSettings) -> frozenset[bytes]:
     """Return all signed origins in the cluster, including any that this node doesn't serve."""
-    prefix = SIGNED_ORIGIN.format("")
-    return frozenset(name_from_text(name.removeprefix(prefix)) for name in settings.under(prefix))
+    return frozenset(map(name_from_text, SIGNED_ORIGINS.keys(settings)))
 
 
 class ReceivedKeys:

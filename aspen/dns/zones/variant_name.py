@@ -9,8 +9,6 @@ from aspen.dns.wire.name import name_to_text
 from aspen.errors import InputError
 from aspen.limits.format import DNS_LABEL_BYTES
 
-VIEW_SETTING: Final = "view/{}"
-"""The name of the setting that defines a view. Format it with the view's name."""
 _VIEW_NAME: Final = re.compile(r"[a-z0-9][a-z0-9_-]*")
 _WITH_VIEW: Final = re.compile(r"(?P<name>(?:\\.|[^\\])*?)\.\.(?P<view>[^.\\]+)\.?")
 """The name consists of whole escape sequences, so an escaped dot is never part of the separator."""

@@ -1,4 +1,4 @@
-"""The definitions of views, which are stored in the cluster's replicated settings under `view/<name>`.
+"""The definitions of views, which `aspen.state.zones.view_definitions` stores.
 
 A *view* names a group of clients for the whole cluster. A zone may have a *variant* for a view, which those
 clients see in its place. `aspen.dns.answer.views` decides which views a client is in.
@@ -6,22 +6,17 @@ clients see in its place. `aspen.dns.answer.views` decides which views a client 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Network, IPv6Network, ip_interface
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
-from aspen.dns.zones.variant_name import VIEW_SETTING
 from aspen.errors import InputError
 from aspen.limits import VIEW_KEYS, VIEW_NETWORKS, VIEW_SECONDARIES, VIEWS
 
-if TYPE_CHECKING:  # UDP workers import this module, and must not load dnspython.
-    from aspen.dns.zones.tsig_keys import ClusterSettings
-
-PREFIX: Final = VIEW_SETTING.format("")
 _IPV4_MAPPED_BITS: Final = 96
 _QUOTED_CHARS: Final = 60
 """How much of an invalid value an error message repeats."""
@@ -46,27 +41,6 @@ class ViewDefinition(msgspec.Struct, frozen=True):
         """Like `selectors`, but leave out the networks."""
         yield from (f"the key {key}" for key in self.keys)
         yield from (f"the secondary {address}" for address in self.secondaries)
-
-
-_DECODER: Final = msgspec.json.Decoder(ViewDefinition)
-
-
-def view_setting(name: str) -> str:
-    return PREFIX + name
-
-
-def encode_view(definition: ViewDefinition) -> bytes:
-    return msgspec.json.encode(definition)
-
-
-def decode_views(settings: Iterable[tuple[str, bytes]]) -> dict[str, ViewDefinition]:
-    """Decode the names and values of settings, and return the definitions by the name of the view."""
-    return {name.removeprefix(PREFIX): _DECODER.decode(value) for name, value in settings}
-
-
-def read_views(settings: ClusterSettings) -> dict[str, ViewDefinition]:
-    """Return all views, sorted by name."""
-    return decode_views(settings.under(PREFIX).items())
 
 
 def normalize_view(definition_untrusted: ViewDefinition) -> ViewDefinition:

@@ -19,7 +19,8 @@ from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
 from aspen.state.packets.commands import PacketDelete, PacketOutcome, PacketResult
 from aspen.state.packets.table import LmdbPackets, PacketClock, PacketRetention
 from aspen.state.ports import Proposer, propose_setting, require_data
-from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.setting_kinds import SettingKind
+from aspen.state.settings import LmdbSettings
 
 
 class PacketField(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -85,29 +86,28 @@ def add_packet_admin(
         if result.outcome is PacketOutcome.ABSENT:
             raise HttpError(404, "not_found", "no packet is stored for this key")
 
-    async def list_keys(prefix: str, _call: Call) -> ListedKeys:
+    async def list_keys(key_list: SettingKind[str], _call: Call) -> ListedKeys:
         require_data(proposer)
-        entries = settings.under(prefix).items()
-        return ListedKeys({name[len(prefix) :]: value.decode("utf-8", "replace") for name, value in entries})
+        return ListedKeys(key_list.all(settings))
 
-    async def add_key(prefix: str, _call: Call, public_key: bytes, reason: bytes) -> None:
+    async def add_key(key_list: SettingKind[str], _call: Call, public_key: bytes, reason: bytes) -> None:
         try:
-            reason.decode("utf-8")
+            text = reason.decode("utf-8")
         except UnicodeDecodeError:
             raise HttpError(400, "bad_reason", "the reason must be UTF-8 text") from None
-        await proposer.propose(SettingPut(prefix + encode_key(public_key), reason))
+        await proposer.propose(key_list.put(encode_key(public_key), text))
 
-    async def remove_key(prefix: str, _call: Call, public_key: bytes) -> None:
-        if not await propose_setting(proposer, SettingDelete(prefix + encode_key(public_key))):
+    async def remove_key(key_list: SettingKind[str], _call: Call, public_key: bytes) -> None:
+        if not await propose_setting(proposer, key_list.delete(encode_key(public_key))):
             raise HttpError(404, "not_found", "the key is not on the list")
 
     router.add({pkarr.SHOW: show, pkarr.DELETE: delete})
-    for routes, prefix in (pkarr.DENIED, DENIED), (pkarr.ALLOWED, ALLOWED):
+    for routes, key_list in (pkarr.DENIED, DENIED), (pkarr.ALLOWED, ALLOWED):
         list_route, add_route, remove_route = routes
         router.add(
             {
-                list_route: partial(list_keys, prefix),
-                add_route: partial(add_key, prefix),
-                remove_route: partial(remove_key, prefix),
+                list_route: partial(list_keys, key_list),
+                add_route: partial(add_key, key_list),
+                remove_route: partial(remove_key, key_list),
             }
         )

@@ -24,13 +24,17 @@ from aspen.http.server.forwarded import ClientAddressResolver, Network
 from aspen.http.server.service import Request
 from aspen.limits import PKARR_WATCHES_PER_CLIENT, RATE_LIMIT_PEERS
 from aspen.pkarr.relay.capacity import KeyAdmission
+from aspen.state.setting_kinds import TEXT, Description, SettingKind
 from aspen.state.settings import LmdbSettings
 
 _LISTS_PREFIX: Final = "pkarr/"
-DENIED: Final = _LISTS_PREFIX + "denied/"
-ALLOWED: Final = _LISTS_PREFIX + "allowed/"
-"""The name prefixes of the replicated settings that store the lists. Each listed key has one setting, whose
-name is the prefix plus the key in z-base-32, and whose value is the reason for the listing."""
+DENIED: Final = SettingKind[str](
+    _LISTS_PREFIX + "denied/", TEXT, audit=Description("denied_key", lambda reason: {"reason": reason})
+)
+ALLOWED: Final = SettingKind[str](
+    _LISTS_PREFIX + "allowed/", TEXT, audit=Description("allowed_key", lambda reason: {"reason": reason})
+)
+"""The cluster's lists. Each maps a key in z-base-32 to the reason for its listing."""
 LIMITS: Final = ("put_per_address", "put_per_key", "put_in_all", "get_per_address", "watches")
 _DENIED_MESSAGE: Final = "this key is on the pkarr relay's deny list"
 
@@ -125,17 +129,15 @@ class PublishPolicy:
         if not has_lists:
             return
         z32 = encode_key(public_key)
-        if (reason := settings.get(DENIED + z32)) is not None:
-            text = reason.decode("utf-8", "replace")
-            raise HttpError(403, "denied", text or _DENIED_MESSAGE)
-        is_restricted = bool(rules.allowed) or settings.any_under(ALLOWED)
-        if is_restricted and public_key not in rules.allowed and settings.get(ALLOWED + z32) is None:
+        if (reason := DENIED.get(settings, z32)) is not None:
+            raise HttpError(403, "denied", reason or _DENIED_MESSAGE)
+        is_restricted = bool(rules.allowed) or settings.any_under(ALLOWED.prefix)
+        if is_restricted and public_key not in rules.allowed and not ALLOWED.exists(settings, z32):
             raise HttpError(403, "not_allowed", "this key is not on the pkarr relay's allow list")
 
     def allowed_keys(self) -> frozenset[bytes]:
         """Return the union of this node's allow list and the cluster's."""
-        listed = self._settings.under(ALLOWED)
-        return self._rules.allowed | {decode_key(name.removeprefix(ALLOWED)) for name in listed}
+        return self._rules.allowed | set(map(decode_key, ALLOWED.keys(self._settings)))
 
     @contextmanager
     def watching(self, request: Request) -> Iterator[None]:

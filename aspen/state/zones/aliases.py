@@ -12,18 +12,23 @@ from typing import Final
 
 import msgspec
 
-from aspen.base.files import DECODE_ERRORS
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName, split_view
-
-PREFIX: Final = "alias/"
+from aspen.state.setting_kinds import SettingKind, json_codec
+from aspen.state.settings import SettingDelete, SettingPut
 
 
 class _StoredAlias(msgspec.Struct, frozen=True):
     target: str
     ttl: int
+
+
+STORED_ALIASES: Final = SettingKind(
+    "alias/", json_codec(_StoredAlias), is_bookkeeping=True, skips_undecodable=True
+)
+"""The audit log records an ALIAS with the change to its zone."""
 
 
 class Alias(msgspec.Struct, frozen=True):
@@ -52,18 +57,26 @@ class Alias(msgspec.Struct, frozen=True):
     def record(self) -> ZoneRecord:
         return ZoneRecord(self.owner, ALIAS, self.ttl, name_from_text(self.target))
 
-    @property
-    def value(self) -> bytes:
-        """The encoded value of the alias's setting."""
-        return msgspec.json.encode(_StoredAlias(self.target, self.ttl))
+    def put(self) -> SettingPut:
+        key = _alias_key(self.apex, self.owner, self.view)
+        return STORED_ALIASES.put(key, _StoredAlias(self.target, self.ttl))
+
+    def delete(self) -> SettingDelete:
+        return alias_deletion(self.apex, self.owner, self.view)
+
+
+def alias_deletion(apex: bytes, owner: bytes, view: str) -> SettingDelete:
+    return STORED_ALIASES.delete(_alias_key(apex, owner, view))
 
 
 def alias_setting(apex: bytes, owner: bytes = b"", view: str = "") -> str:
-    """Return the name of an alias's setting or, without `owner`, the prefix for all aliases of a zone.
+    """Return the name of an alias's setting or, without `owner`, the prefix for all aliases of a zone."""
+    return STORED_ALIASES.name(_alias_key(apex, owner, view))
 
-    The space is an unambiguous separator, because a space in a name is escaped as `\\032`.
-    """
-    return f"{PREFIX}{ZoneName(apex, view)} {name_to_text(owner) if owner else ''}"
+
+def _alias_key(apex: bytes, owner: bytes, view: str) -> str:
+    # The space is an unambiguous separator, because a space in a name is escaped as `\032`.
+    return f"{ZoneName(apex, view)} {name_to_text(owner) if owner else ''}"
 
 
 def alias_owner(setting: str) -> bytes:
@@ -74,15 +87,14 @@ def alias_owner(setting: str) -> bytes:
 
 def variant_aliases_prefix(apex: bytes) -> str:
     """Return a prefix of the settings that hold the aliases in all variants of a zone."""
-    return f"{PREFIX}{name_to_text(apex)}."
+    return STORED_ALIASES.name(f"{name_to_text(apex)}.")
 
 
 def read_aliases(settings: Iterable[tuple[str, bytes]]) -> Iterator[Alias]:
     for name, value in settings:
-        try:
-            stored = msgspec.json.decode(value, type=_StoredAlias)
-        except DECODE_ERRORS:
-            continue  # Skip an alias that a newer version has stored in a different format.
-        zone, _, owner = name[len(PREFIX) :].partition(" ")
+        stored = STORED_ALIASES.decode(value)
+        if stored is None:
+            continue
+        zone, _, owner = STORED_ALIASES.key(name).partition(" ")
         apex, view = split_view(zone)
         yield Alias(name_from_text(apex), name_from_text(owner), stored.target, stored.ttl, view)

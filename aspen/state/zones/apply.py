@@ -21,6 +21,7 @@ from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneRuleError
 from aspen.limits.format import ANNOTATION_ZONE_BYTES, ZONE_RECORDS, ZONE_STAGE_MS, ZONE_STAGES, ZONES
 from aspen.state.apply import ApplyContext
+from aspen.state.setting_kinds import RAW, SettingKind
 from aspen.state.store.environment import pairs_under
 from aspen.state.zones.annotation_table import annotations_id
 from aspen.state.zones.commands import (
@@ -54,8 +55,8 @@ _REFUSED: Final = 5
 _NOTAUTH: Final = 9
 _NO_INDEX: Final = -1
 """The value of `ZoneResult.at` for an error that isn't caused by a particular record."""
-SIGNING_KEY_SETTING: Final = "dnssec/key/{}"
-"""The name of the setting that holds a zone's encrypted private keys. Format it with the zone ID."""
+SEALED_RINGS: Final = SettingKind("dnssec/key/", RAW)
+"""The encrypted private keys of each zone, by zone ID, and of each pkarr origin."""
 
 
 class Refused(Exception):
@@ -218,7 +219,7 @@ def apply_zone_delete(context: ApplyContext, tables: ZoneTables, command: ZoneDe
     info = require_zone(tables, command.apex)
     counters = tables.counters(info.zone_id)
     tables.delete_zone(command.apex, info)
-    context.txn.delete(SIGNING_KEY_SETTING.format(info.zone_id).encode(), db=context.store.tables["settings"])
+    context.txn.delete(SEALED_RINGS.name(info.zone_id).encode(), db=context.store.tables["settings"])
     context.dns_changed = True
     return ZoneResult(ZoneStatus.DONE, counters.serial, counters.records)
 

@@ -39,6 +39,7 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore, Txn, pairs_under
 from aspen.state.zones.aliases import Alias, alias_setting, read_aliases
 from aspen.state.zones.annotation_table import annotations_id, as_annotations
+from aspen.state.zones.catalog_apex import CATALOG_APEX
 from aspen.state.zones.content import (
     Content,
     content_prefix,
@@ -68,8 +69,6 @@ from aspen.state.zones.tables import (
     decode_secondary_state,
 )
 
-CATALOG_SETTING: Final = "catalog-zone"
-"""The name of the setting that holds the apex of the catalog zone."""
 _ID_BYTES: Final = len(content_prefix(0))
 _NOT_LOADED: Final = -1
 """The version of the zone cache before its first load."""
@@ -496,7 +495,7 @@ class LmdbZones:
 
         With `existing=False`, the configured apex is returned even if the zone has been deleted.
         """
-        apex = LmdbSettings(self.store).get(CATALOG_SETTING)
+        apex = CATALOG_APEX.get(LmdbSettings(self.store))
         if apex is not None and existing and not self.has(apex):
             return None
         return apex

@@ -17,11 +17,7 @@ from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, Node
 from aspen.limits.format import ANNOTATION_COMMAND_BYTES
 from aspen.state.apply import ApplyContext
 from aspen.state.zones.annotation_table import AnnotationUpdate, annotations_id, as_annotations
-from aspen.state.zones.apply import (
-    SIGNING_KEY_SETTING,
-    check_can_create,
-    wrap_handlers,
-)
+from aspen.state.zones.apply import SEALED_RINGS, check_can_create, wrap_handlers
 from aspen.state.zones.change import ZoneChange
 from aspen.state.zones.commands import (
     Author,
@@ -80,7 +76,7 @@ class ZoneRecorder:
         zone_id = 0 if old is None else old.zone_id
         self.old_counters = tables.counters(zone_id)
         # Read the signing keys and the refresh status now, because deleting a zone removes them.
-        self._keys_setting = SIGNING_KEY_SETTING.format(zone_id).encode()
+        self._keys_setting = SEALED_RINGS.name(zone_id).encode()
         self._signing_keys = context.txn.get(self._keys_setting, db=context.store.tables["settings"])
         self._secondary_state = (
             tables.get_secondary_state(zone_id) if old is not None and old.primaries else None
@@ -322,7 +318,7 @@ def apply_trim_history(context: ApplyContext, tables: ZoneTables, command: ZoneT
             history.put_retained_copy(apex, number, None)
             tables.put_garbage(*retained_copy.info.content_ids)
             if retained_copy.deleted:
-                name = SIGNING_KEY_SETTING.format(retained_copy.info.zone_id).encode()
+                name = SEALED_RINGS.name(retained_copy.info.zone_id).encode()
                 context.txn.delete(name, db=context.store.tables["settings"])
     history.remove_before(apex, command.entries_before)
     return ZoneResult(ZoneStatus.DONE)

@@ -153,7 +153,7 @@ def apply_zone_unsign(context: ApplyContext, tables: ZoneTables, command: ZoneUn
 
 def _put_keys(context: ApplyContext, zone_id: int, encrypted_keys: bytes) -> None:
     if encrypted_keys:
-        name = apply.SIGNING_KEY_SETTING.format(zone_id).encode()
+        name = apply.SEALED_RINGS.name(zone_id).encode()
         context.txn.put(name, encrypted_keys, db=context.store.tables["settings"])
 
 

@@ -10,14 +10,14 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
 from aspen.dns.answer.views import NO_VIEWS, ViewNames, ViewTable
-from aspen.dns.zones.views import PREFIX, decode_views
 from aspen.errors import invariant
 from aspen.state.store.environment import Txn, pairs_under
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_index import VariantIndexes
 from aspen.state.zones.variant_reader import VariantZone, first_variant
+from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 
-_PREFIX: Final = PREFIX.encode()
+_PREFIX: Final = VIEW_DEFINITIONS.prefix.encode()
 
 
 class ViewReader:
@@ -89,7 +89,8 @@ class ViewReader:
             return
         settings = list(pairs_under(txn, store.tables["settings"], _PREFIX))
         if settings != self._settings:
-            self._table = ViewTable(decode_views([(name.decode(), value) for name, value in settings]))
+            stored = [(name.decode(), value) for name, value in settings]
+            self._table = ViewTable(VIEW_DEFINITIONS.decode_all(stored))
             self._settings = settings
         self._environment = store.environment
         self._txn_id = txn_id

@@ -14,8 +14,8 @@ from aspen.dns.wire.message import AAAA, CNAME, A
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import InputError
-from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
-from aspen.state.zones.aliases import PREFIX, Alias, alias_setting, read_aliases
+from aspen.state.settings import LmdbSettings
+from aspen.state.zones.aliases import STORED_ALIASES, Alias, alias_deletion, alias_setting, read_aliases
 from aspen.state.zones.change import AliasChanges
 from aspen.state.zones.commands import UNSPECIFIED_TTL, ChangeKind, RecordUpdate
 from aspen.state.zones.reader import LmdbZone, LmdbZones
@@ -51,7 +51,7 @@ class AliasEdit:
     def set(self, owner: bytes, target: bytes, ttl: int) -> None:
         """Add or replace an ALIAS. Raises `InputError` if it would form a loop or exceed a limit."""
         if self._other_aliases is None:
-            all_aliases = read_aliases(self._settings.under(PREFIX).items())
+            all_aliases = read_aliases(self._settings.under(STORED_ALIASES.prefix).items())
             own = (self._apex, self._view)
             self._other_aliases = [alias for alias in all_aliases if (alias.apex, alias.view) != own]
         in_same_view = (alias for alias in self._other_aliases if alias.view in ("", self._view))
@@ -106,6 +106,6 @@ class AliasEdit:
         """Return the changes to the settings that store the aliases."""
         deleted = [owner for owner in self.before if owner not in self.after]
         changed = [alias for owner, alias in self.after.items() if alias != self.before.get(owner)]
-        deletes = [SettingDelete(alias_setting(self._apex, owner, self._view)) for owner in deleted]
-        puts = [SettingPut(alias.setting, alias.value) for alias in changed]
+        deletes = [alias_deletion(self._apex, owner, self._view) for owner in deleted]
+        puts = [alias.put() for alias in changed]
         return (*deletes, *puts)

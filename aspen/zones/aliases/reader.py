@@ -20,7 +20,6 @@ from typing import Final
 import msgspec
 
 from aspen import limits
-from aspen.base.files import DECODE_ERRORS
 from aspen.base.tasks import Pace
 from aspen.dns.answer.lookup import AnswerContext, Resolution, Upstream, Verdict, resolve, search
 from aspen.dns.answer.zone_check import ZoneFinding
@@ -32,8 +31,9 @@ from aspen.dns.wire.networks import UNKNOWN_ADDRESS
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneReader
 from aspen.state.ports import Proposer, propose_setting
-from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
-from aspen.state.zones.aliases import PREFIX, Alias, alias_setting, read_aliases
+from aspen.state.setting_kinds import Setting, json_codec
+from aspen.state.settings import LmdbSettings
+from aspen.state.zones.aliases import STORED_ALIASES, Alias, alias_setting, read_aliases
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import ZonesInView, read_in_view
 from aspen.zones.aliases.targets import Lookup, look_up
@@ -41,7 +41,6 @@ from aspen.zones.aliases.targets import Lookup, look_up
 TYPE: Final = "ALIAS"
 ENABLE_HINT: Final = "to follow external names, set dns_server.alias_outside on every node"
 LOOP: Final = "it leads back to the ALIAS"
-_FAILURES_SETTING: Final = "alias-failures"
 
 
 class AliasFailure(msgspec.Struct, frozen=True):
@@ -67,6 +66,11 @@ class AliasFailures(msgspec.Struct, frozen=True):
     """The number of aliases that have been failing for at least `ALIAS_FAILING_MS`."""
     oldest: tuple[AliasFailure, ...] = ()
     """The aliases that have been failing for the longest time, oldest first."""
+
+
+FAILURE_REPORT: Final = Setting(
+    "alias-failures", json_codec(AliasFailures), is_bookkeeping=True, skips_undecodable=True
+)
 
 
 class AliasLookup(msgspec.Struct, frozen=True):
@@ -119,10 +123,10 @@ class Aliases:
         return None if data is None else seen_in(data, view_name)
 
     def all(self) -> Iterator[Alias]:
-        return self._with_prefix(PREFIX)
+        return self._with_prefix(STORED_ALIASES.prefix)
 
     def exist(self) -> bool:
-        return self.settings.any_under(PREFIX)
+        return self.settings.any_under(STORED_ALIASES.prefix)
 
     def in_zone(self, name: ZoneName) -> list[Alias]:
         """Return the aliases of a zone or variant, sorted by name."""
@@ -140,19 +144,15 @@ class Aliases:
         return read_aliases(self.settings.under(prefix).items())
 
     async def delete(self, alias: Alias) -> None:
-        await propose_setting(self._proposer, SettingDelete(alias.setting))
+        await propose_setting(self._proposer, alias.delete())
 
     # --- the leader's failures ----------------------------------------------------------------
 
     def failures(self) -> AliasFailures:
-        stored = self.settings.get(_FAILURES_SETTING)
-        if stored is not None:
-            with suppress(*DECODE_ERRORS):  # A newer version may use a different format.
-                return msgspec.json.decode(stored, type=AliasFailures)
-        return AliasFailures()
+        return FAILURE_REPORT.get(self.settings) or AliasFailures()
 
     async def report_failures(self, failures: AliasFailures) -> None:
-        await propose_setting(self._proposer, SettingPut(_FAILURES_SETTING, msgspec.json.encode(failures)))
+        await propose_setting(self._proposer, FAILURE_REPORT.put(failures))
 
     # --- external targets ---------------------------------------------------------------------
 

@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from aspen.dns.wire.message import CNAME
 from aspen.dns.zones.placeholder import ADDRESS_TYPES
 from aspen.errors import ZoneError
-from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
-from aspen.state.zones.aliases import variant_aliases_prefix
+from aspen.state.settings import LmdbSettings
+from aspen.state.zones.aliases import STORED_ALIASES, variant_aliases_prefix
 from aspen.state.zones.change import AliasChanges
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneDelete
 from aspen.state.zones.history import Entry
@@ -85,12 +85,13 @@ def _check_cnames(zone: LmdbZone, updates: Iterable[RecordUpdate], aliased: Iter
 
 def alias_deletions(zones: LmdbZones, apex: bytes) -> AliasChanges:
     """Return the changes that delete a zone's own ALIAS records."""
-    return tuple(SettingDelete(alias.setting) for alias in current_aliases(zones, apex).values())
+    return tuple(alias.delete() for alias in current_aliases(zones, apex).values())
 
 
 def _delete_all(draft: ZoneDraft) -> None:
-    in_variants = LmdbSettings(draft.zones.store).under(variant_aliases_prefix(draft.apex))
-    draft.aliases = (*alias_deletions(draft.zones, draft.apex), *map(SettingDelete, in_variants))
+    names = LmdbSettings(draft.zones.store).under(variant_aliases_prefix(draft.apex))
+    in_variants = (STORED_ALIASES.delete(STORED_ALIASES.key(name)) for name in names)
+    draft.aliases = (*alias_deletions(draft.zones, draft.apex), *in_variants)
 
 
 def restore_aliases(draft: ZoneDraft, deletion: Entry) -> None:
@@ -99,5 +100,9 @@ def restore_aliases(draft: ZoneDraft, deletion: Entry) -> None:
     for record in deletion.removed:
         aliases.set(record.owner, record.rdata, record.ttl)
     prefix = variant_aliases_prefix(draft.apex)
-    in_variants = (SettingPut(name, value) for name, value, _ in deletion.aliases if name.startswith(prefix))
+    in_variants = (
+        STORED_ALIASES.restore(STORED_ALIASES.key(name), value)
+        for name, value, _ in deletion.aliases
+        if name.startswith(prefix)
+    )
     draft.aliases = (*aliases.changes(), *in_variants)

@@ -47,7 +47,7 @@ from aspen.errors import (
     SigningKeyUnusable,
     ZoneError,
 )
-from aspen.state.zones.apply import SIGNING_KEY_SETTING
+from aspen.state.zones.apply import SEALED_RINGS
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.tables import LayeredDifference
 from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
@@ -83,7 +83,7 @@ class KeyReencryption:
             return False
         for apex in self._zones.signed():
             zone = self._zones.info(apex)
-            if zone is None or commands.pop(SIGNING_KEY_SETTING.format(zone.zone_id), None) is None:
+            if zone is None or commands.pop(SEALED_RINGS.name(zone.zone_id), None) is None:
                 continue
             try:
                 # Store the keys through a zone change that leaves the key ring as it is. Such a change is

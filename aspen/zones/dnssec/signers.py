@@ -29,15 +29,14 @@ from aspen.dns.dnssec.rollover import (
     with_parent_stage,
 )
 from aspen.dns.dnssec.signer import with_safe_expire
-from aspen.dns.server.origin_keys import SIGNED_ORIGIN, signed_origins
+from aspen.dns.server.origin_keys import SIGNED_ORIGINS, signed_origins
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.record_input import DEFAULT_SOA_TIMERS
 from aspen.dns.zones.zone import ZoneReader, soa_timers
 from aspen.errors import Overloaded, SigningKeyUnusable, ZoneError
 from aspen.state.ports import propose_setting
-from aspen.state.settings import SettingDelete, SettingPut
-from aspen.state.zones.apply import SIGNING_KEY_SETTING
+from aspen.state.zones.apply import SEALED_RINGS
 from aspen.state.zones.commands import (
     UNSPECIFIED_TTL,
     ChangeKind,
@@ -193,8 +192,7 @@ class OfflineSigner(Signer):
 
     def stored_keys(self) -> ZoneKeys | None:
         zone_id = self._zones.existing(self.apex).zone_id
-        sealed = self._keys.settings.get(SIGNING_KEY_SETTING.format(zone_id))
-        return None if sealed is None else self._keys.of(zone_id)
+        return self._keys.of(zone_id) if SEALED_RINGS.exists(self._keys.settings, zone_id) else None
 
     async def store(self, ring: KeyRing) -> None:
         await self._proposer.propose(self._keys.put(self._zones.existing(self.apex).zone_id, ring))
@@ -275,7 +273,7 @@ class OriginSigner(Signer):
     """Manages the keys of a pkarr origin, whose answers are signed online."""
 
     def is_signed(self) -> bool:
-        return self._keys.settings.get(SIGNED_ORIGIN.format(self.name)) is not None
+        return SIGNED_ORIGINS.exists(self._keys.settings, self.name)
 
     def stored_keys(self) -> ZoneKeys | None:
         _, keys = self._last_ring()
@@ -315,7 +313,7 @@ class OriginSigner(Signer):
         last_ring = _RING_NAME.format(self.name, self._last_number())
         keys = zone_keys or self._keys.initial_keys(last_ring, policy, int(self._changes.now_s()))
         await self.store(keys.ring)
-        await self._proposer.propose(SettingPut(SIGNED_ORIGIN.format(self.name), b""))
+        await self._proposer.propose(SIGNED_ORIGINS.put(self.name, b""))
         if zone_keys is not None:
             await propose_zone(self._proposer, ZoneUnsign(self.apex))
         log.info("origin_signed", origin=self.name)
@@ -332,7 +330,7 @@ class OriginSigner(Signer):
             )
 
     async def unsign(self, serial: int = 0) -> None:
-        await self._proposer.propose(SettingDelete(SIGNED_ORIGIN.format(self.name)))
+        await self._proposer.propose(SIGNED_ORIGINS.delete(self.name))
         log.info("origin_unsigned", origin=self.name)
 
     async def longest_ttl(self, keys: ZoneKeys) -> int:
@@ -351,7 +349,7 @@ class OriginSigner(Signer):
 
     def _last_number(self) -> int:
         """Return the sequence number of the latest key ring, or 0 if there is none."""
-        names = self._keys.settings.under(SIGNING_KEY_SETTING.format(self.name + "/"))
+        names = SEALED_RINGS.keys(self._keys.settings, self.name + "/")
         return max([int(name.rpartition("/")[2]) for name in names], default=0)
 
     async def _store_next_ring(self, last_number: int, ring: KeyRing) -> bool:
@@ -361,5 +359,5 @@ class OriginSigner(Signer):
         if not await propose_setting(self._proposer, self._keys.put(name, ring, if_absent=True)):
             return False
         if last_number:
-            await self._proposer.propose(SettingDelete(SIGNING_KEY_SETTING.format(previous_name)))
+            await self._proposer.propose(SEALED_RINGS.delete(previous_name))
         return True

@@ -19,7 +19,6 @@ from aspen.base.tasks import Pace
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.dns.zones.record_input import zone_name_from_text
-from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.ignored import IgnoredInputLog
@@ -28,6 +27,7 @@ from aspen.http.server.routing import Call, Handler, Router
 from aspen.operations import JSON, Operation
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
+from aspen.state.zones.tsig_keys import TsigKeys
 from aspen.state.zones.variant_reader import in_view
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.dnssec.admin import DnssecAdmin

@@ -10,12 +10,12 @@ from functools import partial
 
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.tsig import TsigKey
-from aspen.dns.zones.tsig_keys import TsigKeys, encode_key, find_algorithm, make_key, setting_name
+from aspen.dns.zones.tsig_keys import find_algorithm, make_key
 from aspen.errors import HttpError, InputError
 from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
 from aspen.state.ports import Proposer, propose_setting
-from aspen.state.settings import SettingDelete, SettingPut
+from aspen.state.zones.tsig_keys import TsigKeys, delete_key, put_key
 from aspen.zones.powerdns import operations
 from aspen.zones.powerdns.representations import parse_key_id, tsig_key
 from aspen.zones.powerdns.requests import PowerDnsTsigKey, decode_body
@@ -90,9 +90,9 @@ class TsigRoutes:
         return key
 
     async def _store(self, key: TsigKey, *, is_new: bool) -> None:
-        command = SettingPut(setting_name(name_to_text(key.name)), encode_key(key), only_if_absent=is_new)
+        command = put_key(key, only_if_absent=is_new)
         if not await propose_setting(self._proposer, command):
             raise HttpError(409, "key_exists", "a key with this name already exists")
 
     async def _remove(self, key: TsigKey) -> None:
-        await propose_setting(self._proposer, SettingDelete(setting_name(name_to_text(key.name))))
+        await propose_setting(self._proposer, delete_key(name_to_text(key.name)))

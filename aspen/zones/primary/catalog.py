@@ -20,9 +20,8 @@ from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneError
 from aspen.limits import CATALOG_CHANGES, CATALOG_CHECK_MS, ZONE_CHECK_NAMES, ZONE_TTL_DEFAULT_S
 from aspen.state.ports import Consistency, propose_setting
-from aspen.state.settings import SettingDelete, SettingPut
+from aspen.state.zones.catalog_apex import CATALOG_APEX
 from aspen.state.zones.commands import Author, ChangeKind, RecordUpdate, ZoneEdit, ZoneStatus
-from aspen.state.zones.reader import CATALOG_SETTING
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.editor import ZoneEditor
 
@@ -46,7 +45,7 @@ async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, An
     apex = apex_from_text(name)
     new = NewZone(name, (_PLACEHOLDER_NAME,), _PLACEHOLDER_NAME, records=(version,), settings=zone_settings)
     await ZoneEditor(changes, author).create(new)
-    await propose_setting(changes.proposer, SettingPut(CATALOG_SETTING, apex))
+    await propose_setting(changes.proposer, CATALOG_APEX.put(apex))
 
 
 class CatalogTask:
@@ -73,7 +72,7 @@ class CatalogTask:
             members_suffix = _ZONES_LABEL + catalog
             members = await self._read_members(catalog, members_suffix)
             if members is None:
-                await propose_setting(self._proposer, SettingDelete(CATALOG_SETTING))
+                await propose_setting(self._proposer, CATALOG_APEX.delete())
                 return False
             changes = self._member_updates(catalog, members_suffix, members)
             if changes:

@@ -12,9 +12,14 @@ from aspen.http.server.routing import Call, Router
 from aspen.limits import ZONE_SETTING_ENTRIES
 from aspen.operations import zones
 from aspen.state.ports import Proposer, propose_setting
-from aspen.state.settings import LmdbSettings, SettingPut
+from aspen.state.setting_kinds import Codec, Description, Setting
+from aspen.state.settings import LmdbSettings
 
-_SETTING: Final = "zone-nameservers"
+DEFAULT_NAMESERVERS: Final = Setting[tuple[str, ...]](
+    "zone-nameservers",
+    Codec(lambda names: " ".join(names).encode(), lambda encoded: tuple(encoded.decode().split())),
+    audit=Description("default_nameservers", lambda names: {"name server": names}),
+)
 
 
 class Defaults(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -31,7 +36,7 @@ class ZoneDefaults:
         router.add({zones.DEFAULTS: self.show, zones.SET_DEFAULTS: self.set})
 
     def nameservers(self) -> tuple[str, ...]:
-        return tuple((self._settings.get(_SETTING) or b"").decode().split())
+        return DEFAULT_NAMESERVERS.get(self._settings) or ()
 
     async def show(self, call: Call) -> Defaults:
         await call.wait_for_consistency(self._proposer)
@@ -39,5 +44,5 @@ class ZoneDefaults:
 
     async def set(self, _call: Call, defaults: Defaults) -> Defaults:
         names = dict.fromkeys(name_to_text(parse_name(name, ROOT).lower()) for name in defaults.nameservers)
-        await propose_setting(self._proposer, SettingPut(_SETTING, " ".join(names).encode()))
+        await propose_setting(self._proposer, DEFAULT_NAMESERVERS.put(tuple(names)))
         return Defaults(tuple(names))

@@ -23,13 +23,7 @@ from aspen.dns.answer.zone_check import Level, ZoneFinding, check_signatures, ch
 from aspen.dns.dnssec.keys import Role, StoredKey
 from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.acl import acl_warnings
-from aspen.dns.zones.record_input import (
-    NewZone,
-    apex_from_text,
-    owner_from_text,
-    zone_name_from_text,
-)
-from aspen.dns.zones.tsig_keys import TsigKeys
+from aspen.dns.zones.record_input import NewZone, apex_from_text, owner_from_text, zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import HttpError, InputError, ZoneError
@@ -45,6 +39,7 @@ from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.reader import LmdbZone, LmdbZones, SecondaryZone, ZoneSummary
 from aspen.state.zones.tables import ZoneCounters
+from aspen.state.zones.tsig_keys import TsigKeys
 from aspen.state.zones.variant_reader import VariantZone, in_view, zones_in_view
 from aspen.zones.aliases.reader import TYPE as ALIAS_TYPE
 from aspen.zones.aliases.reader import Aliases

@@ -13,21 +13,14 @@ import msgspec
 
 from aspen.base.aliases import schema_name
 from aspen.dns.wire.name import name_from_text, name_to_text
-from aspen.dns.zones.tsig_keys import (
-    SHORT_SECRET_WARNING,
-    TsigKeys,
-    encode_key,
-    find_algorithm,
-    make_key,
-    setting_name,
-)
+from aspen.dns.zones.tsig_keys import SHORT_SECRET_WARNING, find_algorithm, make_key
 from aspen.errors import HttpError
 from aspen.http.server.request import unquote
 from aspen.http.server.routing import Call, Router
 from aspen.limits import TSIG_SECRET_MIN_BYTES
 from aspen.operations import zones
 from aspen.state.ports import Consistency, Proposer, propose_setting
-from aspen.state.settings import SettingDelete, SettingPut
+from aspen.state.zones.tsig_keys import TsigKeys, delete_key, put_key
 from aspen.zones.variants.views import require_key_unused
 
 
@@ -94,7 +87,7 @@ def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
             secret = secrets.token_bytes(find_algorithm(body.algorithm).mac_bytes)
         key = make_key(name, body.algorithm, secret, body.only, allow_short_secret=body.allow_short_secret)
         name = name_to_text(key.name)
-        command = SettingPut(setting_name(name), encode_key(key), only_if_absent=not call.query["replace"])
+        command = put_key(key, only_if_absent=not call.query["replace"])
         if not await propose_setting(proposer, command):
             raise HttpError(409, "key_exists", "a key with this name already exists")
         warnings = (SHORT_SECRET_WARNING,) if len(secret) < TSIG_SECRET_MIN_BYTES else ()
@@ -110,7 +103,7 @@ def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
 
     async def delete(_call: Call, name: str) -> KeyRemoved:
         await require_key_unused(proposer, keys, name)
-        if not await propose_setting(proposer, SettingDelete(setting_name(name))):
+        if not await propose_setting(proposer, delete_key(name)):
             raise HttpError(404, "not_found", "there is no such key")
         return KeyRemoved(name)
 

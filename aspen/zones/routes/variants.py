@@ -31,12 +31,13 @@ from aspen.dns.zones.variants import (
     pair_walks,
     rrset_state,
 )
-from aspen.dns.zones.views import parse_address, read_views
+from aspen.dns.zones.views import parse_address
 from aspen.dns.zones.zone import Node
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
+from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.zones.aliases.reader import TYPE as ALIAS_TYPE
 from aspen.zones.routes.types import Change
 from aspen.zones.user_zone import UserRRset, annotated_rrset
@@ -184,7 +185,7 @@ def variant_findings(
         if is_selected and not alias.view:
             yield from check_inherited_alias(layers, owner, alias.canonical_target)
     if subnet_settings is not None and selected is None:
-        definition = read_views(subnet_settings).get(zone.view)
+        definition = VIEW_DEFINITIONS.all(subnet_settings).get(zone.view)
         yield from check_subnet_lengths(zone.apex, () if definition is None else definition.networks)
 
 
@@ -210,5 +211,5 @@ def match_client(settings: LmdbSettings, zone: LmdbZone, address_untrusted: str)
     """Return the view whose variant of the zone a client sees, if there is one. Raises `InputError`."""
     address = ip_address(parse_address(address_untrusted)).packed
     views = {variant.view for variant in zone.variants}
-    matches = ViewTable(read_views(settings)).matches(address)
+    matches = ViewTable(VIEW_DEFINITIONS.all(settings)).matches(address)
     return next((match for match in matches if match.view in views), None)

@@ -17,7 +17,6 @@ from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.message import FLAG_QR, FLAGS_OFFSET, OPCODE_MASK, parse_query
 from aspen.dns.wire.name import HEADER_BYTES, ROOT, name_to_text
 from aspen.dns.wire.networks import UNKNOWN_ADDRESS
-from aspen.dns.zones.tsig_keys import TsigKeys
 from aspen.dns.zones.views import ViewDefinition, parse_address
 from aspen.errors import DnsWireError, HttpError, InputError
 from aspen.http.dns.doh import build_query_from_parameters, decode_dns_parameter, response_to_json
@@ -25,6 +24,7 @@ from aspen.http.server.request import Query, bad_query
 from aspen.http.server.routing import Call, Router
 from aspen.operations import views
 from aspen.state.ports import Proposer
+from aspen.state.zones.tsig_keys import TsigKeys
 from aspen.zones.primary.handler import PrimaryHandler
 from aspen.zones.variants.views import ViewAdmin
 

@@ -13,14 +13,13 @@ import msgspec
 
 from aspen import limits
 from aspen.base.tasks import Pace
+from aspen.dns.dnssec.rollover import format_utc_time
 from aspen.dns.zones.catalog import Catalog, CatalogParser
 from aspen.state.ports import Proposer, propose_setting
-from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.setting_kinds import Description, Properties, SettingKind, msgpack_codec
+from aspen.state.settings import LmdbSettings
 from aspen.state.zones.reader import LmdbZone, LmdbZones, SecondaryZone
 from aspen.state.zones.tables import CatalogMembership
-
-_CONFIG_PREFIX: Final = "consumed-catalog/"
-_STATUS_PREFIX: Final = "consumed-catalog-status/"
 
 MemberState = Literal["clash", "failed", "held", "detached"]
 
@@ -74,6 +73,22 @@ class ConsumerStatus(msgspec.Struct, frozen=True):
         return bool(self.error or self.failed or self.clashes or self.held)
 
 
+def _describe_config(config: ConsumerConfig) -> Properties | str:
+    if not config.confirmed_at_ms:
+        return {}
+    return f"removals confirmed for the version of {format_utc_time(config.confirmed_at_ms // 1_000)}"
+
+
+CONSUMER_CONFIGS: Final = SettingKind[ConsumerConfig](
+    "consumed-catalog/",
+    msgpack_codec(ConsumerConfig),
+    audit=Description("consumed_catalog", _describe_config, apex=lambda config: config.apex),
+)
+CONSUMER_STATUSES: Final = SettingKind(
+    "consumed-catalog-status/", msgpack_codec(ConsumerStatus), is_bookkeeping=True
+)
+
+
 class ConsumedCatalogs:
     """Reads and writes the settings of consumed catalogs. Writes can raise `ProposalError`."""
 
@@ -84,15 +99,11 @@ class ConsumedCatalogs:
 
     def configs(self) -> dict[int, ConsumerConfig]:
         """Return the configuration of each catalog by zone ID, even if the zone has just been deleted."""
-        return {
-            int(name.removeprefix(_CONFIG_PREFIX)): msgspec.msgpack.decode(value, type=ConsumerConfig)
-            for name, value in self._settings.under(_CONFIG_PREFIX).items()
-        }
+        return {int(zone_id): config for zone_id, config in CONSUMER_CONFIGS.all(self._settings).items()}
 
     def config(self, zone_id: int) -> ConsumerConfig | None:
         """Return the configuration of a catalog, or None if the zone isn't consumed."""
-        value = self._settings.get(f"{_CONFIG_PREFIX}{zone_id}")
-        return None if value is None else msgspec.msgpack.decode(value, type=ConsumerConfig)
+        return CONSUMER_CONFIGS.get(self._settings, zone_id)
 
     def is_consumed(self, zone_id: int) -> bool:
         return self.config(zone_id) is not None
@@ -110,8 +121,7 @@ class ConsumedCatalogs:
         """Return the status of a catalog, or None if the zone isn't consumed."""
         if not self.is_consumed(zone_id):
             return None
-        value = self._settings.get(f"{_STATUS_PREFIX}{zone_id}")
-        return ConsumerStatus() if value is None else msgspec.msgpack.decode(value, type=ConsumerStatus)
+        return CONSUMER_STATUSES.get(self._settings, zone_id) or ConsumerStatus()
 
     def statuses(self) -> dict[bytes, ConsumerStatus]:
         """Return the status of each catalog by apex."""
@@ -122,16 +132,14 @@ class ConsumedCatalogs:
         }
 
     async def put_config(self, zone_id: int, config: ConsumerConfig) -> None:
-        value = msgspec.msgpack.encode(config)
-        await propose_setting(self._proposer, SettingPut(f"{_CONFIG_PREFIX}{zone_id}", value))
+        await propose_setting(self._proposer, CONSUMER_CONFIGS.put(zone_id, config))
 
     async def put_status(self, zone_id: int, status: ConsumerStatus) -> None:
-        value = msgspec.msgpack.encode(status)
-        await propose_setting(self._proposer, SettingPut(f"{_STATUS_PREFIX}{zone_id}", value))
+        await propose_setting(self._proposer, CONSUMER_STATUSES.put(zone_id, status))
 
     async def remove(self, zone_id: int) -> None:
-        for prefix in (_CONFIG_PREFIX, _STATUS_PREFIX):
-            await propose_setting(self._proposer, SettingDelete(f"{prefix}{zone_id}"))
+        await propose_setting(self._proposer, CONSUMER_CONFIGS.delete(zone_id))
+        await propose_setting(self._proposer, CONSUMER_STATUSES.delete(zone_id))
 
 
 def active_membership(zones: LmdbZones, zone: SecondaryZone) -> CatalogMembership | None:

@@ -32,7 +32,7 @@ from aspen.dns.zones.zone import Node
 from aspen.errors import CertificateError, SigningKeyUnusable
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.store.environment import TableStore, Txn
-from aspen.state.zones.apply import SIGNING_KEY_SETTING
+from aspen.state.zones.apply import SEALED_RINGS
 from aspen.state.zones.commands import (
     VariantChanges,
     ZoneEdit,
@@ -86,7 +86,7 @@ class KeyStore:
 
     def of(self, zone_id: int | str) -> ZoneKeys:
         """Return the decrypted keys of a zone or origin. Raises `SigningKeyUnusable`."""
-        name = SIGNING_KEY_SETTING.format(zone_id)
+        name = SEALED_RINGS.name(zone_id)
         sealed = self.settings.get(name)
         if sealed is None:
             raise SigningKeyUnusable("the key that signs this zone is missing")
@@ -130,17 +130,20 @@ class KeyStore:
 
     def sealed(self, zone_id: int | str, ring: KeyRing) -> bytes:
         """Encrypt a key ring for storage in its setting."""
-        return self._encryptor.seal(SIGNING_KEY_SETTING.format(zone_id), msgspec.msgpack.encode(ring))
+        return self._encryptor.seal(SEALED_RINGS.name(zone_id), msgspec.msgpack.encode(ring))
 
     def put(self, zone_id: int | str, ring: KeyRing, *, if_absent: bool = False) -> SettingPut:
         """Return the command that stores a key ring."""
-        return SettingPut(SIGNING_KEY_SETTING.format(zone_id), self.sealed(zone_id, ring), if_absent)
+        return SEALED_RINGS.put(zone_id, self.sealed(zone_id, ring), only_if_absent=if_absent)
 
     def reencrypt_old_keys(self) -> Iterator[SettingPut]:
         """Yield commands that re-encrypt all keys that are still encrypted with an old cluster secret."""
-        for name, sealed in self.settings.under(SIGNING_KEY_SETTING.format("")).items():
+        for zone_id, sealed in SEALED_RINGS.all(self.settings).items():
+            name = SEALED_RINGS.name(zone_id)
             if self._encryptor.needs_reencryption(name, sealed):
-                yield SettingPut(name, self._encryptor.seal(name, self._encryptor.open(name, sealed)))
+                yield SEALED_RINGS.put(
+                    zone_id, self._encryptor.seal(name, self._encryptor.open(name, sealed))
+                )
 
 
 def new_keys(

@@ -13,14 +13,15 @@ import structlog
 
 from aspen.errors import ProposalError
 from aspen.state.ports import Proposer, propose_setting
+from aspen.state.setting_kinds import RAW, SettingKind
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZones
 
 log = structlog.get_logger("aspen.dns.updates")
 
-_PREFIX: Final = "zone-attribute/{}/"
-"""The prefix of a zone's attributes, from its zone ID."""
+ZONE_ATTRIBUTES: Final = SettingKind("zone-attribute/", RAW, is_bookkeeping=True)
+"""The key of an attribute is `<zone ID>/<name>`."""
 _RECONFIGURED_AFTER: Final = "reconfigured-after"
 """The number of the history entry that created or restored the zone, if it was reconfigured afterwards."""
 
@@ -34,20 +35,20 @@ class ZoneAttributes:
         self._settings = LmdbSettings(self._store)
         self._apex = apex
         info = zones.info(apex)
-        self._prefix = None if info is None else _PREFIX.format(info.zone_id)
+        self._prefix = None if info is None else f"{info.zone_id}/"
 
     def get(self, name: str) -> bytes | None:
-        return None if self._prefix is None else self._settings.get(self._prefix + name)
+        return None if self._prefix is None else ZONE_ATTRIBUTES.get(self._settings, self._prefix + name)
 
     async def put(self, name: str, value: bytes) -> None:
         if self._prefix is not None and self.get(name) != value:
-            await self._propose(SettingPut(self._prefix + name, value))
+            await self._propose(ZONE_ATTRIBUTES.put(self._prefix + name, value))
 
     async def delete(self, name: str = "") -> None:
         """Delete one attribute, or by default all of them."""
         if self._prefix is not None:
-            for setting in self._settings.under(self._prefix + name):
-                await self._propose(SettingDelete(setting))
+            for key in ZONE_ATTRIBUTES.keys(self._settings, self._prefix + name):
+                await self._propose(ZONE_ATTRIBUTES.delete(key))
 
     async def mark_reconfigured(self) -> None:
         """Note a change of settings or keys, which the history doesn't record.

@@ -202,7 +202,7 @@ def _plan_resets(plan: VariantPlan, zone: VariantZone, resets: Iterable[Reset]) 
         elif rrtype != WHOLE_NAME:
             new = reset_type(base, own, rrtype)
         if (is_addresses or rrtype == WHOLE_NAME) and owner in aliases:
-            plan.aliases += (SettingDelete(aliases.pop(owner).setting),)
+            plan.aliases += (aliases.pop(owner).delete(),)
         if new != own:
             plan.nodes[owner] = new
             after = combine(base, new, is_apex=owner == zone.apex)
@@ -281,5 +281,5 @@ def plan_deletion(zone: VariantZone) -> VariantPlan:
     if not zone.exists:
         reason = f"{name_to_text(zone.apex)} has no variant for the view {zone.view}"
         raise Refused(ZoneResult(ZoneStatus.NO_ZONE, reason=reason))
-    aliases = tuple(SettingDelete(alias.setting) for alias in zone.own.aliases().values())
+    aliases = tuple(alias.delete() for alias in zone.own.aliases().values())
     return VariantPlan(VariantAction.DELETE, aliases=aliases, changed=zone.stored_records)

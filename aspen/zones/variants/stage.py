@@ -20,7 +20,6 @@ from aspen.dns.wire.message import Rcode
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.variant_name import VIEW_SETTING
 from aspen.dns.zones.variants import skip_below_dnames
 from aspen.dns.zones.zone import Node, canonical_order
 from aspen.errors import ZoneError
@@ -45,6 +44,7 @@ from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.tables import ZoneInfo, ZoneTables
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.state.zones.variant_table import NOT_OUR_ZONE
+from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.zones.signing.stage import SigningStage
 from aspen.zones.signing.variants import VariantDraft, fits_in_command, layer_changes
 from aspen.zones.signing.whole_zone import with_zonemd_removed
@@ -58,7 +58,7 @@ def require_view(zones: LmdbZones, apex: bytes, view: str) -> None:
     """Raise `ZoneError.NotFound` unless the view exists, or the zone still has a variant for it."""
     info = zones.info(apex)
     has_variant = info is not None and info.variant(view) is not None
-    if view and not has_variant and LmdbSettings(zones.store).get(VIEW_SETTING.format(view)) is None:
+    if view and not has_variant and not VIEW_DEFINITIONS.exists(LmdbSettings(zones.store), view):
         raise ZoneError.NotFound(f"there is no view {view}: create it with `aspen view set {view}`")
 
 

@@ -11,24 +11,16 @@ from msgspec.structs import replace
 
 from aspen import limits
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.tsig_keys import TsigKeys, setting_name
 from aspen.dns.zones.variant_name import ZoneName, check_view_name
-from aspen.dns.zones.views import (
-    PREFIX,
-    ViewDefinition,
-    check_totals,
-    decode_views,
-    encode_view,
-    normalize_view,
-    read_views,
-    view_setting,
-)
+from aspen.dns.zones.views import ViewDefinition, check_totals, normalize_view
 from aspen.errors import InputError, ViewError
 from aspen.state.level import LEVELS
 from aspen.state.ports import Consistency, Proposer, propose_setting
-from aspen.state.settings import LmdbSettings, SettingDelete, SettingsSwap, settings_digest
+from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import ZoneLayers
 from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.tsig_keys import TsigKeys, stored_key_name
+from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 
 log = structlog.get_logger("aspen.zones.views")
 
@@ -56,7 +48,7 @@ class ViewAdmin:
 
     def all(self) -> dict[str, ViewDefinition]:
         """Return all views, sorted by name."""
-        return read_views(self._settings)
+        return VIEW_DEFINITIONS.all(self._settings)
 
     def existing(self, name: str) -> ViewDefinition:
         definition = self.all().get(name)
@@ -108,8 +100,8 @@ class ViewAdmin:
             for _ in range(limits.VIEW_CHANGE_ATTEMPTS):
                 await self._proposer.barrier(Consistency.CONSISTENT)
                 await self._proposer.require_level(VIEWS_LEVEL, "has views")
-                stored = self._settings.under(PREFIX)
-                before = decode_views(stored.items())
+                stored = self._settings.under(VIEW_DEFINITIONS.prefix)
+                before = VIEW_DEFINITIONS.decode_all(stored.items())
                 edited = {name: normalize_view(view) for name, view in edit(before).items()}
                 after = before | edited
                 self._check(edited, after)
@@ -127,8 +119,7 @@ class ViewAdmin:
 
     async def _swap(self, stored: Mapping[str, bytes], changed: Views) -> bool:
         """Store the `changed` views. Return False if the settings are no longer those in `stored`."""
-        values = tuple((view_setting(name), encode_view(view)) for name, view in changed.items())
-        if not await propose_setting(self._proposer, SettingsSwap(PREFIX, settings_digest(stored), values)):
+        if not await propose_setting(self._proposer, VIEW_DEFINITIONS.swap(stored, changed)):
             return False
         for name, view in changed.items():
             log.info("view_configured", view=name, networks=len(view.networks), keys=len(view.keys))
@@ -144,7 +135,7 @@ class ViewAdmin:
                 if len(apexes) > 1:
                     reason += f" and {len(apexes) - 1} more"
                 raise ViewError.InUse(reason)
-            await propose_setting(self._proposer, SettingDelete(view_setting(name)))
+            await propose_setting(self._proposer, VIEW_DEFINITIONS.delete(name))
             log.info("view_deleted", view=name)
 
     def _require_keys(self, definition: ViewDefinition) -> None:
@@ -160,8 +151,8 @@ async def require_key_unused(proposer: Proposer, keys: TsigKeys, key_name: str) 
     Otherwise, whoever later adds a key of the same name would get access to the view.
     """
     await proposer.barrier(Consistency.CONSISTENT)
-    for name, definition in read_views(keys.settings).items():
-        if setting_name(key_name) in map(setting_name, definition.keys):
+    for name, definition in VIEW_DEFINITIONS.all(keys.settings).items():
+        if stored_key_name(key_name) in map(stored_key_name, definition.keys):
             raise ViewError.KeyInUse(f"the view {name} uses this key: remove it from there first")
 
 

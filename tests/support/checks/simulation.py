@@ -13,19 +13,17 @@ from collections import Counter
 from contextlib import suppress
 from unittest.mock import patch
 
-import msgspec
-
 from aspen import limits
 from aspen.base.tasks import Pace, Tasks
 from aspen.checks.ballot import BallotPublisher
 from aspen.checks.core.verdicts import ProbeResult, VerdictTracker
 from aspen.checks.leader import DecisionTask
-from aspen.checks.store import SETTING_PREFIX, CheckStore
+from aspen.checks.store import CHECK_CONFIGS, CheckStore
 from aspen.client import CheckConfig
 from aspen.deterministic import DeterministicCluster
 from aspen.errors import KeyValueStoreError, ProposalError
 from aspen.operations.registry import read_instances
-from aspen.state.settings import LmdbSettings, SettingPut
+from aspen.state.settings import LmdbSettings
 
 STEP_MS = 50
 EVERY_MS = 500
@@ -147,9 +145,7 @@ class CheckSimulation:
 
     async def start(self) -> None:
         await self.cluster[1].control.bootstrap(self.cluster.founders())
-        await self.cluster[1].proposer.propose(
-            SettingPut(SETTING_PREFIX + "web", msgspec.json.encode(CONFIG))
-        )
+        await self.cluster[1].proposer.propose(CHECK_CONFIGS.put("web", CONFIG))
         self.cluster.run_for(500)
         for member in self.cluster:
             member._pass_time = lambda _: None  # Only `step` advances time, so that many tasks can wait.

@@ -12,12 +12,15 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
 
-import msgspec
-
 from aspen.base.tasks import start_task
 from aspen.cluster.duties import LeaderTaskRunner
 from aspen.cluster.hash_check import HashCheckRunner, LocalHashes
-from aspen.cluster.level import DASHBOARD_SETTING, PROCESS_SETTING, MemberSettingsUpdater, member_process
+from aspen.cluster.level import (
+    PROCESSES,
+    MemberSettingsUpdater,
+    Process,
+    member_process,
+)
 from aspen.cluster.proposer import ClusterProposer
 from aspen.cluster.replacement import VoterReplacement
 from aspen.config import ClusterBootstrapConfig
@@ -30,6 +33,7 @@ from aspen.raft.node.shell import Listeners
 from aspen.raft.node.writer import Retention
 from aspen.state.kv.commands import KvResult, KvSet
 from aspen.state.kv.reader import LmdbKv
+from aspen.state.level import DASHBOARDS
 from aspen.state.machine import Machine
 from aspen.state.packets.table import LmdbPackets
 from aspen.state.settings import LmdbSettings
@@ -196,7 +200,7 @@ class Member:
             running = {each.endpoint_id: (incarnations or {}).get(each.node_id, "") for each in members}
             return {(key, incarnation) for key, incarnation in running.items() if incarnation is not None}
 
-        announced = {DASHBOARD_SETTING: dashboard, PROCESS_SETTING: msgspec.json.encode(process)}
+        announced = {DASHBOARDS: dashboard.decode(), PROCESSES: Process(**process)}
         await MemberSettingsUpdater(self.proposer, level, process and announced, reachable_nodes).update()
 
     def knows_of(self, node_id: int) -> tuple[str, str]:

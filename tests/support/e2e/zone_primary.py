@@ -18,12 +18,12 @@ from aspen.api import ClusterNode, InitRequest, RaftControlClient
 from aspen.config import ClusterBootstrapConfig
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.tsig_keys import encode_key, make_key, setting_name
+from aspen.dns.zones.tsig_keys import make_key
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ControlPlaneError
 from aspen.node import Node, bootstrap_node
-from aspen.state.settings import SettingPut
 from aspen.state.zones.commands import ZoneActivate, ZoneConfigure, ZoneResult, ZoneStage, ZoneStatus
+from aspen.state.zones.tsig_keys import put_key
 
 ZONE = "zone.example."
 APEX = name_from_text(ZONE)
@@ -108,7 +108,7 @@ async def main(data_dir: str, dns_port: int, count: int, http_port: int, quic_po
         settings = ZoneSettings(transfer_acl=("127.0.0.0/8",), notify=tuple(notify), **keys)
         if node.zones.get(APEX) is None:
             key = make_key(KEY_NAME, "hmac-sha256", SECRET)
-            await node.proposer.propose(SettingPut(setting_name(KEY_NAME), encode_key(key)))
+            await node.proposer.propose(put_key(key))
             await import_records(node, records(count), settings)
         else:
             await propose(node, ZoneConfigure(APEX, settings))

@@ -14,7 +14,7 @@ from aspen.base.tasks import Pace
 from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.node import Node
 from aspen.node.zones import alias_resolver
-from aspen.state.level import CLUSTER_SETTING, MEMBER_SETTING
+from aspen.state.level import CLUSTER_SETTING, MEMBER_LEVELS
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.history import ZoneHistory
@@ -76,7 +76,7 @@ async def lower_level(handle: NodeHandle, level: int) -> None:
     # Nodes cache the highest level that they have seen, and raise the cluster's level when they can.
     gate = handle.node.cluster_proposer.level_gate
     gate.update_level = None
-    for name in (MEMBER_SETTING.format(handle.node.config.node_id), CLUSTER_SETTING):
+    for name in (MEMBER_LEVELS.name(handle.node.config.node_id), CLUSTER_SETTING):
         await handle.propose(SettingPut(name, b"%d" % level))
     gate._level = level
 

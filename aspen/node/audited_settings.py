@@ -1,0 +1,36 @@
+"""Lists the cluster settings whose declarations tell the audit log how to treat them."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from aspen.checks.store import CHECK_CONFIGS
+from aspen.http.grants import GRANTS
+from aspen.http.tokens import STORED_TOKENS
+from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
+from aspen.state.setting_kinds import Declaration
+from aspen.state.zones.aliases import STORED_ALIASES
+from aspen.state.zones.catalog_apex import CATALOG_APEX
+from aspen.state.zones.tsig_keys import STORED_TSIG_KEYS
+from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
+from aspen.zones.aliases.reader import FAILURE_REPORT
+from aspen.zones.routes.defaults import DEFAULT_NAMESERVERS
+from aspen.zones.secondary.catalog_state import CONSUMER_CONFIGS, CONSUMER_STATUSES
+from aspen.zones.transaction.attributes import ZONE_ATTRIBUTES
+
+AUDITED_SETTINGS: Final[tuple[Declaration[Any], ...]] = (
+    ALLOWED,
+    CATALOG_APEX,
+    CHECK_CONFIGS,
+    CONSUMER_CONFIGS,
+    CONSUMER_STATUSES,
+    DEFAULT_NAMESERVERS,
+    DENIED,
+    FAILURE_REPORT,
+    GRANTS,
+    STORED_ALIASES,
+    STORED_TOKENS,
+    STORED_TSIG_KEYS,
+    VIEW_DEFINITIONS,
+    ZONE_ATTRIBUTES,
+)
