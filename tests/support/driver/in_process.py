@@ -15,12 +15,7 @@ from types import SimpleNamespace
 from aspen.base.tasks import start_task
 from aspen.cluster.duties import LeaderTaskRunner
 from aspen.cluster.hash_check import HashCheckRunner, LocalHashes
-from aspen.cluster.level import (
-    PROCESSES,
-    MemberSettingsUpdater,
-    Process,
-    member_process,
-)
+from aspen.cluster.level import PROCESSES, MemberSettingsUpdater, Process, member_process
 from aspen.cluster.proposer import ClusterProposer
 from aspen.cluster.replacement import VoterReplacement
 from aspen.config import ClusterBootstrapConfig

@@ -56,6 +56,21 @@ def fix_environment(level: int, seed: int) -> None:
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
 
 
+def node_config(folder: Path) -> ClusterBootstrapConfig:
+    return ClusterBootstrapConfig(
+        data_dir=folder,
+        node_id=1,
+        init=True,
+        cookie="the cluster secret of this transcript",
+        admin_token=TOKEN,
+        host="127.0.0.1",
+        http_addr="127.0.0.1:0",
+        quic_port=0,
+        iroh=IrohConfig(enable_mdns=False),
+        dns_server=DnsServerConfig(dns_port=0),
+    )
+
+
 async def settle(node, level: int) -> None:
     """Wait for the node's own writes, and stop the tasks that would make more."""
     await node.leader_task_runner.stop()
@@ -93,19 +108,7 @@ async def send(session: aiohttp.ClientSession, request: Request) -> None:
 
 async def main(folder: Path, level: int, seed: int, steps: int) -> None:
     fix_environment(level, seed)
-    config = ClusterBootstrapConfig(
-        data_dir=folder,
-        node_id=1,
-        init=True,
-        cookie="the cluster secret of this transcript",
-        admin_token=TOKEN,
-        host="127.0.0.1",
-        http_addr="127.0.0.1:0",
-        quic_port=0,
-        iroh=IrohConfig(enable_mdns=False),
-        dns_server=DnsServerConfig(dns_port=0),
-    )
-    async with await bootstrap_node(config) as node:
+    async with await bootstrap_node(node_config(folder)) as node:
         await settle(node, level)
         # Find it by name, because its place differs between versions.
         alias_updater = next(each for each in gc.get_objects() if type(each).__name__ == "AliasUpdater")
