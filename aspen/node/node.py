@@ -122,7 +122,9 @@ class Node(NodeBase):
             self, self, network, membership.process, dns, self._replication.divergence
         )
         self.rotation = IdentityRotation(self)
-        self.health = NodeHealth(self, dns, lambda: membership.awaits_promotion(self.view.reachability()))
+        self.health = NodeHealth(
+            self, dns, lambda: membership.awaits_promotion(self.status_source.reachability())
+        )
         pkarr_discovery = PkarrDiscovery(self, pkarr.dht)
         # The parts start in this order and stop in reverse.
         parts = (
