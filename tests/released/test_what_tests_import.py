@@ -23,7 +23,7 @@ ALLOWED = {
     "text of records": """dns.text.* dns.zones.zone_file dns.zones.record_input dns.dnssec.records
         dns.dnssec.key_files dns.dnssec.keys""",
     "replicated commands, and what they contain": """state.commands state.*.commands state.level
-        state.state_hash state.settings dns.zones.rules dns.dnssec.rollover""",
+        state.state_hash state.settings dns.zones.rules dns.zones.zone dns.dnssec.rollover""",
     "formats on disk and between processes": """raft.node.log_files raft.node.storage state.store.*
         dns.answer.packet_answers dns.answer.packet_zone dns.server.members_file dns.server.udp_answers""",
     "what Aspen expects of the system and of aioquic": """base.systemd dns.server.datagrams dns.server.sockets
