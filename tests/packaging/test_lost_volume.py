@@ -68,7 +68,7 @@ async def test_quorum_is_protected_until_the_empty_pod_votes(start, monkeypatch)
     await lost.shutdown()
     empty = await start(0, "empty", replace_after_secs=4)
     await eventually(lambda: is_ready(empty, "/readyz?for=dns"), "the empty pod has copied the data")
-    await eventually(lambda: third.view.status().failure_tolerance == 0, "the loss is noticed")
+    await eventually(lambda: third.status_source.status().failure_tolerance == 0, "the loss is noticed")
     assert empty.node_id not in voters(third)
     assert empty.identity.endpoint_id != lost.identity.endpoint_id
     assert [await is_ready(pod) for pod in (empty, second, third)] == [False, True, True]
