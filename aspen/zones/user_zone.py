@@ -24,6 +24,7 @@ from aspen.dns.zones.zone import Node
 from aspen.dns.zones.zone_file import write_zone_file
 from aspen.state.zones.content import count_records
 from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.variant_reader import VariantZone
 
 
 @schema_name("RecordSetView")
@@ -74,7 +75,8 @@ class UserZone:
 
     def rrsets(self, owner: bytes | None = None) -> Iterator[UserRRset]:
         """Yield all RRsets, or those of one name, with ALIAS records last. Some may have no served data."""
-        return chain(self.ordinary_rrsets(owner), self.alias_rrsets(owner))
+        aliases = sorted(self.alias_rrsets(owner), key=lambda rrset: rrset.name)
+        return chain(self.ordinary_rrsets(owner), aliases)
 
     def ordinary_rrsets(self, owner: bytes | None = None, rrtype: int | None = None) -> Iterator[UserRRset]:
         """Yield the RRsets that `alias_rrsets` doesn't."""
@@ -93,10 +95,14 @@ class UserZone:
         return record_sets(owner, node, rrtype)
 
     def alias_rrsets(self, owner: bytes | None = None, rrtype: int | None = None) -> Iterator[UserRRset]:
-        """Yield the ALIAS records that are in effect, with their annotations."""
+        """Yield the ALIAS records that are in effect, with their annotations. A view's additions are last."""
         if rrtype not in (None, ALIAS):
             return
-        for name in sorted(self.aliases, key=name_to_text) if owner is None else [owner]:
+        names = sorted(self.aliases, key=name_to_text) if owner is None else [owner]
+        if owner is None and isinstance(self.reader, VariantZone):
+            in_zone = self.reader.base.aliases()
+            names.sort(key=lambda name: name not in in_zone)
+        for name in names:
             if alias := self.aliases.get(name):
                 node = {**self.reader.annotated_node(name), ALIAS: RRset(alias.ttl, (alias.record.rdata,))}
                 yield annotated_rrset(name, node, ALIAS)
