@@ -1,0 +1,142 @@
+"""All zone features together, through every interface, against a model of the manual."""
+
+import dns.asyncquery
+import dns.message
+import dns.rcode
+import msgspec
+import pytest
+
+from aspen.api.zones import RecordChange
+from aspen.errors import InputError, ZoneError
+from tests.support.node_handle import quiet_node
+from tests.support.state.zone_helpers import HEAD, change_records, follow_aliases, op
+from tests.support.tiers import scaled, seeds
+from tests.support.zone_model.walk import Walk
+
+ZONE = "example.com"
+VARIANT = "example.com..internal"
+ALIAS = op("set", "www", "ALIAS", "lb.example.com.")
+known_fault = pytest.mark.xfail(
+    reason="see tests/support/zone_model/known_faults.py", raises=AssertionError, strict=True
+)
+
+
+@pytest.mark.parametrize("seed", seeds(2, nightly=8))
+def test_zones_behave_like_the_model(tmp_path, seed):
+    with Walk(tmp_path, seed) as walk:
+        walk.run(rounds=scaled(1, nightly=6), starts_signed=seed % 2 == 1)
+    assert set(walk.performed) == {"CommandLine", "Http", "Embedded", "PowerDns", "DynamicUpdates"}
+
+
+@pytest.fixture
+async def node(tmp_path):
+    """A node whose view `internal` includes this test's DNS queries."""
+    async with quiet_node(tmp_path) as node:
+        await node.zones.import_zone(ZONE, HEAD.format(1).encode())
+        await node.send("PUT", "/v1/views/internal", {"networks": ["127.0.0.0/8"]})
+        yield node
+
+
+async def change(node, zone, *changes):
+    await node.zones.change(zone, msgspec.convert(changes, list[RecordChange]))
+    await follow_aliases(node)
+
+
+async def types_at(node, zone, name="www"):
+    return [rrset.type for rrset in await node.zones.records(zone, name, inactive=True)]
+
+
+@pytest.mark.parametrize(
+    ("zone", "invalid"),
+    [
+        ("missing.example", ALIAS),
+        ("example.com..missing", ALIAS),
+        (ZONE, op("set", "www", "A", "no address")),
+        (ZONE, op("set", "www", "NOTYPE", "1")),
+        (ZONE, op("set", "www.example.net.", "A", "192.0.2.1")),
+        (ZONE, op("set", "www", "ALIAS", "www.example.com.")),
+        (ZONE, op("set", "www", "A", *["192.0.2.1"] * 40_001)),
+        (ZONE, op("delete", "@", "NS")),
+        (ZONE, op("reset", "www")),
+        (VARIANT, op("enable", "www", "A")),
+    ],
+)
+async def test_embedded_api_rejects_changes_as_http_does(node, zone, invalid):
+    answer = await change_records(node, invalid, zone=f"/v1/zones/{zone}")
+    with pytest.raises((ZoneError, InputError)) as rejection:
+        await change(node, zone, invalid)
+    assert answer.json["reason"] == str(rejection.value)
+    assert answer.json.get("rule", "") == getattr(rejection.value, "rule", "")
+
+
+async def test_embedded_api_lists_the_aliases_of_a_view_in_the_order_of_http(node):
+    await change(node, ZONE, ALIAS)
+    await change(node, VARIANT, ALIAS | {"name": "app"})
+    over_http = (await node.get_json(f"/v1/zones/{VARIANT}/records"))["records"]
+    assert [each.name for each in await node.zones.records(VARIANT)] == [each["name"] for each in over_http]
+
+
+@known_fault
+async def test_view_does_not_list_the_placeholder_of_an_alias_that_it_overrides(node):
+    await change(node, VARIANT, op("set", "www", "A", "10.0.0.1"))
+    await change(node, ZONE, ALIAS)
+    assert await types_at(node, VARIANT) == ["A"]
+    assert "HINFO" not in await node.zones.export_zone(VARIANT)
+
+
+@known_fault
+async def test_import_deletes_the_comment_of_an_alias_that_it_deletes(node):
+    await change(node, ZONE, ALIAS | {"comments": [{"content": "the shop"}]})
+    await node.zones.import_zone(ZONE, f"{HEAD.format(1)}www CNAME ns1\n".encode())
+    assert await types_at(node, ZONE) == ["CNAME"]
+
+
+@known_fault
+async def test_imported_alias_at_the_apex_of_a_variant_hides_the_addresses_of_the_zone(node):
+    await change(node, ZONE, op("set", "@", "A", "192.0.2.1"))
+    await node.zones.import_zone(VARIANT, b"@ 60 ALIAS lb.example.com.\n")
+    assert "A" not in await types_at(node, VARIANT, "@")
+
+
+@known_fault
+async def test_hiding_the_addresses_of_an_inherited_alias_leaves_no_placeholder(node):
+    await change(node, ZONE, ALIAS, op("set", "lb", "A", "192.0.2.1"))
+    await change(node, VARIANT, op("delete", "www", "A"))
+    await change(node, ZONE, op("delete", "www"))
+    assert await types_at(node, VARIANT) == []
+
+
+@known_fault
+async def test_alias_of_a_variant_outlasts_the_placeholder_of_the_zone(node):
+    await change(node, ZONE, ALIAS)
+    await change(node, VARIANT, op("set", "www", "ALIAS", "private.example.com."))
+    await change(node, ZONE, op("set", "www", "CNAME", "ns1"))
+    assert await types_at(node, VARIANT) == ["ALIAS"]
+
+
+@known_fault
+async def test_name_with_an_inherited_alias_exists(node):
+    await change(node, ZONE, ALIAS)
+    await change(node, VARIANT, op("set", "www", "A", "10.0.0.1"))
+    await change(node, VARIANT, op("reset", "www", "A"))
+    host, port = node.dns_address
+    response = await dns.asyncquery.tcp(dns.message.make_query("www.example.com", "A"), host, 30, port)
+    assert response.rcode() == dns.rcode.NOERROR
+
+
+@known_fault
+async def test_import_of_a_whole_view_hides_an_alias_that_the_file_lacks(node):
+    await change(node, ZONE, ALIAS | {"name": "@"})
+    await change(node, VARIANT, op("set", "@", "A", "10.0.0.1"))
+    await node.zones.import_zone(VARIANT, HEAD.format(1).encode())
+    assert "ALIAS" not in await types_at(node, VARIANT, "@")
+
+
+@known_fault
+async def test_undo_restores_the_alias_of_a_variant_where_the_zone_has_a_cname(node):
+    await change(node, VARIANT, ALIAS)
+    await change(node, ZONE, op("set", "www", "CNAME", "ns1"))
+    await node.zones.delete(VARIANT)
+    await node.send("POST", f"/v1/zones/{VARIANT}/undo", {})
+    await follow_aliases(node)
+    assert await types_at(node, VARIANT) == ["ALIAS"]

@@ -1,0 +1,108 @@
+"""Compares answers and zone transfers with the model, and verifies their signatures with dnspython."""
+
+from collections.abc import Iterable
+
+import dns.dnssec
+import dns.message
+import dns.name
+import dns.query
+import dns.rcode
+import dns.rrset
+import dns.xfr
+import dns.zone
+from dns.rdatatype import DNSKEY, NS, NSEC, RRSIG
+
+from tests.support.zone_model.formats import absolute, relative
+from tests.support.zone_model.interfaces import TIMEOUT_S, Target, tsig_key
+from tests.support.zone_model.model import Key, RRset, rrset
+
+_NOT_MODELLED = {"SOA", "RRSIG", "NSEC", "DNSKEY", "CDS", "CDNSKEY"}
+Records = dict[Key, RRset]
+
+
+def expected_answer(served: Records, zone: str, name: str, rrtype: str) -> tuple[str, Records]:
+    """Return the response code and the answer section (RFC 1034 §4.3.2)."""
+    owners = {owner for owner, _ in served}
+    exists = any(owner == name or owner.endswith(f".{name}") for owner in owners)
+    source = name if exists else ".".join(["*", *name.split(".")[1:]])
+    if not exists and source not in owners:
+        return "NXDOMAIN", {}
+    if (source, rrtype) in served:
+        return "NOERROR", {(name, rrtype): served[source, rrtype]}
+    if cname := served.get((source, "CNAME")):
+        (target,) = cname.data
+        rcode, answer = expected_answer(served, zone, relative(target, zone), rrtype)
+        return rcode, {(name, "CNAME"): cname, **answer}
+    return "NOERROR", {}
+
+
+class DnsObserver:
+    """A secondary server and a validating client of one zone in one view."""
+
+    def __init__(self, address: tuple[str, int], target: Target) -> None:
+        self._host, self._port = address
+        self._zone = target.zone
+        self._key = tsig_key(target.view)
+        self._copy = self._empty_zone()
+        self._verified: set[object] = set()
+
+    def _empty_zone(self) -> dns.zone.Zone:
+        return dns.zone.Zone(self._zone, relativize=False)
+
+    def _transfer(self, zone: dns.zone.Zone) -> list[dns.rrset.RRset]:
+        """Update a zone by IXFR, or by AXFR if it is empty, and return its RRsets."""
+        query, _ = dns.xfr.make_query(zone, keyring=self._key)
+        dns.query.inbound_xfr(self._host, zone, query, self._port, TIMEOUT_S)
+        return [dns.rrset.from_rdata_list(name, each.ttl, each) for name, each in zone.iterate_rdatasets()]
+
+    def _records(self, rrsets: Iterable[dns.rrset.RRset]) -> Records:
+        return {
+            (relative(str(each.name), self._zone), each.rdtype.name): rrset(each.ttl, *map(str, each))
+            for each in rrsets
+            if each.rdtype.name not in _NOT_MODELLED
+        }
+
+    def check_transfers(self, served: Records, *, is_signed: bool) -> None:
+        full = self._empty_zone()
+        rrsets = self._transfer(full)
+        assert self._records(rrsets) == served
+        assert self._records(self._transfer(self._copy)) == served
+        assert self._copy == full
+        assert any(each.rdtype in (RRSIG, NSEC, DNSKEY) for each in rrsets) == is_signed
+        if is_signed:
+            cuts = {each.name for each in rrsets if each.rdtype == NS} - {full.origin}
+            without_glue = [each for each in rrsets if each.name.parent() not in cuts]
+            self._check_chain(without_glue)
+            self._verify([each for each in without_glue if each.name not in cuts or each.rdtype != NS])
+
+    def _check_chain(self, rrsets: list[dns.rrset.RRset]) -> None:
+        names = sorted({each.name for each in rrsets if each.rdtype not in (NSEC, RRSIG)})
+        chain = {each.name: each[0] for each in rrsets if each.rdtype == NSEC}
+        assert sorted(chain) == names
+        for name, following in zip(names, [*names[1:], names[0]], strict=True):
+            next_name, *types = str(chain[name]).split()
+            assert next_name == str(following)
+            assert set(types) == {each.rdtype.name for each in rrsets if each.name == name}
+
+    def _verify(self, rrsets: list[dns.rrset.RRset]) -> None:
+        apex = self._copy.origin
+        keys = self._copy.find_rdataset(apex, DNSKEY)
+        signatures = {(each.name, each.covers): each for each in rrsets if each.rdtype == RRSIG}
+        signed = {(each.name, each.rdtype): each for each in rrsets if each.rdtype != RRSIG}
+        assert signatures.keys() == signed.keys()
+        for key, records in signed.items():
+            evidence = (key, frozenset((*records, *signatures[key], *keys)))
+            if evidence not in self._verified:
+                dns.dnssec.validate(records, signatures[key], {apex: keys})
+                self._verified.add(evidence)
+
+    def check_answer(self, served: Records, name: str, rrtype: str, *, is_signed: bool) -> None:
+        """Call this after `check_transfers`, which fetches the keys."""
+        query = dns.message.make_query(absolute(name, self._zone), rrtype, want_dnssec=True)
+        query.use_tsig(self._key)
+        response, _ = dns.query.udp_with_fallback(query, self._host, TIMEOUT_S, self._port)
+        answer = (dns.rcode.to_text(response.rcode()), self._records(response.answer))
+        assert answer == expected_answer(served, self._zone, name, rrtype), query.question
+        if is_signed:
+            assert response.answer or any(each.rdtype == NSEC for each in response.authority)
+            self._verify(response.answer + response.authority)
