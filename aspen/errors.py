@@ -9,7 +9,7 @@ A few exceptions that are only used within one package are defined there instead
     ├── ConfigError             invalid settings
     │   └── CertificateError, BindError
     ├── InputError              invalid input, answered with HTTP status 400 or an RCODE
-    │   ├── IdentityError, DnsWireError, RaftWireError, ZoneRuleError, MasterFileError
+    │   ├── FieldError, IdentityError, DnsWireError, RaftWireError, ZoneRuleError, MasterFileError
     │   ├── CodedInputError     PacketError, GossipError, TicketError, RelayError, HandshakeError
     │   └── CommandError        CommandTooLarge
     ├── BackupError, CannotSign
@@ -49,8 +49,44 @@ _TRANSIENT_BIND_ERRNOS = (
 """The bind errors that say nothing about the settings. A port that is in use is a configuration error."""
 
 
+class Message(NamedTuple):
+    """The two wordings of an error or finding. Where they are the same, a plain string will do.
+
+    To keep both when you convert an error to another, pass on `error.message` instead of `str(error)`.
+    """
+
+    reason: str
+    """The full text, which may name commands and flags."""
+    summary: str
+    """The text without the advice for the command line, for clients such as the dashboard."""
+
+    def __str__(self) -> str:
+        return self.reason
+
+    @staticmethod
+    def of(text: str | Message) -> Message:
+        return text if isinstance(text, Message) else Message(text, text)
+
+
+def with_advice(summary: str, advice: str) -> Message:
+    """Return a message that ends in advice for the command line. `advice` starts with its own separator."""
+    return Message(summary + advice, summary)
+
+
 class AspenError(Exception):
-    """Base class of Aspen's exceptions."""
+    """Base class of Aspen's exceptions. The argument is a string or a `Message`."""
+
+    _summary = ""
+
+    def __init__(self, *args: object) -> None:
+        if args and isinstance(args[0], Message):
+            self._summary = args[0].summary
+            args = (args[0].reason, *args[1:])
+        super().__init__(*args)
+
+    @property
+    def message(self) -> Message:
+        return Message(str(self), self._summary or str(self))
 
 
 class CodedError(AspenError):
@@ -111,6 +147,14 @@ class InputError(AspenError):
     """External input is invalid. Nothing was changed."""
 
 
+class FieldError(InputError):
+    """One field of a request is invalid. `field` is its name, so that a form can point to it."""
+
+    def __init__(self, field: str, reason: str) -> None:
+        super().__init__(reason)
+        self.field = field
+
+
 class IdentityError(InputError):
     """An identity key, a public key or a z-base-32 string is invalid."""
 
@@ -168,10 +212,10 @@ class HandshakeError(CodedInputError):
 class ZoneRuleError(InputError):
     """A record or name violates a rule for primary zones. `rule` is the rule's machine-readable name."""
 
-    def __init__(self, rule: str, reason: str) -> None:
+    def __init__(self, rule: str, reason: str | Message) -> None:
         super().__init__(reason)
         self.rule = rule
-        self.reason = reason
+        self.reason = str(reason)
 
 
 class MasterFileError(InputError):
@@ -180,10 +224,11 @@ class MasterFileError(InputError):
     `line` starts at 1, and is 0 for an error in the file as a whole. `rule` is as in `ZoneRuleError`.
     """
 
-    def __init__(self, line: int, reason: str, rule: str = "syntax") -> None:
-        super().__init__(f"line {line}: {reason}" if line else reason)
+    def __init__(self, line: int, reason: str | Message, rule: str = "syntax") -> None:
+        self.reason, self.summary = Message.of(reason)
+        prefix = f"line {line}: " if line else ""
+        super().__init__(Message(prefix + self.reason, prefix + self.summary))
         self.line = line
-        self.reason = reason
         self.rule = rule
 
 
@@ -209,16 +254,16 @@ class BackupError(AspenError):
 class HttpError(AspenError):
     """An HTTP request is rejected.
 
-    In the JSON response, `code` becomes `error`, the message becomes `reason`, and `details` adds further
-    fields. Set `close` to close the connection after the response. This is needed if the remaining bytes on
-    the connection can't be trusted to start a new request.
+    In the JSON response, `code` becomes `error`, the message becomes `reason` and `summary`, and `details`
+    adds further fields. Set `close` to close the connection after the response. This is needed if the
+    remaining bytes on the connection can't be trusted to start a new request.
     """
 
     def __init__(
         self,
         status: int,
         code: str,
-        reason: str,
+        reason: str | Message,
         *,
         headers: Mapping[str, str] | None = None,
         details: Mapping[str, object] | None = None,
@@ -415,7 +460,7 @@ class ZoneError(StatusError):
 
     `rule` is the machine-readable name of the violated rule. `record` is the offending record as it was
     submitted, and `line` is its line number in a zone file (0 if it didn't come from one). `mistakes` lists
-    all errors found in a zone file.
+    all errors found in a zone file. `field` is the name of an invalid setting, or `data` for a record's data.
     """
 
     NotFound: ClassVar[type[ZoneError]] = _subclass("no_such_zone", 404)
@@ -430,18 +475,33 @@ class ZoneError(StatusError):
     NotKept: ClassVar[type[ZoneError]] = _subclass("not_kept", 409)
 
     def __init__(
-        self, reason: str, *, rule: str = "", record: str = "", line: int = 0, mistakes: Sequence[Any] = ()
+        self,
+        reason: str | Message,
+        *,
+        rule: str = "",
+        record: str = "",
+        line: int = 0,
+        mistakes: Sequence[Any] = (),
+        field: str = "",
     ) -> None:
         line_prefix = f"line {line}: " if line else ""
         record_prefix = f"in the record `{record}`: " if record else ""
-        super().__init__(_printable(line_prefix + record_prefix + reason))
+        text, summary = Message.of(reason)
+        super().__init__(Message(_printable(line_prefix + record_prefix + text), _printable(summary)))
         self.rule = rule
         self.record = _printable(record)
         self.line = line
         self.mistakes = mistakes
+        self.field = field
 
     def details(self) -> dict[str, Any]:
-        fields = {"rule": self.rule, "record": self.record, "line": self.line, "mistakes": self.mistakes}
+        fields = {
+            "rule": self.rule,
+            "record": self.record,
+            "line": self.line,
+            "mistakes": self.mistakes,
+            "field": self.field,
+        }
         return {name: value for name, value in fields.items() if value}
 
 

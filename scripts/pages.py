@@ -174,9 +174,11 @@ Every GET route also supports HEAD. This page omits `/relay`, the WebSocket endp
 
 ## Errors
 
-An error response has a JSON body of the form `{"error": code, "reason": text}`. `error` is a stable code for
-programs, and `reason` is a message for users. The [PowerDNS API](powerdns-api.md) uses PowerDNS's format
-instead.
+An error response has a JSON body of the form `{"error": code, "reason": text, "summary": text}`. `error` is
+a stable code for programs, and `reason` is a message for users. `summary` is that message without advice for
+the command line, and without the place of the error if `line`, `record` or `field` gives it. The findings of
+a zone check and the remarks about an import have both texts too. Wording can change, so branch only on
+`error`, `rule` and `field`. The [PowerDNS API](powerdns-api.md) uses PowerDNS's format instead.
 
 The following errors are not specific to a route, and are not repeated below. After a 503, the code tells you
 whether it is [safe to retry a write](../explanation/consistency.md#writes)."""

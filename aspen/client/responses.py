@@ -31,6 +31,7 @@ class AclWarning(TypedDict):
     setting: str
     rule: str
     reason: str
+    summary: str
 
 
 class MemberNote(TypedDict):
@@ -149,6 +150,9 @@ class ZoneFinding(TypedDict):
     rule: str
     reason: str
     fix: NotRequired[Fix]
+    summary: NotRequired[str]
+    data: NotRequired[str]
+    target: NotRequired[str]
 
 
 class RecordsChanged(TypedDict):
@@ -174,6 +178,7 @@ class ImportRemark(TypedDict):
     reason: str
     rule: NotRequired[str]
     record: NotRequired[str]
+    summary: NotRequired[str]
 
 
 class ZoneImported(TypedDict):
@@ -239,6 +244,8 @@ class StepStatus(TypedDict):
     state: Literal["done", "later", "now"]
     until_ms: int
     waits_for: str
+    parent_problem: Literal["", "foreign-ds", "no-ds", "no-servers", "obsolete-ds", "unreachable"]
+    parent_server: str
 
 
 class SigningStatus(TypedDict):
@@ -256,6 +263,8 @@ class SigningStatus(TypedDict):
     keys: list[KeyStatus]
     steps: list[StepStatus]
     parent: str
+    needs_signed_parent: bool
+    warning_summaries: list[str]
 
 
 class SigningKeyDetails(TypedDict):
@@ -329,6 +338,7 @@ class ZoneReplacement(TypedDict):
     reason: str
     serial: int
     warnings: list[ZoneFinding]
+    summary: str
 
 
 class AddressMention(TypedDict):

@@ -18,7 +18,7 @@ import msgspec
 import structlog
 
 from aspen.dns.dnssec.rollover import format_utc_time
-from aspen.errors import HttpError, InputError
+from aspen.errors import FieldError, HttpError
 from aspen.http.permissions import ScopedCaller, TokenPermissions, validate_permissions
 from aspen.http.server.routing import Call, Caller, Router
 from aspen.limits import TOKEN_MAX_LIFETIME_S, TOKENS
@@ -149,7 +149,7 @@ class Tokens:
 
     async def create(self, call: Call, name: str, body: NewToken) -> TokenInfo:
         if not _NAME.fullmatch(name):
-            raise InputError("a token name must be 1 to 63 characters from a-z, 0-9, - and _")
+            raise FieldError("name", "a token name must be 1 to 63 characters from a-z, 0-9, - and _")
         rights = validate_permissions(body.read, body.write, body.only)
         if len(STORED_TOKENS.keys(self._settings)) >= TOKENS:
             raise HttpError(409, "too_many", f"the limit of {TOKENS} tokens is reached; revoke one first")

@@ -21,7 +21,7 @@ import msgspec
 from aspen import limits
 from aspen.base.ratelimit import keep_latest
 from aspen.base.tasks import Pace
-from aspen.errors import HttpError, InputError, KeyValueStoreError
+from aspen.errors import HttpError, InputError, KeyValueStoreError, with_advice
 from aspen.http.server.connection import streaming
 from aspen.http.server.request import bad_query
 from aspen.http.server.routing import Call, Router
@@ -191,7 +191,9 @@ class ServiceRoutes:
 
     def _require_unchecked(self, service: str, instance_id: str, key: bytes) -> None:
         if self._managed.manages(key):
-            reason = f"{instance_id} is a checked address of {service}: change it with `aspen service check`"
+            reason = with_advice(
+                f"{instance_id} is a checked address of {service}", ": change it with `aspen service check`"
+            )
             raise HttpError(409, "checked", reason)
 
     def _is_full(self, service: str) -> bool:

@@ -19,7 +19,7 @@ from typing import Any, Final
 import msgspec
 
 from aspen.dns.zones.zone import SETTING_LEVELS, ZoneSettings
-from aspen.errors import LevelTooLow, StorageError
+from aspen.errors import LevelTooLow, StorageError, with_advice
 from aspen.state.audit.commands import Audited, AuditMembership, AuditTrim
 from aspen.state.commands import ClockRewind, Command
 from aspen.state.kv.commands import LeaseCheckpoint
@@ -157,11 +157,12 @@ def level_too_low(settings: LmdbSettings, level: int, feature: str) -> LevelTooL
         if member_level(settings, node_id) < level
     ]
     # A member that has published nothing yet is missing from the settings.
-    advice = ", ".join(old_members) or "all members (see `aspen cluster status`)"
-    return LevelTooLow(
+    members = ", ".join(old_members) or "all members"
+    summary = (
         f"not every member of the cluster runs a version that {feature}. This needs feature level {level}, "
-        f"but the cluster is at level {cluster_level(settings)}: upgrade {advice} first"
+        f"but the cluster is at level {cluster_level(settings)}: upgrade {members} first"
     )
+    return LevelTooLow(summary if old_members else with_advice(summary, " (see `aspen cluster status`)"))
 
 
 def _describe_member(settings: LmdbSettings, node_id: int) -> str:

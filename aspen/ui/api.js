@@ -4,6 +4,7 @@
 // If the node requires a token, the user is prompted for one. The token is sent in a header, never in a URL.
 // Paths such as "/v1/zones" are relative to the node, which a proxy may serve under a sub-path.
 
+import { summaryOf } from "./format.js";
 import { NODE_URL, hasSessionEnded, loadToken, noteRejectedToken, storeToken } from "./session.js";
 import { promptForToken } from "./token.js";
 
@@ -23,15 +24,18 @@ let isSignInDeclined = false;
 let proxyCheck = null;
 
 /**
- * A failed request. `code` is the API's error code, `reason` its message, and `body` the whole response.
- * `status` is 0 if there was no response.
+ * A failed request. `code` is the API's error code, `summary` its text, and `body` the whole response.
+ * `status` is 0 if there was no response. `message` also names the line and the record, if there are any.
+ * The texts are only for display: branch on `code`, `body.rule` or `body.field`.
  *
  * A write may have been applied if the code is `outcome_unknown`. Any other code means that it was not.
  */
 export class ApiError extends Error {
-  constructor(status, code, reason, body) {
-    super(reason);
-    Object.assign(this, { status, code, reason, body });
+  constructor(status, code, summary, body) {
+    const { line, record } = body?.summary ? body : {};
+    const parts = [line && `line ${line}`, record && `in the record “${record}”`, summary];
+    super(parts.filter(Boolean).join(": "));
+    Object.assign(this, { status, code, summary, body });
   }
 }
 
@@ -94,7 +98,7 @@ async function responseError(response) {
     return new ApiError(
       details.error === "unauthorized" ? 401 : status,
       details.error,
-      details.reason,
+      summaryOf(details),
       details,
     );
   }
@@ -191,7 +195,7 @@ export async function send(method, path, body, { repeatable = false, ...options 
   };
   const response = await sendWithRetries(path, request, shouldRetry).catch((error) => {
     if (!mayHaveApplied || (error.status >= 400 && error.status < 500)) throw error;
-    throw new ApiError(error.status, "outcome_unknown", `${error.reason}; ${UNKNOWN_OUTCOME_HINT}`);
+    throw new ApiError(error.status, "outcome_unknown", `${error.message}; ${UNKNOWN_OUTCOME_HINT}`);
   });
   if (!response.headers.get("Content-Type")?.includes("json")) return null;
   return response.json().catch(() => {
@@ -244,7 +248,8 @@ export async function watch(path, { signal, since, onEvent, onState }) {
     try {
       onState("connecting");
       for await (const event of readEvents(path, { signal, lastEventId })) {
-        if (event.name === "end") throw new ApiError(200, event.data.error, event.data.reason, event.data);
+        if (event.name === "end")
+          throw new ApiError(200, event.data.error, summaryOf(event.data), event.data);
         if (event.id !== undefined) lastEventId = event.id;
         backoffMs = 1_000;
         onState("live");

@@ -13,6 +13,9 @@ export function pluralize(number, singular, plural = `${singular}s`) {
   return `${formatCount(number)} ${number === 1 ? singular : plural}`;
 }
 
+/** Return the text of an error or finding. An older node behind the same proxy sends only `reason`. */
+export const summaryOf = ({ summary, reason }) => summary ?? reason;
+
 /** Turn an API message into a sentence. A leading DNS name or address is not capitalized. */
 export function toSentence(text) {
   return text.replace(/^[a-z](?=[a-z’']*[ ,])/, (first) => first.toUpperCase()).replace(/(?<![.?!])$/, ".");

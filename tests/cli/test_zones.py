@@ -175,8 +175,9 @@ def test_check_lists_findings_and_sets_the_exit_code(sh):
     report = sh.json("zone check example.com", 1)
     assert (report["problems"], report["warnings"], report["more"]) == (1, 2, 0)
     first = {"level": "problem", "name": "example.com.", "type": "NS", "rule": "no-address"}
-    reason = "ns2.example.com.: the name is in this zone and has no A or AAAA"
-    assert report["findings"][0] == {**first, "reason": reason}
+    host, summary = "ns2.example.com.", "the name is in this zone and has no A or AAAA"
+    texts = {"reason": f"{host}: {summary}", "summary": summary, "data": host, "target": host}
+    assert report["findings"][0] == first | texts
 
 
 def test_zone_names_are_normalized_or_rejected(sh):

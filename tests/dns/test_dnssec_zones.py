@@ -605,8 +605,10 @@ async def test_parent_signed_later_adds_delegations(member):
     assert NS in member.node(f"deep.{SUB}", SUB)
     await member.renew(PUBLISHED_S)
     assert "once you run `aspen zone secure example.com.`" in (await member.status(SUB)).next
+    assert (await member.status(SUB)).needs_signed_parent
     await member.secure()
     await member.renew()
+    assert not (await member.status(SUB)).needs_signed_parent
     assert set(member.node(SUB)) == {NS, DS}
     member.check()
 

@@ -27,10 +27,13 @@ PUT /v1/kv/a 1 → 200 {"revision":1,"changed":1}
 PUT /v1/kv/e → 200 {"revision":2,"changed":1}
 GET /v1/kv/a → 200 {"key":"YQ==","value":"MQ==","create_revision":1,"mod_revision":1,"version":1,"lease":0}
 GET /v1/kv/e → 200 {"key":"ZQ==","value":"","create_revision":2,"mod_revision":2,"version":1,"lease":0}
-GET /v1/kv/x → 404 {"error":"not_found","reason":"key not found"}
+GET /v1/kv/x → 404 {"error":"not_found","reason":"key not found",\
+"summary":"key not found"}
 PUT /v1/kv/x?if_value=0 2 → 409 {"error":"compare_failed","reason":"the key doesn't satisfy the condition",\
+"summary":"the key doesn't satisfy the condition",\
 "revision":2,"current":null}
 DELETE /v1/kv/a?if_value=9 → 409 {"error":"compare_failed","reason":"the key doesn't satisfy the condition",\
+"summary":"the key doesn't satisfy the condition",\
 "revision":2,"current":{"key":"YQ==","value":"MQ==","create_revision":1,"mod_revision":1,"version":1,"lease":0}}
 PUT /v1/kv/a?if_value=1 2 → 200 {"revision":3,"changed":1}
 POST /v1/kv/n {"delta":-5} → 200 {"revision":4,"value":-5}
@@ -54,9 +57,11 @@ POST /v1/leases/keepalive {"leases":[$B,999]} → 200 {"renewed":[$B],"revision"
 GET /v1/leases → 200 {"leases":[{"lease":$B,"ttl_ms":5000,"remaining_ms":5000,"keys":0}],"more":false}
 GET /v1/leases/$B → 200 {"lease":$B,"ttl_ms":5000,"remaining_ms":5000,"keys":0,"attached":[]}
 DELETE /v1/leases/$B → 200 {"lease":$B,"changed":0,"revision":8}
-GET /v1/leases/$B → 404 {"error":"lease_not_found","reason":"there is no lease $B"}
+GET /v1/leases/$B → 404 {"error":"lease_not_found","reason":"there is no lease $B",\
+"summary":"there is no lease $B"}
 GET /v1/kv/a?revision=99 → 409 {"error":"future_revision",\
-"reason":"revision 99 hasn't reached this node yet; the newest is 8","revision":8}
+"reason":"revision 99 hasn't reached this node yet; the newest is 8",\
+"summary":"revision 99 hasn't reached this node yet; the newest is 8","revision":8}
 """
 CHANGES = """\
 {"revision":7,"changes":[{"type":"put","key":"YQ==","value":"","create_revision":1,"mod_revision":7,"version":3,\
@@ -106,6 +111,7 @@ CONDITIONS = """
 PUT /v1/kv/a?if_mod_revision=0 1 → 200 {"revision":1,"changed":1}
 PUT /v1/kv/a?if_mod_revision=0 2 → 409 {"error":"compare_failed",\
 "reason":"the key doesn't satisfy the condition",\
+"summary":"the key doesn't satisfy the condition",\
 "revision":1,"current":{"key":"YQ==","value":"MQ==",…
 PUT /v1/kv/a?if_value=1 2 → 200 …
 PUT /v1/kv/a?if_mod_revision=1 3 → 409 {"error":"compare_failed"…

@@ -274,6 +274,25 @@ def test_key_list_shows_the_zones_of_self_rules(page, ui_node, name):
     shows(page, f"Transfers and updates of {name} that use this key")
 
 
+def test_errors_name_labels_instead_of_settings_and_commands(page, ui_node, name):
+    zone(ui_node, name)
+    visit(page, f"zones/{name}/settings")
+    page.get_by_label("Allow queries from").fill("office")
+    button(page, "Save 1 change").click()
+    shows(page, "Allow queries from: 'office' is not a valid")
+    expect(page.get_by_text("query_acl")).to_have_count(0)
+    choose(page, "Actions", "Import")
+    pick(page, FILE.format(name, "192.0.2.80") + "$INCLUDE hosts\n")
+    shows(page, "Line 6: $INCLUDE is not supported here.")
+    look(page, "import-error")
+    page.keyboard.press("Escape")
+    visit(page, "cluster/access")
+    button(page, "New token…").click()
+    page.get_by_label(f"Write {name}").check()
+    enter(token_name := page.get_by_label("Name", exact=True), "what!")
+    expect(token_name).to_have_attribute("aria-invalid", "true")
+
+
 def test_settings_warn_of_unsigned_updates(page, ui_node, name):
     zone(ui_node, name)
     visit(page, f"zones/{name}/settings")

@@ -39,7 +39,7 @@ from aspen.dns.zones.entry_checks import (
 )
 from aspen.dns.zones.rules import ZoneRecord, check_delegation, check_node, check_target
 from aspen.dns.zones.zone import Node, ZoneReader
-from aspen.errors import ZoneRuleError
+from aspen.errors import Message, ZoneRuleError
 from aspen.limits import DNSSEC_WARN_S, ZONE_CHECK_CNAMES, ZONE_CHECK_DATA_CHARS, ZONE_CHECK_TARGETS
 
 Level = Literal["problem", "warning"]
@@ -95,6 +95,20 @@ class ZoneFinding(msgspec.Struct, frozen=True, omit_defaults=True):
     """A short, machine-readable identifier of the check."""
     reason: str
     fix: Fix | None = None
+    summary: str = ""
+    """`reason` without `data` and without the advice for the command line."""
+    data: str = ""
+    """The record's data, possibly shortened, if the finding concerns a single record."""
+    target: str = ""
+    """The name that the record points to, if the finding is that it doesn't exist or has no address."""
+
+    def __post_init__(self) -> None:
+        msgspec.structs.force_setattr(self, "summary", self.summary or self.reason)
+
+    @property
+    def message(self) -> Message:
+        """Both texts, each starting with `data` if there is any."""
+        return Message(self.reason, f"{self.data}: {self.summary}" if self.data else self.summary)
 
 
 def check_zone(zone: ZoneReader, single_name: bytes | None = None) -> Iterator[ZoneFinding | None]:
@@ -130,7 +144,7 @@ def check_zone(zone: ZoneReader, single_name: bytes | None = None) -> Iterator[Z
                         "warning", owner, rrtype, rdata, "missing-dot", f"it {_REPEATED_APEX}"
                     )
                 elif rrtype in _NAME_OFFSETS and _is_missing(zone, rdata[_NAME_OFFSETS[rrtype] :].lower()):
-                    yield _record_finding("warning", owner, rrtype, rdata, "missing-dot", _NO_SUCH_NAME)
+                    yield _target_finding("warning", owner, rrtype, rdata, "missing-dot", _NO_SUCH_NAME)
                 if rrtype in _HOST_OFFSETS:
                     record = ZoneRecord(owner, rrtype, rrset.ttl, rdata)
                     yield from _check_host_record(zone, record, check_host, is_below_cut=cut is not None)
@@ -311,11 +325,11 @@ def _check_host_record(
     host_error = check_host(target)
     is_delegation = rrtype == NS and owner != zone.apex
     if host_error is None and _looks_external(zone, target):
-        yield _record_finding("warning", owner, rrtype, rdata, "missing-dot", _NO_SUCH_NAME)
+        yield _target_finding("warning", owner, rrtype, rdata, "missing-dot", _NO_SUCH_NAME)
     elif host_error is not None and (is_delegation or not host_error.is_glue):
         # BIND rejects a zone if one of its own nameservers has no address.
         level: Level = "problem" if rrtype == NS and not is_delegation else "warning"
-        yield _record_finding(level, owner, rrtype, rdata, host_error.rule, host_error.reason)
+        yield _target_finding(level, owner, rrtype, rdata, host_error.rule, host_error.reason)
 
 
 def check_signatures(
@@ -342,8 +356,9 @@ def check_signatures(
 
 def check_expire(apex: bytes, node: Node) -> Iterator[ZoneFinding]:
     """Check that the secondaries of a zone that Aspen signs can't serve expired signatures."""
-    if reason := check_soa_expire(apex, node[SOA]):
-        yield ZoneFinding("warning", name_to_text(apex), type_name(SOA), "expire", reason)
+    if message := check_soa_expire(apex, node[SOA]):
+        reason, summary = message
+        yield ZoneFinding("warning", name_to_text(apex), type_name(SOA), "expire", reason, summary=summary)
 
 
 def _check_rules(owner: bytes, rrtype: int, rrset: RRset, apex: bytes) -> Iterator[ZoneFinding]:
@@ -355,7 +370,10 @@ def _check_rules(owner: bytes, rrtype: int, rrset: RRset, apex: bytes) -> Iterat
             check(ZoneRecord(owner, rrtype, rrset.ttl, rdata), apex)
         except ZoneRuleError as error:
             if error.rule != RDATA:  # The error applies to the whole RRset.
-                yield ZoneFinding("problem", name_to_text(owner), type_name(rrtype), error.rule, error.reason)
+                reason, summary = error.message
+                yield ZoneFinding(
+                    "problem", name_to_text(owner), type_name(rrtype), error.rule, reason, summary=summary
+                )
                 return
             yield _record_finding("problem", owner, rrtype, rdata, error.rule, error.reason)
 
@@ -397,10 +415,13 @@ def _rdatas(node: Node, rrtype: int) -> tuple[bytes, ...]:
     return node[rrtype].rdatas if rrtype in node else ()
 
 
+def _leading_name(rdata: bytes) -> bytes:
+    return rdata[: label_offsets(rdata)[-1] + 1]
+
+
 def _is_missing(zone: ZoneReader, rdata: bytes) -> bool:
     """Return True if the name at the start of `rdata` belongs to the zone but doesn't exist."""
-    name_end = label_offsets(rdata)[-1] + 1
-    target = rdata[:name_end]
+    target = _leading_name(rdata)
     if relative_to(target, zone.apex) is None:
         return False
     return _looks_external(zone, target) or search(zone, target, ANY).verdict is Verdict.NXDOMAIN
@@ -452,4 +473,15 @@ def _record_finding(
     text = format_rdata(rrtype, rdata)
     if len(text) > ZONE_CHECK_DATA_CHARS:
         text = text[:ZONE_CHECK_DATA_CHARS] + "…"
-    return ZoneFinding(level, name_to_text(owner), type_name(rrtype), rule, f"{text}: {reason}")
+    return ZoneFinding(
+        level, name_to_text(owner), type_name(rrtype), rule, f"{text}: {reason}", summary=reason, data=text
+    )
+
+
+def _target_finding(
+    level: Level, owner: bytes, rrtype: int, rdata: bytes, rule: str, reason: str
+) -> ZoneFinding:
+    """Return a finding about the name that a record points to."""
+    target = _leading_name(rdata[TARGET_OFFSETS[rrtype] :])
+    finding = _record_finding(level, owner, rrtype, rdata, rule, reason)
+    return msgspec.structs.replace(finding, target=name_to_text(target))

@@ -43,6 +43,7 @@ import msgspec
 
 from aspen import limits
 from aspen.dns.dnssec.keys import ECDSAP256SHA256, Role, StoredKey, ZoneKey, as_zsk, build_ds, ds_matches_key
+from aspen.dns.dnssec.parent_problems import FOREIGN_DS, NO_DS, OBSOLETE_DS
 from aspen.dns.dnssec.records import CDNSKEY, CDS, DNSKEY, KEY_TYPES, RRSIG, rrsig_key_tag, type_covered
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import Node, make_rrset
@@ -332,15 +333,15 @@ def describe_ds_problem(keys: ZoneKeys, apex: bytes, server: str, ds_records: Co
                     ds_matches_key(ds, apex, dnskey) for ds in ds_records for dnskey in our_dnskeys
                 )
                 if ds_records and not has_our_ds:
-                    return f"{server} has the DS of another key instead, so resolvers reject the zone"
-                return f"{server} doesn't have it"
+                    return f"{server} {FOREIGN_DS} instead, so resolvers reject the zone"
+                return f"{server} {NO_DS}"
         # Only a DS for one of our outgoing keys is obsolete. Any other may belong to another signer.
         outgoing = []
         if ring.rollover_at(Stage.SUBMIT):
             outgoing = [key for key in keys.published if key not in keys.ds_keys]
         obsolete = [ds for ds in ds_records if any(ds_matches_key(ds, apex, key.dnskey) for key in outgoing)]
     tags = sorted(int.from_bytes(ds[:2], "big") for ds in obsolete)  # DS RDATA starts with the key tag.
-    return f"{server} still has the DS of key {tags[0]}" if tags else ""
+    return f"{server} {OBSOLETE_DS} of key {tags[0]}" if tags else ""
 
 
 def _key_uses(ring: KeyRing) -> dict[StoredKey, int]:

@@ -28,6 +28,7 @@ from aspen.dns.wire.message import DS, NS, SOA
 from aspen.dns.wire.name import ancestor_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import Node, canonical_order, make_rrset, negative_ttl, soa_timers
+from aspen.errors import Message, with_advice
 
 _EMPTY_NODE: Final[Node] = {}
 PreviousRecords = Callable[[bytes], tuple[Node, Node]]
@@ -235,15 +236,16 @@ def with_safe_expire(rdata: bytes) -> bytes:
     return rdata[:-8] + limits.DNSSEC_EXPIRE_S.to_bytes(4, "big") + rdata[-4:]
 
 
-def check_soa_expire(apex: bytes, soa: RRset) -> str:
-    """Return a warning with a command to fix it if the SOA's EXPIRE is too long, or else an empty string."""
+def check_soa_expire(apex: bytes, soa: RRset) -> Message | None:
+    """Return a warning with a command to fix it if the SOA's EXPIRE is too long, or else None."""
     (rdata,) = soa.rdatas
     *_, expire_s = soa_timers(rdata)
     if expire_s <= limits.DNSSEC_EXPIRE_S:
-        return ""
+        return None
     name = quote(name_to_text(apex))
     data = quote(format_rdata(SOA, with_safe_expire(rdata)))
-    return (
+    return with_advice(
         f"the SOA's EXPIRE is {expire_s} seconds, but signatures may last only {limits.DNSSEC_EXPIRE_S} on "
-        f"an isolated secondary: `aspen record set --zone {name} @ SOA {data} --ttl {soa.ttl}`"
+        f"an isolated secondary",
+        f": `aspen record set --zone {name} @ SOA {data} --ttl {soa.ttl}`",
     )

@@ -30,7 +30,7 @@ from aspen.dns.text.type_checks import BIND_CHECKED_TYPES, MIN_RDATA_BYTES, chec
 from aspen.dns.wire.message import ALIAS, CNAME, DS, OPT
 from aspen.dns.wire.name import ROOT
 from aspen.dns.wire.rdata import read_rdata
-from aspen.errors import InputError, ZoneRuleError
+from aspen.errors import InputError, ZoneRuleError, with_advice
 
 RDATA: Final = "rdata"
 """The name of the zone rule that requires RDATA to be valid for its type."""
@@ -46,7 +46,6 @@ _GENERIC_ONLY_TYPES: Final = {"UINFO": 100, "UID": 101, "GID": 102}
 ALIASES: Final = frozenset({"ALIAS", "ANAME"})
 """The type names that other servers use for ALIAS records (see `aspen.zones.aliases.reader`)."""
 _UNKNOWN_TYPE_HINTS: Final = {
-    **dict.fromkeys(ALIASES, "create an ALIAS with `aspen record set`"),
     "AWS": "only a Route 53 alias for A or AAAA records can become an `ALIAS`: write the records themselves",
 }
 _PARSE_ERRORS: Final = (InputError, DNSException, ValueError, LookupError, ArithmeticError, struct.error)
@@ -65,6 +64,9 @@ def type_number(text: str) -> int:
     try:
         number = int(dns.rdatatype.from_text(name))
     except (ValueError, DNSException):
+        if name in ALIASES:
+            advice = " (create an ALIAS with `aspen record set`)"
+            raise InputError(with_advice(f"unknown record type {text!r}", advice)) from None
         hint = _UNKNOWN_TYPE_HINTS.get(name, "any type can be written as TYPEnnn \\# length hex")
         raise InputError(f"unknown record type {text!r} ({hint})") from None
     if number in (0, OPT) or 128 <= number <= 255:  # Query types and meta types.

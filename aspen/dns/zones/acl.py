@@ -97,6 +97,8 @@ class AclWarning(msgspec.Struct, frozen=True):
     rule: str
     """`open-updates` or `address-or-key`."""
     reason: str
+    summary: str = ""
+    """`reason` without the names that the settings have in the API and on the command line."""
 
 
 class _AccessLists(NamedTuple):
@@ -120,11 +122,11 @@ def acl_warnings(settings: ZoneSettings) -> tuple[AclWarning, ...]:
 def _open_updates_warning(updates: _AccessLists) -> AclWarning:
     key_names = (*updates.keys, *updates.acl.keys, "KEY")  # "KEY" is a placeholder if the zone has no key.
     example = _format_entry(updates.acl.keyless[0], key_names[0])
-    reason = (
-        "update_acl accepts unsigned updates from everywhere: anybody can change this zone without a key. "
+    explanation = (
+        "accepts unsigned updates from everywhere: anybody can change this zone without a key. "
         f"To require a key, remove these networks or write them as {example}"
     )
-    return AclWarning("update_acl", OPEN_UPDATES, reason)
+    return AclWarning("update_acl", OPEN_UPDATES, f"update_acl {explanation}", f"Aspen {explanation}")
 
 
 def _address_or_key_warnings(lists: _AccessLists) -> Iterator[AclWarning]:
@@ -134,18 +136,27 @@ def _address_or_key_warnings(lists: _AccessLists) -> Iterator[AclWarning]:
     """
     kind, acl, keys = lists
     if keys and acl.keyless:
+        example = _format_entry(acl.keyless[0], keys[0])
         reason = (
             f"either {kind}_acl or {kind}_keys is enough: these networks may {kind} the zone without a key, "
             "and these keys from any address. To require both, write "
-            f"{_format_entry(acl.keyless[0], keys[0])} in {kind}_acl and remove the key from {kind}_keys"
+            f"{example} in {kind}_acl and remove the key from {kind}_keys"
         )
-        yield AclWarning(f"{kind}_acl", ADDRESS_OR_KEY, reason)
+        summary = (
+            f"the allowed networks may {kind} the zone without a key, and the keys from any address. "
+            f"To require both, write the network as {example} and remove the key from the keys for {kind}s"
+        )
+        yield AclWarning(f"{kind}_acl", ADDRESS_OR_KEY, reason, summary)
     elif unrestricted := [key for key in keys if key in acl.keys]:
         reason = (
             f"the key {unrestricted[0]} may {kind} the zone from any address, because it is in {kind}_keys. "
             f"To restrict it to its networks in {kind}_acl, remove it from {kind}_keys"
         )
-        yield AclWarning(f"{kind}_keys", ADDRESS_OR_KEY, reason)
+        summary = (
+            f"the key {unrestricted[0]} may {kind} the zone from any address. "
+            f"To restrict it to its networks, remove it from the keys for {kind}s"
+        )
+        yield AclWarning(f"{kind}_keys", ADDRESS_OR_KEY, reason, summary)
 
 
 def _format_entry(network: str, key: str) -> str:

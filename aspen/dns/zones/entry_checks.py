@@ -13,7 +13,7 @@ from aspen.dns.text.presentation import check_rdata, type_name
 from aspen.dns.wire.message import DS, NS
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import WILDCARD
-from aspen.errors import ZoneRuleError
+from aspen.errors import ZoneRuleError, with_advice
 
 SIGNED: Final = "signed"
 """The ID of the error that is reported when a user tries to add DNSSEC records, which Aspen generates."""
@@ -53,7 +53,10 @@ def check_placement(record: ZoneRecord, apex: bytes, *, is_edit: bool = False) -
     if rrtype in DNSSEC_TYPES and not is_provider_key:
         raise ZoneRuleError(
             SIGNED,
-            f"{type_name(rrtype)} is a DNSSEC record, which Aspen generates itself. {_SIGNED_ZONE_HINT}",
+            with_advice(
+                f"{type_name(rrtype)} is a DNSSEC record, which Aspen generates itself",
+                f". {_SIGNED_ZONE_HINT}",
+            ),
         )
     if rrtype == ZONEMD and owner == apex and is_edit:
         raise ZoneRuleError(

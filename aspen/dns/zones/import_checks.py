@@ -17,7 +17,7 @@ from aspen.dns.zones.entry_checks import DNSSEC_TYPES, PTR, REVERSE_SUFFIX, SIGN
 from aspen.dns.zones.rules import ZoneRecord, check_target
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
 from aspen.dns.zones.zone_file import ZoneFileRecord, record_text
-from aspen.errors import MasterFileError, ZoneError, ZoneRuleError
+from aspen.errors import MasterFileError, Message, ZoneError, ZoneRuleError, with_advice
 from aspen.limits import (
     DNS_LABEL_BYTES,
     DNS_NAME_BYTES,
@@ -35,10 +35,7 @@ _CDS_TYPES: Final = frozenset({59, 60})
 _NS_AND_DNAME: Final = frozenset({NS, DNAME})
 _NEVER_MATCHES: Final = bytes(DNS_NAME_BYTES)
 """A byte string that occurs in no name. It stands in for a pattern that should never match."""
-_UNSIGNED_WARNING: Final = (
-    "while the parent zone has a DS record, resolvers will reject the zone until `aspen zone secure` has "
-    "signed it with the same key"
-)
+_UNSIGNED_WARNING: Final = "while the parent zone has a DS record, resolvers will reject the zone"
 _WHOLE_FILE: Final = 0
 """The line number of a remark that isn't about a particular line."""
 
@@ -51,6 +48,20 @@ class ImportRemark(msgspec.Struct, frozen=True, omit_defaults=True):
     reason: str
     rule: str = ""
     record: str = ""
+    summary: str = ""
+    """`reason` without the advice for the command line."""
+
+    def __post_init__(self) -> None:
+        msgspec.structs.force_setattr(self, "summary", self.summary or self.reason)
+
+    @classmethod
+    def of(cls, line: int, message: str | Message, rule: str = "", record: str = "") -> ImportRemark:
+        reason, summary = Message.of(message)
+        return cls(line, reason, rule, record, summary)
+
+    @property
+    def message(self) -> Message:
+        return Message(self.reason, self.summary)
 
 
 class ImportValidator:
@@ -96,11 +107,11 @@ class ImportValidator:
 
     def add_parse_error(self, error: MasterFileError) -> None:
         """Record an error that the zone file parser has found."""
-        self._add_error(ImportRemark(error.line, error.reason, error.rule))
+        self._add_error(ImportRemark(error.line, error.reason, error.rule, summary=error.summary))
 
-    def reject(self, entry: ZoneFileRecord, rule: str, reason: str) -> None:
+    def reject(self, entry: ZoneFileRecord, rule: str, reason: str | Message) -> None:
         """Record that a record violates a rule."""
-        self._add_error(ImportRemark(entry.line, reason, rule, record_text(entry.record)))
+        self._add_error(ImportRemark.of(entry.line, reason, rule, record_text(entry.record)))
 
     def _add_error(self, remark: ImportRemark) -> None:
         self._errors.append(remark)
@@ -131,7 +142,7 @@ class ImportValidator:
         if self._errors:
             first = self._errors[0]
             raise ZoneError.RuleBroken(
-                first.reason, rule=first.rule, record=first.record, line=first.line, mistakes=self._errors
+                first.message, rule=first.rule, record=first.record, line=first.line, mistakes=self._errors
             )
 
     # --- records ------------------------------------------------------------------------------
@@ -192,7 +203,7 @@ class ImportValidator:
         except ZoneRuleError as error:
             # A signed file has DNSSEC records at every name, so report only the first one.
             if error.rule != SIGNED or not self._dnssec_count:
-                self.reject(entry, error.rule, error.reason)
+                self.reject(entry, error.rule, error.message)
             if error.rule == SIGNED:
                 self._dnssec_count += 1
             return False
@@ -246,8 +257,9 @@ class ImportValidator:
         if self._omitted_warnings:
             warnings.append(ImportRemark(_WHOLE_FILE, f"{self._omitted_warnings} more warnings"))
         if self._dnssec_count:
-            reason = f"{self._dnssec_count} DNSSEC records were skipped: {_UNSIGNED_WARNING}"
-            warnings.append(ImportRemark(_WHOLE_FILE, reason, SIGNED))
+            summary = f"{self._dnssec_count} DNSSEC records were skipped: {_UNSIGNED_WARNING}"
+            message = with_advice(summary, " until `aspen zone secure` has signed it with the same key")
+            warnings.append(ImportRemark.of(_WHOLE_FILE, message, SIGNED))
         return tuple(warnings)
 
     def _warn(self, entry: ZoneFileRecord, reason: str) -> None:
@@ -258,8 +270,11 @@ class ImportValidator:
 
     def _add_correction(self, remark: ImportRemark) -> None:
         if self._exact:
-            reason = f"this would need a correction (`aspen zone import` reports: {remark.reason})"
-            self._add_error(ImportRemark(remark.line, reason, remark.rule or "inexact", remark.record))
+            reason = Message(
+                f"this would need a correction (`aspen zone import` reports: {remark.reason})",
+                summary=f"this would need a correction ({remark.summary})",
+            )
+            self._add_error(ImportRemark.of(remark.line, reason, remark.rule or "inexact", remark.record))
         else:
             self._add_warning(remark)
 

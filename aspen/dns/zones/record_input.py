@@ -25,7 +25,7 @@ from aspen.dns.zones.rules import ZoneRecord, check_apex, check_record
 from aspen.dns.zones.update_rules import normalize_self_rule
 from aspen.dns.zones.variant_name import ZoneName, split_view
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.errors import ConfigError, InputError, ZoneError, ZoneRuleError
+from aspen.errors import ConfigError, InputError, Message, ZoneError, ZoneRuleError
 from aspen.limits import DNS_NEGATIVE_TTL_S, TTL_MAX_S, ZONE_BATCH_RECORDS
 
 SYNTAX: Final = "syntax"
@@ -97,10 +97,10 @@ class NewZone(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The SOA's MINIMUM, which limits how long resolvers cache that a name or type doesn't exist."""
 
 
-def _to_zone_error(error: InputError, record: str = "", rule: str = SYNTAX) -> ZoneError:
+def _to_zone_error(error: InputError, record: str = "", rule: str = SYNTAX, field: str = "") -> ZoneError:
     """Convert an input error to a `ZoneError`. `rule` is used unless the error names its own rule."""
     rule = error.rule if isinstance(error, ZoneRuleError) else rule
-    return ZoneError.RuleBroken(str(error), rule=rule, record=record)
+    return ZoneError.RuleBroken(error.message, rule=rule, record=record, field=field)
 
 
 def apex_from_text(text: str) -> bytes:
@@ -153,6 +153,9 @@ def read_record(
     text = f"{name}{ttl_text} IN {type_name(rrtype)} {data}"
     try:
         rdata = parse_rdata(rrtype, split_user_data(rrtype, data), apex, stored=stored)
+    except InputError as error:
+        raise _to_zone_error(error, text, field="data") from None
+    try:
         record = ZoneRecord(owner_from_text(name, apex), rrtype, ttl or 0, rdata)
         check_record(record, apex, lenient=stored)
         if not stored:
@@ -423,12 +426,16 @@ def apply_setting_changes(settings: ZoneSettings, changes: dict[str, Any]) -> Zo
     return validate_zone_settings(changed)
 
 
+def _invalid_setting(field: str, summary: str) -> ZoneError:
+    return ZoneError.RuleBroken(Message(f"{field}: {summary}", summary), rule="setting", field=field)
+
+
 def validate_zone_settings(settings: ZoneSettings) -> ZoneSettings:
     """Validate the settings and return them with normalized key names. Raises `ZoneError.RuleBroken`."""
     if not 0 <= settings.default_ttl_s <= TTL_MAX_S:
-        raise ZoneError.RuleBroken(
-            f"default_ttl_s must be 0 to {TTL_MAX_S} seconds, not {settings.default_ttl_s}", rule="ttl"
-        )
+        rule_text = f"must be 0 to {TTL_MAX_S} seconds, not {settings.default_ttl_s}"
+        message = Message(f"default_ttl_s {rule_text}", summary=f"the TTL {rule_text}")
+        raise ZoneError.RuleBroken(message, rule="ttl", field="default_ttl_s")
     normalized_keys: dict[str, tuple[str, ...]] = {}
     for field in ("query_acl", "transfer_acl", "update_acl", "notify", "transfer_keys", "update_keys"):
         texts = getattr(settings, field)
@@ -443,10 +450,10 @@ def validate_zone_settings(settings: ZoneSettings) -> ZoneSettings:
                 for text in texts:
                     parse_target(text)
         except (ConfigError, InputError) as error:
-            raise ZoneError.RuleBroken(f"{field}: {error}", rule="setting") from None
+            raise _invalid_setting(field, str(error)) from None
     for field in ("update_self", "update_selfsub"):
         try:
             normalized_keys[field] = tuple(map(normalize_self_rule, getattr(settings, field)))
         except InputError as error:
-            raise ZoneError.RuleBroken(f"{field}: {error}", rule="setting") from None
+            raise _invalid_setting(field, str(error)) from None
     return msgspec.structs.replace(settings, **normalized_keys)

@@ -8,7 +8,7 @@ from typing import Final
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.tsig import ALGORITHMS, Algorithm, TsigKey
 from aspen.dns.zones.update_rules import normalize_rule
-from aspen.errors import DnsWireError, InputError
+from aspen.errors import DnsWireError, FieldError, InputError, Message
 from aspen.limits import TSIG_KEY_NAME_CHARS, TSIG_KEY_RULES, TSIG_SECRET_BYTES, TSIG_SECRET_MIN_BYTES
 
 SHORT_SECRET_WARNING: Final = (
@@ -41,15 +41,20 @@ def make_key(
         raise InputError(length_error)
     if len(secret) < TSIG_SECRET_MIN_BYTES and not allow_short_secret:
         raise InputError(
-            f"{length_error}. To keep a shorter secret that is already in use, add it with "
-            "`aspen zone key add --secret-stdin --allow-short-secret`"
+            Message(
+                f"{length_error}. To keep a shorter secret that is already in use, add it with "
+                "`aspen zone key add --secret-stdin --allow-short-secret`",
+                summary=length_error,
+            )
         )
     if len(name) > TSIG_KEY_NAME_CHARS or not name.isascii() or not name.strip("."):
-        raise InputError(f"the key name must be a domain name of at most {TSIG_KEY_NAME_CHARS} characters")
+        raise FieldError(
+            "name", f"the key name must be a domain name of at most {TSIG_KEY_NAME_CHARS} characters"
+        )
     try:
         wire = name_from_text(name.lower())
     except DnsWireError as error:
-        raise InputError(f"invalid key name: {error}") from None
+        raise FieldError("name", f"invalid key name: {error}") from None
     if len(update_rules) > TSIG_KEY_RULES:
         raise InputError(f"a key can have at most {TSIG_KEY_RULES} rules")
     return TsigKey(wire, tsig_algorithm, secret, tuple(map(normalize_rule, update_rules)))

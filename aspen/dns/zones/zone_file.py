@@ -49,7 +49,7 @@ from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import Node
-from aspen.errors import InputError, MasterFileError, ZoneRuleError
+from aspen.errors import InputError, MasterFileError, Message, ZoneRuleError, with_advice
 from aspen.limits import ALIAS_TTL_S, ZONE_FILE_ENTRY_BYTES, ZONE_FILE_GENERATED_RECORDS
 from aspen.limits.format import DNS_LABEL_BYTES
 
@@ -314,13 +314,16 @@ class ZoneFileReader:
             without_age = [word for word in words if not word.startswith(("[AGE:", "[Aging:"))]
             if len(without_age) < len(words):
                 return self._parse_entry(without_age, line, omits_owner, comments)
-            reason = str(error)
+            message = error.message
             if _UNICODE_SPACE.search("".join(words)):  # Probably pasted from a web page or a document.
-                reason += "; the line contains a Unicode space, but only spaces and tabs separate fields"
+                hint = "; the line contains a Unicode space, but only spaces and tabs separate fields"
+                message = Message(message.reason + hint, message.summary + hint)
             if _TINYDNS.match(words[0]):
-                reason = "this is tinydns data, not a zone file; import the zone from axfrdns with --from"
+                message = with_advice(
+                    "this is tinydns data, not a zone file; import the zone from axfrdns", " with --from"
+                )
             rule = error.rule if isinstance(error, ZoneRuleError) else "syntax"
-            self._on_error(MasterFileError(line, reason, rule))
+            self._on_error(MasterFileError(line, message, rule))
             return None
 
     def _apply_directive(self, name: str, arguments: list[str]) -> None:
@@ -339,7 +342,11 @@ class ZoneFileReader:
                 self._origin, self._owner = self._include_stack.pop()
             case "$INCLUDE", _:
                 raise InputError(
-                    "$INCLUDE is supported only by `aspen zone import`, for files in the zone file's folder"
+                    Message(
+                        "$INCLUDE is supported only by `aspen zone import`, "
+                        "for files in the zone file's folder",
+                        summary="$INCLUDE is not supported here. Paste the included file into the zone file",
+                    )
                 )
             case "$GENERATE", _:
                 raise InputError("$GENERATE requires a range, an owner, a type other than ALIAS, and data")

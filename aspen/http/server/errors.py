@@ -1,8 +1,8 @@
 """JSON responses, and the mapping from exceptions to error responses.
 
-An error body is `{"error": code, "reason": text}`. `error` is a stable, machine-readable code, and `reason`
-is a human-readable message. Client errors are 4xx, temporary cluster failures are 503 with `Retry-After`, and
-only bugs are 500.
+An error body is `{"error": code, "reason": text, "summary": text}`. `error` is a stable, machine-readable
+code, and the texts are those of an `errors.Message`. Client errors are 4xx, temporary cluster failures are
+503 with `Retry-After`, and only bugs are 500.
 """
 
 from __future__ import annotations
@@ -32,18 +32,27 @@ def json_response(
     return web.Response(body=msgspec.json.encode(value), status=status, headers=headers)
 
 
+def _error_body(code: str, reason: str | errors.Message) -> dict[str, object]:
+    message = errors.Message.of(reason)
+    return {"error": code, "reason": message.reason, "summary": message.summary}
+
+
 def problem(
-    status: int, code: str, reason: str, headers: Mapping[str, str] | None = None, **details: object
+    status: int,
+    code: str,
+    reason: str | errors.Message,
+    headers: Mapping[str, str] | None = None,
+    **details: object,
 ) -> web.Response:
     """Return an error response. A 503 includes `Retry-After`."""
     if status == 503:
         headers = {**_RETRY_AFTER, **(headers or {})}
-    return json_response({"error": code, "reason": reason, **details}, status=status, headers=headers)
+    return json_response(_error_body(code, reason) | details, status=status, headers=headers)
 
 
 def serialize_problem(status: int, code: str, reason: str) -> bytes:
     """Serialize an error response for a connection that is being closed without a parsed request."""
-    body = msgspec.json.encode({"error": code, "reason": reason})
+    body = msgspec.json.encode(_error_body(code, reason))
     head = (
         f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\nContent-Type: {JSON}\r\n"
         f"Content-Length: {len(body)}\r\nConnection: close\r\n\r\n"
@@ -84,19 +93,21 @@ def error_response(error: errors.AspenError) -> web.Response:
     """Return the error response for an exception. Don't pass `InvariantViolation`, which indicates a bug."""
     match error:
         case errors.HttpError():
-            response = problem(error.status, error.code, str(error), error.headers, **error.details)
+            response = problem(error.status, error.code, error.message, error.headers, **error.details)
             if error.close:
                 response.force_close()
             return response
         case errors.StatusError():
-            return problem(error.status, error.code, str(error), **error.details())
+            return problem(error.status, error.code, error.message, **error.details())
         case errors.PacketError():
-            return problem(400, error.code, str(error))
+            return problem(400, error.code, error.message)
         case errors.NetworkError():
-            return problem(503, error.code, str(error))
+            return problem(503, error.code, error.message)
         case errors.StorageError():
-            return problem(503, "storage", str(error))
+            return problem(503, "storage", error.message)
+        case errors.FieldError():
+            return problem(400, "bad_request", error.message, field=error.field)
         case errors.InputError():
-            return problem(400, "bad_request", str(error))
+            return problem(400, "bad_request", error.message)
         case _:
             raise error

@@ -27,6 +27,8 @@ class Problem(msgspec.Struct):
 
     error: str
     reason: str
+    summary: str = ""
+    """`reason` without the advice for the command line, and without the place that other fields give."""
 
 
 class PowerDnsProblem(msgspec.Struct):

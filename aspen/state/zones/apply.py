@@ -23,6 +23,7 @@ from aspen.limits.format import ANNOTATION_ZONE_BYTES, ZONE_RECORDS, ZONE_STAGE_
 from aspen.state.apply import ApplyContext
 from aspen.state.setting_kinds import RAW, SettingKind
 from aspen.state.store.environment import pairs_under
+from aspen.state.zones.advice import PROMOTE_FIRST
 from aspen.state.zones.annotation_table import annotations_id
 from aspen.state.zones.commands import (
     StagedContent,
@@ -127,10 +128,7 @@ def serial_conflict(counters: ZoneCounters) -> ZoneResult:
 def read_only_secondary(primaries: Sequence[str]) -> ZoneResult:
     """Return the result for an attempt to edit a secondary zone with these primaries."""
     primary, _, _key_name = primaries[0].partition("#")
-    reason = (
-        f"this is a secondary zone: make the change on its primary {primary}, "
-        "or run `aspen zone promote` first"
-    )
+    reason = f"this is a secondary zone: make the change on its primary {primary}" + PROMOTE_FIRST
     return ZoneResult(ZoneStatus.REFUSED, rule="copy", reason=reason, rcode=_REFUSED)
 
 

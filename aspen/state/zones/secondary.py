@@ -17,6 +17,7 @@ from aspen.errors import ZoneRuleError
 from aspen.limits.format import ZONES
 from aspen.state.apply import ApplyContext
 from aspen.state.zones import apply
+from aspen.state.zones.advice import UNSECURE_FIRST
 from aspen.state.zones.commands import (
     StagedZone,
     ZoneAddSecondary,
@@ -51,7 +52,7 @@ def apply_set_primaries(context: ApplyContext, tables: ZoneTables, command: Zone
             return apply.EXISTS
         apply.check_no_variants(old)
         if old.signatures_id and old.presigned is None:
-            raise ZoneRuleError("signed", "this cluster signs the zone: run `aspen zone unsecure` first")
+            raise ZoneRuleError("signed", "this cluster signs the zone" + UNSECURE_FIRST)
     result = _apply_full_transfer(context, tables, apex, old, primaries, command.content)
     _record_refresh(context, tables, apex, handled_notify_count=0)
     return result

@@ -144,7 +144,8 @@ export function mount(root, { signal, query }) {
       if (/^\.*$/.test(typed)) throw fieldError(name, "Enter a name");
       return send("PUT", `${path}/${typed}`, body()).catch((error) => {
         if (error.code?.endsWith("_exists")) throw fieldError(name, "This name is already in use");
-        throw /^(?!.*rule).*\bname\b/.test(error.message) ? fieldError(name, error.message) : error;
+        const concernsName = error.code === "bad_name" || error.body?.field === "name";
+        throw concernsName ? fieldError(name, error.message) : error;
       });
     };
     const created = await dialog(title, content, { action: "Create", run, signal });

@@ -36,7 +36,7 @@ export class Feed {
     const problem =
       error?.code === "compacted"
         ? "some changes were missed"
-        : `disconnected: ${error?.reason ?? "interrupted"}`;
+        : `disconnected: ${error?.summary ?? "interrupted"}`;
     setText(this.state, { live: "live", connecting: "connecting…" }[state] ?? problem);
     this.state.className = state === "live" ? "aside badge well" : "aside";
   }

@@ -13,7 +13,7 @@ import { addressType, zoneRoute } from "../zones/hosts.js";
 import { relativeName, toUnicode } from "../zones/records/names.js";
 import { formatTtl } from "../zones/records/values.js";
 import { splitView } from "../zones/views/names.js";
-import { callout, rethrowWithoutCliHint } from "../zones/wording.js";
+import { callout } from "../zones/wording.js";
 import { CheckForm, WHEN_ALL_FAIL } from "./check_form.js";
 
 const FIRST_RESULTS_WAIT_MS = 30_000;
@@ -76,14 +76,14 @@ function checkReview(before, preview) {
 }
 
 function putCheck(service, config, query = "") {
-  return send("PUT", checkRoute(service) + query, config, { repeatable: true }).catch(rethrowWithoutCliHint);
+  return send("PUT", checkRoute(service) + query, config, { repeatable: true });
 }
 
 const previewCheck = (service, config) => putCheck(service, config, "?dry_run=true");
 
 function changeRecords(zone, changes, apiPrefix = "/v1/") {
   const path = zoneRoute(zone, "/records").replace("/v1/", apiPrefix);
-  return send("POST", path, { changes }, { repeatable: true }).catch(rethrowWithoutCliHint);
+  return send("POST", path, { changes }, { repeatable: true });
 }
 
 /**

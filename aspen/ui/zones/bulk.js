@@ -6,7 +6,7 @@ import { diffList, notify } from "../changes.js";
 import { dialog } from "../dialog.js";
 import { announce, badge, h, loadingState, note, show } from "../dom.js";
 import { field, fieldError, input, labelledCheck, setFieldError } from "../form.js";
-import { pluralize, stripDot } from "../format.js";
+import { pluralize, stripDot, summaryOf, toSentence } from "../format.js";
 import { addressType, zonePage, zoneRoute } from "./hosts.js";
 import { parseZone } from "./parse.js";
 import { displayNameIn } from "./records/names.js";
@@ -14,7 +14,7 @@ import { PtrOffers } from "./records/ptr.js";
 import { displayRdata } from "./records/values.js";
 import { ImportPreview } from "./review.js";
 import { fullName, splitView } from "./views/names.js";
-import { callout, rethrowWithoutCliHint, withoutCliHint, zoneLabel } from "./wording.js";
+import { callout, findingSentence, zoneLabel } from "./wording.js";
 
 const PREVIEW_DELAY_MS = 500;
 const REPLACE_TIMEOUT_MS = 300_000;
@@ -73,9 +73,7 @@ export async function pasteRecords(zone, reload) {
   if (!outcome) return;
   await reload();
   const undo = async () => {
-    await send("POST", zoneRoute(fullName(zone), "/undo"), { serial: outcome.serial }).catch(
-      rethrowWithoutCliHint,
-    );
+    await send("POST", zoneRoute(fullName(zone), "/undo"), { serial: outcome.serial });
     await reload();
     notify("Undid the paste.");
   };
@@ -140,11 +138,13 @@ function replacementDiff(report, zones) {
 /** List what still has the old address after the replacement, and the findings of the zone check. */
 function leftovers({ zones, mentions, more_mentions }) {
   const item = (kind, text) => h("li", { class: "note" }, badge(kind, text));
-  const zoneItems = ({ zone, status, reason, warnings }) => {
+  const zoneItems = (replacement) => {
+    const { zone, status, warnings } = replacement;
+    const summary = summaryOf(replacement);
     const outcome = status === "unknown" ? "may not have been changed" : "can’t be changed";
-    if (reason) return [item("bad", `${zoneLabel(zone)} ${outcome}. ${withoutCliHint(reason)}`)];
+    if (summary) return [item("bad", `${zoneLabel(zone)} ${outcome}. ${toSentence(summary)}`)];
     return warnings.map((finding) =>
-      item("warn", `${stripDot(finding.name)}: ${withoutCliHint(finding.reason)}`),
+      item("warn", `${stripDot(finding.name)}: ${findingSentence(finding)}`),
     );
   };
   const mention = ({ name, type, data }) =>
@@ -180,7 +180,7 @@ export async function replaceAddress(reload) {
       (error) => error,
     );
     if (signal.aborted) return;
-    if (report instanceof Error) return show(result, callout("bad", withoutCliHint(report.message)));
+    if (report instanceof Error) return show(result, callout("bad", toSentence(report.message)));
     reviewed = report;
     offers.update(report.ptr);
     const ready = report.zones.filter(hasStatus("ready"));

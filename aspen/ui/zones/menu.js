@@ -5,7 +5,7 @@ import { button, notify } from "../changes.js";
 import { dialog, menuButton } from "../dialog.js";
 import { download, h, note } from "../dom.js";
 import { field, fieldError, input } from "../form.js";
-import { formatCount, pluralize, stripDot } from "../format.js";
+import { formatCount, pluralize, stripDot, toSentence } from "../format.js";
 import { mayWrite, mayWriteIn } from "../rights.js";
 import { copyZone, pasteRecords } from "./bulk.js";
 import { asciiName, zoneFileName, zonePage, zoneRoute } from "./hosts.js";
@@ -14,7 +14,7 @@ import { toUnicode } from "./records/names.js";
 import { ImportPreview, readZoneFile } from "./review.js";
 import { updateSettings } from "./secondaries.js";
 import { displayFullName, fullName } from "./views/names.js";
-import { callout, delegationTitle, rethrowWithoutCliHint, wordedFor, zoneLabel } from "./wording.js";
+import { callout, delegationTitle, wordedFor, zoneLabel } from "./wording.js";
 
 // History stores a diff only up to this many records, old and new together. Half as many if signed.
 const MAX_HISTORY_DIFF_RECORDS = 5_000;
@@ -69,7 +69,7 @@ async function exportZone(zone, consistency = "stale", options = {}) {
 }
 
 function undo(zone, { serial }) {
-  return send("POST", zoneRoute(fullName(zone), "/undo"), { serial }).catch(rethrowWithoutCliHint);
+  return send("POST", zoneRoute(fullName(zone), "/undo"), { serial });
 }
 
 async function deleteVariant(zone, reload) {
@@ -79,7 +79,7 @@ async function deleteVariant(zone, reload) {
     null,
     `The clients of the view ${zone.view} lose its records, and see the zone again.`,
   );
-  const run = () => send("DELETE", zoneRoute(fullName(zone))).catch(rethrowWithoutCliHint);
+  const run = () => send("DELETE", zoneRoute(fullName(zone)));
   const outcome = await dialog(`Delete ${name}?`, effect, { action: "Delete variant", run, danger: true });
   if (!outcome) return;
   await reload();
@@ -143,7 +143,8 @@ async function importFile(zone, reload) {
   };
   file.addEventListener("change", () => {
     review.clear();
-    if (file.files.length) preview().catch((error) => review.clear(callout("bad", error.message)));
+    if (file.files.length)
+      preview().catch((error) => review.clear(callout("bad", toSentence(error.message))));
   });
   const run = async () => {
     if (!review.result) throw fieldError(file, "Choose a valid zone file and wait for the preview.");
@@ -196,7 +197,7 @@ async function deleteZone(zone, go) {
       throw fieldError(confirmation, `The name doesn’t match ${name}.`);
     await exportZone(zone, "consistent");
     if (dismissed.aborted) throw new Error(`${name} was not deleted`);
-    return send("DELETE", zoneRoute(zone.name)).catch(rethrowWithoutCliHint);
+    return send("DELETE", zoneRoute(zone.name));
   };
   const outcome = await dialog(`Delete ${zoneLabel(zone.name)}?`, content, {
     action: "Delete zone",

@@ -2,14 +2,13 @@
 
 import { send } from "../api.js";
 import { fieldError } from "../form.js";
-import { rethrowWithoutCliHint } from "./wording.js";
 
 /** The node's limit on the records, and on the unsaved names, in one request. */
 export const MAX_PARSED = 100;
 
 /** Send `{zone, records, unsaved_names}` to the node, and return `{zones, records}` as it reads them. */
 export function parseInput(typed, signal) {
-  return send("POST", "/v1/parse", typed, { signal, repeatable: true }).catch(rethrowWithoutCliHint);
+  return send("POST", "/v1/parse", typed, { signal, repeatable: true });
 }
 
 /**

@@ -13,7 +13,6 @@ import { parseInput } from "./parse.js";
 import { findingText, warningList } from "./records/findings.js";
 import { relativeName, toUnicode } from "./records/names.js";
 import { sign as signZone } from "./signing.js";
-import { rethrowWithoutCliHint } from "./wording.js";
 
 const TTL_S = 3_600;
 const COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"]];
@@ -230,7 +229,7 @@ export async function guidedSetup({ signal, go, zones: allZones, query }) {
   };
   const rethrowAtDomain = (error) => {
     if (error.status === 409 || error.body?.rule === "name") error.control = controls.domain;
-    rethrowWithoutCliHint(error);
+    throw error;
   };
   const run = async () => {
     const plan = await makePlan().catch(rethrowAtDomain);
@@ -245,7 +244,7 @@ export async function guidedSetup({ signal, go, zones: allZones, query }) {
     notify(`Created ${names.length === 1 ? names[0] : `${names.length} reverse zones`}.`);
     for (const zone of sign.checked ? created : []) {
       const warn = ({ message }) =>
-        notify(`Could not sign ${stripDot(zone.name)}. ${message}`, { kind: "warn" });
+        notify(`Could not sign ${stripDot(zone.name)}. ${toSentence(message)}`, { kind: "warn" });
       await signZone(zone).catch(warn);
     }
     const list = `#/zones?q=${encodeURIComponent(controls.domain.value.trim())}`;

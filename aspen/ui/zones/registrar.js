@@ -10,7 +10,7 @@ import { parseInput } from "./parse.js";
 import { toUnicode } from "./records/names.js";
 import { mount as signing } from "./signing.js";
 import { copyableFields } from "./steps.js";
-import { callout, delegationTitle, rethrowWithoutCliHint } from "./wording.js";
+import { callout, delegationTitle } from "./wording.js";
 
 const IMPORTED_NS_WARNING = [
   "These name servers were imported.",
@@ -49,7 +49,7 @@ function reverseInstructions(network, fields) {
 async function findParentZone(name, signal) {
   const path = `/v1/zones?for=${encodeURIComponent(name.replace(/^(\\.|[^.])*\./, "") || ".")}`;
   const { zones } = await json(path, { signal }).catch((error) =>
-    error.status === 403 ? {} : rethrowWithoutCliHint(error),
+    error.status === 403 ? {} : Promise.reject(error),
   );
   return zones?.find((item) => item.name !== name && !item.secondary)?.name;
 }

@@ -3,12 +3,12 @@
 import { send } from "../api.js";
 import { button, diffList } from "../changes.js";
 import { announce, badge, h, loadingState, refocus, show } from "../dom.js";
-import { formatCount, pluralize, stripDot } from "../format.js";
+import { formatCount, pluralize, stripDot, toSentence } from "../format.js";
 import { zoneRoute } from "./hosts.js";
 import { relativeName } from "./records/names.js";
 import { displayComments } from "./records/values.js";
 import { splitView } from "./views/names.js";
-import { callout, rethrowWithoutCliHint, withoutCliHint } from "./wording.js";
+import { callout, findingSentence } from "./wording.js";
 
 const IMPORT_TIMEOUT_MS = 1_800_000;
 const INITIAL_FINDINGS = 4;
@@ -33,7 +33,7 @@ function findingList(kind, findings) {
     return name ? `${stripDot(name)}: ` : "";
   };
   const item = (finding) =>
-    h("li", { class: "note" }, badge(kind, prefix(finding) + withoutCliHint(finding.reason)));
+    h("li", { class: "note" }, badge(kind, prefix(finding) + findingSentence(finding)));
   const first = h("ul", null, findings.slice(0, INITIAL_FINDINGS).map(item));
   const rest = h("ul", null, findings.slice(INITIAL_FINDINGS).map(item));
   const more = h("summary", null, `${formatCount(findings.length - INITIAL_FINDINGS)} more`);
@@ -112,7 +112,7 @@ export class ImportPreview {
 
   /** Run the previewed import. */
   run() {
-    return this.#send("/v1/", this.source).catch(rethrowWithoutCliHint);
+    return this.#send("/v1/", this.source);
   }
 
   #send(apiPrefix, { zone, part, query, body }) {
@@ -134,7 +134,7 @@ export class ImportPreview {
     )
       return [callout("warn", "This zone was signed by another server."), SIGNATURE_OPTIONS.map(option)];
     if (mistakes.length) return [callout("bad", this.rejection), findingList("bad", mistakes)];
-    const reason = status ? withoutCliHint(message) : "The node didn’t respond.";
+    const reason = status ? toSentence(message) : "The node didn’t respond.";
     return callout(
       "bad",
       reason,

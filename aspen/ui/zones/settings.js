@@ -10,7 +10,7 @@ import { catalogSection } from "./catalog.js";
 import { splitList, zoneRoute } from "./hosts.js";
 import { loadFormDraft, saveFormDraft } from "./kept.js";
 import { secondariesSection, updateSettings } from "./secondaries.js";
-import { callout, formatRelativeTime } from "./wording.js";
+import { callout, findingSentence, formatRelativeTime } from "./wording.js";
 
 const ROTATION_HINT = "Varies the order of a name’s A and AAAA records, to spread clients over them.";
 /** The options of the settings that are drop-down lists. */
@@ -50,11 +50,6 @@ function splitRules(text) {
 
 const differ = (names, a, b) => names.some((name) => toText(a[name]) !== toText(b[name]));
 const displayValue = (name, value) => toText(value, name) || SETTINGS[name][2];
-/** Replace the setting names in a message from the node with this page's labels. */
-const withLabels = (text) =>
-  text
-    .replace(/\b(update|transfer)_(acl|keys)\b/g, (name) => `“${SETTINGS[name][0]}”`)
-    .replace(/^\w/, (letter) => letter.toUpperCase());
 
 function primariesSection(zone, reload) {
   const { name, member_of: catalog } = zone;
@@ -80,7 +75,7 @@ function primariesSection(zone, reload) {
     h("h2", null, "Secondary zone"),
     h("p", null, `Transferred from ${toText(primaries)}. ${status}`),
     catalog && h("p", null, `The catalog ${stripDot(catalog)} manages this zone until you promote it.`),
-    error && callout("warn", "The last refresh failed.", error.replace(/run `aspen [^`]*`/, "retransfer it")),
+    error && callout("warn", "The last refresh failed.", error),
     h(
       "p",
       { class: "buttons" },
@@ -127,7 +122,8 @@ function editor(zone, reload) {
       throw new Error("Someone else has changed these settings. Review the new diff.");
     }
     const saved = await updateSettings(zone, updates).catch((error) => {
-      throw new Error(error.message.replace(/^\w+/, (name) => SETTINGS[name]?.[0] ?? name));
+      const label = SETTINGS[error.body?.field]?.[0];
+      throw label ? new Error(`${label}: ${error.message}`) : error;
     });
     for (const name of names) controls[name].isTouched = toText(value(name)) !== toText(updates[name]);
     draw(); // Preserves anything typed while the save was pending.
@@ -171,8 +167,8 @@ export function mount(root, { zone, reload, signal }) {
   const missing = zone.missing_keys.map((key) =>
     callout("warn", `The TSIG key ${stripDot(key)} doesn’t exist.`),
   );
-  const warnings = zone.warnings.map(({ rule, reason }) =>
-    callout(...WARNINGS[rule], `${withLabels(reason)}.`),
+  const warnings = zone.warnings.map((warning) =>
+    callout(...WARNINGS[warning.rule], findingSentence(warning)),
   );
   const halves = [
     [

@@ -5,11 +5,11 @@ import { json, send } from "../api.js";
 import { button, notify } from "../changes.js";
 import { dialog } from "../dialog.js";
 import { announce, detailList, errorState, h, loadingState, note, redraw, show } from "../dom.js";
-import { stripDot } from "../format.js";
+import { stripDot, toSentence } from "../format.js";
 import { mayWriteIn } from "../rights.js";
 import { zonePage, zoneRoute } from "./hosts.js";
 import { describeSteps, dsFields, needsRegistrar } from "./steps.js";
-import { callout, formatDay, rethrowWithoutCliHint, withoutCliHint, wordedFor } from "./wording.js";
+import { callout, formatDay, wordedFor } from "./wording.js";
 
 const POLL_INTERVAL_MS = 20_000;
 const SIGNING_TIMEOUT_MS = 1_800_000;
@@ -75,9 +75,7 @@ let justSigned = null;
  * Sign a zone. The next DNSSEC view checks the parent zone, because a new domain can skip the initial wait.
  */
 export async function sign({ name }) {
-  await send("POST", zoneRoute(name, "/dnssec"), {}, { timeoutMs: SIGNING_TIMEOUT_MS }).catch(
-    rethrowWithoutCliHint,
-  );
+  await send("POST", zoneRoute(name, "/dnssec"), {}, { timeoutMs: SIGNING_TIMEOUT_MS });
   justSigned = name;
 }
 
@@ -88,7 +86,7 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
   let status;
   const currentStage = () => status?.steps.find(({ state }) => state === "now")?.stage;
   const change = (method, body, part = "") =>
-    send(method, route + part, body, { timeoutMs: SIGNING_TIMEOUT_MS }).then(draw, rethrowWithoutCliHint);
+    send(method, route + part, body, { timeoutMs: SIGNING_TIMEOUT_MS }).then(draw);
   // The zone header also shows the DNSSEC status, so reload the whole page.
   const done = (text) => {
     notify(text);
@@ -131,7 +129,7 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
     if (!status.signed) return block("DNSSEC is disabled", advice(INTRODUCTION), end);
     const ds = status.ds && [advice("Add this DS record at your registrar:"), dsFields(status)];
     if (!status.steps.length)
-      return block("Signed", h("p", null, withoutCliHint(status.next)), ds, !isBrief && end);
+      return block("Signed", h("p", null, status.next), ds, !isBrief && end);
     const steps = describeSteps(status, actions);
     const { title, body } = steps.find(({ state }) => state === "now") ?? steps.at(-1);
     const all = note(h("a", { href: zonePage(zone.name, "/signing") }, "All steps"));
@@ -143,8 +141,8 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
   function draw(result) {
     status = result;
     const hasExpired = status.expires_at_ms > 0 && status.expires_at_ms < Date.now();
-    const warnings = [...status.warnings, ...(hasExpired ? [status.next] : [])];
-    const render = () => [warnings.map((warning) => callout("warn", withoutCliHint(warning))), content()];
+    const warnings = [...(status.warning_summaries ?? status.warnings), ...(hasExpired ? [status.next] : [])];
+    const render = () => [warnings.map((warning) => callout("warn", toSentence(warning))), content()];
     redraw(root, [{ ...status, serial: 0 }, actions], render);
   }
   const read = () => json(route, { signal }).then(draw);

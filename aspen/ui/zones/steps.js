@@ -29,9 +29,6 @@ const REGISTRAR_INSTRUCTIONS = {
   submit: "replace the old DS record with this one:",
   leave: "remove the DS record.",
 };
-// These patterns match `waits_for`. It is stored with the rollover, so an older version may have written it.
-const PARENT_UNREACHABLE = /doesn't answer|aren't found|can't be found|has no address|doesn't serve/;
-const VALIDATION_FAILS = /refuse|reject/;
 
 const p = (...text) => h("p", null, text);
 
@@ -64,6 +61,12 @@ export function needsRegistrar(step, { parent }) {
   return step.state === "now" && step.stage in REGISTRAR_INSTRUCTIONS && !step.until_ms && !parent;
 }
 
+function describeParentProblem({ parent_problem: problem, parent_server: server, waits_for: waitsFor }) {
+  if (problem === "no-servers") return "Its name servers can’t be found.";
+  if (problem === "no-ds") return `The server ${stripDot(server)} doesn’t have the DS record.`;
+  return waitsFor && toSentence(server ? `the server ${waitsFor}` : waitsFor);
+}
+
 /** Describe the current step. `actions` is `{checkParent, confirmStep, checkedAt}`, or false if read-only. */
 function describeCurrentStep(step, status, actions) {
   const { stage, until_ms: until, waits_for: waitsFor } = step;
@@ -75,14 +78,10 @@ function describeCurrentStep(step, status, actions) {
   const confirmButton = (label, name) =>
     actions && button(label, () => actions.confirmStep(name), { class: "plain" });
   if (needsRegistrar(step, status)) {
-    const title = PARENT_UNREACHABLE.test(waitsFor)
+    const isUnreachable = ["no-servers", "unreachable"].includes(step.parent_problem);
+    const title = isUnreachable
       ? "Can’t query the parent zone."
       : wordedFor(status.zone, "Waiting for your registrar.");
-    const [server, fault] = waitsFor.split(/\.? (.*)/);
-    const problem = fault?.replace(/it$/, "the DS record").replace("'", "’");
-    const finding =
-      waitsFor &&
-      (server === "its" ? "Its name servers can’t be found." : `The server ${server} ${problem}.`);
     const intro = isReverseZone(status.zone)
       ? "Ask the provider of these addresses to "
       : `Sign in to the registrar of ${stripDot(status.zone)}, open its DNSSEC settings, and `;
@@ -92,11 +91,11 @@ function describeCurrentStep(step, status, actions) {
       stage === "join" &&
         note("If you are migrating the domain, wait two days after changing its name servers."),
       waitNotice(
-        VALIDATION_FAILS.test(waitsFor) ? "bad" : "warn",
+        step.parent_problem === "foreign-ds" ? "bad" : "warn",
         title,
-        `${finding} Aspen will check again within an hour.`,
+        `${describeParentProblem(step)} Aspen will check again within an hour.`,
       ),
-      PARENT_UNREACHABLE.test(waitsFor) &&
+      isUnreachable &&
         stage !== "leave" &&
         confirmButton("Confirm that the DS record is published", "ds-seen"),
     ];
@@ -138,7 +137,7 @@ export function describeSteps(status, actions) {
   const [{ stage }] = status.steps;
   if (stage === "leave") return [...steps, { state: "later", title: "Done: the zone is unsigned" }];
   if (stage !== "settle") return [...steps, { state: "later", title: "Done: the old key is removed" }];
-  const needsParent = status.next.includes("zone secure");
+  const needsParent = status.needs_signed_parent;
   const state = steps.at(-1).state === "done" && !needsParent ? "done" : "later";
   const parentAdvice = needsParent ? `Sign the parent zone ${stripDot(status.parent)} as well. ` : "";
   const renewalNote = note(parentAdvice, "Signatures are renewed automatically.");

@@ -1,7 +1,7 @@
 // Formatting of dates and of the node's messages for the zone pages.
 
 import { aside, badge, h } from "../dom.js";
-import { stripDot, toSentence } from "../format.js";
+import { stripDot, summaryOf, toSentence } from "../format.js";
 import { isReverseZone } from "./hosts.js";
 import { toUnicode } from "./records/names.js";
 
@@ -23,17 +23,9 @@ export function asciiAside(name) {
   return toUnicode(name) !== name && aside(stripDot(name));
 }
 
-/** Turn a message from the node into a sentence, dropping a final clause that names a CLI command or flag. */
-export function withoutCliHint(reason) {
-  if (reason.startsWith("$INCLUDE is"))
-    return "$INCLUDE is not supported here. Paste the included file into the zone file.";
-  const [before, command] = reason.split(/(`aspen | --[a-z])/);
-  return toSentence(command ? before.replace(/([.,:;] [^.,:;]*| until you )$/, "") : reason);
-}
-
-/** Rethrow an API error with `withoutCliHint` applied to its message. */
-export function rethrowWithoutCliHint(error) {
-  throw error.reason ? Object.assign(error, { message: withoutCliHint(error.reason) }) : error;
+/** Return the text of a finding or remark as a sentence, after the record data that it concerns, if any. */
+export function findingSentence(finding) {
+  return toSentence(finding.data ? `${finding.data}: ${finding.summary}` : summaryOf(finding));
 }
 
 export function formatDay(ms) {

@@ -85,6 +85,8 @@ class ZoneReplacement(msgspec.Struct):
     """The zone's serial after the change, if it is `done`."""
     warnings: tuple[ZoneFinding, ...] = ()
     """In a dry run over HTTP, the findings of the zone check that the change would introduce."""
+    summary: str = ""
+    """`reason` without the advice for the command line."""
 
 
 class AddressMention(msgspec.Struct, frozen=True):
@@ -297,7 +299,9 @@ class AddressReplacement:
         encoded = msgspec.json.encode((self._report.old, self._report.new, records))
         digest = hashlib.blake2b(encoded, digest_size=_DIGEST_BYTES).hexdigest()
         replacement = ZoneReplacement(str(name), records, digest)
-        replacement.reason = self._obstacle(name, zone, replacement, self._request.expected)
+        replacement.reason = replacement.summary = self._obstacle(
+            name, zone, replacement, self._request.expected
+        )
         if replacement.reason:
             replacement.status = "skipped"
         self._report.zones.append(replacement)
@@ -333,7 +337,7 @@ class AddressReplacement:
                 await action(replacement)
             except (ZoneError, ProposalError, InputError) as error:
                 replacement.status = "unknown" if isinstance(error, OutcomeUnknown) else "failed"
-                replacement.reason = str(error)
+                replacement.reason, replacement.summary = error.message
         changed = [zone.zone for zone in self._report.zones if zone.status in ("ready", "done")]
         self._report.complete = len(changed) == len(self._report.zones)
         self._report.variants_without_ptr = [name for name in changed if zone_name_from_text(name).view]

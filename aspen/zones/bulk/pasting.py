@@ -185,19 +185,19 @@ class _PasteParser:
                 check_record(record._replace(ttl=max(record.ttl, 0)), apex)
                 check_placement(record, apex, is_edit=True)
         except ZoneRuleError as error:
-            self._add_parse_error(MasterFileError(line, error.reason, error.rule))
+            self._add_parse_error(MasterFileError(line, error.message, error.rule))
             return False
         return True
 
     def _add_parse_error(self, error: MasterFileError) -> None:
-        self._errors.append(ImportRemark(error.line, error.reason, error.rule))
+        self._errors.append(ImportRemark(error.line, error.reason, error.rule, summary=error.summary))
         if len(self._errors) == limits.ZONE_FILE_ERRORS:
             self.raise_errors()
 
     def raise_errors(self) -> None:
         if self._errors:
             first = self._errors[0]
-            raise ZoneError.RuleBroken(first.reason, rule=first.rule, line=first.line, mistakes=self._errors)
+            raise ZoneError.RuleBroken(first.message, rule=first.rule, line=first.line, mistakes=self._errors)
 
     def _warn(self, line: int, reason: str) -> None:
         if len(self.warnings) < limits.ZONE_FILE_WARNINGS:

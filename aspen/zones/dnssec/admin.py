@@ -33,7 +33,7 @@ from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.zone import ZoneReader
-from aspen.errors import ConfigError, InputError, ZoneError
+from aspen.errors import ConfigError, InputError, Message, ZoneError, with_advice
 from aspen.limits import DNSSEC_DS_TTL_S
 from aspen.state.level import LEVELS, SIGNING_ALGORITHM_LEVELS
 from aspen.state.ports import Consistency
@@ -156,8 +156,11 @@ class DnssecAdmin:
             ring = keys.ring
             if ring.rollover_at(Stage.LEAVE) is not None:
                 raise ZoneError.RuleBroken(
-                    "the zone is about to become unsigned: once the parent has removed the DS and its TTL "
-                    "has passed, add --force to `aspen zone unsecure`",
+                    Message(
+                        "the zone is about to become unsigned: once the parent has removed the DS and its "
+                        "TTL has passed, add --force to `aspen zone unsecure`",
+                        summary="the zone is about to become unsigned",
+                    ),
                     rule="rollover",
                 )
             waiting = [
@@ -232,7 +235,9 @@ class DnssecAdmin:
             await self.changes.proposer.require_level(level, f"can sign with {ALGORITHMS[algorithm]}")
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
         if self._signers.get_active(apex).is_signed():
-            reason = "Aspen already signs the zone: use `aspen zone rollover` to replace its keys"
+            reason = with_advice(
+                "Aspen already signs the zone", ": use `aspen zone rollover` to replace its keys"
+            )
             raise ZoneError.RuleBroken(reason, rule="signed-already")
         await self._signers.get(apex).store(ring)
         log.info("zone_keys_imported", zone=name_to_text(apex))

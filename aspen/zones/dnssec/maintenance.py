@@ -21,6 +21,7 @@ import structlog
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.keys import Role, ZoneKey, build_ds, ds_matches_key
+from aspen.dns.dnssec.parent_problems import UNKNOWN_SERVERS
 from aspen.dns.dnssec.records import DNSKEY, NSEC, RRSIG, seconds_left, seconds_since_inception, type_covered
 from aspen.dns.dnssec.rollover import (
     PARENT_STAGES,
@@ -568,7 +569,7 @@ class KeyRollovers:
                 else await self._checker.query_parent_ds(apex, ring.policy.parents)
             )
         except NetworkError as error:
-            answers = [ServerAnswer("its servers", failure=f"can't be found: {error}")]
+            answers = [ServerAnswer(UNKNOWN_SERVERS, failure=f"can't be found: {error}")]
         # If the wait for caches has just ended, ignore servers that fail. The wait restarts only if a server
         # shows that the DS was changed back.
         if rollover.until_s:

@@ -13,6 +13,7 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from aspen.dns.client import DNS_PORT, REFUSED, DnsClient, PlainDns, parse_server
+from aspen.dns.dnssec.parent_problems import NO_ADDRESS, NO_ANSWER, NOT_SERVING
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.exchange import Server
 from aspen.dns.wire.message import AAAA, CLASS_IN, DS, NS, SOA, TXT, A, Rcode, WireRecord, read_records
@@ -133,11 +134,11 @@ async def _query_server(
     server_name: str, addresses: Sequence[Server], qname: bytes, rrtype: int
 ) -> ServerAnswer:
     if not addresses:
-        return ServerAnswer(server_name, failure="has no address")
+        return ServerAnswer(server_name, failure=NO_ADDRESS)
     try:
         reply = await PlainDns(addresses).query(qname, rrtype)
     except NetworkError:
-        return ServerAnswer(server_name, failure="doesn't answer")
+        return ServerAnswer(server_name, failure=NO_ANSWER)
     records = [record for record in _records(reply, rrtype) if record.owner.lower() == qname]
     if records:
         rdatas = [reply[record.rdata_start : record.rdata_end] for record in records]
@@ -149,7 +150,7 @@ async def _query_server(
     soa_owners = [record.owner.lower() for record in _records(reply, SOA)]
     if any(zone != qname and relative_to(qname, zone) is not None for zone in soa_owners):
         return ServerAnswer(server_name, is_nxdomain=reply[_RCODE_OFFSET] & _RCODE_MASK == Rcode.NXDOMAIN)
-    return ServerAnswer(server_name, failure="doesn't serve the parent zone")
+    return ServerAnswer(server_name, failure=f"{NOT_SERVING} the parent zone")
 
 
 def _records(reply: bytes, rrtype: int) -> Iterator[WireRecord]:

@@ -34,7 +34,7 @@ from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.record_input import DEFAULT_SOA_TIMERS
 from aspen.dns.zones.zone import ZoneReader, soa_timers
-from aspen.errors import Overloaded, SigningKeyUnusable, ZoneError
+from aspen.errors import Overloaded, SigningKeyUnusable, ZoneError, with_advice
 from aspen.state.ports import propose_setting
 from aspen.state.zones.apply import SEALED_RINGS
 from aspen.state.zones.commands import (
@@ -176,9 +176,11 @@ class Signer(ABC):
                 "" if self._zones.has(self.apex) else f"`aspen zone create {name} --ns <server>`, then "
             )
             raise ZoneError.RuleBroken(
-                f"this cluster also serves {child}, but {name} doesn't delegate it, so validators would "
-                f"reject its answers. Delegate it first: "
-                f"{create_hint}`aspen record set --zone {name} {child} NS <server>`",
+                with_advice(
+                    f"this cluster also serves {child}, but {name} doesn't delegate it, so validators would "
+                    f"reject its answers. Delegate it first",
+                    f": {create_hint}`aspen record set --zone {name} {child} NS <server>`",
+                ),
                 rule="not-delegated",
             )
 
@@ -234,8 +236,11 @@ class OfflineSigner(Signer):
             force = force and not self._parent_expects_signatures(zone.zone_id)
             if zone.presigned is not None and not force:
                 raise ZoneError.RuleBroken(
-                    "another server signs this zone: remove the DS from the parent zone, wait for its TTL to "
-                    "pass, then add --force",
+                    with_advice(
+                        "another server signs this zone: remove the DS from the parent zone, wait for its "
+                        "TTL to pass",
+                        ", then add --force",
+                    ),
                     rule=PRESIGNED,
                 )
         await super().start_unsigning(force=force)
@@ -324,8 +329,11 @@ class OriginSigner(Signer):
             name = self.name
             zone = name_to_text(parent.apex)
             raise ZoneError.RuleBroken(
-                f"this cluster also serves {zone}, which doesn't delegate {name}, so validators would reject "
-                f"its answers. Delegate it first: `aspen record set --zone {zone} {name} NS <server>`",
+                with_advice(
+                    f"this cluster also serves {zone}, which doesn't delegate {name}, so validators would "
+                    "reject its answers. Delegate it first",
+                    f": `aspen record set --zone {zone} {name} NS <server>`",
+                ),
                 rule="not-delegated",
             )
 

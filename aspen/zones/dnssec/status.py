@@ -16,6 +16,7 @@ import msgspec
 
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.keys import Role, ZoneKey, build_ds, key_tag
+from aspen.dns.dnssec.parent_problems import ParentProblem, decode_parent_problem
 from aspen.dns.dnssec.records import DNSKEY, RRSIG, seconds_left
 from aspen.dns.dnssec.rollover import KeyRing, Rollover, Stage, ZoneKeys, foreign_key_records, format_utc_time
 from aspen.dns.dnssec.signer import check_soa_expire
@@ -23,7 +24,7 @@ from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS, SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.zone import ZoneReader, soa_timers
-from aspen.errors import SigningKeyUnusable
+from aspen.errors import Message, SigningKeyUnusable, with_advice
 from aspen.limits import (
     DNSSEC_CLOCK_SKEW_S,
     DNSSEC_DNSKEY_TTL_S,
@@ -67,6 +68,10 @@ class StepStatus(msgspec.Struct, frozen=True):
     """When the stage ends, or 0 if that isn't known yet."""
     waits_for: str = ""
     """A human-readable description of which server the stage is waiting for, and why."""
+    parent_problem: ParentProblem = ""
+    """Why the stage is waiting for the parent zone, if it is."""
+    parent_server: str = ""
+    """The parent zone's server that has this problem."""
 
 
 class SigningStatus(msgspec.Struct, frozen=True):
@@ -95,6 +100,17 @@ class SigningStatus(msgspec.Struct, frozen=True):
     """The stages of the most urgent process that `next` describes. Empty unless Aspen signs the zone."""
     parent: str = ""
     """The name of the parent zone, if Aspen manages the DS record there."""
+    needs_signed_parent: bool = False
+    """True if validators will trust the zone once its parent zone in this cluster is signed too."""
+    warning_summaries: tuple[str, ...] = ()
+    """`warnings` without the advice for the command line."""
+
+    def with_warnings(self, *messages: Message) -> SigningStatus:
+        return msgspec.structs.replace(
+            self,
+            warnings=(*self.warnings, *(message.reason for message in messages)),
+            warning_summaries=(*self.warning_summaries, *(message.summary for message in messages)),
+        )
 
 
 async def signing_status(signers: Signers, apex: bytes) -> SigningStatus:
@@ -120,17 +136,16 @@ async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
     name = name_to_text(apex)
     dnssec = zone.dnssec_node(apex)
     if not dnssec:
-        warnings: tuple[str, ...] = ()
+        status = SigningStatus(name, zone.serial, signed=False, next=_NOT_SIGNED.format(name=name))
         parent = signed_parent(signers.changes.zones, signers.origins, apex)
-        if parent is not None and child_ds_records(parent, apex):
-            parent_name = name_to_text(parent.apex)
-            warnings = (
-                f"{parent_name} has a DS record for the zone, so resolvers reject its answers: sign it "
-                f"again, or run `aspen record delete --zone {parent_name} {name} DS`",
-            )
-        return SigningStatus(
-            name, zone.serial, signed=False, next=_NOT_SIGNED.format(name=name), warnings=warnings
+        if parent is None or not child_ds_records(parent, apex):
+            return status
+        parent_name = name_to_text(parent.apex)
+        warning = with_advice(
+            f"{parent_name} has a DS record for the zone, so resolvers reject its answers: sign it again",
+            f", or run `aspen record delete --zone {parent_name} {name} DS`",
         )
+        return status.with_warnings(warning)
     now_s = int(signers.changes.now_s())
     min_remaining_s = 1 << 31  # Longer than any signature can be valid.
     async for batch in Pace().batches(zone.walk_stored_dnssec(), DNSSEC_SCAN_NAMES):
@@ -164,11 +179,9 @@ async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
     if not next_step or (expires_s <= now_s and zone.presigned is None):
         next_step = _describe_renewal(now_s, renews_s, expires_s)
     status = await _signed_status(signers, zone, next_step, dnskey, keys)
-    expire_warning = "" if keys is None else check_soa_expire(apex, (zone.node(apex) or {})[SOA])
-    warnings = (*status.warnings, expire_warning) if expire_warning else status.warnings
-    return msgspec.structs.replace(
-        status, renews_at_ms=renews_s * 1_000, expires_at_ms=expires_s * 1_000, warnings=warnings
-    )
+    if keys is not None and (expire_warning := check_soa_expire(apex, (zone.node(apex) or {})[SOA])):
+        status = status.with_warnings(expire_warning)
+    return msgspec.structs.replace(status, renews_at_ms=renews_s * 1_000, expires_at_ms=expires_s * 1_000)
 
 
 async def _signed_status(
@@ -178,7 +191,7 @@ async def _signed_status(
     name = name_to_text(zone.apex)
     is_leaving = keys is not None and keys.ring.rollover_at(Stage.LEAVE) is not None
     parent = local_parent(signers.changes.zones, zone.apex)
-    return SigningStatus(
+    status = SigningStatus(
         zone=name,
         serial=zone.serial,
         signed=True,
@@ -187,14 +200,19 @@ async def _signed_status(
         algorithm=dnskey[_ALGORITHM_OFFSET],
         dnskey=format_rdata(DNSKEY, dnskey),
         ds="" if is_leaving else format_rdata(DS, build_ds(zone.apex, dnskey)),
-        warnings=tuple(
-            f"this cluster also serves {child}, but {name} doesn't delegate it: resolvers reject its answers "
-            f"until you run `aspen record set --zone {name} {child} NS <server>`"
-            for child in await find_undelegated(signers.changes.zones, signers.origins, zone)
-        ),
         keys=() if keys is None else _key_statuses(keys),
         steps=() if keys is None else _step_statuses(keys.ring),
         parent="" if parent is None or parent.presigned or parent.primaries else name_to_text(parent.apex),
+        needs_signed_parent=keys is not None and _parent_to_sign(signers, zone.apex, keys.ring) is not None,
+    )
+    undelegated = await find_undelegated(signers.changes.zones, signers.origins, zone)
+    return status.with_warnings(*(_undelegated_warning(name, child) for child in undelegated))
+
+
+def _undelegated_warning(name: str, child: str) -> Message:
+    return with_advice(
+        f"this cluster also serves {child}, but {name} doesn't delegate it: resolvers reject its answers",
+        f" until you run `aspen record set --zone {name} {child} NS <server>`",
     )
 
 
@@ -207,13 +225,20 @@ def _describe_next_step(signers: Signers, zone: ZoneReader, keys: ZoneKeys) -> s
     return " ".join(filter(None, sentences))
 
 
-def _describe_chain_of_trust(signers: Signers, apex: bytes, ring: KeyRing) -> str:
-    """Describe what the parent zone has to do apart from key rollovers, or return an empty string."""
+def _parent_to_sign(signers: Signers, apex: bytes, ring: KeyRing) -> bytes | None:
+    """Return the apex of the parent zone in this cluster, if signing it would complete the chain of trust."""
     zones = signers.changes.zones
     is_ready_for_ds = not ring.rollovers or ring.rollover_at(Stage.JOIN) is not None
     parent = local_parent(zones, apex)
     if is_ready_for_ds and parent is not None and signed_parent(zones, signers.origins, apex) is None:
-        return f"Validators trust the zone once you run `aspen zone secure {name_to_text(parent.apex)}`."
+        return parent.apex
+    return None
+
+
+def _describe_chain_of_trust(signers: Signers, apex: bytes, ring: KeyRing) -> str:
+    """Describe what the parent zone has to do apart from key rollovers, or return an empty string."""
+    if (parent := _parent_to_sign(signers, apex, ring)) is not None:
+        return f"Validators trust the zone once you run `aspen zone secure {name_to_text(parent)}`."
     rollover = ring.rollover_at(Stage.LEAVE, Stage.SETTLE, Stage.JOIN)
     return "" if rollover is None else _describe_rollover(name_to_text(apex), rollover, ring.may_have_ds)
 
@@ -269,7 +294,9 @@ def _step_statuses(ring: KeyRing) -> tuple[StepStatus, ...]:
     for stage in current.stages:
         name = stage.name.lower()
         if stage is current.stage:
-            steps.append(StepStatus(name, "now", current.until_s * 1_000, current.waits_for))
+            asks_parent = stage in (Stage.JOIN, Stage.SUBMIT, Stage.LEAVE)
+            problem, server = decode_parent_problem(current.waits_for if asks_parent else "")
+            steps.append(StepStatus(name, "now", current.until_s * 1_000, current.waits_for, problem, server))
         else:
             steps.append(StepStatus(name, "done" if stage < current.stage else "later"))
     return tuple(steps)

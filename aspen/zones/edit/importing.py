@@ -185,7 +185,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         try:
             check_rdata(entry.record.rrtype, entry.record.rdata)
         except ZoneRuleError as error:
-            self._validator.reject(entry, error.rule, error.reason)
+            self._validator.reject(entry, error.rule, error.message)
             return False
         return True
 

@@ -18,7 +18,7 @@ from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.errors import OutcomeUnknown, ProposalError, ZoneError
+from aspen.errors import OutcomeUnknown, ProposalError, ZoneError, with_advice
 from aspen.state.zones.apply import Refused
 from aspen.state.zones.commands import AnnotationChanges, ZoneResult
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
@@ -87,13 +87,18 @@ def _check_undo_of_creation(draft: ZoneDraft, entry: Entry, since: bool) -> None
         was_signed_later = entry.kind is Kind.CREATED and zone.signatures_id and zone.presigned is None
         if not since and (was_signed_later or attributes.was_reconfigured_after(entry)):
             raise ZoneError.ChangedSince(
-                "the zone was signed or reconfigured later, which can't be undone: undoing this change would "
-                "delete the whole zone. Add --since if you want that"
+                with_advice(
+                    "the zone was signed or reconfigured later, which can't be undone: undoing this change "
+                    "would delete the whole zone",
+                    ". Add --since if you want that",
+                )
             )
         if not since and entry.kind is Kind.CREATED and zone.variants:
             raise ZoneError.ChangedSince(
-                "the zone has variants now, and undoing this change would delete them with it. Add --since "
-                "if you want that"
+                with_advice(
+                    "the zone has variants now, and undoing this change would delete them with it",
+                    ". Add --since if you want that",
+                )
             )
 
 

@@ -17,7 +17,7 @@ from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.entry_checks import PTR
 from aspen.dns.zones.record_input import NewZone, RecordSet, apex_from_text, apply_setting_changes
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.errors import ZoneError
+from aspen.errors import ZoneError, with_advice
 from aspen.limits import CATALOG_CHANGES, CATALOG_CHECK_MS, ZONE_CHECK_NAMES, ZONE_TTL_DEFAULT_S
 from aspen.state.ports import Consistency, propose_setting
 from aspen.state.zones.catalog_apex import CATALOG_APEX
@@ -38,7 +38,9 @@ async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, An
     catalog = changes.zones.catalog()
     if catalog is not None:
         raise ZoneError.Exists(
-            f"the catalog is {name_to_text(catalog)}: remove it first with `aspen zone delete`"
+            with_advice(
+                f"the catalog is {name_to_text(catalog)}: remove it first", " with `aspen zone delete`"
+            )
         )
     version = RecordSet("version", "TXT", ZONE_TTL_DEFAULT_S, ("2",))
     zone_settings = apply_setting_changes(ZoneSettings(), settings)

@@ -117,7 +117,7 @@ def _request(changes: Sequence[RecordChange], *, ptr: bool) -> RecordChanges:
 
 def _paste_response(paste: Paste, changed: RecordsChanged, findings: Sequence[ZoneFinding]) -> Pasted:
     remarks = [
-        ImportRemark(0, finding.reason, finding.rule, f"{finding.name} {finding.type}".rstrip())
+        ImportRemark.of(0, finding.message, finding.rule, f"{finding.name} {finding.type}".rstrip())
         for finding in findings
     ]
     warnings = (*paste.warnings, *remarks)

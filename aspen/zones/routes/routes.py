@@ -571,7 +571,7 @@ def _parse_owner(text: str, apex: bytes) -> bytes:
 def _acl_findings(zone: LmdbZone) -> list[ZoneFinding]:
     name = name_to_text(zone.apex)
     return [
-        ZoneFinding("warning", name, "", warning.rule, warning.reason)
+        ZoneFinding("warning", name, "", warning.rule, warning.reason, summary=warning.summary)
         for warning in acl_warnings(zone.settings)
     ]
 

@@ -16,7 +16,7 @@ from aspen.dns.zones.import_checks import ImportValidator
 from aspen.dns.zones.record_input import read_record
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.errors import LevelTooLow, ZoneError
+from aspen.errors import LevelTooLow, Message, ZoneError, with_advice
 from aspen.limits import ZONE_FIRST_TRANSFER_RETRY_S
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.change import ZoneChange
@@ -65,8 +65,10 @@ class SecondaryZoneAdmin:
             return await self._set_primaries(apex, primaries)
         if zone is not None and not replace:
             raise ZoneError.Exists(
-                f"there is a zone {name_to_text(apex)} already: use --replace to overwrite its records with "
-                "the primary's"
+                with_advice(
+                    f"there is a zone {name_to_text(apex)} already",
+                    ": use --replace to overwrite its records with the primary's",
+                )
             )
 
         async def commit(content: StagedZone) -> ZoneResult:
@@ -130,7 +132,7 @@ class SecondaryZoneAdmin:
         `store_slot()` is held while the zone is being stored, but not while it is being received.
         `is_member` is True if a catalog manages the zone.
         """
-        reasons = []
+        failures = []
         for primary in primaries:
             try:
                 async with self._transfers.transfer(apex, parse_primary(primary)) as transfer:
@@ -141,12 +143,14 @@ class SecondaryZoneAdmin:
                     ):
                         result = await commit(content)
             except ZoneError.TransferFailed as error:
-                reasons.append(str(error))
+                failures.append(error.message)
                 continue
             if transfer.expire_s is not None:
                 await self._shorten_lifetime(apex, result.serial, transfer.expire_s)
             return result
-        raise ZoneError.TransferFailed("; ".join(reasons))
+        reason = "; ".join(failure.reason for failure in failures)
+        summary = "; ".join(failure.summary for failure in failures)
+        raise ZoneError.TransferFailed(Message(reason, summary))
 
     async def _shorten_lifetime(self, apex: bytes, serial: int, expire_s: int) -> None:
         """Apply a transfer's EXPIRE option. This has no effect if a refresh has changed the serial since."""

@@ -49,7 +49,7 @@ from aspen.dns.wire.notification import NotifyTarget, parse_target
 from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError, read_tsig
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import soa_serial, soa_timers
-from aspen.errors import ConfigError, DnsWireError, ZoneError
+from aspen.errors import ConfigError, DnsWireError, ZoneError, with_advice
 from aspen.zones.primary.request import FLAGS_OFFSET, read_rcode
 
 _HEADER: Final = struct.Struct(">HHHHHH")
@@ -116,7 +116,10 @@ class IncomingTransfer:
         self._key = None if primary.key is None else client.keys.get(name_from_text(primary.key.lower()))
         if primary.key is not None and self._key is None:
             raise ZoneError.TransferFailed(
-                f"there is no TSIG key {primary.key} here: add it with `aspen zone key add {primary.key}`"
+                with_advice(
+                    f"there is no TSIG key {primary.key} here",
+                    f": add it with `aspen zone key add {primary.key}`",
+                )
             )
         self._serial = None if soa is None else soa_serial(soa.rdata)
         self.reader = TransferReader(apex, self._serial)

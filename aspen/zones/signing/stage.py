@@ -27,6 +27,7 @@ from aspen.state.commands import validate_command
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.settings import LmdbSettings
 from aspen.state.zone_cost import check_zone_cost
+from aspen.state.zones.advice import SECURE_FIRST
 from aspen.state.zones.apply import serial_mismatch
 from aspen.state.zones.change import ZoneChange, apex_of
 from aspen.state.zones.commands import (
@@ -54,7 +55,7 @@ from aspen.zones.transaction.staging import Stage
 _DNSKEY_IN_UNSIGNED_ZONE: Final = ZoneResult(
     ZoneStatus.REFUSED,
     rule=SIGNED,
-    reason="a DNSKEY can only be added to a zone that Aspen signs: run `aspen zone secure` first",
+    reason="a DNSKEY can only be added to a zone that Aspen signs" + SECURE_FIRST,
     rcode=Rcode.REFUSED.value,
 )
 

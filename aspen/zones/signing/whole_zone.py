@@ -32,10 +32,11 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.entry_checks import DNSSEC_TYPES, SIGNED, ZONEMD
 from aspen.dns.zones.import_checks import ImportRemark
 from aspen.dns.zones.zone import Node, ZoneSettings
-from aspen.errors import CommandTooLarge, Overloaded, ZoneError
+from aspen.errors import CommandTooLarge, Message, Overloaded, ZoneError, with_advice
 from aspen.state.level import LEVELS
 from aspen.state.ports import Proposer
 from aspen.state.store.environment import TableStore, Txn
+from aspen.state.zones.advice import WITH_PRESIGNED
 from aspen.state.zones.change import ZoneChange
 from aspen.state.zones.commands import (
     ChangeKind,
@@ -71,7 +72,7 @@ PRESIGNED: Final = "presigned"
 PRESIGNED_READ_ONLY: Final = ZoneResult(
     ZoneStatus.REFUSED,
     rule=PRESIGNED,
-    reason="another server signs this zone: change it there, and import it again with --presigned",
+    reason="another server signs this zone: change it there, and import it again" + WITH_PRESIGNED,
     rcode=Rcode.REFUSED.value,
 )
 
@@ -164,8 +165,12 @@ class FullZoneSigner:
         dnskeys = Content(txn, self._store.tables["rrsets"], zone.signatures_id, apex).get(apex)[DNSKEY]
         if not {key.dnskey for key in keys.published} <= set(dnskeys.rdatas):
             raise ZoneError.RuleBroken(
-                "another server signs this zone. Import its keys first (`aspen zone dnssec-key import`): "
-                "the parent zone's DS records refer to them, so validators would reject any other keys",
+                Message(
+                    "another server signs this zone. Import its keys first (`aspen zone dnssec-key import`): "
+                    "the parent zone's DS records refer to them, so validators would reject any other keys",
+                    summary="another server signs this zone. Import its keys first, because the parent "
+                    "zone's DS records refer to them",
+                ),
                 rule=PRESIGNED,
             )
         return dnskeys
@@ -233,8 +238,10 @@ class FullZoneSigner:
             forbidden_types = DNSSEC_TYPES if relative else _FORBIDDEN_AT_APEX
             if not forbidden_types.isdisjoint(node):
                 raise ZoneError.RuleBroken(
-                    "the zone has records from another signer (RRSIG, DNSKEY, CDS, …): import it again with "
-                    "--drop-dnssec",
+                    with_advice(
+                        "the zone has records from another signer (RRSIG, DNSKEY, CDS, …)",
+                        ": import it again with --drop-dnssec",
+                    ),
                     rule=SIGNED,
                 )
             yield relative + apex, node

@@ -8,6 +8,7 @@ from aspen.dns.zones.zone import ZoneReader
 from aspen.errors import CommandError, CommandTooLarge, InvariantViolation, ZoneError
 from aspen.state.commands import Rejected
 from aspen.state.ports import Proposer
+from aspen.state.zones.advice import result_message
 from aspen.state.zones.apply import read_only_secondary
 from aspen.state.zones.commands import (
     ZoneCommand,
@@ -50,7 +51,7 @@ def check_result(result: ZoneResult, source: str = "") -> ZoneResult:
     `source` is the user's text of the record that was rejected.
     """
     if result.status is not ZoneStatus.DONE:
-        raise _ERRORS[result.status](result.reason, rule=result.rule, record=source)
+        raise _ERRORS[result.status](result_message(result.reason), rule=result.rule, record=source)
     return result
 
 

@@ -22,7 +22,7 @@ from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variants import skip_below_dnames
 from aspen.dns.zones.zone import Node, canonical_order
-from aspen.errors import ZoneError
+from aspen.errors import ZoneError, with_advice
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
 from aspen.state.zones.apply import IMPORT_LOST, NO_ZONE, Refused, serial_conflict, serial_mismatch
@@ -59,7 +59,9 @@ def require_view(zones: LmdbZones, apex: bytes, view: str) -> None:
     info = zones.info(apex)
     has_variant = info is not None and info.variant(view) is not None
     if view and not has_variant and not VIEW_DEFINITIONS.exists(LmdbSettings(zones.store), view):
-        raise ZoneError.NotFound(f"there is no view {view}: create it with `aspen view set {view}`")
+        raise ZoneError.NotFound(
+            with_advice(f"there is no view {view}", f": create it with `aspen view set {view}`")
+        )
 
 
 class VariantStage:

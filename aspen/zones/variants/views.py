@@ -13,7 +13,7 @@ from aspen import limits
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.variant_name import ZoneName, check_view_name
 from aspen.dns.zones.views import ViewDefinition, check_totals, normalize_view
-from aspen.errors import InputError, ViewError
+from aspen.errors import InputError, ViewError, with_advice
 from aspen.state.level import LEVELS
 from aspen.state.ports import Consistency, Proposer, propose_setting
 from aspen.state.settings import LmdbSettings
@@ -142,7 +142,9 @@ class ViewAdmin:
         keys = TsigKeys(self._settings)
         for key in definition.keys:
             if keys.get(name_from_text(key)) is None:
-                raise InputError(f"there is no TSIG key {key}: add it first with `aspen zone key add`")
+                raise InputError(
+                    with_advice(f"there is no TSIG key {key}: add it first", " with `aspen zone key add`")
+                )
 
 
 async def require_key_unused(proposer: Proposer, keys: TsigKeys, key_name: str) -> None:

@@ -19,6 +19,7 @@ from pathlib import Path
 import aiohttp
 import dns.asyncquery
 import dns.update
+import msgspec
 import structlog
 from zone_operations import SET_UP, Operations, Request
 
@@ -32,6 +33,12 @@ from aspen.state.settings import SettingPut
 NOW_MS = 1_800_000_000_000
 FIRST_INDEX = 40
 """Revisions are log indexes, so the operations must start at the same one."""
+NEW_FIELDS = {
+    "reason": ("summary", "data", "target"),
+    "waits_for": ("parent_problem", "parent_server"),
+    "steps": ("needs_signed_parent", "warning_summaries"),
+}
+"""The fields that 714f7384 doesn't send, by a field that identifies the objects that have them."""
 TOKEN = "the admin token of this transcript"
 
 
@@ -92,6 +99,20 @@ def print_proposals(node) -> None:
     node.consensus.propose = printing
 
 
+def without_new_fields(text: str) -> str:
+    """Drop the fields of `NEW_FIELDS` from a JSON response, and keep every other byte."""
+
+    def drop(fields: dict) -> dict:
+        new = {name for marker, names in NEW_FIELDS.items() if marker in fields for name in names}
+        return {name: value for name, value in fields.items() if name not in new}
+
+    whole, reduced = json.loads(text), json.loads(text, object_hook=drop)
+    if reduced == whole:
+        return text
+    assert msgspec.json.encode(whole).decode() == text
+    return msgspec.json.encode(reduced).decode()
+
+
 async def send(session: aiohttp.ClientSession, request: Request) -> None:
     method, path, body = request
     data = json.dumps(body) if isinstance(body, dict) else body
@@ -102,6 +123,8 @@ async def send(session: aiohttp.ClientSession, request: Request) -> None:
     if response.status >= 400:  # The wording of an error may change. The PowerDNS API has nothing else.
         error = {} if path.startswith("/api") else json.loads(text)
         text = str([error.get(field) for field in ("error", "rule", "record")])
+    elif text and response.content_type == "application/json":
+        text = without_new_fields(text)
     text = re.sub(r'[^"]*needs feature level[^"]*', "level_too_low", text)
     print("response", response.status, repr(text))
 

@@ -4,31 +4,29 @@ import { json } from "../../api.js";
 import { button } from "../../changes.js";
 import { dialog } from "../../dialog.js";
 import { badge, h, note } from "../../dom.js";
-import { pluralize, stripDot } from "../../format.js";
+import { pluralize, stripDot, summaryOf, toSentence } from "../../format.js";
 import { zoneRoute } from "../hosts.js";
 import { fullName } from "../views/names.js";
-import { withoutCliHint } from "../wording.js";
+import { findingSentence } from "../wording.js";
 import { displayNameIn } from "./names.js";
 
 const INITIAL_WARNINGS = 4;
 const CHECK_TIMEOUT_MS = 600_000;
 const NEEDS_ADDRESS = { MX: "receive mail", NS: "answer queries", SRV: "be reached" };
 
-/** Return the host that a finding about one record starts with. */
-const targetOf = ({ reason }) => /(\S+): /.exec(reason)?.[1];
-const lacksAddress = ({ rule, type }) => rule === "no-address" && type in NEEDS_ADDRESS;
+const lacksAddress = ({ rule, type, target }) => rule === "no-address" && target && type in NEEDS_ADDRESS;
 
 /** Return the text of a finding. `zone` is a zone object. */
 export function findingText(zone, finding) {
-  const { name, type, reason } = finding;
+  const { name, type, rule } = finding;
   const owner = displayNameIn(zone, name);
-  const target = stripDot(targetOf(finding) ?? "");
-  if (/no such name/.test(reason) && type !== "HTTPS" && type !== "SVCB")
+  const target = stripDot(finding.target ?? "");
+  if (rule === "missing-dot" && target && type !== "HTTPS" && type !== "SVCB")
     return `${owner} points to ${target}, which doesn’t exist.`;
   if (lacksAddress(finding)) return `${target} has no address record, so it can’t ${NEEDS_ADDRESS[type]}.`;
   // The node quotes a text in zone file syntax, which would double its backslashes. The diff shows it anyway.
-  const explanation = type === "TXT" ? reason.replace(/^".*?["…]: /s, "") : reason;
-  return `${owner}${type && ` ${type}`}: ${withoutCliHint(explanation).replace(/`([^`]*)`/g, "“$1”")}`;
+  const explanation = type === "TXT" ? toSentence(summaryOf(finding)) : findingSentence(finding);
+  return `${owner}${type && ` ${type}`}: ${explanation.replace(/`([^`]*)`/g, "“$1”")}`;
 }
 
 function applyFix(draft, { name, type, fix: { remove, add = [] } }) {
@@ -50,7 +48,7 @@ export function toWarning(draft, finding, add) {
   const kind = level === "problem" ? "bad" : "warn";
   if (fix && draft.mayChange(finding) && draft.get(finding).data.includes(fix.remove[0]))
     return [text, fix.label, () => applyFix(draft, finding), kind];
-  const address = lacksAddress(finding) && { name: targetOf(finding).toLowerCase(), type: "A" };
+  const address = lacksAddress(finding) && { name: finding.target.toLowerCase(), type: "A" };
   const mayAdd = address && add && draft.mayChange(address);
   return [text, mayAdd && "Add address record", () => add(address), kind];
 }

@@ -3,9 +3,9 @@
 import { send } from "../../api.js";
 import { diffList, notify, SaveBar } from "../../changes.js";
 import { badge, copyButton, note, refocus } from "../../dom.js";
-import { pluralize } from "../../format.js";
+import { pluralize, toSentence } from "../../format.js";
 import { fullName } from "../views/names.js";
-import { withoutCliHint, zoneLabel } from "../wording.js";
+import { zoneLabel } from "../wording.js";
 import { conflictPrompt, findConflict, resolvedChanges } from "./conflicts.js";
 import { liveComments, liveRecords, recordRows, rrsetKey, sameContent, sameRecords } from "./draft.js";
 import { toWarning, warningList } from "./findings.js";
@@ -91,7 +91,7 @@ export class SaveController {
   }
 
   /** Record the conflicts or the validation error from a rejected request. */
-  #handleRejection({ status, code, body, reason }) {
+  #handleRejection({ status, code, body, summary }) {
     const { draft } = this;
     this.#setReview();
     for (const { now, by, at_ms, ...rrset } of body.conflicts ?? []) {
@@ -104,9 +104,9 @@ export class SaveController {
       ` ${body.record} `.includes(` ${name} `),
     );
     const change = candidates.find(({ type }) => `${body.record} `.includes(` ${type} `)) ?? candidates[0];
-    let text = withoutCliHint(reason.replace(/^in the record `.*?`: /s, ""));
+    let text = toSentence(summary);
     const { label, example } = TYPES[change?.type]?.[1] ?? {};
-    if (/^A+$/.test(change?.type) && body.rule === "syntax" && /address/.test(text))
+    if (/^A+$/.test(change?.type) && body.rule === "syntax" && body.field === "data")
       text = `Not a valid ${label}, such as ${example}. Use A for IPv4, AAAA for IPv6, CNAME for a name.`;
     if (body.rule === "cname-at-apex") text = "A CNAME is not allowed at the zone apex. Use ALIAS instead.";
     if (body.rule === "cname-alone") text = "A CNAME must be the only record with its name.";
@@ -161,7 +161,7 @@ export class SaveController {
     if (unreadable) {
       const { name, type, change, error } = unreadable;
       const where = `${displayNameIn(draft.zone, name)} ${type}: `;
-      draft.fault = { key: rrsetKey(change), where, text: withoutCliHint(error) };
+      draft.fault = { key: rrsetKey(change), where, text: toSentence(error) };
     }
     if (!changes.length || unreadable) this.#setReview();
     setTimeout(() => {

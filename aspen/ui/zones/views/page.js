@@ -5,11 +5,10 @@ import { button, notify } from "../../changes.js";
 import { dialog } from "../../dialog.js";
 import { breadcrumbs, emptyState, h, heading, loadingState, show, table } from "../../dom.js";
 import { field, fieldError, input } from "../../form.js";
-import { formatCount, stripDot } from "../../format.js";
+import { formatCount, stripDot, summaryOf, toSentence } from "../../format.js";
 import { mayWrite } from "../../rights.js";
 import { splitList, zonePage } from "../hosts.js";
 import { toUnicode } from "../records/names.js";
-import { rethrowWithoutCliHint, withoutCliHint } from "../wording.js";
 import { lookupSection } from "./lookup.js";
 import { fullName } from "./names.js";
 
@@ -94,7 +93,7 @@ export async function mount(root, { signal }) {
       // Send only what was edited, so that someone else's change to another list survives.
       const edited = lists.filter(([, control]) => control.value !== control.defaultValue);
       const body = Object.fromEntries(edited.map(([key, control]) => [key, splitList(control.value)]));
-      return send("PATCH", viewRoute(viewName), body, { repeatable: true }).catch(rethrowWithoutCliHint);
+      return send("PATCH", viewRoute(viewName), body, { repeatable: true });
     };
     const content = [
       !view && field("Name", name, "Letters, digits, hyphens and underscores."),
@@ -103,7 +102,7 @@ export async function mount(root, { signal }) {
     const title = view ? `Edit the view ${view.name}` : "New view";
     const saved = await dialog(title, content, { action: view ? "Save" : "Create", run, signal });
     if (!saved) return;
-    const sentences = [`Saved the view ${saved.name}.`, ...saved.warnings.map(withoutCliHint)];
+    const sentences = [`Saved the view ${saved.name}.`, ...saved.warnings.map(toSentence)];
     await finish(sentences.join(" "), { kind: saved.warnings.length ? "warn" : "well" });
   }
 
@@ -112,7 +111,7 @@ export async function mount(root, { signal }) {
     if (/^\.*$/.test(name)) throw fieldError(control, "Enter a name");
     const response = await json(viewRoute(name), { signal, allowedStatuses: [400, 404] });
     if (response.name) throw fieldError(control, "This name is already in use");
-    if (response.error !== "not_found") throw fieldError(control, response.reason);
+    if (response.error !== "not_found") throw fieldError(control, summaryOf(response));
     return name;
   }
 
@@ -122,7 +121,7 @@ export async function mount(root, { signal }) {
       const advice = "First open each of its variants, and choose “Delete variant” in the Actions menu:";
       return dialog(title, [h("p", null, advice), variantLinks(view)], { signal });
     }
-    const run = () => send("DELETE", viewRoute(view.name)).catch(rethrowWithoutCliHint);
+    const run = () => send("DELETE", viewRoute(view.name));
     const effect = h("p", null, "No zone has a variant for this view, so no answer changes.");
     if (!(await dialog(title, effect, { action: "Delete view", danger: true, run, signal }))) return;
     const undo = async () => {
