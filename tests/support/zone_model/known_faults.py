@@ -4,7 +4,7 @@ The model has the right result for each of them, and `tests/dns/test_zone_model.
 expected to fail. Remove the condition here when you fix one.
 """
 
-from tests.support.zone_model.model import ADDRESSES, VIEWS, Change, Zone
+from tests.support.zone_model.model import ADDRESSES, VIEWS, Change, Zone, differing
 
 
 def is_known_fault(old: Zone, new: Zone, view: str, method: str, arguments: tuple) -> bool:
@@ -14,7 +14,7 @@ def is_known_fault(old: Zone, new: Zone, view: str, method: str, arguments: tupl
         return True
     if method == "change" and _empties_inherited_alias(old, new, view, *arguments):
         return True
-    if method == "undo" and _restores_alias_over_cname(new, view):
+    if method == "undo" and _restores_alias_over_cname(old, new, view):
         return True
     if method != "undo" and _uncovers_alias(old, new, view):
         return True
@@ -52,12 +52,11 @@ def _hidden_addresses(zone: Zone, view: str) -> set[str]:
     return {name for name, rrtypes in zone.layers[view].hidden.items() if rrtypes.issuperset(ADDRESSES)}
 
 
-def _restores_alias_over_cname(new: Zone, view: str) -> bool:
+def _restores_alias_over_cname(old: Zone, new: Zone, view: str) -> bool:
     """An undo restores a variant's ALIAS without its placeholder, so the zone's CNAME displaces it."""
-    own = new.layers[view]
-    return any(
-        own.types(name) == {"ALIAS"} and "CNAME" in new.layers[""].types(name) for name in own.aliased()
-    )
+    changed = differing(old.layers[view].records, new.layers[view].records)
+    restored = {name for name, _ in changed} & new.layers[view].aliased()
+    return any("CNAME" in new.layers[""].types(name) for name in restored)
 
 
 def _variant_meets_placeholder(zone: Zone) -> bool:
