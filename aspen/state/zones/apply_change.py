@@ -208,7 +208,7 @@ _INNER_HANDLERS: Final = (
     apply.HANDLERS | update.HANDLERS | signed.HANDLERS | secondary.HANDLERS | recording.HANDLERS
 )
 """The handlers for a command inside a wrapper."""
-HANDLERS: Final = _INNER_HANDLERS | wrap_handlers(
+HANDLERS: Final[apply.CommandHandlers] = _INNER_HANDLERS | wrap_handlers(
     # Bare signing commands take this path too, because they must fail if they would leave variants behind.
     dict.fromkeys((ZoneLayers, ZoneAttributed, ZoneSignedDiff, ZoneSign), _unwrap_and_apply)
 )

@@ -63,4 +63,4 @@ def _is_expected(tables: ZoneTables, info: ZoneInfo | None, zone_id: int) -> boo
     return info.zone_id == zone_id and membership is not None and membership.manages(info.primaries)
 
 
-HANDLERS: Final = apply.wrap_handlers({ZoneCatalogMember: apply_catalog_member})
+HANDLERS: Final[apply.CommandHandlers] = apply.wrap_handlers({ZoneCatalogMember: apply_catalog_member})
