@@ -89,7 +89,7 @@ def restore(
     Raises `ConfigError` if the directory is in use or contains anything but a node key, `BackupError` if the
     backup is damaged, and `StorageError` on disk errors. A failed restore leaves nothing behind.
     """
-    if unexpected := directory_contents(data_dir) - _ALLOWED_EXISTING_FILES:
+    if unexpected := _list_data_dir(data_dir) - _ALLOWED_EXISTING_FILES:
         examples = ", ".join(sorted(unexpected)[:3])
         raise ConfigError(
             f"{data_dir} is not empty (it contains {examples}): restore into an empty directory"
@@ -119,6 +119,20 @@ def restore(
     return Restored(header, cluster_id, node_id, identity.endpoint_id)
 
 
+def _list_data_dir(data_dir: Path) -> set[str]:
+    try:
+        return directory_contents(data_dir)
+    except PermissionError:
+        raise StorageError(describe_denied_access(data_dir)) from None
+
+
+def _has_store(data_dir: Path) -> bool:
+    try:
+        return bool(_list_data_dir(data_dir)) and current_folder(data_dir) is not None
+    except NotADirectoryError:
+        return False
+
+
 @contextmanager
 def _lock_data_dir(data_dir: Path, *, must_have_store: bool = True) -> Iterator[None]:
     """Lock the data directory of a stopped node. To lock a directory to restore into, clear
@@ -127,7 +141,7 @@ def _lock_data_dir(data_dir: Path, *, must_have_store: bool = True) -> Iterator[
     If the directory is new and the block fails, it is removed. When run as root, the block runs as the
     directory's owner, because a node running as that user couldn't read files created by root.
     """
-    if must_have_store and (not data_dir.is_dir() or current_folder(data_dir) is None):
+    if must_have_store and not _has_store(data_dir):
         raise ConfigError(f"{data_dir} is not the data directory of a node")
     path = data_dir.absolute()
     user = os.geteuid()

@@ -1,11 +1,13 @@
 """A node that may not use its data directory names both users, and the command that fixes it."""
 
+import io
 import os
 import tempfile
 from pathlib import Path
 
 import pytest
 
+from aspen.cluster.offline import compact_store, restore
 from aspen.errors import AspenError
 from aspen.node import bootstrap_node
 from tests.support.real_node import COOKIE, config_of
@@ -28,3 +30,19 @@ async def test_volume_of_another_user(mode, subdirectory):
             os.seteuid(0)
     assert f"runs as user {USER}, but {volume} belongs to user 0" in str(caught.value)
     assert f"chown -R {USER}:" in str(caught.value)
+
+
+def restore_into(volume):
+    restore(io.BytesIO(), volume, 1, volume / "identity.key", (), progress=print)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.parametrize("command", [restore_into, compact_store])
+def test_offline_command_on_a_closed_volume(command):
+    with tempfile.TemporaryDirectory() as volume:
+        os.seteuid(USER)
+        try:
+            with pytest.raises(AspenError, match=f"runs as user {USER}, but {volume} belongs to user 0"):
+                command(Path(volume))
+        finally:
+            os.seteuid(0)
