@@ -316,7 +316,8 @@ HISTORY: Final = _zone_or_variant(
         ),
         CONSISTENCY,
     ),
-    response_bytes=limits.RESPONSE_LISTING_BYTES,
+    # With `serial`, the response lists up to two pages of records: the removed and the added ones.
+    response_bytes=limits.RESPONSE_PAGE_BYTES,
 )
 UNDO: Final = _zone_or_variant(
     "POST /v1/zones/{zone}/undo",

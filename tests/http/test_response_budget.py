@@ -9,7 +9,7 @@ import pytest
 
 from aspen import limits
 from aspen.errors import NoLeader
-from tests.support.http.http2_client import OPERATOR, TOKEN, http2
+from tests.support.http.http2_client import OPERATOR, TOKEN, connect_tls, http2
 from tests.support.http.http_fakes import Connection, get
 from tests.support.http.node_helpers import set_keys
 from tests.support.waiting import eventually
@@ -223,3 +223,47 @@ async def test_http2_streams_share_the_budget(start_node, nodes):
     await eventually(lambda: budget_of(node).waiting == 1)
     assert [len((await client.response(stream)).body) for stream in (first, last)] == [MIB, MIB]
     await wait_until_unused(node)
+
+
+async def test_stalled_http2_stream_is_reset_for_a_waiter(start_node, nodes):
+    node = await start_node(start=nodes.start_https, admin_token=TOKEN, RESPONSE_READ_CHECK_MS=20)
+    stalled, other = await http2(node), await http2(node)
+    stalled.start_request(LARGE, **OPERATOR)
+    stalled.flush()
+    await eventually(lambda: budget_of(node).reserved_bytes)
+    listing = other.start_request("/v1/zones", **OPERATOR)
+    other.flush()
+    assert (await other.response(listing)).status == 200
+    assert budget_of(node).aborted == 1
+    await wait_until_unused(node)
+
+
+@pytest.mark.parametrize(
+    ("method", "target", "status"),
+    [("HEAD", LARGE, 200), ("HEAD", "/v1/zones", 200), ("GET", "/v1/zones/missing.example/export", 404)],
+)
+async def test_head_requests_and_errors_release_their_memory(start_node, method, target, status):
+    node = await start_node()
+    conn = await send_unread(node, get(target).replace(b"GET", method.encode(), 1))
+    assert (await conn.reader.readline()).startswith(b"HTTP/1.1 %d " % status)
+    await wait_until_unused(node)
+
+
+async def test_stalled_tls_reader_is_disconnected_for_a_waiter(start_node, nodes):
+    node = await start_node(start=nodes.start_https, admin_token=TOKEN, RESPONSE_READ_CHECK_MS=20)
+    authorization = f"Authorization: Bearer {TOKEN}\r\n"
+    stalled = await connect_tls(node, get(SCAN, authorization))
+    stalled.writer.transport.pause_reading()
+    await eventually(lambda: budget_of(node).reserved_bytes)
+    other = await connect_tls(node, get("/v1/zones", authorization))
+    assert (await other.response()).status == 200
+    assert budget_of(node).aborted == 1
+    await wait_until_unused(node)
+    stalled.writer.transport.abort()
+
+
+async def test_history_reserves_as_much_as_the_longest_pages(start_node):
+    node = await start_node()
+    await hold(node)
+    await enqueue(node, get("/v1/zones/example.org/history?serial=1"))
+    assert [waiter.size_bytes for waiter in budget_of(node)._waiters] == [limits.RESPONSE_PAGE_BYTES]
