@@ -76,13 +76,11 @@ class RecordRefused(Refused):
 
 
 Handler = Callable[[ApplyContext, ZoneTables, Any], ZoneResult]
-CommandHandlers = dict[type, Callable[[ApplyContext, Any], ZoneResult]]
 """Applies one type of command. It may raise `Refused` or `ZoneRuleError`, but only before it writes."""
+CommandHandlers = dict[type, Callable[[ApplyContext, Any], ZoneResult]]
 
 
-def wrap_handlers(
-    by_command: Mapping[type, Handler],
-) -> CommandHandlers:
+def wrap_handlers(by_command: Mapping[type, Handler]) -> CommandHandlers:
     """Wrap each handler so that it returns rejections as results instead of raising them."""
     return {command_type: partial(_run_handler, handler) for command_type, handler in by_command.items()}
 
