@@ -62,16 +62,21 @@ class UserZone:
         """With `alias_addresses`, a name with an ALIAS also shows the addresses that it has at the moment."""
         self.reader = reader
         self.aliases = reader.aliases()
+        self._names_with_derived = self.aliases.keys() | _aliased_in_zone(reader)
         self._without_derived = without_placeholder if alias_addresses else without_derived_records
 
     def shown(self, owner: bytes, stored: Node) -> Node:
         """Return a name's stored records and annotations, without what the cluster has derived."""
-        return self._without_derived(stored) if owner in self.aliases else stored
+        if owner not in self._names_with_derived:
+            return stored
+        return self._without_derived(stored) if owner in self.aliases else without_placeholder(stored)
 
     def nodes(self) -> Iterator[tuple[bytes, Node]]:
         """Yield what each name shows, in canonical order. The nodes don't include ALIAS records."""
         stored = self.reader.walk_annotated()
-        return ((owner, self.shown(owner, node)) for owner, node in stored) if self.aliases else stored
+        if not self._names_with_derived:
+            return stored
+        return ((owner, self.shown(owner, node)) for owner, node in stored)
 
     def rrsets(self, owner: bytes | None = None) -> Iterator[UserRRset]:
         """Yield all RRsets, or those of one name, with ALIAS records last. Some may have no served data."""
@@ -88,10 +93,11 @@ class UserZone:
 
     def rrsets_of(self, owner: bytes, stored: Node, rrtype: int | None = None) -> Iterable[UserRRset]:
         """Like `ordinary_rrsets`, for a node that the caller has read."""
-        if owner not in self.aliases:
+        if owner not in self._names_with_derived:
             return record_sets(owner, stored, rrtype)
-        node = dict(self._without_derived(stored))
-        node.pop(ALIAS | ANNOTATION, None)
+        node = dict(self.shown(owner, stored))
+        if owner in self.aliases:
+            node.pop(ALIAS | ANNOTATION, None)
         return record_sets(owner, node, rrtype)
 
     def alias_rrsets(self, owner: bytes | None = None, rrtype: int | None = None) -> Iterator[UserRRset]:
@@ -109,10 +115,15 @@ class UserZone:
 
     def record_count(self) -> int:
         count = self.reader.record_count() + len(self.aliases)
-        for owner in self.aliases:
+        for owner in self._names_with_derived:
             stored = self.reader.node(owner) or {}
-            count -= count_records([stored]) - count_records([self._without_derived(stored)])
+            count -= count_records([stored]) - count_records([self.shown(owner, stored)])
         return count
+
+
+def _aliased_in_zone(reader: LmdbZone) -> Iterable[bytes]:
+    """Return the names at which a view may inherit a placeholder, even if it overrides the ALIAS."""
+    return reader.base.aliases() if isinstance(reader, VariantZone) else ()
 
 
 class RecordedZone(UserZone):

@@ -16,9 +16,6 @@ from tests.support.zone_model.walk import Walk
 ZONE = "example.com"
 VARIANT = "example.com..internal"
 ALIAS = op("set", "www", "ALIAS", "lb.example.com.")
-known_fault = pytest.mark.xfail(
-    reason="see tests/support/zone_model/known_faults.py", raises=AssertionError, strict=True
-)
 
 
 @pytest.mark.parametrize("seed", seeds(2, nightly=8))
@@ -76,7 +73,6 @@ async def test_embedded_api_lists_the_aliases_of_a_view_in_the_order_of_http(nod
     assert [each.name for each in await node.zones.records(VARIANT)] == [each["name"] for each in over_http]
 
 
-@known_fault
 async def test_view_does_not_list_the_placeholder_of_an_alias_that_it_overrides(node):
     await change(node, VARIANT, op("set", "www", "A", "10.0.0.1"))
     await change(node, ZONE, ALIAS)
@@ -84,21 +80,18 @@ async def test_view_does_not_list_the_placeholder_of_an_alias_that_it_overrides(
     assert "HINFO" not in await node.zones.export_zone(VARIANT)
 
 
-@known_fault
 async def test_import_deletes_the_comment_of_an_alias_that_it_deletes(node):
     await change(node, ZONE, ALIAS | {"comments": [{"content": "the shop"}]})
     await node.zones.import_zone(ZONE, f"{HEAD.format(1)}www CNAME ns1\n".encode())
     assert await types_at(node, ZONE) == ["CNAME"]
 
 
-@known_fault
 async def test_imported_alias_at_the_apex_of_a_variant_hides_the_addresses_of_the_zone(node):
     await change(node, ZONE, op("set", "@", "A", "192.0.2.1"))
     await node.zones.import_zone(VARIANT, b"@ 60 ALIAS lb.example.com.\n")
     assert "A" not in await types_at(node, VARIANT, "@")
 
 
-@known_fault
 async def test_hiding_the_addresses_of_an_inherited_alias_leaves_no_placeholder(node):
     await change(node, ZONE, ALIAS, op("set", "lb", "A", "192.0.2.1"))
     await change(node, VARIANT, op("delete", "www", "A"))
@@ -106,7 +99,6 @@ async def test_hiding_the_addresses_of_an_inherited_alias_leaves_no_placeholder(
     assert await types_at(node, VARIANT) == []
 
 
-@known_fault
 async def test_alias_of_a_variant_outlasts_the_placeholder_of_the_zone(node):
     await change(node, ZONE, ALIAS)
     await change(node, VARIANT, op("set", "www", "ALIAS", "private.example.com."))
@@ -114,7 +106,6 @@ async def test_alias_of_a_variant_outlasts_the_placeholder_of_the_zone(node):
     assert await types_at(node, VARIANT) == ["ALIAS"]
 
 
-@known_fault
 async def test_name_with_an_inherited_alias_exists(node):
     await change(node, ZONE, ALIAS)
     await change(node, VARIANT, op("set", "www", "A", "10.0.0.1"))
@@ -124,7 +115,6 @@ async def test_name_with_an_inherited_alias_exists(node):
     assert response.rcode() == dns.rcode.NOERROR
 
 
-@known_fault
 async def test_import_of_a_whole_view_hides_an_alias_that_the_file_lacks(node):
     await change(node, ZONE, ALIAS | {"name": "@"})
     await change(node, VARIANT, op("set", "@", "A", "10.0.0.1"))
@@ -132,11 +122,19 @@ async def test_import_of_a_whole_view_hides_an_alias_that_the_file_lacks(node):
     assert "ALIAS" not in await types_at(node, VARIANT, "@")
 
 
-@known_fault
 async def test_undo_restores_the_alias_of_a_variant_where_the_zone_has_a_cname(node):
     await change(node, VARIANT, ALIAS)
     await change(node, ZONE, op("set", "www", "CNAME", "ns1"))
     await node.zones.delete(VARIANT)
     await node.send("POST", f"/v1/zones/{VARIANT}/undo", {})
     await follow_aliases(node)
+    assert await types_at(node, VARIANT) == ["ALIAS"]
+
+
+async def test_alias_that_an_older_version_stored_outlasts_the_placeholder_of_the_zone(node, monkeypatch):
+    await change(node, ZONE, ALIAS)
+    with monkeypatch.context() as older_version:
+        older_version.setattr("aspen.zones.variants.stage.apply_alias_rules", lambda *_: None)
+        await change(node, VARIANT, op("set", "www", "ALIAS", "private.example.com."))
+    await change(node, ZONE, op("set", "www", "CNAME", "ns1"))
     assert await types_at(node, VARIANT) == ["ALIAS"]

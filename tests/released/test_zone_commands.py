@@ -1,4 +1,7 @@
-"""For the same changes to zones and settings, a node proposes and responds exactly as 714f7384 does."""
+"""For the same changes to zones and settings, a node proposes and responds exactly as 714f7384 does.
+
+The only exceptions are `NEW_FIELDS` and `CORRECTIONS` in `zone_transcript.py`.
+"""
 
 import os
 import subprocess

@@ -34,6 +34,7 @@ from aspen.errors import InputError, ZoneError
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.commands import ChangeKind, RecordUpdate
 from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.aliases.placeholders import add_placeholder, may_write_placeholders, remove_placeholder
 from aspen.zones.aliases.reader import LOOP, Aliases, AliasFailure, AliasFailures, resolve_locally, seen_in
 from aspen.zones.aliases.targets import ExternalTargets, Lookup
@@ -257,6 +258,8 @@ class AliasUpdater:
             return []
         node = zone.node(tracked.alias.owner) or {}
         if CNAME in node:
+            if _is_cname_inherited(zone, tracked.alias.owner):
+                return [RecordUpdate(ChangeKind.DELETE_RRSET, tracked.alias.owner, CNAME)]
             return None
         try:
             return plan(context, zone, node, tracked, now)
@@ -375,6 +378,11 @@ class AliasUpdater:
             apex, owner = _answering_owner(context, name)
             tracked = self._tracked.get((apex, owner, start.alias.view))
         return tracked is not None
+
+
+def _is_cname_inherited(zone: ZoneReader, owner: bytes) -> bool:
+    """The zone's CNAME shows through a variant's ALIAS that an older version stored without a placeholder."""
+    return isinstance(zone, VariantZone) and CNAME not in (zone.own.node(owner) or {})
 
 
 def _answering_owner(context: AnswerContext, name: bytes) -> tuple[bytes, bytes]:

@@ -8,7 +8,7 @@ deletes. The same rule applies separately to disabled records.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import msgspec
@@ -55,6 +55,7 @@ class ImportedAnnotations:
         self._is_explicit = False
         """True if the client sent comments or disabled records separately from the file."""
         self._is_verbatim = False
+        self._deleted_aliases: set[bytes] = set()
 
     def add(self, entry: ZoneFileAnnotation) -> None:
         """Take the comments of an entry, and its record if that is disabled."""
@@ -129,6 +130,10 @@ class ImportedAnnotations:
         for owner, rrtype, ttl, rdata in () if annotations is None else annotations.records:
             self._annotations[owner, annotated_type(rrtype)] = Annotation.decode(RRset(ttl, (rdata,)))
 
+    def note_deleted_aliases(self, owners: Iterable[bytes]) -> None:
+        """Name the ALIAS records that the import deletes, which can't be told from the staged records."""
+        self._deleted_aliases.update(owners)
+
     async def stage(self, zones: LmdbZones) -> list[ImportRemark]:
         """Stage the annotations after all records, and return warnings.
 
@@ -195,6 +200,7 @@ class ImportedAnnotations:
                 staged = self._staged_node(zones, owner)
                 for rrtype in map(annotated_type, annotation_node):
                     is_deleted = rrtype in node and rrtype not in staged
+                    is_deleted |= rrtype == ALIAS and owner in self._deleted_aliases
                     old = read_annotation(node, rrtype)
                     self._prune(zones, owner, rrtype, old)
                     imported = _items(self._annotations.get((owner, rrtype), Annotation()))

@@ -149,6 +149,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         alias_records: list[ZoneRecord] = []
         if self.staged.signatures is None:  # A presigned zone can't take additional records.
             alias_records = await stage_alias_records(zones, name.apex, stage, aliases, keeps_addresses=True)
+        self.annotations.note_deleted_aliases(aliases.before.keys() - aliases.after.keys())
         warnings += await self.annotations.stage(zones)
 
         async def build(draft: ZoneDraft) -> None:

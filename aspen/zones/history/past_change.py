@@ -118,8 +118,7 @@ def other_zone_error() -> ZoneError:
 class _Version:
     """A zone at one point in time. `nodes` overrides the stored records of some names.
 
-        Its nodes also include ALIAS records and DNSSEC key records, which are stored elsewhere.
-    needed.
+    Its nodes also include ALIAS records and DNSSEC key records, which are stored elsewhere.
     """
 
     def __init__(self, stored: RecordedZone, nodes: dict[bytes, Node]) -> None:

@@ -80,6 +80,8 @@ class VariantPlan:
     aliases: AliasChanges = ()
     changed: int = 0
     """See `ZoneResult.changed`."""
+    replaced_names: set[bytes] = field(default_factory=set)
+    """The names whose whole content the change states, so that it must not uncover an ALIAS of the zone."""
 
 
 @dataclass(slots=True, eq=False)

@@ -68,7 +68,7 @@ def _refusal(rule: str, reason: str) -> Refused:
     return Refused(ZoneResult(ZoneStatus.REFUSED, rule=rule, reason=reason, rcode=Rcode.REFUSED.value))
 
 
-class _AliasOwners:
+class AliasOwners:
     """The names whose addresses don't follow the zone because of an ALIAS, given a change to the aliases."""
 
     def __init__(self, zone: VariantZone, changes: AliasChanges) -> None:
@@ -97,7 +97,7 @@ def plan_edit(
     updates = command.changes
     annotations = change.annotations or AnnotationChanges((), zone.annotation_revision)
     _check_annotations(zone, annotations)
-    aliases = _AliasOwners(zone, change.aliases)
+    aliases = AliasOwners(zone, change.aliases)
     owners = {update.owner for update in updates} | {record.owner for record in annotations.records}
     owners |= aliases.changed
     if not owners.isdisjoint(reset.owner for reset in resets):
@@ -120,6 +120,7 @@ def plan_edit(
             wanted[owner][rrtype] = RRset(ttl, (rdata,))
     deleted_names = {update.owner for update in updates if update.kind is ChangeKind.DELETE_NAME}
     plan = VariantPlan(VariantAction.EDIT, aliases=change.aliases, changed=outcome.changed)
+    plan.replaced_names = deleted_names
     for owner, node in wanted.items():
         base = zone.base.annotated_node(owner)
         own = zone.own.annotated_node(owner)
@@ -222,10 +223,12 @@ def plan_import(zone: VariantZone, staged: LmdbZone, change: ZoneChange, record_
     Raises `Refused`.
     """
     old = dict(zone.own.walk_annotated())
-    aliases = _AliasOwners(zone, change.aliases)
+    aliases = AliasOwners(zone, change.aliases)
     is_whole_view = SOA in (staged.node(zone.apex) or {})
     nodes = _compare_view(zone, staged, old, aliases) if is_whole_view else _read_differences(staged, aliases)
     plan = VariantPlan(VariantAction.IMPORT, {owner: {} for owner in old}, change.aliases, record_count)
+    if is_whole_view:
+        plan.replaced_names = set(old)
     stored_count = 0
     for owner, node in nodes:
         stored_count += count_records([records_of(node)])
@@ -239,7 +242,7 @@ def plan_import(zone: VariantZone, staged: LmdbZone, change: ZoneChange, record_
 
 
 def _compare_view(
-    zone: VariantZone, staged: LmdbZone, old: dict[bytes, Node], aliases: _AliasOwners
+    zone: VariantZone, staged: LmdbZone, old: dict[bytes, Node], aliases: AliasOwners
 ) -> Iterator[tuple[bytes, Node]]:
     apex = zone.apex
     inherited_aliases = {owner for owner, alias in zone.aliases().items() if not alias.view} - aliases.changed
@@ -261,7 +264,7 @@ def _compare_view(
             yield owner, _differences(apex, owner, base, own, wanted, hidden, hides_name=True)
 
 
-def _read_differences(staged: LmdbZone, aliases: _AliasOwners) -> Iterator[tuple[bytes, Node]]:
+def _read_differences(staged: LmdbZone, aliases: AliasOwners) -> Iterator[tuple[bytes, Node]]:
     for owner, node in staged.walk_annotated():
         if ABSENT in node and not all(map(is_valid_mark, node[ABSENT].rdatas)):
             reason = f"the data of a {type_name(ABSENT)} record must be a type in two octets, or empty"

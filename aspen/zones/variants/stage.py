@@ -51,6 +51,7 @@ from aspen.zones.signing.whole_zone import with_zonemd_removed
 from aspen.zones.transaction.conflicts import ZoneLocks, is_conflict
 from aspen.zones.transaction.downgrade import propose_change
 from aspen.zones.transaction.draft import VariantPlan, ZoneDraft
+from aspen.zones.variants.alias_rules import apply_alias_rules
 from aspen.zones.variants.plans import TOO_MANY_RECORDS, plan_deletion, plan_edit, plan_import, records_of
 
 
@@ -151,6 +152,12 @@ def _is_large(draft: ZoneDraft) -> bool:
 
 def _plan(zone: VariantZone, draft: ZoneDraft, change: ZoneChange) -> VariantPlan:
     """Raises `Refused`."""
+    plan = _plan_records(zone, draft, change)
+    apply_alias_rules(zone, plan)
+    return plan
+
+
+def _plan_records(zone: VariantZone, draft: ZoneDraft, change: ZoneChange) -> VariantPlan:
     if draft.variant_plan is not None:
         return draft.variant_plan
     match command := change.command:

@@ -15,6 +15,7 @@ import re
 import sys
 import time
 from pathlib import Path
+from unittest.mock import patch
 
 import aiohttp
 import dns.asyncquery
@@ -39,6 +40,16 @@ NEW_FIELDS = {
     "steps": ("needs_signed_parent", "warning_summaries"),
 }
 """The fields that 714f7384 doesn't send, by a field that identifies the objects that have them."""
+CORRECTIONS = (
+    "aspen.zones.variants.stage.apply_alias_rules",
+    "aspen.zones.aliases.updater._is_cname_inherited",
+    "aspen.zones.annotations.importing.ImportedAnnotations.note_deleted_aliases",
+    "aspen.zones.user_zone._aliased_in_zone",
+)
+"""The functions that correct wrong results of 714f7384, which tests/dns/test_zone_model.py covers.
+
+They are switched off here, because after one intended difference, nothing that follows could be compared.
+"""
 TOKEN = "the admin token of this transcript"
 
 
@@ -60,6 +71,9 @@ def fix_environment(level: int, seed: int) -> None:
     # With these limits, 120 records take the paths of a very large change and of its undo.
     aspen.state.zone_cost.ZONE_EDIT_CHANGES = 200
     limits.ZONE_UPDATE_CHANGES = 110
+    if "aspen.zones.user_zone" in sys.modules:  # 714f7384 doesn't have this module.
+        for function in CORRECTIONS:
+            patch(function, lambda *_: ()).start()
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
 
 

@@ -62,10 +62,13 @@ class DnsObserver:
             if each.rdtype.name not in _NOT_MODELLED
         }
 
-    def check_transfers(self, served: Records, *, is_signed: bool) -> None:
+    def check_transfers(self, served: Records, optional: Records, *, is_signed: bool) -> Records:
+        """Return `served`, with those of the `optional` records that the zone has."""
         full = self._empty_zone()
         rrsets = self._transfer(full)
-        assert self._records(rrsets) == served
+        transferred = self._records(rrsets)
+        served = served | {key: records for key, records in optional.items() if key in transferred}
+        assert transferred == served
         assert self._records(self._transfer(self._copy)) == served
         assert self._copy == full
         assert any(each.rdtype in (RRSIG, NSEC, DNSKEY) for each in rrsets) == is_signed
@@ -74,6 +77,7 @@ class DnsObserver:
             without_glue = [each for each in rrsets if each.name.parent() not in cuts]
             self._check_chain(without_glue)
             self._verify([each for each in without_glue if each.name not in cuts or each.rdtype != NS])
+        return served
 
     def _check_chain(self, rrsets: list[dns.rrset.RRset]) -> None:
         names = sorted({each.name for each in rrsets if each.rdtype not in (NSEC, RRSIG)})

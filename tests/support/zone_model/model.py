@@ -200,6 +200,14 @@ class Zone:
         comments = {key: comment for key, comment in (comments | own.comments).items() if comment}
         return Content(records | own.records, comments)
 
+    def spare_placeholders(self, view: str) -> dict[Key, RRset]:
+        """Return the placeholders that a view may serve although it overrides or hides their ALIAS."""
+        return {
+            (name, rrtype): records
+            for (name, rrtype), records in self.layers[""].served().items()
+            if view and rrtype == "HINFO" and self._inherits(view, name, rrtype)
+        }
+
     def _inherits(self, view: str, name: str, rrtype: str) -> bool:
         own = self.layers[view]
         own_types = own.types(name)

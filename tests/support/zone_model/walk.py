@@ -31,7 +31,6 @@ from tests.support.zone_model.interfaces import (
     key_name,
     request,
 )
-from tests.support.zone_model.known_faults import is_known_fault
 from tests.support.zone_model.model import (
     ADDRESSES,
     VIEWS,
@@ -307,9 +306,6 @@ class Walk(ExitStack):
         except Rejected:
             self._check_rejection(interface, method, target, *arguments)
             return
-        if is_known_fault(old, new, target.view, method, arguments):
-            print(self._step, "skipped because of a known fault")
-            return
         previous_number = self._http.latest_change(target)
         self._replace_zone(new, interface, method, target, *arguments)
         entry = Entry(
@@ -375,7 +371,9 @@ class Walk(ExitStack):
     def _check_dns(self, target: Target, zone: Zone) -> None:
         observer = self._observers.setdefault(target, DnsObserver(self._handle.dns_address, target))
         served = zone.shown(target.view).served()
-        observer.check_transfers(served, is_signed=zone.is_signed)
+        served = observer.check_transfers(
+            served, zone.spare_placeholders(target.view), is_signed=zone.is_signed
+        )
         for name, rrtype in self._rng.sample(_QUESTIONS, _QUESTIONS_PER_CHECK):
             observer.check_answer(served, name, rrtype, is_signed=zone.is_signed)
 

@@ -1,0 +1,71 @@
+"""Completes the plan for a variant at the names where the variant or its zone has an ALIAS.
+
+Planning treats a placeholder like any record, but a placeholder belongs to the layer that has the ALIAS. If a
+variant relied on the zone's placeholder, or stored one for the zone's ALIAS, a later change to the zone would
+leave the view with the wrong records.
+"""
+
+from __future__ import annotations
+
+from aspen.dns.wire.message import ALIAS, CNAME
+from aspen.dns.wire.rrset import RRset
+from aspen.dns.zones.placeholder import (
+    ADDRESS_TYPES,
+    HINFO,
+    PLACEHOLDER,
+    has_placeholder,
+    needs_placeholder,
+    without_placeholder,
+)
+from aspen.dns.zones.variants import combine, find_differences, hidden_types, inherits, with_marks
+from aspen.dns.zones.zone import Node
+from aspen.limits import ALIAS_TTL_S
+from aspen.state.zones.commands import VariantAction
+from aspen.state.zones.variant_reader import VariantZone
+from aspen.zones.transaction.draft import VariantPlan
+from aspen.zones.variants.plans import AliasOwners
+
+
+def apply_alias_rules(zone: VariantZone, plan: VariantPlan) -> None:
+    if plan.action is VariantAction.DELETE:
+        return
+    aliases = AliasOwners(zone, plan.aliases)
+    zone_aliases = zone.base.aliases()
+    for owner in dict.fromkeys((*plan.nodes, *sorted(aliases.own))):
+        base = zone.base.annotated_node(owner)
+        stored = zone.own.annotated_node(owner)
+        node = plan.nodes.get(owner, stored)
+        is_apex = owner == zone.apex
+        if owner in zone_aliases or owner in aliases.own:
+            node = without_placeholder(node)
+        if owner in aliases.own:
+            node = _with_own_alias(zone.apex, owner, base, node)
+        elif inherits(base, node, ALIAS, is_apex=is_apex):
+            was_overridden = not inherits(base, stored, ALIAS, is_apex=is_apex)
+            if was_overridden and owner in zone_aliases and owner in plan.replaced_names:
+                node = _hiding_alias(base, node, is_apex=is_apex)
+            elif was_overridden or has_placeholder(base):
+                node = _inheriting_placeholder(base, node)
+        if node == stored:
+            plan.nodes.pop(owner, None)
+        else:
+            plan.nodes[owner] = node
+
+
+def _with_own_alias(apex: bytes, owner: bytes, base: Node, own: Node) -> Node:
+    node = with_marks(own, {*hidden_types(own), *ADDRESS_TYPES})
+    if CNAME not in node and needs_placeholder(apex, owner, combine(base, node, is_apex=owner == apex)):
+        node[HINFO] = RRset(ALIAS_TTL_S, (PLACEHOLDER,))
+    return node
+
+
+def _hiding_alias(base: Node, own: Node, *, is_apex: bool) -> Node:
+    shown = combine(base, own, is_apex=is_apex)
+    return find_differences(base, own, shown, is_apex=is_apex, hidden=ADDRESS_TYPES)
+
+
+def _inheriting_placeholder(base: Node, own: Node) -> Node:
+    """Remove the mark that hid the zone's placeholder. One that hides a user's HINFO record stays."""
+    if HINFO in without_placeholder(base):
+        return own
+    return with_marks(own, hidden_types(own) - {HINFO})
