@@ -97,6 +97,8 @@ RESPONSE_SMALL_BYTES: Final = 32_768
 RESPONSE_CHUNK_BYTES: Final = 1_048_576
 RESPONSE_LISTING_BYTES: Final = 4 * 1_048_576
 RESPONSE_PAGE_BYTES: Final = 14 * 1_048_576
+# The reservation for one change in a zone's history, which lists a page each of removed and added records.
+RESPONSE_ZONE_CHANGE_BYTES: Final = 48 * 1_048_576
 # Maximum number of requests that wait for the budget, and the longest time that each of them waits.
 RESPONSE_WAITERS: Final = 3_072
 RESPONSE_WAITERS_PER_CLIENT: Final = 2_048

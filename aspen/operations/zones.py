@@ -316,7 +316,6 @@ HISTORY: Final = _zone_or_variant(
         ),
         CONSISTENCY,
     ),
-    # With `serial`, the response lists up to two pages of records: the removed and the added ones.
     response_bytes=limits.RESPONSE_PAGE_BYTES,
 )
 UNDO: Final = _zone_or_variant(

@@ -262,8 +262,8 @@ async def test_stalled_tls_reader_is_disconnected_for_a_waiter(start_node, nodes
     stalled.writer.transport.abort()
 
 
-async def test_history_reserves_as_much_as_the_longest_pages(start_node):
+async def test_history_reserves_more_for_the_records_of_one_change(start_node):
     node = await start_node()
     await hold(node)
     await enqueue(node, get("/v1/zones/example.org/history?serial=1"))
-    assert [waiter.size_bytes for waiter in budget_of(node)._waiters] == [limits.RESPONSE_PAGE_BYTES]
+    assert [waiter.size_bytes for waiter in budget_of(node)._waiters] == [limits.RESPONSE_ZONE_CHANGE_BYTES]

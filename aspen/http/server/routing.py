@@ -117,10 +117,11 @@ class Call:
         self.headers = {"Cache-Control": "no-store"}
         """Response headers, used if the handler returns a value to encode as JSON."""
 
-    async def wait_for_consistency(self, proposer: Proposer) -> None:
+    async def wait_for_consistency(self, proposer: Proposer, response_bytes: int | None = None) -> None:
         """Wait for the requested read consistency, and add the freshness headers to `headers`.
 
         If the operation declares the size of its response, then also wait for that much memory.
+        `response_bytes` replaces the declared size for this request.
         """
         consistency = _CONSISTENCY[self.query.get("consistency", "consistent")]
         if consistency is Consistency.STALE:
@@ -128,7 +129,7 @@ class Call:
         else:
             await proposer.barrier(consistency)
         if self.route.reserves_after_barrier:
-            await self.reserve_memory(self.route.operation.response_bytes)
+            await self.reserve_memory(response_bytes or self.route.operation.response_bytes)
         self.headers = freshness_headers(proposer) | self.headers
 
     async def reserve_memory(self, size_bytes: int) -> None:

@@ -87,7 +87,8 @@ class HistoryRoutes:
         self._editor = editor
 
     async def history(self, call: Call, name: ZoneName) -> ChangeList:
-        await call.wait_for_consistency(self._proposer)
+        response_bytes = limits.RESPONSE_ZONE_CHANGE_BYTES if "serial" in call.query else None
+        await call.wait_for_consistency(self._proposer, response_bytes)
         await self._proposer.require_level(LEVELS[ZoneAttributed], "supports zone history")
         query = call.query
         changes: list[ChangeDetails] = []
