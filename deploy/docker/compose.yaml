@@ -20,6 +20,15 @@ x-node: &node
   tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  # The image's own check also passes while a node waits for its peers, so `up --wait` would return too early.
+  healthcheck:
+    test:
+      - CMD
+      - python3
+      - -c
+      - >-
+        from urllib.request import ProxyHandler, build_opener;
+        build_opener(ProxyHandler({})).open('http://127.0.0.1:8080/readyz?for=dns', timeout=4)
   env_file: [require-secret.env]
   environment:
     # ASPEN_COOKIE is the old name of this variable.

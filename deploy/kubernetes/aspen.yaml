@@ -158,16 +158,33 @@ spec:
                     import time
                     from urllib.parse import urlsplit
 
+                    STATUS_TRIES = 4
 
-                    def is_needed_for_quorum() -> bool:
+
+                    def fetch_status() -> dict:
                         token = os.environ.get("ASPEN_ADMIN_TOKEN", "").strip()
                         headers = {"Authorization": f"Bearer {token}"} if token else {}
                         connection = http.client.HTTPConnection(urlsplit(os.environ["ASPEN_ADDR"]).netloc, timeout=10)
                         connection.request("GET", "/v1/cluster/status", headers=headers)
                         response = connection.getresponse()
                         if response.status != 200:
-                            sys.exit(f"can't check the quorum: {response.status} {response.read().decode()}")
-                        status = json.load(response)
+                            raise http.client.HTTPException(f"{response.status} {response.read().decode()}")
+                        return json.load(response)
+
+
+                    def fetch_status_with_retries() -> dict:
+                        """A busy node may fail once. One that keeps failing is probably being restarted for that reason."""
+                        for _ in range(STATUS_TRIES):
+                            try:
+                                return fetch_status()
+                            except (OSError, http.client.HTTPException) as error:
+                                print(error, file=sys.stderr)
+                                time.sleep(1)
+                        sys.exit("can't check the quorum")
+
+
+                    def is_needed_for_quorum() -> bool:
+                        status = fetch_status_with_retries()
                         voters = [member for member in status["members"] if member["role"] == "voter"]
                         working = [voter["node_id"] for voter in voters if voter["reachable"] and not voter.get("disk_fault")]
                         is_voter_missing = len(working) < len(voters)

@@ -189,9 +189,13 @@ def test_compose_variables_form_a_cluster(request, tmp_path):
             assert http_request(node.public_port, "GET", path).status == status
     check = json.loads(IMAGE["HEALTHCHECK"][IMAGE["HEALTHCHECK"].index("[") :])[-1]
     assert "http://127.0.0.1:8080/healthz" in check
+    compose_check = SERVICES["aspen-1"]["healthcheck"]["test"][-1]
+    assert "/readyz?for=dns" in compose_check
     proxy = {"http_proxy": f"http://127.0.0.1:{free_port()}"}
     for port, code in ((nodes[0].public_port, 0), (free_port(), 1)):
-        assert subprocess.call([sys.executable, "-c", check.replace(":8080", f":{port}")], env=proxy) == code
+        for script in (check, compose_check):
+            command = [sys.executable, "-c", script.replace(":8080", f":{port}")]
+            assert subprocess.call(command, env=proxy) == code
     if found("dig") and found("openssl"):
         build, start = blocks_for(request)["how-to/containers.md"]
         shutil.copytree(COMPOSE.parent, tmp_path / "deploy/docker", ignore=shutil.ignore_patterns(".env"))
