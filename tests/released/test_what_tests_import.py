@@ -11,6 +11,7 @@ ALLOWED = {
     "public": """api api.* client client.* config config.* deterministic errors identity identity.*
         operations.kv_types limits limits.format base.z32
         cli.main migrate node pkarr.client""",
+    "the offline commands, which a test runs in-process as another user": "cluster.offline",
     "the translation of other servers' configurations": "migrate.core.*",
     "the syntax of addresses, and the bound on responses": "base.addresses base.bodies",
     "wire formats": """dns.wire.* pkarr.core.* discovery.core.* net.handshake net.records net.streams
@@ -23,7 +24,8 @@ ALLOWED = {
     "text of records": """dns.text.* dns.zones.zone_file dns.zones.record_input dns.dnssec.records
         dns.dnssec.key_files dns.dnssec.keys""",
     "replicated commands, and what they contain": """state.commands state.*.commands state.level
-        state.state_hash state.settings dns.zones.rules dns.zones.zone dns.dnssec.rollover""",
+        state.state_hash state.settings dns.zones.rules dns.zones.zone dns.dnssec.rollover
+        dns.dnssec.parent_problems""",
     "formats on disk and between processes": """raft.node.log_files raft.node.storage state.store.*
         dns.answer.packet_answers dns.answer.packet_zone dns.server.members_file dns.server.udp_answers""",
     "what Aspen expects of the system and of aioquic": """base.systemd dns.server.datagrams dns.server.sockets
