@@ -325,6 +325,8 @@ class Zone:
         for part, key in touched:
             put(vars(layer)[part], key, vars(entry.before)[part].get(key))
         layer.check_rules()
+        for name in layer.aliased() if view else ():
+            layer.hide(name, *ADDRESSES)
         for name, rrtype in layer.records:
             if rrtype == "CNAME":
                 layer.hidden.pop(name, None)
