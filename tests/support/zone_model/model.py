@@ -319,6 +319,8 @@ class Zone:
                 touched -= {("records", (name, rrtype)) for rrtype in ADDRESSES}
         if since:
             touched |= touched_later
+            for name in entry.before.aliased() & self.layers[view].aliased():  # Their addresses are derived.
+                touched -= {("records", (name, rrtype)) for rrtype in ADDRESSES}
         elif touched & touched_later:
             raise Rejected("a later change touched the same RRset")
         layer = self.layers[view]
