@@ -366,7 +366,9 @@ async def test_6_8_open_streams_outlive_the_clients_goaway(peer, https_node):
     assert await peer.wait_closed() == ErrorCodes.NO_ERROR
 
 
-async def test_6_8_stopping_node_sends_goaway_first(peer, https_node):
+async def test_6_8_stopping_node_sends_goaway_first(https_node):
+    # The reader must never pause, because uvloop's TLS client then drops its buffered data at EOF.
+    peer = await http2(https_node, limit=len(LARGE))
     await set_keys(https_node, large=LARGE)
     upload = peer.put(b"x", end=False)
     events = await peer.subscribe()

@@ -183,13 +183,13 @@ class Http2:
         return self.goaway
 
 
-async def connect_tls(node, data: bytes = b"", *protocols: str) -> Connection:
+async def connect_tls(node, data: bytes = b"", *protocols: str, **options) -> Connection:
     context = ssl.create_default_context(cafile=node.node.config.data_path / "tls" / "self-signed.pem")
     context.set_alpn_protocols(protocols)
-    conn = await Connection.open(node.https_address, ssl=context, server_hostname="localhost")
+    conn = await Connection.open(node.https_address, ssl=context, server_hostname="localhost", **options)
     conn.writer.write(data)
     return conn
 
 
-async def http2(node) -> Http2:
-    return Http2(await connect_tls(node, b"", "h2", "http/1.1"))
+async def http2(node, **options) -> Http2:
+    return Http2(await connect_tls(node, b"", "h2", "http/1.1", **options))
