@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from aspen.api.kv import Handle
-from aspen.base.addresses import split_host_port
+from aspen.base.addresses import split_peer_address
 from aspen.base.z32 import encode_key
 from aspen.config import format_address
 from aspen.errors import ControlPlaneError, IdentityError
@@ -184,7 +184,7 @@ class RaftControlClient:
 
 
 def _split_address(text: str) -> tuple[str, int]:
-    address = split_host_port(text)
+    address = split_peer_address(text)
     if address is None:
         raise ControlPlaneError.InvalidRequest(f"{text!r} is not host:port (or [v6]:port)")
     return address

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from ipaddress import IPv6Address
 from typing import Final
 
 _HOST_AND_PORT: Final = re.compile(r"(?:\[([^][]+)\]|([^][:]+))(?::0*([0-9]{1,5}))?")
@@ -27,3 +28,16 @@ def split_host_port(
     else:
         return None
     return (host, port) if port is not None and min_port <= port <= _MAX_PORT else None
+
+
+def split_peer_address(text_untrusted: str) -> tuple[str, int] | None:
+    """Like `split_host_port`, but also accept an IPv6 address and a port without brackets: `fd00::1:7300`.
+
+    Released versions accept that form for members and DHT nodes, whose port is never optional.
+    """
+    host, _, port = text_untrusted.rpartition(":")
+    try:
+        IPv6Address(host)
+    except ValueError:
+        return split_host_port(text_untrusted)
+    return split_host_port(f"[{host}]:{port}")

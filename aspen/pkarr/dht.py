@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 import structlog
 
 from aspen import limits
-from aspen.base.addresses import split_host_port
+from aspen.base.addresses import split_peer_address
 from aspen.base.ratelimit import keep_latest
 from aspen.errors import BindError, ConfigError, InputError, NetworkError, PacketError
 from aspen.identity import Address
@@ -48,7 +48,7 @@ def parse_bootstrap(texts: Sequence[str] | None) -> list[Address]:
     """Parse the `host:port` of each bootstrap node, or return the defaults. Raises `ConfigError`."""
     addresses: list[Address] = []
     for text in texts or DEFAULT_BOOTSTRAP:
-        address = split_host_port(text.strip())
+        address = split_peer_address(text.strip())
         if address is None:
             raise ConfigError(
                 f"invalid DHT node {text!r}: expected host:port, such as {DEFAULT_BOOTSTRAP[0]}"

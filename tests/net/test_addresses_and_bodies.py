@@ -5,11 +5,12 @@ from types import SimpleNamespace
 import pytest
 
 from aspen.api import ClusterNode, InitRequest, RaftControlClient
-from aspen.base.addresses import split_host_port
+from aspen.base.addresses import split_host_port, split_peer_address
 from aspen.base.bodies import read_body
 from aspen.deterministic import DeterministicCluster
 from aspen.dns.wire.notification import parse_target
 from aspen.errors import ControlPlaneError
+from aspen.pkarr.dht import parse_bootstrap
 
 
 @pytest.mark.parametrize(
@@ -39,6 +40,17 @@ def test_malformed_addresses():
 
 def test_stored_notify_target_without_its_closing_bracket_still_parses():
     assert str(parse_target("[2001:db8::1")) == "[2001:db8::1]:53"
+
+
+@pytest.mark.parametrize("text", ["fd00::1:7300", "[fd00::1]:7300"])
+def test_peer_address_needs_no_brackets(text):
+    assert split_peer_address(text) == ("fd00::1", 7300)
+    assert parse_bootstrap([text]) == [("fd00::1", 7300)]
+
+
+@pytest.mark.parametrize("text", ["2001:db8::1", "[::1", "fd00::1:0", "fd00::1:abcd"])
+def test_peer_address_needs_a_valid_port(text):
+    assert split_peer_address(text) is None
 
 
 async def test_member_needs_a_port():

@@ -15,7 +15,7 @@ import structlog
 from aiohttp import web
 
 from aspen import errors, limits
-from aspen.base.addresses import split_host_port
+from aspen.base.addresses import split_peer_address
 from aspen.base.aliases import DEPRECATED, fill_old_fields
 from aspen.dns.dnssec.rollover import format_utc_time
 from aspen.http.disclosures import record_disclosure
@@ -339,7 +339,7 @@ def add_control(
 
 
 def _parse_address(text_untrusted: str) -> Address:
-    address = split_host_port(text_untrusted)
+    address = split_peer_address(text_untrusted)
     if address is None:
         reason = f"{text_untrusted[:80]!r} is not host:port (or [v6]:port)"
         raise errors.HttpError(400, "invalid_request", reason)
