@@ -33,6 +33,7 @@ class ZoneSettings(TypedDict):
     update_self: NotRequired[Sequence[str]]
     update_selfsub: NotRequired[Sequence[str]]
     powerdns_metadata: NotRequired[Sequence[str]]
+    views: NotRequired[Sequence[str]]
 
 
 class NewZone(TypedDict):

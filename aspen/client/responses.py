@@ -17,6 +17,7 @@ class AllZoneSettings(TypedDict):
     update_self: list[str]
     update_selfsub: list[str]
     powerdns_metadata: list[str]
+    views: list[str]
 
 
 class SecondaryDetails(TypedDict):

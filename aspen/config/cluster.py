@@ -19,7 +19,7 @@ import shutil
 import stat
 from collections.abc import Callable, Collection, Iterator
 from functools import cache
-from ipaddress import IPv4Network, IPv6Network, ip_network
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Annotated, Any, Final, Self
 from urllib.parse import urlsplit
@@ -27,9 +27,14 @@ from urllib.parse import urlsplit
 import msgspec
 
 from aspen import limits
+from aspen.base.networks import LOOPBACK, NEGATION, Networks
 from aspen.base.z32 import decode_key
 from aspen.config import sections
-from aspen.config.client_addresses import client_address_errors, proxy_warnings
+from aspen.config.client_addresses import (
+    client_address_errors,
+    only_negations_errors,
+    proxy_warnings,
+)
 from aspen.config.forwarding import forwarding_errors, forwarding_warnings
 from aspen.config.sso import SsoConfig, sso_errors
 from aspen.config.values import (
@@ -237,8 +242,8 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
         return Path(self.data_dir if self.data_dir is not None else default)
 
     @property
-    def proxy_networks(self) -> tuple[IPv4Network | IPv6Network, ...]:
-        return tuple(ip_network(text.strip()) for text in self.trusted_proxies)
+    def proxy_networks(self) -> Networks:
+        return Networks(text.strip() for text in self.trusted_proxies)
 
     @property
     def all_cluster_secrets(self) -> tuple[str, ...]:
@@ -362,7 +367,6 @@ def _merge_aliases(setting: str, value: Any, default: Any, *alias_values: Any) -
 _MIN_TOKEN_CHARS: Final = 16
 _MAX_NAME_CHARS: Final = 253
 _MAX_LABEL_CHARS: Final = 63
-_LOOPBACK: Final = (ip_network("127.0.0.0/8"), ip_network("::1"))
 _BASE64URL: Final = re.compile(r"[A-Za-z0-9_-]+={0,2}")
 
 
@@ -446,8 +450,8 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     for setting, networks in (("rrl_exempt", dns.rrl_exempt), ("query_acl", dns.query_acl)):
         for network in networks:
             try:
-                ip_network(network, strict=False)
-            except ValueError:
+                Networks([network])
+            except ConfigError:
                 yield (
                     f"dns_server.{setting}: {short_repr(network)} is not an address or a network such as "
                     "192.0.2.0/24"
@@ -593,7 +597,8 @@ def _pkarr_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
         for text in getattr(config.pkarr, name):
             yield from _errors_from(f"pkarr.{name}: {short_repr(text)}: ", decode_key, text)
     for text in config.trusted_proxies:
-        yield from _errors_from("trusted_proxies: ", ip_network, text)
+        yield from _errors_from("trusted_proxies: ", ip_network, text.removeprefix(NEGATION))
+    yield from only_negations_errors("trusted_proxies", config.trusted_proxies)
 
 
 def _warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
@@ -665,15 +670,11 @@ def _admin_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
                 f"http_addr {config.http_addr} is not a loopback address and neither admin_addr nor "
                 "admin_token is set: the kv and cluster routes are not served"
             )
-        elif any(_includes_loopback(proxy) for proxy in config.trusted_proxies):
+        elif config.proxy_networks.overlaps(LOOPBACK):
             yield (
                 "a proxy on this machine forwards to the port that also serves the admin routes: "
                 'set admin_addr = "127.0.0.1:8081"'
             )
-
-
-def _includes_loopback(network: str) -> bool:
-    return any(ip_network(network).overlaps(loopback) for loopback in _LOOPBACK)
 
 
 def _secret_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:

@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
 from aspen import limits
+from aspen.base.networks import Networks, is_negated
+from aspen.config.client_addresses import own_network_errors
 from aspen.config.sections import DnsServerConfig
 from aspen.config.values import is_address, parse_host_and_optional_port, short_repr, shortened
 from aspen.errors import ConfigError
 
 _DNS_PORT: Final = 53
-_SHORTEST_PREFIX: Final = {4: 8, 6: 16}
-"""By IP version, the widest public network that could still belong to one organization."""
-_LOCAL_IPV6: Final = (IPv6Network("fc00::/7"), IPv6Network("fe80::/10"))
-_IPV4_MAPPED: Final = IPv6Network("::ffff:0:0/96")
 
 
 def parse_resolver(text_untrusted: str) -> tuple[str, int]:
@@ -26,9 +24,9 @@ def parse_resolver(text_untrusted: str) -> tuple[str, int]:
 
 def forwarding_errors(dns: DnsServerConfig, listen: tuple[str, int]) -> Iterator[str]:
     """Yield the errors in both settings. `listen` is the address on which the node answers DNS queries."""
-    for text in dns.forward_for:
-        if (error := own_network_error(text, "would make this node an open resolver")) is not None:
-            yield f"dns_server.forward_for: {short_repr(text)} {error}"
+    yield from own_network_errors(
+        "dns_server.forward_for", dns.forward_for, "would make this node an open resolver"
+    )
     if dns.forward_for and not dns.resolvers:
         yield "dns_server.forward_for requires dns_server.resolvers: /etc/resolv.conf may name this node"
     if dns.forward_for and len(dns.resolvers) > limits.DNS_UPSTREAM_RESOLVERS:
@@ -41,20 +39,6 @@ def forwarding_errors(dns: DnsServerConfig, listen: tuple[str, int]) -> Iterator
             continue
         if dns.forward_for and (error := _resolver_error(resolver, listen)) is not None:
             yield f"dns_server.resolvers: {short_repr(text)} {error}"
-
-
-def own_network_error(text: str, danger: str) -> str | None:
-    """Check an entry in a list of trusted networks. `danger` says what a network that is too wide does."""
-    try:
-        network = ip_network(text, strict=False)
-    except ValueError:
-        return "is not an address or a network such as 10.0.0.0/8"
-    if isinstance(network, IPv6Network) and network.subnet_of(_IPV4_MAPPED):
-        return "is an IPv4-mapped network, which matches no client: write it in IPv4 notation"
-    is_local = isinstance(network, IPv6Network) and any(map(network.subnet_of, _LOCAL_IPV6))
-    if not is_local and network.prefixlen < _SHORTEST_PREFIX[network.version]:
-        return f"{danger}: list only your own networks, such as 10.0.0.0/8"
-    return None
 
 
 def _resolver_error(resolver: tuple[str, int], listen: tuple[str, int]) -> str | None:
@@ -109,14 +93,10 @@ def forwarding_warnings(dns: DnsServerConfig) -> Iterator[str]:
     """Yield the warnings about settings that have passed `forwarding_errors`."""
     if dns.forward_for and not dns.enable:
         yield "dns_server.forward_for has no effect: dns_server.enable is off"
-    allowed = _networks(dns.query_acl)
-    for network in _networks(dns.forward_for):
-        if allowed and not any(network.overlaps(other) for other in allowed):
+    allowed = Networks(dns.query_acl)
+    for network in dns.forward_for:
+        if dns.query_acl and not is_negated(network) and not allowed.overlaps(Networks([network])):
             yield f"dns_server.forward_for: {network} has no effect, because query_acl refuses its queries"
-
-
-def _networks(texts: list[str]) -> list[IPv4Network | IPv6Network]:
-    return [ip_network(text, strict=False) for text in texts]
 
 
 def describe_forwarding(dns: DnsServerConfig) -> str:

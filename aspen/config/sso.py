@@ -8,18 +8,19 @@ from __future__ import annotations
 import pwd
 import re
 from collections.abc import Iterator
-from ipaddress import IPv4Network, IPv6Network, ip_network
+from ipaddress import ip_network
 from typing import Final
 
 import msgspec
 
+from aspen.base.networks import LOOPBACK, NEGATION, Networks, is_negated
+from aspen.config.client_addresses import only_negations_errors
 from aspen.config.values import short_repr, shortened
 from aspen.errors import ConfigError
 from aspen.limits import CONFIG_TEXT_CHARS
 
 _HEADER_NAME: Final = re.compile(r"[A-Za-z0-9-]+")
 _SIGN_OUT_URL: Final = re.compile(r"(https?://[^/\s]|/)\S*")
-_LOOPBACK: Final = (ip_network("127.0.0.0/8"), ip_network("::1"))
 
 
 class SsoConfig(msgspec.Struct, kw_only=True):
@@ -44,8 +45,8 @@ class SsoConfig(msgspec.Struct, kw_only=True):
     path on the dashboard's host, such as `/oauth2/sign_out`."""
 
     @property
-    def proxy_networks(self) -> tuple[IPv4Network | IPv6Network, ...]:
-        return tuple(ip_network(text.strip()) for text in self.proxies)
+    def proxy_networks(self) -> Networks:
+        return Networks(text.strip() for text in self.proxies)
 
     @property
     def proxy_uids(self) -> frozenset[int]:
@@ -79,15 +80,19 @@ def sso_errors(sso: SsoConfig, *, has_admin_token: bool) -> Iterator[str]:
 
 
 def _proxy_errors(sso: SsoConfig) -> Iterator[str]:
-    for text in sso.proxies:
+    entries = [text.strip() for text in sso.proxies]
+    yield from only_negations_errors("sso.proxies", entries)
+    for text in entries:
         try:
-            network = ip_network(text.strip())
+            network = ip_network(text.removeprefix(NEGATION))
         except ValueError:
             yield f"sso.proxies: {short_repr(text)} is not an address or a network such as 10.0.0.0/24"
             continue
+        if is_negated(text):
+            continue
         if network.prefixlen == 0:
             yield f"sso.proxies: {network} would let anyone act as any user: list only the proxy"
-        elif any(map(network.overlaps, _LOOPBACK)) and not sso.proxy_accounts:
+        elif Networks([text]).overlaps(LOOPBACK) and not sso.proxy_accounts:
             yield (
                 f"sso.proxies: every local account can connect from {network}: name the proxy's account in "
                 'sso.proxy_accounts, such as ["www-data"] for nginx or ["caddy"]'

@@ -30,6 +30,7 @@ from typing import Final, NamedTuple
 import structlog
 
 from aspen import limits
+from aspen.base.networks import UNKNOWN_ADDRESS, packed_address, unmapped
 from aspen.base.ratelimit import keep_latest
 from aspen.base.tasks import Tasks
 from aspen.dns.client import query_tcp
@@ -48,7 +49,6 @@ from aspen.dns.wire.message import (
     section_counts,
 )
 from aspen.dns.wire.name import HEADER_BYTES, ROOT
-from aspen.dns.wire.networks import UNKNOWN_ADDRESS, packed_address, unmapped
 from aspen.dns.wire.splice import Response, parse_response
 from aspen.errors import ConfigError, DnsWireError, NetworkError
 from aspen.identity import format_address

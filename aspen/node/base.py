@@ -22,6 +22,7 @@ from prometheus_client.metrics_core import Metric
 
 from aspen.audit.auditor import Auditor
 from aspen.audit.membership import MembershipAudit
+from aspen.base.networks import Networks
 from aspen.base.tasks import start_task
 from aspen.cluster.clock_file import load_clock
 from aspen.cluster.duties import LeaderTask, LeaderTaskRunner
@@ -32,7 +33,6 @@ from aspen.config import ClusterBootstrapConfig
 from aspen.config.forwarding import parse_resolver
 from aspen.dns.answer.origin import compile_origins
 from aspen.dns.client import PlainDns
-from aspen.dns.wire.networks import Networks
 from aspen.http.admin.health import Check
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address, ClusterSecrets, Identity

@@ -14,9 +14,9 @@ from __future__ import annotations
 
 import asyncio
 
+from aspen.base.networks import Networks
 from aspen.base.systemd import ActivatedSockets
 from aspen.config import ClusterBootstrapConfig
-from aspen.dns.wire.networks import Networks
 from aspen.errors import HttpError, NotReady
 from aspen.http.admin.health import Check, Health, HealthState, add_health
 from aspen.http.server.admin_access import AdminGuard

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
+from aspen.base.networks import is_negated
 from aspen.dns.zones.zone import SETTING_LEVELS, ZoneSettings
 from aspen.errors import LevelTooLow, StorageError, with_advice
 from aspen.state.audit.commands import Audited, AuditMembership, AuditTrim
@@ -31,7 +32,7 @@ from aspen.state.zones import commands as zones
 from aspen.state.zones.change import Wrapper, unwrap
 
 FIRST_LEVEL: Final = 1
-LEVEL: Final = 7
+LEVEL: Final = 8
 """The feature level of this version. Raise it when adding a new level to `LEVELS`."""
 LEVELS: Final[dict[type[Command], int]] = {
     zones.ZoneEdit: 2,
@@ -77,6 +78,8 @@ CHECKED_ADDRESSES_LEVEL: Final = 7
 ALIAS_PLACEHOLDER_LEVEL: Final = 7
 """From this level on, a name whose ALIAS has no addresses gets a placeholder record. An older member would
 list it as an ordinary record, and leave it behind when it deletes the ALIAS."""
+NEGATED_NETWORKS_LEVEL: Final = 8
+"""From this level on, views and a zone's ACLs may have negated networks. An older member can't parse them."""
 AUDIT_LEVEL: Final = LEVELS[Audited]
 """From this level on, changes are recorded in the audit log."""
 SIGNING_ALGORITHM_LEVELS: Final = {10: 7, 14: 7}
@@ -125,7 +128,13 @@ def settings_level(settings: ZoneSettings) -> tuple[int, str]:
     needs = [(FIRST_LEVEL, "")]
     if any("#" in entry for entry in (*settings.transfer_acl, *settings.update_acl)):
         needs.append((KEYED_ACL_LEVEL, "NETWORK#KEY"))
-    needs += [(level, name) for name, level in SETTING_LEVELS.items() if getattr(settings, name)]
+    if any(map(is_negated, (*settings.query_acl, *settings.transfer_acl, *settings.update_acl))):
+        needs.append((NEGATED_NETWORKS_LEVEL, "negated networks"))
+    needs += [
+        (level, f"the zone setting {name}")
+        for name, level in SETTING_LEVELS.items()
+        if getattr(settings, name)
+    ]
     return max(needs)
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
-from ipaddress import IPv4Network, IPv6Network, ip_address
+from ipaddress import ip_address
 from typing import Final
 
 from aspen import limits
+from aspen.base.networks import NO_ADDRESS, Networks
 from aspen.base.ratelimit import Rate, RateLimiter, keep_latest, rate_limit_key
 
 _LOCALHOST: Final = frozenset({"127.0.0.1", "::1"})
@@ -21,8 +21,8 @@ class Clients:
     The methods run for every connection, so they avoid parsing the address when they can.
     """
 
-    def __init__(self, proxies: Sequence[IPv4Network | IPv6Network] = ()) -> None:
-        self._proxies = tuple(proxies)
+    def __init__(self, proxies: Networks = NO_ADDRESS) -> None:
+        self._proxies = proxies
         self._health_checkers: dict[str, None] = {}
         self._priority_limiter = RateLimiter(Rate(*limits.HEALTH_CHECKER_RATE))
 
@@ -59,4 +59,4 @@ class Clients:
         if not self._proxies:
             return False
         address = ip_address(host.partition("%")[0])
-        return any(address in network for network in self._proxies)
+        return address.packed in self._proxies

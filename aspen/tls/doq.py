@@ -23,11 +23,11 @@ import structlog
 from aioquic.quic import events
 
 from aspen import limits
+from aspen.base.networks import UNKNOWN_ADDRESS, packed_address
 from aspen.base.ratelimit import client_key
 from aspen.dns.server.connection_answers import MessageAnswers
 from aspen.dns.server.forward import needs_deferring
 from aspen.dns.server.sockets import reply_source
-from aspen.dns.wire.networks import UNKNOWN_ADDRESS, packed_address
 from aspen.dns.wire.padding import TCP_KEEPALIVE, option_codes
 from aspen.identity import Identity
 from aspen.net.driver import Ancillary, Connection, Driver, State

@@ -264,7 +264,7 @@ def test_incremental_index_equals_a_rebuilt_index(member):
 
     def seen(zones) -> object:
         found = [zones.find(n(f"www.{apex}")) for apex in apexes]
-        return zones.enabled(), [zone and zone.settings for zone in found]
+        return zones.infos(), [zone and zone.settings for zone in found]
 
     for step in range(60):
         apex = rng.choice(apexes)

@@ -31,8 +31,13 @@ class ZoneSettings(Options):
                 "Vary the order of a name's A and AAAA records between answers. Off by default.",
             ),
         ] = None,
+        view: Annotated[
+            list[str] | None,
+            option("VIEW", "Views in which the zone exists. By default, or with '', it exists for everyone."),
+        ] = None,
         query_acl: Annotated[
-            Networks, option("NET", "Networks allowed to query the zone. By default, all are.")
+            Networks,
+            option("NET", "Networks allowed to query the zone; !NET excludes one. By default, all are."),
         ] = None,
         transfer_acl: Annotated[
             Networks,
@@ -75,6 +80,7 @@ class ZoneSettings(Options):
             "default_ttl_s": default_ttl,
             "consistency": zone_consistency,
             "rotate_addresses": rotate_addresses,
+            "views": view,
             "query_acl": query_acl,
             "transfer_acl": transfer_acl,
             "transfer_keys": transfer_key,

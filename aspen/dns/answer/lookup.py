@@ -53,9 +53,9 @@ from aspen.dns.wire.message import (
     uncompressed_rdata,
 )
 from aspen.dns.wire.name import HEADER_BYTES, ROOT, label_offsets, relative_to, skip_name
-from aspen.dns.wire.networks import networks
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.wire.writer import RECORD_OVERHEAD_BYTES, Records, to_records
+from aspen.dns.zones.audience import may_query
 from aspen.dns.zones.zone import (
     WILDCARD,
     Consistency,
@@ -288,6 +288,11 @@ def belongs_upstream(
 def is_root_origin(context: AnswerContext, zone: ServedZone) -> bool:
     """Return True for the pkarr origin `.`, unless a stored root zone provides its records."""
     return zone.apex == ROOT and not context.zones.has(ROOT)
+
+
+def has_query_acl(zone: ZoneReader) -> bool:
+    """Return True if `may_query` can refuse a client."""
+    return bool(zone.settings.query_acl) or zone.is_catalog
 
 
 def get_answer_block(context: AnswerContext, public_key: bytes) -> bytes | None:
@@ -533,8 +538,9 @@ def resolve(
     context: AnswerContext,
     qname: bytes,
     qtype: int,
-    client: bytes,
+    client: bytes | None,
     *,
+    key: bytes = b"",
     dnssec_ok: bool = False,
     compact_ok: bool = False,
     limit: int = DNS_TCP_MESSAGE_BYTES,
@@ -545,9 +551,12 @@ def resolve(
     The caller must already have checked that `locate` finds a source for the name. `limit` is the maximum
     size of the reply. It matters only if the reply is certain to be truncated.
 
+    `client` and `key`, the TSIG key of the query, are checked against the zones' ACLs. The cluster's own
+    lookups pass None as the client, and skip that check.
+
     Raises `CannotSign` if online signing fails.
     """
-    resolver = _Resolver(context, qtype, client, dnssec_ok, compact_ok, limit, upstream)
+    resolver = _Resolver(context, qtype, client, key, dnssec_ok, compact_ok, limit, upstream)
     resolver.run(qname)
     return resolver.resolution
 
@@ -557,7 +566,8 @@ class _Resolver:
         self,
         context: AnswerContext,
         qtype: int,
-        client: bytes,
+        client: bytes | None,
+        key: bytes,
         dnssec_ok: bool,
         compact_ok: bool,
         limit: int,
@@ -572,6 +582,7 @@ class _Resolver:
         self._context = context
         self._qtype = qtype
         self._client = client
+        self._key = key
         self._upstream = upstream
         self._seen: set[bytes] = set()
         """The lower-cased names looked up so far, for loop detection."""
@@ -659,10 +670,10 @@ class _Resolver:
         if zone.base.expired:
             resolution.zone_expired = is_queried_name
             return False
-        if not settings.query_acl:
+        if self._client is None or not has_query_acl(zone.base):
             return True
         resolution.is_cacheable = False
-        if self._client in networks(settings.query_acl):
+        if may_query(zone.base, self._client, self._key):
             return True
         if is_queried_name:
             resolution.forbidden = True

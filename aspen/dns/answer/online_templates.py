@@ -10,13 +10,13 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from aspen.base.networks import UNKNOWN_ADDRESS
 from aspen.base.z32 import KEY_CHARS, decode_key
 from aspen.dns.answer.lookup import AnswerContext, get_answer_block
 from aspen.dns.answer.packet_answers import ANSWER_BLOCK_VERSION, find_answer
 from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.wire.message import ID_BYTES
 from aspen.dns.wire.name import HEADER_BYTES
-from aspen.dns.wire.networks import UNKNOWN_ADDRESS
 from aspen.errors import IdentityError
 from aspen.limits import DNSSEC_ONLINE_REPLIES, DNSSEC_ONLINE_STEP_S
 

@@ -116,7 +116,11 @@ def with_stored_soas(origins: Origins, zones: Zones) -> dict[bytes, Origin]:
     updated: dict[bytes, Origin] = {}
     for name, origin in origins.items():
         zone = zones.get(name)
-        node = zone.node(name) if zone is not None and zone.settings.enabled else None
+        node = None
+        if (
+            zone is not None and zone.settings.enabled and not zone.settings.views
+        ):  # All clients get this SOA.
+            node = zone.node(name)
         soa = node.get(SOA) if node is not None else None
         # Keep only the SOA, because a database reader must not outlive the query.
         updated[name] = origin if soa is None else Origin(name, origin.zone, soa)

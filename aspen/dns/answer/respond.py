@@ -20,6 +20,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final, NamedTuple
 
+from aspen.base.networks import UNKNOWN_ADDRESS
 from aspen.dns.answer.client_subnet import ClientSubnet, add_subnet, take_subnet
 from aspen.dns.answer.layers import ServedZone
 from aspen.dns.answer.lookup import (
@@ -84,7 +85,6 @@ from aspen.dns.wire.message import (
     wants_recursion,
 )
 from aspen.dns.wire.name import HEADER_BYTES
-from aspen.dns.wire.networks import UNKNOWN_ADDRESS
 from aspen.dns.wire.writer import Records, ReplyWriter
 from aspen.dns.zones.zone import Consistency, seconds_until_expiry
 from aspen.errors import CannotSign, DnsWireError, NetworkError
@@ -177,7 +177,7 @@ def answer(
     table = NO_VIEWS if source is None else source.begin()
     try:
         context = context.seen_by(table.for_query(client, subnet, key))
-        reply = _answer(query, context, transport, client, cookie_bytes, has_upstream, is_large)
+        reply = _answer(query, context, transport, client, key, cookie_bytes, has_upstream, is_large)
     finally:
         if source is not None:
             source.end()
@@ -200,6 +200,7 @@ def _answer(
     context: AnswerContext,
     transport: DnsTransport,
     client: bytes,
+    key: bytes,
     cookie_bytes: int,
     has_upstream: bool,
     is_large: bool,
@@ -275,6 +276,7 @@ def _answer(
             name,
             query.qtype,
             client,
+            key=key,
             dnssec_ok=dnssec_ok,
             compact_ok=compact_ok,
             limit=limit,

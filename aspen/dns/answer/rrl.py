@@ -17,6 +17,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final
 
+from aspen.base.networks import Networks
 from aspen.dns.answer.settings import RrlSettings
 from aspen.dns.wire.message import (
     FLAG_TC,
@@ -29,7 +30,6 @@ from aspen.dns.wire.message import (
     QUESTION_FIXED_BYTES,
     RCODE_MASK,
 )
-from aspen.dns.wire.networks import Networks
 from aspen.limits import DNS_RRL_BUCKETS, DNS_RRL_PREFIXES, DNS_RRL_WINDOW_S
 
 RRL_STRIDE: Final = 16

@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from aspen.base.networks import Networks
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.wire.networks import Networks
 from aspen.errors import ConfigError
 from aspen.limits import DNS_NEGATIVE_TTL_S, DNS_STRING_BYTES
 

@@ -67,7 +67,14 @@ from typing import Final
 
 from aspen.base.z32 import ALPHABET, KEY_CHARS, TO_DIGITS
 from aspen.dns.answer.layers import ServedZone
-from aspen.dns.answer.lookup import AnswerContext, PacketLocation, get_parent_name, is_root_origin, locate
+from aspen.dns.answer.lookup import (
+    AnswerContext,
+    PacketLocation,
+    get_parent_name,
+    has_query_acl,
+    is_root_origin,
+    locate,
+)
 from aspen.dns.answer.online_templates import SignedReplyCache
 from aspen.dns.answer.packet_answers import (
     ANSWER_BLOCK_VERSION,
@@ -650,7 +657,7 @@ class Templates:
         zone = source.base
         settings = zone.settings
         # The read mode "stale" lets any replica answer without contacting the leader.
-        is_unrestricted = settings.consistency == "stale" and not settings.query_acl and not zone.expired
+        is_unrestricted = settings.consistency == "stale" and not has_query_acl(zone) and not zone.expired
         lookup.allows_fast_path = is_unrestricted and _is_ordinary_parent(source, parent)
         lookup.has_wildcard = source.node(WILDCARD + parent) is not None
         lookup.apex = zone.apex

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from ipaddress import ip_network
 from typing import Final, NamedTuple
 
+from aspen.base.networks import is_negated
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import AAAA, CNAME, NS, A
@@ -121,7 +122,7 @@ def same_as_zone(owner: bytes, rrtype: int) -> ZoneFinding:
 
 def check_subnet_lengths(apex: bytes, networks: Iterable[str]) -> Iterator[ZoneFinding]:
     """Warn about a view's networks that are too small to be selected by EDNS Client Subnet."""
-    for network in map(ip_network, networks):
+    for network in (ip_network(text) for text in networks if not is_negated(text)):
         bits = _SUBNET_PREFIX_BITS[network.version]
         if network.prefixlen > bits:
             reason = (

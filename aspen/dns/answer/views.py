@@ -6,6 +6,8 @@ have the same views. With `office` on 10.1.0.0/16 and `internal` on 10.0.0.0/8::
     first address   0.0.0.0    10.0.0.0      10.1.0.0              10.2.0.0      11.0.0.0
     views           ()         (internal,)   (office, internal)    (internal,)   ()
 
+A negated network takes its addresses out of its own view only.
+
 One binary search therefore finds a client's views for all zones. Each zone is then served as its variant for
 the first of these views that it has one for. Each distinct tuple of views has a number, so that UDP workers
 can keep a separate cache for it. The number of the empty tuple is `NO_VIEW`.
@@ -13,13 +15,13 @@ can keep a separate cache for it. The number of the empty tuple is `NO_VIEW`.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Mapping
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_address
 from typing import Final, NamedTuple, Protocol
 
+from aspen.base.networks import Entry, nested_entries, position, unmapped
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.wire.networks import unmapped
 from aspen.dns.zones.views import ViewDefinition
 from aspen.dns.zones.zone import Zones
 
@@ -44,57 +46,35 @@ class ViewMatch(NamedTuple):
     network: str
 
 
-class _Network:
-    def __init__(self, view: str, text: str) -> None:
-        network = ip_network(text)
-        self.view = view
-        self.text = text
-        self.address_bytes = len(network.network_address.packed)
-        self.prefix_bits: int = network.prefixlen
-        self.first = int(network.network_address)
-        self.end: int = self.first + network.num_addresses
-        """The first address after the network."""
-
-
-def _view_names(networks: list[_Network]) -> ViewNames:
-    """Return the views of nested networks, which are given from the outermost to the innermost."""
-    return tuple(dict.fromkeys([network.view for network in reversed(networks)]))
-
-
 class _Ranges:
     """The ranges of one address family. Neighbouring ranges never have the same views."""
 
-    def __init__(self, address_bytes: int, networks: list[_Network], numbers: dict[ViewNames, int]) -> None:
+    def __init__(self, address_bytes: int, views: dict[Entry, str], numbers: dict[ViewNames, int]) -> None:
         """`numbers` maps each tuple of views to its number, and is extended with the tuples that occur."""
         self.address_bits = 8 * address_bytes
-        self._address_bytes = address_bytes
-        own = [network for network in networks if network.address_bytes == address_bytes]
-        # Each network comes after those that contain it. The sort is stable.
-        self._networks = sorted(own, key=lambda network: (network.first, network.prefix_bits))
+        self._views = views
+        first = position(bytes(address_bytes))
+        own = [entry for entry in views if entry.network.max_prefixlen == self.address_bits]
+        self._entries_from: dict[int, list[Entry]] = {first: []}
+        """The entries that match from each of `_edges` on."""
+        self._entries_from.update(nested_entries(own))
+        self._entries_from.pop(first + (1 << self.address_bits), None)
+        self._edges = list(self._entries_from)
         self.starts: list[bytes] = []
         """The packed first address of each range, in ascending order."""
         self.numbers: list[int] = []
-        for start, names in self._find_boundaries().items():
-            number = numbers.setdefault(names, len(numbers))
+        for edge, entries in self._entries_from.items():
+            number = numbers.setdefault(tuple(self._select(entries)), len(numbers))
             if not self.numbers or number != self.numbers[-1]:
-                self.starts.append(start.to_bytes(address_bytes, "big"))
+                self.starts.append((edge - first).to_bytes(address_bytes, "big"))
                 self.numbers.append(number)
 
-    def _find_boundaries(self) -> dict[int, ViewNames]:
-        """Return the addresses at which a network starts or ends, in order, with the views from there on."""
-        edges = {0, *[network.first for network in self._networks]}
-        edges.update([network.end for network in self._networks])
-        edges.discard(1 << self.address_bits)
-        boundaries: dict[int, ViewNames] = {}
-        enclosing: list[_Network] = []
-        pending = self._networks[::-1]
-        for edge in sorted(edges):
-            while enclosing and enclosing[-1].end <= edge:
-                enclosing.pop()
-            while pending and pending[-1].first == edge:
-                enclosing.append(pending.pop())
-            boundaries[edge] = _view_names(enclosing)
-        return boundaries
+    def _select(self, nested: list[Entry]) -> dict[str, Entry]:
+        """Return the views that nested entries select, in order, each with its longest entry."""
+        longest: dict[str, Entry] = {}
+        for entry in reversed(nested):
+            longest.setdefault(self._views[entry], entry)
+        return {view: entry for view, entry in longest.items() if not entry.is_negated}
 
     def index_of(self, address: bytes) -> int:
         return bisect_right(self.starts, address) - 1
@@ -115,14 +95,18 @@ class _Ranges:
             scope_bits = max(scope_bits, common_bits + 1)
         return scope_bits
 
-    def containing(self, subnet: Subnet) -> list[_Network]:
-        """Return the networks that contain a whole subnet, from the outermost to the innermost."""
-        number = int.from_bytes(subnet.address, "big")
-        return [
-            network
-            for network in self._networks
-            if network.prefix_bits <= subnet.prefix_bits and network.first <= number < network.end
-        ]
+    def containing(self, subnet: Subnet) -> dict[str, Entry]:
+        """Return the views that hold a whole subnet, in order, each with its longest entry that does."""
+        size = 1 << (self.address_bits - subnet.prefix_bits)
+        first = position(subnet.address) - int.from_bytes(subnet.address, "big") % size
+        edges = self._edges[bisect_right(self._edges, first) - 1 : bisect_left(self._edges, first + size)]
+        enclosing = [entry for entry in self._entries_from[edges[0]] if entry.end - entry.first >= size]
+        selected = self._select(enclosing)
+        for edge in edges:
+            for entry in self._entries_from[edge][len(enclosing) :]:
+                if entry.is_negated:  # The client may be in the part of the subnet that the view excludes.
+                    selected.pop(self._views[entry], None)
+        return selected
 
 
 class ViewTable:
@@ -132,9 +116,10 @@ class ViewTable:
         self.is_empty = not views
         self._by_key: dict[bytes, ViewNames] = {}
         self._by_secondary: dict[bytes, ViewNames] = {}
-        networks: list[_Network] = []
+        networks: dict[Entry, str] = {}
         for name, definition in views.items():
-            networks += [_Network(name, text) for text in definition.networks]
+            for text in definition.networks:
+                networks[Entry(text)] = name
             for key in definition.keys:
                 self._by_key[name_from_text(key)] = (name,)
             for address in definition.secondaries:
@@ -161,7 +146,7 @@ class ViewTable:
         ranges = self._ranges(subnet.address)
         if ranges.scope_bits(subnet.address) <= subnet.prefix_bits:
             return self.number_of(subnet.address)
-        names = _view_names(ranges.containing(subnet))
+        names = tuple(ranges.containing(subnet))
         # No single address has these views if longer networks cover all of the subnet.
         if names not in self._numbers:
             self._numbers[names] = len(self.selections)
@@ -211,10 +196,8 @@ class ViewTable:
         if not address:
             return []
         ranges = self._ranges(address)
-        matches: dict[str, ViewMatch] = {}
-        for network in reversed(ranges.containing(Subnet(address, ranges.address_bits))):
-            matches.setdefault(network.view, ViewMatch(network.view, network.text))
-        return list(matches.values())
+        selected = ranges.containing(Subnet(address, ranges.address_bits))
+        return [ViewMatch(view, str(entry.network)) for view, entry in selected.items()]
 
     def _ranges(self, address: bytes) -> _Ranges:
         return self._ipv4 if len(address) == _IPV4_BYTES else self._ipv6

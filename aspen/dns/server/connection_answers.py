@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 import structlog
 
+from aspen.base.networks import UNKNOWN_ADDRESS, unmapped
 from aspen.dns.answer.respond import AnswerContext, DnsTransport, answer, error_reply, servfail
 from aspen.dns.answer.response_stats import ResponseTally
 from aspen.dns.answer.views import Subnet
@@ -23,7 +24,6 @@ from aspen.dns.server.forward import Defer, Send, is_signed_query, may_ask_upstr
 from aspen.dns.server.upstream import UpstreamAnswers, UpstreamReply
 from aspen.dns.wire.cookies import Cookie, CookieMaker, add_cookie, extract_cookie
 from aspen.dns.wire.message import with_recursion_available
-from aspen.dns.wire.networks import UNKNOWN_ADDRESS, unmapped
 from aspen.dns.wire.padding import PADDING, option_codes, padded
 from aspen.errors import DnsWireError
 from aspen.limits import DNS_FAILURE_LOG_MS, DNS_TCP_MESSAGE_BYTES

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from aspen.base.networks import packed_address, unmapped
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.respond import DnsTransport, size_limit
 from aspen.dns.answer.settings import DnsSettings
@@ -17,7 +18,6 @@ from aspen.dns.server.forward import DatagramHandler, Defer, Send, needs_node
 from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.dns.wire.message import EDE_OTHER, ID_BYTES, add_option, extended_error, parse_query
-from aspen.dns.wire.networks import packed_address, unmapped
 from aspen.limits import DNS_TCP_MESSAGE_BYTES
 
 _EDE_FROM_DHT: Final = extended_error(EDE_OTHER, "from the DHT, not replicated")

@@ -13,9 +13,9 @@ from __future__ import annotations
 from typing import Final
 
 from aspen import limits
+from aspen.base.networks import Networks
 from aspen.base.ratelimit import Rate, RateLimiter
 from aspen.dns.wire.message import parse_query
-from aspen.dns.wire.networks import Networks
 
 _PRIVATE_NETWORKS: Final = Networks(
     ("10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "::1", "fc00::/7")

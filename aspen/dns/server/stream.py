@@ -20,11 +20,11 @@ from typing import Any, Final, cast
 import structlog
 
 from aspen import limits
+from aspen.base.networks import UNKNOWN_ADDRESS, packed_address
 from aspen.base.ratelimit import client_key
 from aspen.dns.answer.respond import AnswerContext
 from aspen.dns.server.connection_answers import MessageAnswers, Padding
 from aspen.dns.server.forward import Defer, needs_deferring
-from aspen.dns.wire.networks import UNKNOWN_ADDRESS, packed_address
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.pool import ConnectionPool
 from aspen.tcp.proxies import Proxies

@@ -26,6 +26,7 @@ from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from aspen import limits
+from aspen.base.networks import packed_address, unmapped
 from aspen.base.ratelimit import ConcurrencyLimiter, client_key
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.respond import DnsTransport, Reply, size_limit
@@ -54,7 +55,6 @@ from aspen.dns.wire.message import (
     parse_query,
     with_recursion_available,
 )
-from aspen.dns.wire.networks import packed_address, unmapped
 from aspen.dns.wire.splice import Response, alias_targets, join, only_aliases, parse_response, write_reply
 from aspen.errors import DnsWireError, NetworkError
 from aspen.telemetry.histogram import Histogram

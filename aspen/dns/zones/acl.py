@@ -4,28 +4,29 @@ An ACL entry is either `NETWORK`, which allows every request from that network, 
 requires a signature with that TSIG key. In addition to each ACL, a zone has a key list (`transfer_keys` or
 `update_keys`), whose keys are allowed from any address. A request is allowed if it matches either the ACL or
 the key list.
+
+The entries without a key and those with the request's key form one address list (see `aspen.base.networks`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import lru_cache
-from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_network
 from typing import Final, NamedTuple
 
 import msgspec
 
+from aspen.base.networks import ALL_NETWORKS, Networks, has_only_negations, is_negated
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
-from aspen.dns.wire.networks import Networks
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError, InputError
 from aspen.limits import ZONE_ACLS_CACHED
 
 OPEN_UPDATES: Final = "open-updates"
 ADDRESS_OR_KEY: Final = "address-or-key"
-_ALL_IPV4: Final = IPv4Network("0.0.0.0/0")
-_GLOBAL_IPV6: Final = IPv6Network("2000::/3")
+_ALL_IPV4: Final = Networks(["0.0.0.0/0"])
+_GLOBAL_IPV6: Final = Networks(["2000::/3"])
 """Global unicast addresses (RFC 3587)."""
 
 
@@ -38,20 +39,31 @@ class Acl:
         for entry in entries:
             network, separator, key = entry.partition("#")
             by_key.setdefault(_parse_key_name(key, entry) if separator else None, []).append(network)
-        self._networks_by_key = {key: Networks(texts) for key, texts in by_key.items()}
+        if has_only_negations(entries):
+            for texts in by_key.values():
+                texts += ALL_NETWORKS
+        keyless = by_key.get(None, [])
+        self.unsigned = _listed_networks(keyless)
+        """The addresses that are allowed without a key."""
+        self._networks_by_key = {key: _listed_networks(keyless + texts) for key, texts in by_key.items()}
         self.keys = tuple(key for key in by_key if key is not None)
         """The absolute, lower-cased names of the keys that entries require."""
-        self.keyless = tuple(by_key.get(None, ()))
+        self.keyless = tuple(text for text in keyless if not is_negated(text))
         """The networks that are allowed without a key."""
-        self.is_open = _covers_internet(self.keyless)
+        self.is_open = _covers_internet(self.unsigned)
         """True if unsigned requests are allowed from most of the internet."""
 
     def allows(self, address: bytes, key: str | None) -> bool:
         """Return True if a request is allowed. `address` is packed, and `key` is None if it is unsigned."""
-        # Entries without a key apply to every request, signed or not.
-        return any(
-            address in self._networks_by_key[name] for name in (None, key) if name in self._networks_by_key
-        )
+        return address in self._networks_by_key.get(key, self.unsigned)
+
+
+def is_allowed(acl: tuple[str, ...], keys: tuple[str, ...], address: bytes, key: bytes) -> bool:
+    """Return True if a request matches an ACL or a key list. `key` is empty for an unsigned request."""
+    signed_with = name_to_text(key) if key else None
+    if any(signed_with == listed.lower().rstrip(".") + "." for listed in keys):
+        return True
+    return stored_acl(acl).allows(address, signed_with)
 
 
 @lru_cache(maxsize=ZONE_ACLS_CACHED)
@@ -66,6 +78,12 @@ def stored_acl(entries: tuple[str, ...]) -> Acl:
         return Acl(())
 
 
+def _listed_networks(texts: list[str]) -> Networks:
+    """Parse a part of an ACL. Its negations are exceptions to other parts, and admit nobody by themselves."""
+    networks = Networks(texts)
+    return Networks() if has_only_negations(texts) else networks
+
+
 def _parse_key_name(text: str, entry: str) -> str:
     if not text:
         raise ConfigError(f"{entry!r} has no key name after #")
@@ -75,19 +93,15 @@ def _parse_key_name(text: str, entry: str) -> str:
         raise ConfigError(f"{entry!r} has an invalid key name: {error}") from None
 
 
-def _covers_internet(texts: tuple[str, ...]) -> bool:
+def _covers_internet(networks: Networks) -> bool:
     """Return True if the networks cover more than half of the IPv4 or global IPv6 address space.
 
     The threshold is below 100% to catch lists that exclude only multicast or a few networks.
     """
-    networks = [ip_network(text, strict=False) for text in texts]
-    ipv4 = collapse_addresses(network for network in networks if isinstance(network, IPv4Network))
-    ipv6 = collapse_addresses(
-        network for network in networks if isinstance(network, IPv6Network) and network.overlaps(_GLOBAL_IPV6)
+    return any(
+        2 * networks.intersection(space).address_count() > space.address_count()
+        for space in (_ALL_IPV4, _GLOBAL_IPV6)
     )
-    ipv4_share = sum(network.num_addresses for network in ipv4) / _ALL_IPV4.num_addresses
-    ipv6_share = sum(network.num_addresses for network in ipv6) / _GLOBAL_IPV6.num_addresses
-    return max(ipv4_share, ipv6_share) > 1 / 2
 
 
 class AclWarning(msgspec.Struct, frozen=True):

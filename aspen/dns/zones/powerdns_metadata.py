@@ -17,9 +17,9 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from aspen.base.networks import Networks
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
-from aspen.dns.wire.networks import Networks
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError, InputError

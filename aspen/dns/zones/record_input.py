@@ -11,19 +11,19 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from aspen.base.networks import Networks
 from aspen.dns.text.presentation import format_rdata, parse_rdata, type_name, type_number
 from aspen.dns.text.tokens import parse_name, strip_origin_label
 from aspen.dns.text.user_input import split_user_data
 from aspen.dns.wire.message import ALIAS, NS, SOA
 from aspen.dns.wire.name import ROOT, name_to_text, relative_to
-from aspen.dns.wire.networks import Networks
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.zones.acl import Acl
 from aspen.dns.zones.annotation import MAX_TIMESTAMP_S, Comment, record_id, record_key
 from aspen.dns.zones.entry_checks import check_placement
 from aspen.dns.zones.rules import ZoneRecord, check_apex, check_record
 from aspen.dns.zones.update_rules import normalize_self_rule
-from aspen.dns.zones.variant_name import ZoneName, split_view
+from aspen.dns.zones.variant_name import ZoneName, check_view_name, split_view
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError, InputError, Message, ZoneError, ZoneRuleError
 from aspen.limits import DNS_NEGATIVE_TTL_S, TTL_MAX_S, ZONE_BATCH_RECORDS
@@ -456,4 +456,8 @@ def validate_zone_settings(settings: ZoneSettings) -> ZoneSettings:
             normalized_keys[field] = tuple(map(normalize_self_rule, getattr(settings, field)))
         except InputError as error:
             raise _invalid_setting(field, str(error)) from None
-    return msgspec.structs.replace(settings, **normalized_keys)
+    try:
+        views = tuple(dict.fromkeys(map(check_view_name, settings.views)))
+    except InputError as error:
+        raise _invalid_setting("views", str(error)) from None
+    return msgspec.structs.replace(settings, views=views, **normalized_keys)

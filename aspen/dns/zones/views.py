@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from aspen.base.networks import NEGATION, has_only_negations, is_negated
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.errors import InputError
@@ -34,7 +35,7 @@ class ViewDefinition(msgspec.Struct, frozen=True):
 
     def selectors(self) -> Iterator[str]:
         """Describe each network, key and secondary, as in `the network 10.0.0.0/8`."""
-        yield from (f"the network {network}" for network in self.networks)
+        yield from (f"the network {network}" for network in self.networks if not is_negated(network))
         yield from self.transfer_selectors()
 
     def transfer_selectors(self) -> Iterator[str]:
@@ -52,8 +53,14 @@ def normalize_view(definition_untrusted: ViewDefinition) -> ViewDefinition:
     _check_count(len(definition.networks), VIEW_NETWORKS, "networks")
     _check_count(len(definition.keys), VIEW_KEYS, "keys")
     _check_count(len(definition.secondaries), VIEW_SECONDARIES, "secondaries")
+    if has_only_negations(definition.networks):
+        # Setting a list replaces it, so an attempt to add an exception would otherwise publish the view.
+        raise InputError(
+            "a view can't have only negated networks: also list those that it includes, "
+            "or 0.0.0.0/0 and ::/0 for everybody else"
+        )
     return ViewDefinition(
-        networks=tuple(dict.fromkeys(str(parse_network(text)) for text in definition.networks)),
+        networks=tuple(dict.fromkeys(map(_normalize_entry, definition.networks))),
         keys=tuple(dict.fromkeys(map(_parse_key_name, definition.keys))),
         secondaries=tuple(dict.fromkeys(map(parse_address, definition.secondaries))),
     )
@@ -96,6 +103,11 @@ def parse_address(text: str) -> str:
     if network.num_addresses > 1:
         raise error
     return str(network.network_address)
+
+
+def _normalize_entry(text: str) -> str:
+    network = str(parse_network(text.removeprefix(NEGATION)))
+    return NEGATION + network if is_negated(text) else network
 
 
 def _parse_key_name(text: str) -> str:

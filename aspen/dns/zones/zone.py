@@ -61,7 +61,8 @@ def _schema_default(default: object) -> msgspec.Meta:
 class ZoneSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """The settings of a zone.
 
-    Networks are written in CIDR notation, such as `192.0.2.0/24` or `::1/128`. TSIG keys are given by name.
+    Networks are written in CIDR notation, such as `192.0.2.0/24` or `::1/128`, and a leading `!` excludes
+    one. TSIG keys are given by name.
     """
 
     enabled: Annotated[bool, _schema_default(True)] = _always_encoded(True)
@@ -88,9 +89,21 @@ class ZoneSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """The same as `update_self`, but the keys may also update the names below their own."""
     powerdns_metadata: tuple[str, ...] = ()
     """The metadata and zone fields of the PowerDNS API that no other setting holds, as `NAME=VALUE`."""
+    views: tuple[str, ...] = ()
+    """The views in which the zone exists. If the list is empty, it exists for everyone."""
+
+    def exists_in(self, views: tuple[str, ...]) -> bool:
+        """Return True if the zone exists for a client that is in these views."""
+        return not self.views or any(view in self.views for view in views)
 
 
-SETTING_LEVELS: Final = {"rotate_addresses": 7, "update_self": 7, "update_selfsub": 7, "powerdns_metadata": 7}
+SETTING_LEVELS: Final = {
+    "rotate_addresses": 7,
+    "update_self": 7,
+    "update_selfsub": 7,
+    "powerdns_metadata": 7,
+    "views": 8,
+}
 """The zone settings that the first release didn't have, and the feature level that introduced each of them.
 
 Commands and the store contain `ZoneSettings`, so its encoding is part of the replicated format. A new setting
@@ -156,6 +169,8 @@ class ZoneReader(SearchableZone, Protocol):
     """The primaries of a secondary zone. The tuple is empty for a primary zone."""
     expired: bool
     """True for a secondary zone that has expired and must not be served (RFC 1034 §4.3.5)."""
+    is_catalog: bool
+    """True for a client's copy of the catalog zone (see `aspen.state.zones.catalog_copy`)."""
 
     @property
     def serial(self) -> int: ...
@@ -277,6 +292,7 @@ class MemoryZone:
 
     primaries: tuple[str, ...] = ()
     expired = False
+    is_catalog = False
     expires_at_ms: int | None = None
     signed = None
 

@@ -21,11 +21,11 @@ from typing import Any, Final
 import lmdb
 from aiohttp import web
 
+from aspen.base.networks import packed_address
 from aspen.dns.server.connection_answers import MessageAnswers
 from aspen.dns.text.presentation import format_rdata, type_number
 from aspen.dns.wire import message as wire
 from aspen.dns.wire.name import HEADER_BYTES, name_from_text, name_to_text, read_name
-from aspen.dns.wire.networks import packed_address
 from aspen.errors import DnsWireError, HttpError, InputError, StorageError
 from aspen.http.server.errors import json_response
 from aspen.http.server.forwarded import ClientAddressResolver

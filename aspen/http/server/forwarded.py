@@ -7,17 +7,17 @@ from right to left, and the first address that is not a trusted proxy is the cli
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
 from aiohttp import web
 from multidict import MultiMapping
 
+from aspen.base.networks import NO_ADDRESS, Networks
 from aspen.limits import RATE_LIMIT_PEERS
 
-Network = IPv4Network | IPv6Network
 Address = IPv4Address | IPv6Address
 
 # The `for` parameter of a `Forwarded` element. Its value is a token or a quoted string (RFC 7239 §4).
@@ -34,8 +34,8 @@ def find_proxy_header(headers: MultiMapping[str]) -> re.Match[str] | None:
 class ClientAddressResolver:
     """Determines the IP address of a request's client. `trusted` lists the networks of trusted proxies."""
 
-    def __init__(self, trusted: Sequence[Network] = ()) -> None:
-        self._trusted = tuple(trusted)
+    def __init__(self, trusted: Networks = NO_ADDRESS) -> None:
+        self._trusted = trusted
 
     def from_request(self, request: web.BaseRequest) -> str:
         """Return the client's IP address: the peer address, unless a trusted proxy reports another one."""
@@ -78,7 +78,7 @@ class ClientAddressResolver:
         return client is not None and all(proxy is not None and self._trusts(proxy) for proxy in proxies)
 
     def _trusts(self, address: Address) -> bool:
-        return any(address in network for network in self._trusted)
+        return address.packed in self._trusted
 
 
 def _unmap_ipv4(host: str) -> str:

@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol, TypeAlias
 from aiohttp import web
 
 from aspen import limits as defaults
-from aspen.http.server.forwarded import Network
+from aspen.base.networks import NO_ADDRESS, Networks
 from aspen.http.server.response_budget import ResponseBudget
 from aspen.tcp.clients import Clients
 from aspen.tcp.pool import ConnectionPool, Evictable
@@ -34,7 +34,7 @@ class HttpLimits:
     connections: int = defaults.HTTP_CONNECTIONS
     """The public HTTP and HTTPS listeners share this limit."""
     connections_per_client: int = defaults.HTTP_CONNECTIONS_PER_CLIENT
-    unlimited_clients: tuple[Network, ...] = ()
+    unlimited_clients: Networks = NO_ADDRESS
     """Networks of proxies, which are exempt from `connections_per_client`."""
     in_flight: int = defaults.HTTP_IN_FLIGHT
     head_ms: int = defaults.HTTP_HEAD_MS

@@ -83,7 +83,7 @@ class SsoHeaders:
         if exchange.get_extra_info("proxy") is not None:
             return "the connection uses the PROXY protocol"
         address = parse_address(exchange.host)
-        if address is None or not any(address in network for network in self._networks):
+        if address is None or address.packed not in self._networks:
             return "the sender is not in sso.proxies"
         if address.is_loopback or is_on_this_machine(address):
             uid = connection_uid(exchange)

@@ -10,17 +10,18 @@ from __future__ import annotations
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final
 
+from aspen.base.networks import Networks
 from aspen.base.ratelimit import ConcurrencyLimiter, Rate, RateLimiter, rate_limit_key, retry_after
 from aspen.base.z32 import decode_key, encode_key
 from aspen.errors import HttpError
-from aspen.http.server.forwarded import ClientAddressResolver, Network
+from aspen.http.server.forwarded import ClientAddressResolver
 from aspen.http.server.service import Request
 from aspen.limits import PKARR_WATCHES_PER_CLIENT, RATE_LIMIT_PEERS
 from aspen.pkarr.relay.capacity import KeyAdmission
@@ -50,7 +51,7 @@ class PublishRules:
     get_per_address: Rate
     limit_loopback: bool
     """If True, the rate limits also apply to clients on this machine."""
-    trusted_proxies: Sequence[Network]
+    trusted_proxies: Networks
     denied: frozenset[bytes]
     allowed: frozenset[bytes]
     """If this set or the cluster's allow list is non-empty, only the listed keys may publish."""

@@ -88,6 +88,7 @@ class LmdbZone:
         self.settings = info.settings
         self.primaries = info.primaries
         self.expired = info.expired
+        self.is_catalog = False
         self.presigned = info.presigned
         self.signatures_id = info.signatures_id
         """The ID under which the DNSSEC records are stored, or 0 if the zone is unsigned. Re-signing the
@@ -322,6 +323,11 @@ def _secondary_zone(apex: bytes, info: ZoneInfo, state: SecondaryState) -> Secon
     return SecondaryZone(apex, info.zone_id, info.primaries, info.expired, state)
 
 
+def _exists_in(info: ZoneInfo, views: tuple[str, ...] | None) -> bool:
+    # Most zones have no views, and are decided without a call into interpreted code.
+    return views is None or not info.settings.views or info.settings.exists_in(views)
+
+
 class ZoneSummary(NamedTuple):
     """One entry in a listing of zones."""
 
@@ -355,21 +361,24 @@ class LmdbZones:
         self._begin_and_reload()
         return len(self._zones_by_apex)
 
-    def find(self, name: bytes) -> LmdbZone | None:
-        """Return the closest enabled zone that contains `name`, if any."""
-        return self.find_in(self._begin_and_reload(), name)
+    def find(self, name: bytes, views: tuple[str, ...] | None = None) -> LmdbZone | None:
+        """Return the closest enabled zone that contains `name`, if any.
+
+        If `views` is given, skip the zones that don't exist for a client in those views.
+        """
+        return self.find_in(self._begin_and_reload(), name, views)
 
     def begin(self) -> Txn:
         """Start a read transaction for `find_in`, `get_in` and `has_in`, which must follow at once."""
         return self._begin_and_reload()
 
-    def find_in(self, txn: Txn, name: bytes) -> LmdbZone | None:
+    def find_in(self, txn: Txn, name: bytes, views: tuple[str, ...] | None) -> LmdbZone | None:
         zones_by_apex = self._zones_by_apex
         if not zones_by_apex:
             return None
         for offset in label_offsets(name):
             info = zones_by_apex.get(name[offset:])
-            if info is not None and info.settings.enabled:
+            if info is not None and info.settings.enabled and _exists_in(info, views):
                 return LmdbZone(self.store, txn, name[offset:], info)
         return None
 
@@ -380,8 +389,15 @@ class LmdbZones:
         info = self._zones_by_apex.get(apex)
         return None if info is None else LmdbZone(self.store, txn, apex, info)
 
-    def has_in(self, apex: bytes) -> bool:
-        return apex in self._zones_by_apex
+    def has_in(self, apex: bytes, views: tuple[str, ...]) -> bool:
+        info = self._zones_by_apex.get(apex)
+        return info is not None and _exists_in(info, views)
+
+    def limited_to(self, view: str) -> list[bytes]:
+        """Return the apexes of the zones whose `views` include a view, in canonical order."""
+        self._begin_and_reload()
+        apexes = [apex for apex, info in self._zones_by_apex.items() if view in info.settings.views]
+        return sorted(apexes, key=canonical_order)
 
     def with_variant(self, view: str) -> list[bytes]:
         """Return the apexes of the zones that have a variant for a view, in canonical order."""
@@ -462,7 +478,8 @@ class LmdbZones:
     def notifying_zones(self) -> list[NotifyingZone]:
         """Return the enabled zones that have secondaries to notify.
 
-        A zone without its own `notify` setting inherits the catalog zone's.
+        A zone without its own `notify` setting inherits the catalog zone's. `SecondaryAccess` tells which of
+        those may know of it.
         """
         tables = ZoneTables(self.store, self._begin_and_reload())
         previous = self._notifying_cache
@@ -481,13 +498,6 @@ class LmdbZones:
                 current[apex] = zone
         return list(current.values())
 
-    def notify_targets(self, apex: bytes) -> tuple[str, ...]:
-        """Return a zone's NOTIFY targets, which it may inherit from the catalog zone."""
-        self._begin_and_reload()
-        catalog = self._zones_by_apex.get(self.catalog() or b"")
-        default_targets = () if catalog is None else catalog.settings.notify
-        return self._zones_by_apex[apex].settings.notify or default_targets
-
     # --- the catalog zone ---------------------------------------------------------------------
 
     def catalog(self, *, existing: bool = True) -> bytes | None:
@@ -500,22 +510,10 @@ class LmdbZones:
             return None
         return apex
 
-    def transfer_settings(self, apex: bytes) -> ZoneSettings:
-        """Return the settings that control who may transfer a zone.
-
-        A zone that has neither a transfer ACL nor transfer keys inherits the settings of the catalog zone.
-        """
+    def infos(self) -> dict[bytes, ZoneInfo]:
+        """Return the metadata of all zones, including disabled ones, keyed by apex."""
         self._begin_and_reload()
-        settings = self._zones_by_apex[apex].settings
-        if settings.transfer_acl or settings.transfer_keys:
-            return settings
-        catalog = self.catalog()
-        return settings if catalog is None else self._zones_by_apex[catalog].settings
-
-    def enabled(self) -> dict[bytes, int]:
-        """Return the ID of each enabled zone, keyed by apex."""
-        self._begin_and_reload()
-        return {apex: info.zone_id for apex, info in self._zones_by_apex.items() if info.settings.enabled}
+        return self._zones_by_apex.copy()
 
     def version(self) -> int:
         """Return a counter that changes whenever a zone is created, deleted or configured."""

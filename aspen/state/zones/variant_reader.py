@@ -305,8 +305,8 @@ class ZonesInView(LmdbZones):
         self.view = view
         self._zones: LmdbZones = zones._zones if isinstance(zones, ZonesInView) else zones
 
-    def find_in(self, txn: Txn, name: bytes) -> LmdbZone | None:
-        zone = self._zones.find_in(txn, name)
+    def find_in(self, txn: Txn, name: bytes, views: tuple[str, ...] | None) -> LmdbZone | None:
+        zone = self._zones.find_in(txn, name, views)
         return None if zone is None else VariantZone(zone, self.view)
 
     def get_in(self, txn: Txn, apex: bytes) -> LmdbZone | None:

@@ -12,12 +12,15 @@ from typing import Final
 from aspen.dns.answer.views import NO_VIEWS, ViewNames, ViewTable
 from aspen.errors import invariant
 from aspen.state.store.environment import Txn, pairs_under
+from aspen.state.zones.catalog_apex import CATALOG_APEX
+from aspen.state.zones.catalog_copy import CatalogCopy
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_index import VariantIndexes
 from aspen.state.zones.variant_reader import VariantZone, first_variant
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 
 _PREFIX: Final = VIEW_DEFINITIONS.prefix.encode()
+_CATALOG_SETTING: Final = CATALOG_APEX.name.encode()
 
 
 class ViewReader:
@@ -33,6 +36,8 @@ class ViewReader:
         self._txn: Txn | None = None
         self._readers: list[dict[bytes, LmdbZone]] = []
         """The caches of zone readers that refer to the transaction."""
+        self.catalog = b""
+        """The apex of the catalog zone, if there is one."""
         self._table = NO_VIEWS
         self._settings: list[tuple[bytes, bytes]] = []
         """The settings from which `_table` was built."""
@@ -73,7 +78,9 @@ class ViewReader:
             zone = self.zones.get_in(self.transaction(), apex)
         finally:
             self.end()
-        return nullcontext() if zone is None else first_variant(zone, views)
+        if zone is None or not zone.settings.exists_in(views):
+            return nullcontext()
+        return first_variant(zone, views)
 
     def transaction(self) -> Txn:
         invariant(self._txn is not None, "zones are read in the snapshot in which their view was chosen")
@@ -92,6 +99,7 @@ class ViewReader:
             stored = [(name.decode(), value) for name, value in settings]
             self._table = ViewTable(VIEW_DEFINITIONS.decode_all(stored))
             self._settings = settings
+        self.catalog = txn.get(_CATALOG_SETTING, b"", store.tables["settings"])
         self._environment = store.environment
         self._txn_id = txn_id
 
@@ -107,25 +115,27 @@ class ClientZones:
         """The zone readers for the current transaction, keyed by apex."""
 
     def find(self, name: bytes) -> LmdbZone | None:
-        zone = self._zones.find_in(self._source.transaction(), name)
-        if zone is None or not self._views or not zone.variants:
-            return zone
-        return self.get(zone.apex)
+        zone = self._zones.find_in(self._source.transaction(), name, self._views)
+        if zone is not None and ((self._views and zone.variants) or zone.apex == self._source.catalog):
+            return self.get(zone.apex)
+        return zone
 
     def get(self, apex: bytes) -> LmdbZone | None:
         zone = self._readers.get(apex)
         if zone is None:
             zone = self._zones.get_in(self._source.transaction(), apex)
-            if zone is None:
+            if zone is None or not self.has(apex):
                 return None
             zone = first_variant(zone, self._views)
             indexes = self._source.indexes
             if indexes is not None and isinstance(zone, VariantZone):
                 zone = indexes.indexed(zone)
+            if apex == self._source.catalog:
+                zone = CatalogCopy(zone, is_listed=lambda _member: False)  # Queries get no private members.
             if not self._readers:
                 self._source.clear_on_release(self._readers)
             self._readers[apex] = zone
         return zone
 
     def has(self, apex: bytes) -> bool:
-        return self._zones.has_in(apex)
+        return self._zones.has_in(apex, self._views)

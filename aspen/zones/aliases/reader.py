@@ -20,6 +20,7 @@ from typing import Final
 import msgspec
 
 from aspen import limits
+from aspen.base.networks import UNKNOWN_ADDRESS
 from aspen.base.tasks import Pace
 from aspen.dns.answer.lookup import AnswerContext, Resolution, Upstream, Verdict, resolve, search
 from aspen.dns.answer.zone_check import ZoneFinding
@@ -27,7 +28,6 @@ from aspen.dns.client import DnsClient
 from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import name_to_text, relative_to
-from aspen.dns.wire.networks import UNKNOWN_ADDRESS
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneReader
 from aspen.state.ports import Proposer, propose_setting

@@ -50,6 +50,7 @@ from aspen.errors import (
 )
 from aspen.state.zones.apply import SEALED_RINGS
 from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.secondary_access import SecondaryAccess
 from aspen.state.zones.tables import LayeredDifference
 from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
 from aspen.zones.dnssec.signers import Signer, Signers
@@ -354,7 +355,7 @@ class KeyRollovers:
         a private zone, which resolvers reach without going through its parent. The check therefore runs only
         at an operator's request.
         """
-        has_secondaries = self._zones.has(apex) and self._zones.notify_targets(apex)
+        has_secondaries = SecondaryAccess(self._zones).notify_targets(apex)
         with local_parent(self._zones, apex) or nullcontext() as parent:
             if parent is not None or ring.may_have_ds or has_secondaries:
                 return False
@@ -457,7 +458,7 @@ class KeyRollovers:
                 timers = soa_timers((zone.node(changed_apex) or {})[SOA].rdatas[0])
                 versions.append(_ZoneVersion(now_s, timers, ttl_s))
                 serial = zone.serial
-                has_secondaries = bool(self._zones.notify_targets(changed_apex))
+                has_secondaries = bool(SecondaryAccess(self._zones).notify_targets(changed_apex))
         # Model replication within the cluster as one more version, with only a RETRY timer.
         replication_timers = (0, limits.DNSSEC_PROPAGATION_S, 0)  # REFRESH, RETRY, EXPIRE
         versions.append(_ZoneVersion(now_s, replication_timers, ttl_s))
@@ -499,7 +500,9 @@ class KeyRollovers:
             with local_parent(self._zones, apex) or nullcontext() as parent:
                 changed_apex = None if parent is None else parent.apex
         if changed_apex is not None and now_s < rollover.expires_s:
-            targets = [parse_target(text) for text in self._zones.notify_targets(changed_apex)]
+            targets = [
+                parse_target(text) for text in SecondaryAccess(self._zones).notify_targets(changed_apex)
+            ]
             checks = [
                 self._checker.has_serial(changed_apex, rollover.serial, (target.host, target.port))
                 for target in targets

@@ -26,7 +26,6 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneError
-from aspen.state.level import settings_level
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import (
     Author,
@@ -49,6 +48,7 @@ from aspen.zones.signing.delegation import local_parent
 from aspen.zones.transaction.attributes import ZoneAttributes
 from aspen.zones.transaction.draft import Build, ZoneDraft
 from aspen.zones.transaction.proposing import check_editable
+from aspen.zones.transaction.settings import require_settings
 from aspen.zones.variants.importing import check_variant_import
 
 log = structlog.get_logger("aspen.dns.updates")
@@ -87,7 +87,7 @@ class ZoneEditor:
 
         async def build(draft: ZoneDraft) -> None:
             await annotate_new_zone(draft, new)
-            await self._require_settings(settings)
+            await require_settings(self._proposer, self.zones, settings)
             draft.command = ZoneCreate(apex, settings, records)
 
         result = await self.commit(ZoneName(apex), build)
@@ -106,7 +106,7 @@ class ZoneEditor:
         async def build(draft: ZoneDraft) -> None:
             old = draft.read().settings
             new = change(old)
-            await self._require_settings(new)
+            await require_settings(self._proposer, self.zones, new)
             draft.command = ZoneReconfigure(apex, new, expected=old)
 
         await self._proposer.barrier(Consistency.CONSISTENT)
@@ -117,10 +117,6 @@ class ZoneEditor:
         if settings != before:
             await ZoneAttributes(self._proposer, self.zones, apex).mark_reconfigured()
         return settings
-
-    async def _require_settings(self, settings: ZoneSettings) -> None:
-        level, feature = settings_level(settings)
-        await self._proposer.require_level(level, f"supports {feature}")
 
     async def delete(self, name: ZoneName, check: Callable[[ZoneDraft], None] | None = None) -> ZoneResult:
         """Delete a zone with its variants, or one variant. `check` may refuse that, or add a precondition."""
@@ -219,6 +215,8 @@ class ZoneEditor:
         self, name: ZoneName, replace: bool, validator: ImportValidator, settings: ZoneSettings | None
     ) -> ZoneImport:
         await self._proposer.barrier(Consistency.CONSISTENT)
+        if settings is not None:
+            await require_settings(self._proposer, self.zones, settings)
         existing = self.zones.get(name.apex)
         if name.view:
             check_variant_import(

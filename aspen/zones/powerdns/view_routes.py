@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from aspen.base.networks import is_negated
 from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName, check_view_name
 from aspen.dns.zones.views import parse_network
@@ -83,7 +84,13 @@ class ViewRoutes:
     # --- networks -----------------------------------------------------------------------------
 
     def _views_by_network(self) -> dict[str, str]:
-        return {network: name for name, view in self._views.all().items() for network in view.networks}
+        # PowerDNS has no negated networks.
+        return {
+            network: name
+            for name, view in self._views.all().items()
+            for network in view.networks
+            if not is_negated(network)
+        }
 
     async def list_networks(self, _call: Call) -> object:
         entries = self._views_by_network().items()

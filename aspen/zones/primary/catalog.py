@@ -2,7 +2,8 @@
 
 It is an ordinary zone whose name is stored in a cluster setting. The leader maintains one PTR record in it
 for each member zone, at `<zone ID>.zones.<catalog>`. A zone that is deleted and recreated gets a new ID, so
-secondaries can tell that it is a different zone.
+secondaries can tell that it is a different zone. A private member is listed only for the secondaries that may
+know of it (see `aspen.state.zones.catalog_copy`).
 """
 
 from __future__ import annotations
@@ -16,18 +17,21 @@ from aspen.base.tasks import Pace
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.entry_checks import PTR
 from aspen.dns.zones.record_input import NewZone, RecordSet, apex_from_text, apply_setting_changes
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.errors import ZoneError, with_advice
 from aspen.limits import CATALOG_CHANGES, CATALOG_CHECK_MS, ZONE_CHECK_NAMES, ZONE_TTL_DEFAULT_S
 from aspen.state.ports import Consistency, propose_setting
+from aspen.state.settings import LmdbSettings
 from aspen.state.zones.catalog_apex import CATALOG_APEX
+from aspen.state.zones.catalog_copy import ACCESS_MARK, ZONES_LABEL
 from aspen.state.zones.commands import Author, ChangeKind, RecordUpdate, ZoneEdit, ZoneStatus
+from aspen.state.zones.secondary_access import SecondaryAccess
+from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.editor import ZoneEditor
 
 log = structlog.get_logger("aspen.dns.catalog")
 
-_ZONES_LABEL: Final = b"\x05zones"
 _PLACEHOLDER_NAME: Final = "invalid."
 """The name in the catalog's NS and SOA records. A catalog zone is only transferred, never resolved."""
 
@@ -66,19 +70,21 @@ class CatalogTask:
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         """Update the catalog. Return True if changes remain that didn't fit in one command."""
-        version = (self._zones.version(), set(self._unlisted()))
+        catalog = self._zones.catalog(existing=False)  # The setting may name a zone that has been deleted.
+        views = LmdbSettings(self._zones.store).under(VIEW_DEFINITIONS.prefix)
+        version = (catalog, self._zones.version(), set(self._unlisted()), views)
         if version == self._synced_version:
             return False
-        catalog = self._zones.catalog(existing=False)  # The setting may name a zone that has been deleted.
         if catalog is not None:
-            members_suffix = _ZONES_LABEL + catalog
+            members_suffix = ZONES_LABEL + catalog
             members = await self._read_members(catalog, members_suffix)
             if members is None:
                 await propose_setting(self._proposer, CATALOG_APEX.delete())
                 return False
             changes = self._member_updates(catalog, members_suffix, members)
             if changes:
-                result = await self._submit(ZoneEdit(catalog, tuple(changes[:CATALOG_CHANGES])))
+                batch = tuple(update for member in changes[:CATALOG_CHANGES] for update in member)
+                result = await self._submit(ZoneEdit(catalog, batch))
                 if result.status is not ZoneStatus.DONE:
                     log.warning("catalog_not_changed", zone=name_to_text(catalog), reason=result.reason)
                     return False
@@ -87,32 +93,50 @@ class CatalogTask:
         self._synced_version = version
         return False
 
-    async def _read_members(self, catalog: bytes, members_suffix: bytes) -> set[bytes] | None:
-        """Return the owner names of the catalog's member entries, or None if the catalog zone was deleted."""
+    async def _read_members(self, catalog: bytes, members_suffix: bytes) -> dict[bytes, Node] | None:
+        """Return the catalog's member entries by owner name, or None if the catalog zone was deleted."""
         with self._zones.reading(catalog) as zone:
             if zone is None:
                 return None
-            members = set[bytes]()
+            members: dict[bytes, Node] = {}
             async for batch in Pace().batches(zone.walk(members_suffix), ZONE_CHECK_NAMES):
-                members.update(owner for owner, _ in batch if relative_to(owner, members_suffix) is not None)
+                members.update(
+                    (owner, node) for owner, node in batch if relative_to(owner, members_suffix) is not None
+                )
         return members
 
     def _member_updates(
-        self, catalog: bytes, members_suffix: bytes, members: set[bytes]
-    ) -> list[RecordUpdate]:
-        """Return the updates that make the member entries match the enabled zones."""
-        expected: dict[bytes, bytes] = {}
+        self, catalog: bytes, members_suffix: bytes, members: dict[bytes, Node]
+    ) -> list[list[RecordUpdate]]:
+        """Return the updates that make the entries match the enabled zones, with a list for each member."""
+        expected: dict[bytes, tuple[bytes, bytes]] = {}
         excluded = {catalog, *self._unlisted()}
-        for apex, zone_id in self._zones.enabled().items():
-            label = str(zone_id).encode()
-            if apex not in excluded:
-                expected[bytes((len(label),)) + label + members_suffix] = apex
-        removals = [
-            RecordUpdate(ChangeKind.DELETE_NAME, owner) for owner in sorted(members - expected.keys())
+        access = SecondaryAccess(self._zones)
+        for apex, info in self._zones.infos().items():
+            label = str(info.zone_id).encode()
+            if info.settings.enabled and apex not in excluded:
+                expected[_with_length(label) + members_suffix] = (apex, access.access_digest(info.settings))
+        updates = [
+            [RecordUpdate(ChangeKind.DELETE_NAME, owner)] for owner in sorted(members.keys() - expected)
         ]
-        additions = [
-            RecordUpdate(ChangeKind.ADD, owner, PTR, ZONE_TTL_DEFAULT_S, apex)
-            for owner, apex in expected.items()
-            if owner not in members
+        for owner, (apex, digest) in expected.items():
+            if changes := _entry_updates(owner, members.get(owner, {}), apex, digest):
+                updates.append(changes)
+        return updates
+
+
+def _entry_updates(owner: bytes, node: Node, apex: bytes, digest: bytes) -> list[RecordUpdate]:
+    updates = [] if PTR in node else [RecordUpdate(ChangeKind.ADD, owner, PTR, ZONE_TTL_DEFAULT_S, apex)]
+    marks = node[ACCESS_MARK].rdatas if ACCESS_MARK in node else ()
+    expected = (_with_length(b"private " + digest),) if digest else ()
+    if marks != expected:
+        if marks:
+            updates.append(RecordUpdate(ChangeKind.DELETE_RRSET, owner, ACCESS_MARK))
+        updates += [
+            RecordUpdate(ChangeKind.ADD, owner, ACCESS_MARK, ZONE_TTL_DEFAULT_S, mark) for mark in expected
         ]
-        return removals + additions
+    return updates
+
+
+def _with_length(text: bytes) -> bytes:
+    return bytes((len(text),)) + text

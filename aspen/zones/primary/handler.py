@@ -48,7 +48,6 @@ from aspen.dns.wire.message import (
     wants_expire,
 )
 from aspen.dns.wire.name import HEADER_BYTES, name_to_text
-from aspen.dns.wire.networks import packed_address
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.wire.tsig import KnownTsigKeys, TsigRejection
 from aspen.dns.zones.variant_name import ZoneName
@@ -56,6 +55,7 @@ from aspen.dns.zones.zone import seconds_until_expiry
 from aspen.errors import DnsWireError, ProposalError
 from aspen.state.ports import Consistency
 from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.secondary_access import SecondaryAccess
 from aspen.state.zones.tables import ZoneInfo
 from aspen.state.zones.view_reader import ViewReader
 from aspen.zones.edit.commit import ZoneChanges
@@ -205,7 +205,7 @@ class PrimaryHandler:
         if query.qtype in (AXFR, IXFR) and is_edns_supported:
             await self._handle_transfer(request, query, send)
             return
-        client = packed_address(request.client)
+        client = request.address
         subnet = unknown_client(client) if isinstance(request.client, ProxyPeer) else None
         reply = await self.answer_query(
             request.message, request.transport, client, subnet=subnet, key=request.key_name
@@ -257,7 +257,7 @@ class PrimaryHandler:
             raise DnsWireError("a NOTIFY must have the type SOA")
         zone = self._enabled_zone(query)
         outcome = Outcome(Rcode.NOERROR)
-        if zone is None:
+        if zone is None or not (self._exists_for(request, zone) or _is_from_primary(request, zone.primaries)):
             outcome = NOT_AUTHORITATIVE
         elif not zone.primaries:
             outcome = Outcome(Rcode.REFUSED, EDE_PROHIBITED, "this server is the primary")
@@ -278,6 +278,9 @@ class PrimaryHandler:
         zone = self._zones.info(query.name) if query.qclass == CLASS_IN else None
         return zone if zone is not None and zone.settings.enabled else None
 
+    def _exists_for(self, request: DnsRequest, zone: ZoneInfo) -> bool:
+        return zone.settings.exists_in((self._views.transfer_view(request.address, request.key_name),))
+
     def _may_have_newer_serial(self, apex: bytes, serial: int | None) -> bool:
         zone = self._zones.get(apex)
         return serial is None or zone is None or transfer.may_be_newer(serial, zone.serial)
@@ -296,14 +299,15 @@ class PrimaryHandler:
         try:
             serial = transfer.ixfr_serial(request.message, query) if query.qtype == IXFR else None
             failure = await self._transfer_failure(request, query)
-            client = packed_address(request.client)
+            client = request.address
             with self._views.transferring(query.name, client, request.key_name) as zone:
                 if zone is None or failure is not None:
                     await send(
                         (failure or NOT_AUTHORITATIVE).reply(request.message, query.question_end, query.edns)
                     )
                 else:
-                    await self._send_zone(request, query, zone, serial, send)
+                    copy = SecondaryAccess(self._zones).copy_for(zone, client, request.key_name)
+                    await self._send_zone(request, query, copy, serial, send)
         finally:
             self._transfer_slots.release()
 
@@ -342,14 +346,13 @@ class PrimaryHandler:
         """
         apex = query.name
         zone = self._enabled_zone(query)
-        if zone is None:
+        if zone is None or not self._exists_for(request, zone):
             return NOT_AUTHORITATIVE
         if apex in self._context().online.zones:
             return _SIGNED_ONLINE
         if zone.expired:
             return Outcome(Rcode.SERVFAIL, EDE_INVALID_DATA)
-        settings = self._zones.transfer_settings(apex)
-        if not request.is_allowed(settings.transfer_acl, settings.transfer_keys):
+        if not SecondaryAccess(self._zones).may_transfer(zone.settings, request.address, request.key_name):
             self._refusals.record("transfer_refused", zone=name_to_text(apex), client=request.client_text)
             return Outcome(Rcode.REFUSED, EDE_PROHIBITED)
         consistency = zone.settings.consistency

@@ -38,6 +38,7 @@ from aspen.errors import ConfigError, DnsWireError
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import ZoneSecondaryStatus
 from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.secondary_access import SecondaryAccess
 from aspen.zones.primary.request import read_rcode
 from aspen.zones.transaction.proposing import propose_zone
 
@@ -81,7 +82,7 @@ class Notifier:
 
     def notify_now(self, apex: bytes) -> None:
         """Send NOTIFY for a zone now, even if the zone hasn't changed or this node isn't the leader."""
-        for target in self._zones.notify_targets(apex):
+        for target in SecondaryAccess(self._zones).notify_targets(apex):
             self._start_notify(apex, target)
 
     async def _watch(self) -> None:
@@ -113,6 +114,7 @@ class Notifier:
         if change_counter == self._seen_change_counter:
             return
         self._seen_change_counter = change_counter
+        access = SecondaryAccess(self._zones)
         before = self._notified_zones
         self._notified_zones = {zone.apex: zone for zone in self._zones.notifying_zones()}
         for apex in before.keys() - self._notified_zones.keys():
@@ -123,7 +125,7 @@ class Notifier:
             if old is zone or old == zone:  # The identity check is only a shortcut.
                 continue  # The common case: the zone is unchanged.
             self._cancel(apex, set(old.targets) - set(zone.targets))
-            for target in zone.targets:
+            for target in access.notify_targets(apex):
                 if old.serial != zone.serial or target not in old.targets:
                     self._start_notify(apex, target)
 

@@ -8,12 +8,11 @@ from typing import Any, Final, NamedTuple
 import structlog
 
 from aspen import limits
+from aspen.base.networks import packed_address
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.wire.message import EDE_NOT_AUTHORITATIVE, OPCODE_MASK, Edns, Rcode, bare_reply, extended_error
-from aspen.dns.wire.name import name_to_text
-from aspen.dns.wire.networks import packed_address
 from aspen.dns.wire.tsig import TsigSigner
-from aspen.dns.zones.acl import stored_acl
+from aspen.dns.zones.acl import is_allowed
 
 log = structlog.get_logger("aspen.dns.updates")
 
@@ -83,10 +82,11 @@ class DnsRequest(NamedTuple):
 
     def is_allowed(self, acl: tuple[str, ...], keys: tuple[str, ...]) -> bool:
         """Return True if the message is signed with one of `keys`, or matches an entry of `acl`."""
-        signed_with = None if self.signer is None else name_to_text(self.signer.key.name)
-        if any(signed_with == key.lower().rstrip(".") + "." for key in keys):
-            return True
-        return stored_acl(acl).allows(packed_address(self.client), signed_with)
+        return is_allowed(acl, keys, self.address, self.key_name)
+
+    @property
+    def address(self) -> bytes:
+        return packed_address(self.client)
 
     @property
     def client_text(self) -> str:

@@ -44,7 +44,6 @@ from aspen.dns.wire.message import (
     uncompressed_rdata,
 )
 from aspen.dns.wire.name import HEADER_BYTES, name_to_text, read_name, relative_to
-from aspen.dns.wire.networks import packed_address
 from aspen.dns.zones.entry_checks import check_entry
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.update_rules import UpdatePolicy
@@ -249,6 +248,8 @@ class Updates:
         info = self._changes.zones.info(sections.apex) if sections.zclass == CLASS_IN else None
         if info is None or not info.settings.enabled:
             return NOT_AUTHORITATIVE
+        if not info.settings.exists_in((self._views.transfer_view(request.address, request.key_name),)):
+            return NOT_AUTHORITATIVE
         policy = policy_for(request, sections.apex, info.settings)
         if policy is None:
             self._refusals.record(
@@ -292,7 +293,7 @@ class Updates:
     async def _propose(self, request: DnsRequest, sections: UpdateSections, policy: UpdatePolicy) -> Outcome:
         command = parse_update(request.message, sections)
         try:
-            view = await self._select_view(request)
+            view = await self._select_view(request, sections.apex)
         except ProposalError as error:
             return _not_ready(error)
         name = ZoneName(sections.apex, view)
@@ -336,19 +337,25 @@ class Updates:
         log.info("zone_updated", zone=apex, client=client, serial=result.serial, status=result.status.value)
         return Outcome(Rcode(result.rcode), EDE_OTHER if result.reason else None, result.reason)
 
-    async def _select_view(self, request: DnsRequest) -> str:
+    async def _select_view(self, request: DnsRequest, apex: bytes) -> str:
         """Return the view that an update changes, or an empty string for the zone itself.
 
         The update creates the zone's variant if there is none, so its names never become public. For the same
         reason, a replica that lags must first learn whether the key has just been added to a view, which may
         be the cluster's first.
+
+        A zone that exists only in that view needs no variant.
         """
         proposer = self._changes.proposer
         try:
             await proposer.barrier(Consistency.LEADER)  # The leader's lease saves a round trip.
         except NotLeader:
             await proposer.barrier(Consistency.CONSISTENT)
-        return self._views.transfer_view(packed_address(request.client), request.key_name)
+        view = self._views.transfer_view(request.address, request.key_name)
+        info = self._changes.zones.info(apex)
+        if info is not None and info.settings.views == (view,) and info.variant(view) is None:
+            return ""
+        return view
 
 
 def _not_ready(error: ProposalError) -> Outcome:

@@ -8,6 +8,7 @@ from typing import Annotated, Any
 import msgspec
 
 from aspen import limits
+from aspen.base.networks import UNKNOWN_ADDRESS
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.answer.views import ViewTable
 from aspen.dns.server.connection_answers import MessageAnswers
@@ -16,7 +17,6 @@ from aspen.dns.server.forward import needs_deferring
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.message import FLAG_QR, FLAGS_OFFSET, OPCODE_MASK, parse_query
 from aspen.dns.wire.name import HEADER_BYTES, ROOT, name_to_text
-from aspen.dns.wire.networks import UNKNOWN_ADDRESS
 from aspen.dns.zones.views import ViewDefinition, parse_address
 from aspen.errors import DnsWireError, HttpError, InputError
 from aspen.http.dns.doh import build_query_from_parameters, decode_dns_parameter, response_to_json

@@ -10,11 +10,12 @@ import structlog
 from msgspec.structs import replace
 
 from aspen import limits
-from aspen.dns.wire.name import name_from_text
+from aspen.base.networks import is_negated
+from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.variant_name import ZoneName, check_view_name
 from aspen.dns.zones.views import ViewDefinition, check_totals, normalize_view
 from aspen.errors import InputError, ViewError, with_advice
-from aspen.state.level import LEVELS
+from aspen.state.level import LEVELS, NEGATED_NETWORKS_LEVEL
 from aspen.state.ports import Consistency, Proposer, propose_setting
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import ZoneLayers
@@ -105,6 +106,8 @@ class ViewAdmin:
                 edited = {name: normalize_view(view) for name, view in edit(before).items()}
                 after = before | edited
                 self._check(edited, after)
+                if any(is_negated(text) for view in edited.values() for text in view.networks):
+                    await self._proposer.require_level(NEGATED_NETWORKS_LEVEL, "supports negated networks")
                 changed = {name: view for name, view in edited.items() if view != before.get(name)}
                 if not changed or await self._swap(stored, changed):
                     return before, after
@@ -135,6 +138,9 @@ class ViewAdmin:
                 if len(apexes) > 1:
                     reason += f" and {len(apexes) - 1} more"
                 raise ViewError.InUse(reason)
+            if apexes := self._zones.limited_to(name):
+                zone = name_to_text(apexes[0])
+                raise ViewError.InUse(f"the view {name} is in use: first delete {zone} or change its views")
             await propose_setting(self._proposer, VIEW_DEFINITIONS.delete(name))
             log.info("view_deleted", view=name)
 

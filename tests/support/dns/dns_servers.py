@@ -16,6 +16,7 @@ import dns.message
 import dns.rcode
 import msgspec
 
+from aspen.base.networks import UNKNOWN_ADDRESS
 from aspen.base.z32 import encode_key
 from aspen.dns.answer.cluster_records import MemberRecords, PublishedNode
 from aspen.dns.answer.lookup import AnswerContext, DnsSettings
@@ -29,7 +30,6 @@ from aspen.dns.server.sockets import bind_udp
 from aspen.dns.server.udp import UdpWorkers
 from aspen.dns.server.udp_answers import UdpAnswers, WorkerMetric
 from aspen.dns.server.worker import WorkerOptions
-from aspen.dns.wire.networks import UNKNOWN_ADDRESS
 from aspen.state.apply import ApplyContext
 from aspen.state.kv.reader import LmdbKvSource
 from aspen.state.packets.commands import PacketPut

@@ -22,3 +22,14 @@ def self_rules(log: Log) -> None:
     settings = ZoneSettings(update_self=("* A,AAAA",), update_selfsub=("*.hosts.example",))
     log.apply(zones.ZoneCreate(n(ZONE), settings, tuple(basics(ZONE))))
     log.apply(zones.ZoneConfigure(n(ZONE), ZoneSettings()))
+
+
+@golden
+def private_zones(log: Log) -> None:
+    author = zones.Author("a test", zones.ChangeChannel.PYTHON)
+    private = ZoneSettings(views=("internal", "lab"))
+    negated = ZoneSettings(query_acl=("10.0.0.0/8", "!10.9.0.0/16"), transfer_acl=("!10.0.0.1#key",))
+    log.apply(zones.ZoneCreate(n(ZONE), private, tuple(basics(ZONE))))
+    log.apply(zones.ZoneAttributed(zones.ZoneDelete(n(ZONE)), author))
+    log.apply(zones.ZoneRestore(n(ZONE), 1))
+    log.apply(zones.ZoneReconfigure(n(ZONE), negated, expected=private))

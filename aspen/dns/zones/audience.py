@@ -1,0 +1,81 @@
+"""The *audience* of a zone or variant: the clients that may see it.
+
+Three things narrow an audience: the zone's `views`, its `query_acl`, and the view of a variant. Whatever
+copies data from one place to another asks one question, whether everyone who sees the destination also sees
+the source::
+
+    if not audience(views, source.settings).includes(audience(views, destination.settings)):
+        ...  # The copy would publish private data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import reduce
+from typing import Final, NamedTuple
+
+from aspen.base.networks import EVERY_ADDRESS, NO_ADDRESS, Networks, networks
+from aspen.dns.zones.acl import is_allowed
+from aspen.dns.zones.views import ViewDefinition
+from aspen.dns.zones.zone import ZoneReader, ZoneSettings
+
+
+class Audience(NamedTuple):
+    addresses: Networks
+    """The clients that see the data because of their address."""
+    views: frozenset[str] | None
+    """The views whose keys and secondaries see the data, or None if it isn't limited to views."""
+    acl: Networks
+    """The addresses that the query ACL admits. It applies to those keys and secondaries too."""
+
+    @property
+    def is_public(self) -> bool:
+        return self.views is None and self.acl.admits_everybody
+
+    def includes(self, other: Audience) -> bool:
+        """Return True if every client in `other` is also in this audience."""
+        if self.is_public:
+            return True
+        if other.is_public or not self.addresses.includes(other.addresses):
+            return False
+        if not other.views:
+            return True
+        return (self.views is None or self.views >= other.views) and self.acl.includes(other.acl)
+
+    def has_secondary(self, address: bytes, views: tuple[str, ...]) -> bool:
+        """Return True if the audience has a server whose transfers use `views`."""
+        return address in self.acl and (self.views is None or not self.views.isdisjoint(views))
+
+
+EVERYONE: Final = Audience(EVERY_ADDRESS, None, EVERY_ADDRESS)
+
+
+def audience(definitions: Mapping[str, ViewDefinition], settings: ZoneSettings, view: str = "") -> Audience:
+    """Return the audience of a zone, or of its variant for `view`."""
+    acl = networks(settings.query_acl) if settings.query_acl else EVERY_ADDRESS
+    result = Audience(acl, None, acl)
+    if settings.views:
+        result = _within_views(result, definitions, settings.views)
+    if view:
+        result = _within_views(result, definitions, (view,))
+    return result
+
+
+def _within_views(
+    wider: Audience, definitions: Mapping[str, ViewDefinition], names: tuple[str, ...]
+) -> Audience:
+    views = {name: definitions[name] for name in names if name in definitions}
+    addresses = reduce(Networks.union, (networks(view.networks) for view in views.values()), NO_ADDRESS)
+    selectable = frozenset(name for name, view in views.items() if view.keys or view.secondaries)
+    if wider.views is not None:
+        selectable &= wider.views
+    return Audience(wider.addresses.intersection(addresses), selectable, wider.acl)
+
+
+def may_query(zone: ZoneReader, client: bytes, key: bytes) -> bool:
+    """Return True if a zone answers a client for which it exists. `key` is empty for an unsigned query."""
+    settings = zone.settings
+    if settings.query_acl:
+        return client in networks(settings.query_acl)
+    # A catalog lists the cluster's zones, so it answers only those who may transfer it (RFC 9432 §6).
+    return not zone.is_catalog or is_allowed(settings.transfer_acl, settings.transfer_keys, client, key)
