@@ -78,6 +78,7 @@ nav:
           - Roll over DNSSEC keys: how-to/key-rollover.md
           - Fail over with health checks: how-to/failover.md
           - Serve split-horizon DNS: how-to/split-horizon.md
+          - Keep a zone private: how-to/private-zones.md
           - Run as a hidden primary: how-to/hidden-primary.md
           - Serve secondary zones: how-to/secondary-zones.md
           - Accept dynamic updates: how-to/dynamic-updates.md

@@ -39,7 +39,7 @@ class ViewClient:
             return await self._admin.change(name, lambda old: msgspec.structs.replace(old, **given))
 
     async def delete_view(self, name: str) -> None:
-        """Delete a view that no zone has a variant for."""
+        """Delete a view that nothing uses."""
         with acting_as(THIS_PROCESS):
             await self._admin.delete(name)
 

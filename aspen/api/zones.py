@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, AsyncIterator, Iterable
+from collections.abc import AsyncIterable, AsyncIterator, Iterable, Sequence
 from itertools import chain
 from typing import Any, Protocol
 
@@ -209,15 +209,21 @@ class ZoneClient:
         replace: bool = True,
         drop_dnssec: bool = False,
         presigned: bool = False,
+        views: Sequence[str] = (),
     ) -> ImportResult:
         """Atomically replace a zone's contents with a zone file, given as bytes or as a stream of chunks.
 
         For a signed zone file, set `drop_dnssec` to discard its signatures, or `presigned` to verify and
-        serve them.
+        serve them. With `views`, the zone exists only in those views.
         """
         chunks = _split_into_chunks(master_file) if isinstance(master_file, bytes) else master_file
         return await self._editor.import_zone(
-            zone_name_from_text(name), chunks, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
+            zone_name_from_text(name),
+            chunks,
+            replace=replace,
+            drop_dnssec=drop_dnssec,
+            presigned=presigned,
+            views=views,
         )
 
     async def export_zone(self, name: str, consistency: Consistency = Consistency.CONSISTENT) -> str:

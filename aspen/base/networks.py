@@ -48,7 +48,9 @@ class Entry:
                 f"{text!r} is not a valid IP address or network, such as 192.0.2.0/24"
             ) from None
         self.network: ipaddress.IPv4Network | ipaddress.IPv6Network = network
-        self.first = position(network.network_address.packed)
+        address = network.network_address.packed
+        # An IPv4-mapped network admits nobody, but its negation must not fail open.
+        self.first = position(unmapped(address) if self.is_negated else address)
         self.end: int = self.first + network.num_addresses
         """The first position after the network."""
 

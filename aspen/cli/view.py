@@ -27,7 +27,9 @@ def set_view(
     name: Name,
     networks: Annotated[
         list[str] | None,
-        option("--network NET", "Clients in this network get the view's answers. Repeatable."),
+        option(
+            "--network NET", "Clients in this network get the view's answers; !NET excludes one. Repeatable."
+        ),
     ] = None,
     keys: Annotated[
         list[str] | None,
@@ -69,6 +71,8 @@ def show(nodes: Nodes, name: Name) -> None:
     view = nodes.call_zones(lambda zones: zones.view(name))
     variants = ", ".join(with_view(zone, view["name"]) for zone in view["zones"])
     rows = [*_client_lists(view).items(), ("variants", variants or "–")]
+    if private_zones := view.get("private_zones"):
+        rows.append(("private zones", ", ".join(private_zones)))
     nodes.show(view, lambda: print_table(view["name"], ("setting", "value"), rows))
 
 

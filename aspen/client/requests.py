@@ -78,6 +78,7 @@ class RecordChanges(TypedDict):
 class Primaries(TypedDict):
     primaries: Sequence[str]
     replace: NotRequired[bool]
+    settings: NotRequired[Mapping[str, Any]]
 
 
 class CatalogPrimaries(TypedDict):

@@ -402,6 +402,7 @@ class ViewDetails(TypedDict):
     keys: list[str]
     secondaries: list[str]
     zones: list[str]
+    private_zones: list[str]
 
 
 class ViewList(TypedDict):
@@ -414,6 +415,7 @@ class ViewStored(TypedDict):
     keys: list[str]
     secondaries: list[str]
     zones: list[str]
+    private_zones: list[str]
     created: bool
     warnings: list[str]
 

@@ -279,10 +279,12 @@ class NodeZones:
         drop_dnssec: bool = False,
         presigned: bool = False,
         disabled: bool = False,
+        views: Sequence[str] = (),
     ) -> responses.ZoneImported:
         """Import a zone file, which `pieces` yields in chunks.
 
-        With `disabled` and `replace=False`, the new zone isn't served until `configure` enables it.
+        With `disabled` and `replace=False`, the new zone isn't served until `configure` enables it. With
+        `views`, the zone exists only in those views.
 
         There is no overall timeout. Instead, this raises `ClientOutcomeUnknown` if the import stalls, meaning
         that no more bytes are uploaded and no more records are stored. If `pieces` raises an exception, the
@@ -302,7 +304,12 @@ class NodeZones:
                 raise
 
         query = build_query(
-            zones.IMPORT, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, disabled=disabled
+            zones.IMPORT,
+            replace=replace,
+            drop_dnssec=drop_dnssec,
+            presigned=presigned,
+            disabled=disabled,
+            views=",".join(views) or None,
         )
         try:
             return await self._import(zones.IMPORT, zone, query, counted_chunks(), lambda: bytes_sent)
@@ -319,22 +326,35 @@ class NodeZones:
         replace: bool = True,
         drop_dnssec: bool = False,
         presigned: bool = False,
+        views: Sequence[str] = (),
     ) -> responses.ZoneImported:
         """Import a zone once by zone transfer from `primary`, given as `ADDRESS[:PORT][#TSIG_KEY]`."""
         query = build_query(
-            zones.IMPORT, replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, from_=primary
+            zones.IMPORT,
+            replace=replace,
+            drop_dnssec=drop_dnssec,
+            presigned=presigned,
+            from_=primary,
+            views=",".join(views) or None,
         )
         return await self._import(zones.IMPORT, zone, query, None, _nothing_uploaded)
 
     async def make_secondary(
-        self, zone: str, primaries: Iterable[str], *, replace: bool = False
+        self,
+        zone: str,
+        primaries: Iterable[str],
+        *,
+        replace: bool = False,
+        settings: Mapping[str, Any] | None = None,
     ) -> responses.ZoneDetails:
         """Make the zone a secondary zone of the given primaries, or change its primaries.
 
         For a new secondary zone, this returns after the first zone transfer. Set `replace` to allow replacing
-        an existing primary zone.
+        an existing primary zone. `settings`, such as `views`, apply before any transferred record is served.
         """
         body: requests.Primaries = {"primaries": list(primaries), "replace": replace}
+        if settings:  # Older nodes don't know the field.
+            body["settings"] = settings
         return await self._import(
             zones.MAKE_SECONDARY, zone, {}, msgspec.json.encode(body), _nothing_uploaded
         )

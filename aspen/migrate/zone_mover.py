@@ -262,7 +262,7 @@ class ZoneMover:
             await self._import(self._zones, serial)
         self._details = await self._zones.show(self._name)
 
-    async def _import(self, zones: NodeZones, serial: int, **options: bool) -> None:
+    async def _import(self, zones: NodeZones, serial: int, **options: Any) -> None:
         chunks = _chunks(self._zone.zone_file(serial))
         result = await zones.import_zone(self._name, chunks, presigned=self._zone.presigned, **options)
         for warning in map(_format_remark, result.get("warnings", ())):

@@ -188,6 +188,7 @@ IMPORT: Final = _zone_or_variant(
         Parameter("replace", "Replace the zone if it already exists.", bool, default=True),
         Parameter("drop_dnssec", "Omit DNSSEC keys and signatures.", bool, default=False),
         Parameter("presigned", "Verify the zone's existing signatures and serve them.", bool, default=False),
+        Parameter("views", "Make the zone exist only in these views, which are separated by commas."),
         Parameter(
             "disabled",
             "Create the zone disabled, so that it can be configured and signed before it is served. This "

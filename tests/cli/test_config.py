@@ -237,6 +237,8 @@ INVALID = {
     'peers = ["2@short"]': "peers: '2@short': a z-base-32 key has 52 characters, not 5",
     'peers = ["2@KEY@host"]': "peers: 'host' is not host:port (or [v6]:port)",
     'peers = ["2@KEY", "2@KEY2"]': "peers: node 2 is listed with two different endpoint IDs",
+    'trusted_proxies = ["!10.0.0.1"]': "trusted_proxies has only negated networks",
+    'proxy_from = ["!10.0.0.1"]': "proxy_from has only negated networks",
     'trusted_proxies = ["10.0.0.1/8"]': "trusted_proxies: 10.0.0.1/8 has host bits set",
     '[iroh]\nsecret_key = "abcd"': "iroh.secret_key must be 64 hexadecimal digits",
     "[iroh]\nenable_pkarr = true\npkarr_republish_delay_secs = 0": "iroh.pkarr_republish_delay_secs must be greater than 0",

@@ -62,6 +62,27 @@ def test_guide_commands_succeed(request, empty_node):
         sh(line.removeprefix("aspen "))
 
 
+def test_private_zone_guide_commands_succeed(request, empty_node):
+    (blocks,) = blocks_for(request).values()
+    for line in "".join(blocks).splitlines():
+        sh(line.removeprefix("aspen "))
+    assert "10.20.0.80" in sh("dig shop.example.net --as 10.0.0.7")
+    assert "only in internal and lab" in sh("zone list")
+    assert "private zones\toffice.lan." in sh("view show lab")
+    sh("view delete lab", code=1, says="first delete office.lan. or change its views")
+    assert "views" not in sh("zone configure office.lan --view ''")
+    assert "10.20.0.9" in sh("dig payroll.office.lan --as 10.9.0.7")
+
+
+def test_import_into_a_view_keeps_the_other_settings(variant):
+    sh("zone configure example.com --default-ttl 77")
+    sh("zone import example.com public.zone --view nowhere", code=1, says="there is no view nowhere")
+    sh("zone import example.com public.zone --view Internal")
+    sh("zone import example.com public.zone")
+    settings = json.loads(sh("zone show example.com --json"))["settings"]
+    assert (settings["views"], settings["default_ttl_s"]) == (["internal"], 77)
+
+
 def test_view_set_keeps_the_lists_that_are_not_given(variant):
     sh("zone key add inside")
     assert sh("view set internal --key inside", says="transfer it anew") == (

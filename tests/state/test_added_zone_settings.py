@@ -29,6 +29,15 @@ async def test_self_rules_need_their_feature_level(mixed, setting):
         await mixed.zones.configure("example.com", **{setting: ["* A"]})
 
 
+async def test_private_zones_and_negated_networks_need_their_feature_level(mixed):
+    await lower_level(mixed, 7)
+    for settings in ({"views": ["internal"]}, {"query_acl": ["!10.0.0.1"]}, {"update_acl": ["!10.0.0.1#k"]}):
+        with pytest.raises(LevelTooLow, match="needs feature level 8"):
+            await mixed.zones.configure("example.com", **settings)
+    answer = await mixed.send("PUT", "/v1/views/internal", {"networks": ["10.0.0.0/8", "!10.0.0.1"]})
+    assert "supports negated networks" in answer.json["reason"]
+
+
 async def test_default_needs_no_feature_level(mixed):
     settings = await mixed.zones.configure("example.com", rotate_addresses=False, default_ttl_s=60)
     assert settings.rotate_addresses is False

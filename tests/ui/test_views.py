@@ -77,3 +77,29 @@ def test_variant_is_edited_in_one_table(page, ui_node):
     visit(page, "search?q=10.0.0.5")
     page.get_by_role("row").filter(has_text=variant).get_by_role("link").click()
     expect(page.get_by_role("heading", level=1)).to_have_text(variant)
+
+
+def test_private_zone_is_created_and_made_public(page, ui_node):
+    width = page.viewport_size["width"]
+    name = f"private{width}.example"
+    view = f"staff{width}"
+    create_view(page, view, f"172.16.{width % 256}.0/24 !172.16.{width % 256}.9")
+
+    visit(page, "zones/new")
+    page.get_by_label("Domain name or network").fill(name)
+    page.get_by_label("Name servers").fill("ns1.example.net, ns2.example.net")
+    page.get_by_label("Exists only in these views").fill(view)
+    expect(button(page, f"Create {name}")).to_be_visible()
+    look(page, "private-new")
+    button(page, f"Create {name}").click()
+    shows(page, f"only in {view}")
+    assert not ui_node.dig(name, "SOA").answer
+
+    visit(page, "zones/views")
+    look(page, "private-views")
+    link(page, name).click()
+    link(page, "Settings").click()
+    page.get_by_label("Exists only in these views").fill("")
+    look(page, "private-settings")
+    save(page, "1 change")
+    assert ui_node.dig(name, "SOA").answer

@@ -392,6 +392,8 @@ def _row(zone: responses.ZoneDetails) -> tuple[str, str, str, str]:
     notes = []
     if not zone["settings"]["enabled"]:
         notes.append("disabled")
+    if views := zone["settings"].get("views"):
+        notes.append(f"only in {' and '.join(views)}")
     if zone.get("signed"):
         notes.append("signed")
     if accepts_unsigned_updates(zone):
@@ -447,7 +449,7 @@ def _print_zone(zone: responses.ZoneDetails, output: Output, heading: str = "") 
     elif "variants" in zone:
         rows.append(("variants", ", ".join(zone["variants"])))
     for name, value in zone["settings"].items():
-        if name == "powerdns_metadata" and not value:
+        if name in ("powerdns_metadata", "views") and not value:
             continue
         rows.append((name, _format_setting(value)))
     print_table(None if heading else zone["name"], ("setting", "value"), rows)

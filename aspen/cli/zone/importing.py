@@ -20,7 +20,7 @@ from aspen.cli.failures import Exit
 from aspen.cli.findings import format_diagnostic, lint_after_change, mistakes_of, print_warnings
 from aspen.cli.table import pluralize
 from aspen.cli.zone.includes import IncludeExpander
-from aspen.cli.zone.options import Name
+from aspen.cli.zone.options import Name, OnlyInViews
 from aspen.cli.zone.variants import IMPORT_SCOPES
 from aspen.errors import ClientError, InputError
 from aspen.limits import CLIENT_PROGRESS_MS, ZONE_AUTO_CHECK_RECORDS
@@ -74,6 +74,7 @@ def import_zone(
         bool,
         option("--presigned", "Verify the existing signatures and serve the zone with them."),
     ] = False,
+    views: OnlyInViews = None,
 ) -> None:
     """Import a zone from a zone file or by zone transfer. The import is atomic.
 
@@ -83,7 +84,12 @@ def import_zone(
     For ZONE..VIEW, a file with an SOA record is the whole view, and a file without one lists only what
     differs from the zone.
     """
-    options = {"replace": replace is not False, "drop_dnssec": drop_dnssec, "presigned": presigned}
+    options: dict[str, Any] = {
+        "replace": replace is not False,
+        "drop_dnssec": drop_dnssec,
+        "presigned": presigned,
+        "views": views or (),
+    }
     if source is not None and file is None:
         with reporting_rejection(nodes):
             result = _import_with_confirmation(

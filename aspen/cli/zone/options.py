@@ -5,11 +5,15 @@ from __future__ import annotations
 from typing import Annotated, Any, Literal
 
 from aspen.cli.command import Options, argument, option
-from aspen.cli.names import rule_argument, ttl_argument, zone_argument
+from aspen.cli.names import rule_argument, ttl_argument, view_argument, zone_argument
 
 Name = Annotated[str, argument("ZONE", "Name of the zone, such as example.com.", parser=zone_argument)]
 Networks = list[str] | None
 Keys = list[str] | None
+OnlyInViews = Annotated[
+    list[str] | None,
+    option("--view VIEW", "Make the zone exist only in this view. Repeatable.", parser=view_argument),
+]
 
 
 class ZoneSettings(Options):
@@ -33,7 +37,10 @@ class ZoneSettings(Options):
         ] = None,
         view: Annotated[
             list[str] | None,
-            option("VIEW", "Views in which the zone exists. By default, or with '', it exists for everyone."),
+            option(
+                "--view VIEW",
+                "Views in which the zone exists. By default, or with '', it exists for everyone.",
+            ),
         ] = None,
         query_acl: Annotated[
             Networks,

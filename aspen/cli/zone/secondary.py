@@ -11,7 +11,7 @@ from aspen.cli.command import option
 from aspen.cli.common import Nodes
 from aspen.cli.dry_run import DryRunNodes
 from aspen.cli.zone.importing import reporting_rejection, with_progress
-from aspen.cli.zone.options import Name
+from aspen.cli.zone.options import Name, OnlyInViews
 from aspen.errors import InputError
 
 if TYPE_CHECKING:
@@ -32,6 +32,7 @@ def secondary(
     replace: Annotated[
         bool, option("--replace", "Replace an existing primary zone. Its records are lost.")
     ] = False,
+    views: OnlyInViews = None,
 ) -> None:
     """Serve a zone as a secondary of other servers.
 
@@ -39,9 +40,12 @@ def secondary(
     the zone is already a secondary zone, the command replaces its primaries. To replace its records too, run
     `aspen zone retransfer` afterwards.
     """
+    settings = {"views": views} if views else None
     with reporting_rejection(nodes):
         result = nodes.call_zones_async(
-            lambda zones: with_progress(zones, name, zones.make_secondary(name, primary, replace=replace))
+            lambda zones: with_progress(
+                zones, name, zones.make_secondary(name, primary, replace=replace, settings=settings)
+            )
         )
     nodes.show(result, f"{result['name']} is a secondary of {', '.join(primary)}, serial {result['serial']}")
     status = result.get("follows")

@@ -30,6 +30,7 @@ import * as registrar from "./registrar.js";
 import { fullName } from "./views/names.js";
 import * as views from "./views/page.js";
 import { VIEWS_PAGE } from "./views/picker.js";
+import { privateBadge } from "./views/private.js";
 import { asciiAside, formatRelativeTime, openUpdatesBadge } from "./wording.js";
 import * as zone from "./zone.js";
 
@@ -102,7 +103,7 @@ function zoneTable(zones, queries, order) {
       asciiAside(item.name),
       variantLinks(item),
     ],
-    [badge(...status(item)), " ", openUpdatesBadge(item)],
+    [badge(...status(item)), " ", privateBadge(item), " ", openUpdatesBadge(item)],
     item.signed ? "signed" : h("span", { class: "quiet" }, "unsigned"),
     formatCount(item.records),
     ...(queries.size ? [formatCount(queries.get(item.name) ?? 0)] : []),

@@ -7,12 +7,13 @@ import { field, fieldError, form, input, labelledCheck } from "../form.js";
 import { stripDot } from "../format.js";
 import { mayWrite } from "../rights.js";
 import { fromCatalog } from "./catalog.js";
-import { addressType, withoutPort, zonePage } from "./hosts.js";
+import { addressType, splitList, withoutPort, zonePage } from "./hosts.js";
 import { loadFormDraft, saveFormDraft } from "./kept.js";
 import { parseZone } from "./parse.js";
 import { guidedSetup } from "./questions.js";
 import { ImportPreview, readZoneFile } from "./review.js";
 import { transferKey } from "./tsig.js";
+import { viewsField } from "./views/private.js";
 
 const SOURCES = [
   ["Guided setup", "#/zones/new", guidedSetup],
@@ -42,11 +43,12 @@ function importForm(fields, source, go) {
   const review = new ImportPreview(label);
   const formElement = form(fields, submit, async () => {
     if (!review.result) return review.preview(await source());
+    const isPrivate = "views" in review.source.query;
     const created = await review.run();
     const name = created.zone ?? created.name;
     saveFormDraft("new-copy");
     notify(`Created ${stripDot(name)}.`);
-    return go(zonePage(name, created.secondary ? "" : "/registrar?imported"));
+    return go(zonePage(name, created.secondary || isPrivate ? "" : "/registrar?imported"));
   });
   const clear = () => review.clear(note("The records appear here before the zone is created."));
   formElement.addEventListener("input", clear);
@@ -62,14 +64,25 @@ async function guessDomain(file) {
   return match?.[1] ?? (fromFileName.includes(".") ? stripDot(fromFileName) : "");
 }
 
-function fromFile({ go }) {
+/** Return the query parameters of an import that creates a zone. */
+function importQuery(viewsControl) {
+  const views = splitList(viewsControl.value);
+  return views.length ? { replace: false, views: views.join(",") } : { replace: false };
+}
+
+async function fromFile({ go, signal }) {
   const file = input({ type: "file", required: true });
   const domain = input({ required: true });
+  const views = input({ class: "mono" });
   const hint = "A zone file in BIND format. Most DNS providers can export one.";
-  const fields = [field("Zone file", file, hint), field("Domain name", domain)];
+  const fields = [
+    field("Zone file", file, hint),
+    field("Domain name", domain),
+    await viewsField(views, signal),
+  ];
   const source = async () => {
     const body = await readZoneFile(file.files[0]);
-    return { zone: await parseZone(domain.value, domain), part: "/import", query: { replace: false }, body };
+    return { zone: await parseZone(domain.value, domain), part: "/import", query: importQuery(views), body };
   };
   let guess = "";
   file.addEventListener("change", async () => {
@@ -81,10 +94,11 @@ function fromFile({ go }) {
   return importForm(fields, source, go);
 }
 
-function fromServer({ go }) {
+async function fromServer({ go, signal }) {
   const draft = loadFormDraft("new-copy");
   const domain = input({ required: true, value: draft.domain });
   const server = input({ class: "mono", required: true, value: draft.server });
+  const views = input({ class: "mono", value: draft.views });
   const key = transferKey();
   const importOnce = input({ type: "radio", name: "zone-type", checked: true });
   const asSecondary = input({ type: "radio", name: "zone-type" });
@@ -96,19 +110,22 @@ function fromServer({ go }) {
     field("Domain name", domain),
     field("Server address", server, "For example, 192.0.2.9 or 192.0.2.9:5300."),
     h("fieldset", { "aria-label": "Zone type" }, modes),
+    await viewsField(views, signal),
     key.element,
   ];
-  for (const item of [domain, server])
+  for (const item of [domain, server, views])
     item.addEventListener("input", () =>
-      saveFormDraft("new-copy", { domain: domain.value, server: server.value }),
+      saveFormDraft("new-copy", { domain: domain.value, server: server.value, views: views.value }),
     );
   const source = async () => {
     const zone = await parseZone(domain.value, domain);
     const address = server.value.trim();
     if (!addressType(withoutPort(address))) throw fieldError(server, "Enter an IP address, not a host name.");
     const [from] = await key.primaries([address]);
-    if (asSecondary.checked) return { zone, part: "/primaries", query: {}, body: { primaries: [from] } };
-    return { zone, part: "/import", query: { replace: false, from } };
+    if (!asSecondary.checked) return { zone, part: "/import", query: { ...importQuery(views), from } };
+    // The zone may be a secondary zone already, and an empty list would then make it public.
+    const settings = splitList(views.value).length ? { views: splitList(views.value) } : {};
+    return { zone, part: "/primaries", query: {}, body: { primaries: [from], settings } };
   };
   return importForm(fields, source, go);
 }

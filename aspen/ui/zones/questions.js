@@ -13,6 +13,7 @@ import { parseInput } from "./parse.js";
 import { findingText, warningList } from "./records/findings.js";
 import { relativeName, toUnicode } from "./records/names.js";
 import { sign as signZone } from "./signing.js";
+import { viewsField } from "./views/private.js";
 
 const TTL_S = 3_600;
 const COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"]];
@@ -116,10 +117,10 @@ function planRecords(zone, { web, mail, servers }, readings, addresses) {
 }
 
 /** Return the body of the request that creates the first zone of a plan. */
-function newZone({ zones: [{ name }], records }) {
+function newZone({ zones: [{ name }], records, views }) {
   const nameservers = records.filter(([, type]) => type === "NS").map(([, , host]) => host);
   const sets = records.map(([owner, type, value]) => ({ name: owner, type, ttl: TTL_S, data: [value] }));
-  return { name, nameservers, records: sets.filter(({ type }) => type !== "NS") };
+  return { name, nameservers, records: sets.filter(({ type }) => type !== "NS"), settings: { views } };
 }
 
 /** Return what the zone check would find in the new zone. Any error is reported when it is created. */
@@ -129,7 +130,7 @@ async function findings(plan, signal) {
   return (result?.check.findings ?? []).map((finding) => findingText(plan.zones[0], finding));
 }
 
-function previewOf({ zones, records, warnings }, isNamed, hasMail) {
+function previewOf({ zones, records, views, warnings }, isNamed, hasMail) {
   const privateAddress = records.find(([, type, value]) => type.startsWith("A") && isPrivate(value))?.[2];
   const zoneRows = zones.map(({ name, network }) => [stripDot(name), network]);
   return [
@@ -137,6 +138,7 @@ function previewOf({ zones, records, warnings }, isNamed, hasMail) {
     zones[0].network && table("Reverse zones", ZONE_COLUMNS, zoneRows),
     table("Records of the new zone", COLUMNS, records),
     isNamed &&
+      !views.length &&
       privateAddress &&
       note(badge("warn", `${privateAddress} is a private address and is not reachable from the internet.`)),
     warningList(warnings.map((text) => [text])),
@@ -155,6 +157,7 @@ export async function guidedSetup({ signal, go, zones: allZones, query }) {
     web: text("web"),
     mail: text("mail"),
     servers: text("servers", defaults.names.join(", ")),
+    views: text("views"),
   };
   const sign = input({ type: "checkbox", checked: draft.sign ?? true });
   const preview = h("div");
@@ -189,7 +192,8 @@ export async function guidedSetup({ signal, go, zones: allZones, query }) {
       return splitList(controls[host].value);
     };
     const readings = await readHosts(zone.name, Object.values(answers).flat(), signal);
-    const plan = { zones, suggested, answers, ...planRecords(zone, answers, readings, addresses) };
+    const views = entered("views");
+    const plan = { zones, views, suggested, answers, ...planRecords(zone, answers, readings, addresses) };
     return { ...plan, warnings: plan.errors.length ? [] : await findings(plan, signal) };
   };
   const hostField = (host) => {
@@ -224,7 +228,8 @@ export async function guidedSetup({ signal, go, zones: allZones, query }) {
   const createZones = async (plan) => {
     const request = newZone(plan);
     if (plan.zones.length === 1) return [await send("POST", "/v1/zones", request)];
-    const body = { network: controls.domain.value.trim(), nameservers: request.nameservers };
+    const { nameservers, settings } = request;
+    const body = { network: controls.domain.value.trim(), nameservers, settings };
     return (await send("POST", "/v1/reverse-zones", body)).created;
   };
   const rethrowAtDomain = (error) => {
@@ -248,13 +253,14 @@ export async function guidedSetup({ signal, go, zones: allZones, query }) {
       await signZone(zone).catch(warn);
     }
     const list = `#/zones?q=${encodeURIComponent(controls.domain.value.trim())}`;
-    go(plan.zones.length > 1 ? list : zonePage(created[0].name, "/registrar"));
+    go(plan.zones.length > 1 ? list : zonePage(created[0].name, plan.views.length ? "" : "/registrar"));
   };
   const fields = [
     field("Domain name or network", controls.domain, HINTS.domain),
     siteFields,
     field("Name servers", controls.servers, serversHint),
     hostFields,
+    await viewsField(controls.views, signal),
     labelledCheck("Enable DNSSEC", sign),
   ];
   const formElement = form(fields, create, run);

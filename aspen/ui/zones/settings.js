@@ -10,11 +10,13 @@ import { catalogSection } from "./catalog.js";
 import { splitList, zoneRoute } from "./hosts.js";
 import { loadFormDraft, saveFormDraft } from "./kept.js";
 import { secondariesSection, updateSettings } from "./secondaries.js";
+import { VIEWS_HINT, VIEWS_LABEL } from "./views/private.js";
 import { callout, findingSentence, formatRelativeTime } from "./wording.js";
 
 const ROTATION_HINT = "Varies the order of a name’s A and AAAA records, to spread clients over them.";
 /** The options of the settings that are drop-down lists. */
 const CHOICES = { consistency: ["stale", "leader", "consistent"], rotate_addresses: ["off", "on"] };
+const QUERY_HINT = "Comma-separated networks, such as 10.0.0.0/8. !10.9.0.0/16 excludes a network.";
 const NETWORK_HINT = "192.0.2.0/24 allows a network without a key. 192.0.2.0/24#KEY also requires that key.";
 const KEY_HINT = "TSIG key names. These keys are accepted from any address.";
 const SELF_HINT = "Key names with optional types, separated by semicolons. “* A,AAAA” matches every key.";
@@ -29,7 +31,8 @@ const SETTINGS = {
   default_ttl_s: ["Default TTL (seconds)"],
   consistency: ["Read consistency", "“stale” is fastest but may lag briefly. The others contact the leader."],
   rotate_addresses: ["Rotate addresses", ROTATION_HINT],
-  query_acl: ["Allow queries from", "Comma-separated networks, such as 192.0.2.0/24.", "anywhere"],
+  views: [VIEWS_LABEL, VIEWS_HINT, "no restriction"],
+  query_acl: ["Allow queries from", QUERY_HINT, "anywhere"],
   transfer_acl: ["Allow transfers from", NETWORK_HINT, "none"],
   transfer_keys: ["TSIG keys for transfers", KEY_HINT, "none"],
   update_acl: ["Allow dynamic updates from", NETWORK_HINT, "none"],

@@ -27,6 +27,7 @@ import * as signing from "./signing.js";
 import { needsRegistrar } from "./steps.js";
 import { fullName, splitView, zoneFromApi } from "./views/names.js";
 import { listViewNames, viewPicker } from "./views/picker.js";
+import { privateBadge } from "./views/private.js";
 import { asciiAside, openUpdatesBadge } from "./wording.js";
 
 const TABS = { "": "Records", history: "History", signing: "DNSSEC", settings: "Settings" };
@@ -46,6 +47,7 @@ function badges(zone, status) {
   const availability = enabled ? badge("well", "active") : badge("off", "disabled");
   return [
     secondary?.expired ? badge("bad", "expired") : availability,
+    privateBadge(zone),
     secondaryLabel && badge(secondary.error ? "warn" : "well", secondaryLabel, secondary.error),
     signed && pendingStep && badge("warn", `signed, ${REGISTRAR_STATUS[pendingStep.stage]}`),
     signed ? !pendingStep && badge("well", "signed") : badge("off", "unsigned"),

@@ -164,12 +164,14 @@ class ZoneEditor:
         drop_dnssec: bool = False,
         presigned: bool = False,
         settings: ZoneSettings | None = None,
+        views: Sequence[str] = (),
         check_aliases: Callable[[Sequence[RecordChange]], None] | None = None,
         annotate: Sequence[RecordChange] | None = None,
     ) -> ImportResult:
         """Import a zone file that arrives in `chunks`, creating the zone or replacing its records.
 
-        With `presigned`, the signatures in the file are served too.
+        With `presigned`, the signatures in the file are served too. If `views` are given, the zone exists
+        only in those from now on.
 
         If `check_aliases` is given, it is called with the file's ALIAS records and may reject them. Passing
         it also makes the import strict: it fails instead of skipping an alias, and the zone keeps none of its
@@ -182,6 +184,7 @@ class ZoneEditor:
         validator = ImportValidator(
             name.apex, drop_dnssec=drop_dnssec, presigned=presigned, exact=exact and bool(name.view)
         )
+        settings = await self._with_views(name, settings, views)
         async with await self._start_import(name, replace, validator, settings) as zone_import:
             await zone_import.read(chunks)
             if annotate is not None:
@@ -201,15 +204,26 @@ class ZoneEditor:
         replace: bool = True,
         drop_dnssec: bool = False,
         presigned: bool = False,
+        views: Sequence[str] = (),
     ) -> ImportResult:
         """Import the records of a zone transfer. The options are the same as for a zone file."""
         validator = ImportValidator(name.apex, drop_dnssec=drop_dnssec, presigned=presigned)
-        async with await self._start_import(name, replace, validator, settings=None) as zone_import:
+        settings = await self._with_views(name, None, views)
+        async with await self._start_import(name, replace, validator, settings) as zone_import:
             await zone_import.receive(batches)
             await self._proposer.barrier(Consistency.CONSISTENT)
-            return await zone_import.activate(
-                self._changes, name, self._author, settings=None, replace=replace
-            )
+            return await zone_import.activate(self._changes, name, self._author, settings, replace=replace)
+
+    async def _with_views(
+        self, name: ZoneName, settings: ZoneSettings | None, views: Sequence[str]
+    ) -> ZoneSettings | None:
+        """Return the settings for an import. None stands for those that the zone has."""
+        if not views:
+            return settings
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        existing = self.zones.info(name.apex)
+        settings = settings or (ZoneSettings() if existing is None else existing.settings)
+        return apply_setting_changes(settings, {"views": views})
 
     async def _start_import(
         self, name: ZoneName, replace: bool, validator: ImportValidator, settings: ZoneSettings | None

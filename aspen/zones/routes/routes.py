@@ -304,11 +304,17 @@ class ZoneRoutes:
             raise bad_query("drop_dnssec and presigned exclude each other")
         if query["disabled"] and (replace or "from" in query):
             raise bad_query("disabled requires replace=false and a zone file")
+        views = query["views"].split(",") if "views" in query else ()
         if "from" in query:
             primary = parse_primary(query["from"])
             async with self._transfers.transfer(name.apex, primary) as transfer:
                 result = await self._editor.on_behalf_of(_request_author(call)).transfer(
-                    name, transfer.batches(), replace=replace, drop_dnssec=drop_dnssec, presigned=presigned
+                    name,
+                    transfer.batches(),
+                    replace=replace,
+                    drop_dnssec=drop_dnssec,
+                    presigned=presigned,
+                    views=views,
                 )
             return _import_response(str(name), result)
         chunks = iter_body(call.request, limits.ZONE_IMPORT_BYTES, limits.ZONE_IMPORT_IDLE_MS)
@@ -320,6 +326,7 @@ class ZoneRoutes:
                 drop_dnssec=drop_dnssec,
                 presigned=presigned,
                 settings=ZoneSettings(enabled=False) if query["disabled"] else None,
+                views=views,
             )
         except ZoneError:
             # Drain the body. A client that is still sending would otherwise never read the error.
@@ -340,7 +347,7 @@ class ZoneRoutes:
 
     async def make_secondary(self, call: Call, apex: bytes, body: types.Primaries) -> ZoneDetails:
         await self._secondary_zones.make_secondary(
-            apex, body.primaries, _request_author(call), replace=body.replace
+            apex, body.primaries, _request_author(call), replace=body.replace, settings=body.settings
         )
         return self._zone_response(call, apex)
 

@@ -232,6 +232,8 @@ class Primaries(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Each is `ADDRESS` or `ADDRESS:PORT`, optionally followed by `#KEY` to sign with a TSIG key."""
     replace: bool = False
     """Whether an existing primary zone may be replaced."""
+    settings: dict[str, Any] = {}
+    """The zone settings to change, such as `views`. They apply before any transferred record is served."""
 
 
 class CatalogPrimaries(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -31,7 +31,7 @@ from aspen.zones.variants.views import ViewAdmin
 
 class ViewInput(msgspec.Struct, forbid_unknown_fields=True):
     networks: Annotated[tuple[str, ...], msgspec.Meta(max_length=limits.VIEW_NETWORKS)] | None = None
-    """Queries from these networks are answered from the view."""
+    """Queries from these networks are answered from the view. A leading `!` excludes a network."""
     keys: Annotated[tuple[str, ...], msgspec.Meta(max_length=limits.VIEW_KEYS)] | None = None
     """Queries, transfers and updates that are signed with one of these TSIG keys use the view."""
     secondaries: Annotated[tuple[str, ...], msgspec.Meta(max_length=limits.VIEW_SECONDARIES)] | None = None
@@ -52,6 +52,8 @@ class ViewDetails(msgspec.Struct):
     secondaries: tuple[str, ...]
     zones: tuple[str, ...]
     """The zones that have a variant for the view."""
+    private_zones: tuple[str, ...]
+    """The zones whose setting `views` names the view."""
 
 
 class ViewStored(ViewDetails):
@@ -114,7 +116,10 @@ class ViewRoutes:
 
     def _details(self, name: str, definition: ViewDefinition) -> ViewDetails:
         zones = tuple(map(name_to_text, self._admin.zones(name)))
-        return ViewDetails(name, definition.networks, definition.keys, definition.secondaries, zones)
+        private_zones = tuple(map(name_to_text, self._admin.private_zones(name)))
+        return ViewDetails(
+            name, definition.networks, definition.keys, definition.secondaries, zones, private_zones
+        )
 
 
 class QueryAsRoute:

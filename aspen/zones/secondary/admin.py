@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
-from typing import Final
+from typing import Any, Final
 
 from aspen.dns.wire.message import NS, SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.import_checks import ImportValidator
-from aspen.dns.zones.record_input import read_record
+from aspen.dns.zones.record_input import apply_setting_changes, read_record
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import LevelTooLow, Message, ZoneError, with_advice
@@ -25,6 +25,7 @@ from aspen.state.zones.commands import (
     StagedZone,
     ZoneAddSecondary,
     ZoneConfirm,
+    ZoneReconfigure,
     ZoneRefresh,
     ZoneResult,
     ZoneSetPrimaries,
@@ -39,6 +40,7 @@ from aspen.zones.secondary.transfer_client import IncomingTransfer, TransferClie
 from aspen.zones.transaction.attributes import ZoneAttributes
 from aspen.zones.transaction.downgrade import propose_change
 from aspen.zones.transaction.proposing import check_result, propose_zone
+from aspen.zones.transaction.settings import require_settings
 
 _PLACEHOLDER_NAME: Final = "invalid."
 
@@ -52,16 +54,36 @@ class SecondaryZoneAdmin:
         self._transfers = transfers
 
     async def make_secondary(
-        self, apex: bytes, primaries: Sequence[str], author: Author, *, replace: bool = False
+        self,
+        apex: bytes,
+        primaries: Sequence[str],
+        author: Author,
+        *,
+        replace: bool = False,
+        settings: dict[str, Any] | None = None,
     ) -> ZoneResult:
         """Make a zone a secondary of `primaries`, or replace the primaries of an existing secondary zone.
 
         A new secondary zone is transferred first. It overwrites a primary zone only if `replace` is set.
+        `settings` are changed before any transferred record is served.
         """
         check_primaries(primaries)
         await self._proposer.barrier(Consistency.CONSISTENT)
         zone = self._zones.info(apex)
+        old_settings = ZoneSettings() if zone is None else zone.settings
+        new_settings = apply_setting_changes(old_settings, settings) if settings else old_settings
+        await require_settings(self._proposer, self._zones, new_settings)
+
+        async def configure() -> None:
+            if new_settings == old_settings:
+                return
+            if zone is None:
+                await self.add_pending(apex, primaries, new_settings, author)
+            else:
+                await self._propose(ZoneChange(ZoneReconfigure(apex, new_settings, expected=old_settings)))
+
         if zone is not None and zone.primaries:
+            await configure()
             return await self._set_primaries(apex, primaries)
         if zone is not None and not replace:
             raise ZoneError.Exists(
@@ -72,6 +94,7 @@ class SecondaryZoneAdmin:
             )
 
         async def commit(content: StagedZone) -> ZoneResult:
+            await configure()
             command = ZoneSetPrimaries(apex, tuple(primaries), content, replace)
             return await self._propose(self._without_aliases(command, author))
 

@@ -61,6 +61,10 @@ class ViewAdmin:
         """Return the apexes of the zones that have a variant for a view."""
         return self._zones.with_variant(name)
 
+    def private_zones(self, name: str) -> list[bytes]:
+        """Return the apexes of the zones that exist only in a view, and possibly in other views."""
+        return self._zones.limited_to(name)
+
     async def change(self, name: str, edit: Callable[[ViewDefinition], ViewDefinition]) -> ViewChange:
         """Store the definition that `edit` makes of a view's current one, which is empty for a new view."""
         name = check_view_name(name)
@@ -138,7 +142,7 @@ class ViewAdmin:
                 if len(apexes) > 1:
                     reason += f" and {len(apexes) - 1} more"
                 raise ViewError.InUse(reason)
-            if apexes := self._zones.limited_to(name):
+            if apexes := self.private_zones(name):
                 zone = name_to_text(apexes[0])
                 raise ViewError.InUse(f"the view {name} is in use: first delete {zone} or change its views")
             await propose_setting(self._proposer, VIEW_DEFINITIONS.delete(name))

@@ -35,6 +35,7 @@ NOW_MS = 1_800_000_000_000
 FIRST_INDEX = 40
 """Revisions are log indexes, so the operations must start at the same one."""
 NEW_FIELDS = {
+    "secondaries": ("private_zones",),
     "query_acl": ("views",),
     "reason": ("summary", "data", "target"),
     "waits_for": ("parent_problem", "parent_server"),

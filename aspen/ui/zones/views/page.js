@@ -17,12 +17,13 @@ const COLUMNS = [
   ["View", "strong"],
   ["Clients", "wrap"],
   ["Variants", "wrap"],
+  ["Private zones", "wrap"],
   ["Actions", "act"],
 ];
 const PURPOSE = "A view gives some clients other answers. To edit them, open a zone and choose the view.";
 /** The label and hint of each list in a view. */
 const LISTS = {
-  networks: ["Networks", "Queries from these networks get the view. The longest match wins."],
+  networks: ["Networks", "Queries from these networks get the view. !10.9.0.0/16 excludes a network."],
   keys: ["TSIG keys", "Queries, transfers and updates that are signed with one of these keys get the view."],
   secondaries: ["Secondaries", "Transfers and updates from these addresses get the view."],
 };
@@ -50,6 +51,11 @@ function variantLinks({ name: view, zones }) {
     : h("span", { class: "quiet" }, "no variants");
 }
 
+function privateZoneLinks({ private_zones: zones }) {
+  const link = (name) => h("a", { href: zonePage(name) }, toUnicode(stripDot(name)));
+  return zones.length ? h("p", null, shortList(zones.map(link))) : h("span", { class: "quiet" }, "none");
+}
+
 export async function mount(root, { signal }) {
   const mayChange = mayWrite("zone", "*");
   const list = h("div", null, loadingState());
@@ -72,7 +78,7 @@ export async function mount(root, { signal }) {
     const action = (verb, work) =>
       button(`${verb}…`, () => work(view), { class: "small", "aria-label": `${verb} ${view.name}` });
     const actions = mayChange && [action("Edit", edit), " ", action("Delete", remove)];
-    return [view.name, clientLines(view), variantLinks(view), actions];
+    return [view.name, clientLines(view), variantLinks(view), privateZoneLinks(view), actions];
   }
 
   async function finish(text, options) {
@@ -120,6 +126,10 @@ export async function mount(root, { signal }) {
     if (view.zones.length) {
       const advice = "First open each of its variants, and choose “Delete variant” in the Actions menu:";
       return dialog(title, [h("p", null, advice), variantLinks(view)], { signal });
+    }
+    if (view.private_zones.length) {
+      const advice = "First delete these zones, or change their views in the Settings tab:";
+      return dialog(title, [h("p", null, advice), privateZoneLinks(view)], { signal });
     }
     const run = () => send("DELETE", viewRoute(view.name));
     const effect = h("p", null, "No zone has a variant for this view, so no answer changes.");
