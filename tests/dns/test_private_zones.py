@@ -12,7 +12,6 @@ import pytest
 from dns.rcode import NOERROR, NOTAUTH, NXDOMAIN, REFUSED
 
 from aspen.dns.wire.name import name_from_text
-from aspen.state.zones.secondary_access import SecondaryAccess
 from tests.support.node_handle import quiet_node
 from tests.support.state.zone_helpers import KEYRING, OPEN, add_tsig_key, load_zone, update_catalog
 
@@ -173,8 +172,17 @@ async def test_catalog_answers_only_those_who_may_transfer_it(node):
     assert await ask(node, version, GUEST, "TXT") == '"2"'
 
 
-async def test_private_zone_inherits_only_the_notify_targets_in_its_audience(node):
-    port = node.dns_address[1]
-    inside = (f"{SECONDARY}:{port}", f"{OUTSIDE}:{port}#{KEYRING.name}")
-    await create_catalog(node, notify=[*inside, f"{OUTSIDE}:{port}", f"{INSIDE}:{port}"])
-    assert SecondaryAccess(node.node.zones).notify_targets(name_from_text("office.lan.")) == inside
+async def test_catalog_with_private_members_is_not_restored_as_an_ordinary_zone(node):
+    await create_catalog(node)
+    await node.zones.delete(CATALOG)
+    answer = await node.send("POST", f"/v1/zones/{CATALOG}/undo", {})
+    assert "would publish the names of private zones" in answer.json["reason"]
+
+
+async def test_check_as_an_outsider_says_that_the_zone_does_not_exist(node):
+    assert (await node.send("GET", f"/v1/zones/office.lan/check?as={INSIDE}")).status == 200
+    answer = await node.send("GET", f"/v1/zones/office.lan/check?as={GUEST}")
+    assert (answer.status, answer.json["reason"]) == (
+        404,
+        f"office.lan. doesn't exist for {GUEST}, only in internal",
+    )

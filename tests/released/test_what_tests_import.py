@@ -21,6 +21,8 @@ ALLOWED = {
         raft.node.commit_notices raft.node.transport""",
     "the rules by which members agree on the time": "cluster.clock",
     "the rules by which voters decide on checked addresses": "checks.core.*",
+    "the rules by which members admit clients": """base.networks dns.answer.views dns.zones.acl
+        dns.zones.audience dns.zones.views""",
     "text of records": """dns.text.* dns.zones.zone_file dns.zones.record_input dns.dnssec.records
         dns.dnssec.key_files dns.dnssec.keys""",
     "replicated commands, and what they contain": """state.commands state.*.commands state.level

@@ -19,10 +19,21 @@ from aspen.state.zones.tables import ZoneDifference
 
 ZONES_LABEL: Final = b"\x05zones"
 ACCESS_MARK: Final = TXT
+ACCESS_MARK_PREFIX: Final = b"private "
 
 
 def is_member_name(owner: bytes, catalog: bytes) -> bool:
     return owner[1 + owner[0] :] == ZONES_LABEL + catalog
+
+
+def has_access_marks(zone: LmdbZone) -> bool:
+    """Return True if a zone has the records of a catalog with private members."""
+    for owner, node in zone.walk(ZONES_LABEL + zone.apex):
+        if PTR not in node or not is_member_name(owner, zone.apex):
+            return False
+        if ACCESS_MARK in node and node[ACCESS_MARK].rdatas[0][1:].startswith(ACCESS_MARK_PREFIX):
+            return True
+    return False
 
 
 class CatalogCopy(LmdbZone):

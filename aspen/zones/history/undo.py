@@ -20,6 +20,7 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import OutcomeUnknown, ProposalError, ZoneError, with_advice
 from aspen.state.zones.apply import Refused
+from aspen.state.zones.catalog_copy import has_access_marks
 from aspen.state.zones.commands import AnnotationChanges, ZoneResult
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZone
@@ -62,8 +63,16 @@ async def _undo_deletion(editor: ZoneEditor, apex: bytes, entry: Entry) -> ZoneR
     with ZoneHistory(editor.zones.store, apex) as history:
         if history.zone is not None:
             raise ZoneError.Exists(f"a zone named {name_to_text(apex)} exists again: delete it first")
-        if history.retained_copy(entry) is None:
+        deleted = history.before(entry)
+        if deleted is None:
             raise ZoneError.NotKept("the deleted zone is no longer retained")
+        if has_access_marks(deleted):
+            reason = (
+                "this catalog would return as an ordinary zone, and would publish the names of private zones"
+            )
+            raise ZoneError.RuleBroken(
+                with_advice(reason, ": run `aspen zone catalog` instead"), rule="catalog"
+            )
     return await editor.restore(apex, entry)
 
 

@@ -23,7 +23,7 @@ from aspen.limits import CATALOG_CHANGES, CATALOG_CHECK_MS, ZONE_CHECK_NAMES, ZO
 from aspen.state.ports import Consistency, propose_setting
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.catalog_apex import CATALOG_APEX
-from aspen.state.zones.catalog_copy import ACCESS_MARK, ZONES_LABEL
+from aspen.state.zones.catalog_copy import ACCESS_MARK, ACCESS_MARK_PREFIX, ZONES_LABEL
 from aspen.state.zones.commands import Author, ChangeKind, RecordUpdate, ZoneEdit, ZoneStatus
 from aspen.state.zones.secondary_access import SecondaryAccess
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
@@ -128,7 +128,7 @@ class CatalogTask:
 def _entry_updates(owner: bytes, node: Node, apex: bytes, digest: bytes) -> list[RecordUpdate]:
     updates = [] if PTR in node else [RecordUpdate(ChangeKind.ADD, owner, PTR, ZONE_TTL_DEFAULT_S, apex)]
     marks = node[ACCESS_MARK].rdatas if ACCESS_MARK in node else ()
-    expected = (_with_length(b"private " + digest),) if digest else ()
+    expected = (_with_length(ACCESS_MARK_PREFIX + digest),) if digest else ()
     if marks != expected:
         if marks:
             updates.append(RecordUpdate(ChangeKind.DELETE_RRSET, owner, ACCESS_MARK))

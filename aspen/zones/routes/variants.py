@@ -33,6 +33,7 @@ from aspen.dns.zones.variants import (
 )
 from aspen.dns.zones.views import parse_address
 from aspen.dns.zones.zone import Node
+from aspen.errors import ZoneError
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.reader import LmdbZone
@@ -208,8 +209,14 @@ def still_inherited(zone: VariantZone, changes: Iterable[Change]) -> Iterator[Zo
 
 
 def match_client(settings: LmdbSettings, zone: LmdbZone, address_untrusted: str) -> ViewMatch | None:
-    """Return the view whose variant of the zone a client sees, if there is one. Raises `InputError`."""
+    """Return the view whose variant of the zone a client sees, if there is one.
+
+    Raises `InputError`, or `ZoneError.NotFound` if the zone doesn't exist for the client.
+    """
     address = ip_address(parse_address(address_untrusted)).packed
     views = {variant.view for variant in zone.variants}
     matches = ViewTable(VIEW_DEFINITIONS.all(settings)).matches(address)
+    if not zone.settings.exists_in(tuple(match.view for match in matches)):
+        reason = f"{name_to_text(zone.apex)} doesn't exist for {ip_address(address)}"
+        raise ZoneError.NotFound(f"{reason}, only in {' and '.join(zone.settings.views)}")
     return next((match for match in matches if match.view in views), None)
