@@ -216,7 +216,7 @@ class AcmeRecords:
         ]
 
     def _find_apex(self, owner: bytes) -> bytes | None:
-        zone = self._zones.find(owner)
+        zone = self._zones.find(owner, views=())  # The CA is in no view.
         return None if zone is None else zone.apex
 
     async def _change(self, op: Literal["add", "delete"], name: str, text: str) -> None:

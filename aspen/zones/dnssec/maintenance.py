@@ -39,6 +39,8 @@ from aspen.dns.dnssec.signer import needs_renewal
 from aspen.dns.wire.message import DS, NS, SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.notification import parse_target
+from aspen.dns.wire.rrset import RRset
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import negative_ttl, soa_timers
 from aspen.errors import (
     CommandTooLarge,
@@ -55,8 +57,9 @@ from aspen.state.zones.tables import LayeredDifference
 from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
 from aspen.zones.dnssec.signers import Signer, Signers
 from aspen.zones.edit.commit import ZoneChanges
-from aspen.zones.signing.delegation import child_ds_records, delegate, local_parent, replace_ds
+from aspen.zones.signing.delegation import child_ds_records, local_parent, replace_ds
 from aspen.zones.signing.incremental import new_keys
+from aspen.zones.signing.placement import Placement, stores_delegation
 from aspen.zones.signing.stage import require_success
 
 log = structlog.get_logger("aspen.dnssec")
@@ -245,7 +248,7 @@ class KeyRollovers:
                 busy.append(signer)
             else:
                 idle.append(signer)
-        await self._delegate_children()
+        await self._changes.delegations.repair(signer.apex for signer in (*busy, *idle))
         busy_zones = {signer.apex for signer in busy}
         self._query_backoff = {
             (apex, stage): backoff
@@ -259,16 +262,6 @@ class KeyRollovers:
             await asyncio.gather(*(self._run_step(signer, self._check_ds(signer)) for signer in idle))
         self.waiting = sum(map(_waits_for_parent, busy))
         return False
-
-    async def _delegate_children(self) -> None:
-        """Delegate any child zones that were created while their parent zone was being signed."""
-        try:
-            rejections = await delegate(self._changes.zones, self._changes.submit, self._zones.signed())
-        except (ProposalError, ZoneError) as error:
-            log.error("zones_not_delegated", reason=str(error))
-            return
-        for apex, result in rejections:
-            log.error("zone_not_delegated", zone=name_to_text(apex), reason=result.reason)
 
     async def _run_step(self, signer: Signer, step: Awaitable[None]) -> None:
         async with self._slots:
@@ -286,17 +279,17 @@ class KeyRollovers:
         """
         apex = signer.apex
         keys = signer.keys()
-        parent = self._editable_parent(apex)
         if keys is None:
             return
-        if parent is not None:
-            with parent:
-                node = parent.node(apex) or {}
-            answers = [ServerAnswer(name_to_text(parent.apex), node.get(DS))] if NS in node else []
+        is_local = self._editable_parent(apex) is not None
+        if is_local:
+            answers = [
+                ServerAnswer(name_to_text(layer.apex), ds) for layer, ds in self._local_ds(apex).items()
+            ]
             self._zones_with_ds.add(apex)
         else:
             try:
-                answers = await self._checker.query_parent_ds(apex, keys.ring.policy.parents)
+                answers = await self._query_parent_ds(apex, keys.ring)
             except NetworkError:
                 return
         problems = [
@@ -304,6 +297,8 @@ class KeyRollovers:
             for answer in answers
             if not answer.failure
         ]
+        if is_local and any(problems):  # Each layer has clients that get no other.
+            problems = list(filter(None, problems))
         some_server_has_ds = any(not problem for problem in problems)
         if some_server_has_ds:
             self._zones_with_ds.add(apex)
@@ -313,10 +308,32 @@ class KeyRollovers:
             lost = Rollover(Stage.JOIN, remote_ttl_s=limits.DNSSEC_DS_TTL_S, waits_for=problems[0])
             await _compare_and_swap(signer, keys.ring, msgspec.structs.replace(keys.ring, rollovers=(lost,)))
 
-    def _editable_parent(self, apex: bytes) -> LmdbZone | None:
-        """Return the parent zone if it is in this cluster and editable."""
+    def _editable_parent(self, apex: bytes) -> bytes | None:
+        """Return the apex of the parent zone if it is in this cluster and editable."""
         parent = local_parent(self._zones, apex)
-        return None if parent is None or parent.presigned is not None or parent.primaries else parent
+        return parent.apex if parent is not None and _is_editable(parent) else None
+
+    def _local_ds(self, apex: bytes) -> dict[ZoneName, RRset | None]:
+        """Return a zone's DS records in each of the editable zones and variants that delegate it."""
+        placement = Placement(self._zones)
+        found = {}
+        for layer in placement.of(apex).layers:
+            with placement.read(layer) as parent:
+                node = parent.node(apex) or {}
+                if _is_editable(parent) and stores_delegation(parent, apex):
+                    found[layer] = node.get(DS)
+        return found
+
+    def _is_in_views(self, apex: bytes) -> bool:
+        """Return True if a query to the resolver or to public servers would reveal the zone's name."""
+        info = self._zones.info(apex)
+        return info is not None and not info.settings.exists_in(())
+
+    async def _query_parent_ds(self, apex: bytes, ring: KeyRing) -> list[ServerAnswer]:
+        """Raises `NetworkError`."""
+        if self._is_in_views(apex) and not ring.policy.parents:
+            raise NetworkError("dns_unreachable", "for a zone in views, only listed parent servers are asked")
+        return await self._checker.query_parent_ds(apex, ring.policy.parents)
 
     async def start(self, signer: Signer, now_s: int) -> None:
         """Start the first stage of a rollover now, instead of waiting minutes for the leader's next run."""
@@ -360,7 +377,7 @@ class KeyRollovers:
             if parent is not None or ring.may_have_ds or has_secondaries:
                 return False
         try:
-            answers = await self._checker.query_parent_ds(apex, ring.policy.parents)
+            answers = await self._query_parent_ds(apex, ring)
         except NetworkError:
             return False
         return bool(answers) and all(answer.is_nxdomain for answer in answers)
@@ -415,10 +432,7 @@ class KeyRollovers:
         if now_s < rollover.until_s:
             return ring
         if stage in PARENT_STAGES:
-            parent = self._editable_parent(apex)
-            if parent is not None:
-                return await self._change_parent(parent, signer, keys, rollover, now_s)
-            return await self._check_parent_ds(apex, keys, rollover, now_s)
+            return await self._change_parents(signer, keys, rollover, now_s)
         if rollover.until_s:
             return with_next_stage(ring, rollover, now_s)
         # The stage has no deadline yet. Compute one from the TTL of the records that caches must drop.
@@ -566,11 +580,7 @@ class KeyRollovers:
         if not self._try_reserve_query(apex, ring, rollover.stage, now_s):
             return ring
         try:
-            answers = (
-                []
-                if rollover.is_confirmed
-                else await self._checker.query_parent_ds(apex, ring.policy.parents)
-            )
+            answers = [] if rollover.is_confirmed else await self._query_parent_ds(apex, ring)
         except NetworkError as error:
             answers = [ServerAnswer(UNKNOWN_SERVERS, failure=f"can't be found: {error}")]
         # If the wait for caches has just ended, ignore servers that fail. The wait restarts only if a server
@@ -596,34 +606,40 @@ class KeyRollovers:
         updated = msgspec.structs.replace(rollover, waits_for=problem, remote_ttl_s=ttl_s, until_s=until_s)
         return replace_rollover(ring, rollover, updated)
 
-    async def _change_parent(
-        self, parent: LmdbZone, signer: Signer, keys: ZoneKeys, rollover: Rollover, now_s: int
+    async def _change_parents(
+        self, signer: Signer, keys: ZoneKeys, rollover: Rollover, now_s: int
     ) -> KeyRing:
-        """Update the DS records of a parent zone in this cluster, and return the updated key ring."""
+        """Update the DS records in this cluster, check any external parent, and return the new key ring."""
+        apex = signer.apex
         ring = keys.ring
-        with parent:
-            node = parent.node(signer.apex) or {}
-            parent_apex = parent.apex
-            edit = replace_ds(
-                parent, signer.apex, _desired_ds(signer, keys, child_ds_records(parent, signer.apex))
-            )
-        old_ds = node.get(DS)
-        if old_ds is not None and old_ds.ttl > rollover.remote_ttl_s:
+        old_ds = self._local_ds(apex)
+        old_ttl_s = max((ds.ttl for ds in old_ds.values() if ds is not None), default=0)
+        if old_ttl_s > rollover.remote_ttl_s:
             # Record the TTL before replacing the DS, so that the next leader knows how long to wait.
-            return replace_rollover(
-                ring, rollover, msgspec.structs.replace(rollover, remote_ttl_s=old_ds.ttl)
-            )
-        if NS not in node:
+            return replace_rollover(ring, rollover, msgspec.structs.replace(rollover, remote_ttl_s=old_ttl_s))
+        has_changed = False
+        for layer in old_ds:
+            with Placement(self._zones).read(layer) as parent:
+                edit = replace_ds(parent, apex, _desired_ds(signer, keys, child_ds_records(parent, apex)))
+            if edit is not None:
+                require_success(await self._changes.submit(edit, layer.view))
+                has_changed = True
+        parent_apex = self._editable_parent(apex)
+        if parent_apex is None:
+            return await self._check_parent_ds(apex, keys, rollover, now_s)
+        if not old_ds:
             # A signed parent delegates its children automatically, so this parent must be unsigned. The DS
             # will be added once the delegation exists.
             return ring if rollover.stage is Stage.JOIN else with_next_stage(ring, rollover, now_s)
-        if edit is not None:
-            require_success(await self._changes.submit(edit))
-        if rollover.stage is Stage.JOIN or (rollover.until_s and edit is None):
+        if rollover.stage is Stage.JOIN or (rollover.until_s and not has_changed):
             return with_next_stage(ring, rollover, now_s)
         return replace_rollover(
             ring, rollover, await self._with_deadlines(parent_apex, rollover, rollover.remote_ttl_s, now_s)
         )
+
+
+def _is_editable(zone: LmdbZone) -> bool:
+    return zone.presigned is None and not zone.primaries
 
 
 def _needs_rollover_work(signer: Signer, now_s: int) -> bool:

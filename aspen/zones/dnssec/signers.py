@@ -48,13 +48,12 @@ from aspen.state.zones.commands import (
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.signing.delegation import (
     child_ds_records,
-    delegate,
-    delegates,
     find_undelegated,
     local_parent,
     signed_parent,
 )
 from aspen.zones.signing.incremental import KeyRingUpdate
+from aspen.zones.signing.placement import delegates
 from aspen.zones.signing.whole_zone import PRESIGNED
 from aspen.zones.transaction.proposing import check_editable, propose_zone
 
@@ -206,7 +205,7 @@ class OfflineSigner(Signer):
         apex = self.apex
         zones = self._zones
         check_editable(zones.existing(apex))
-        rejections = await delegate(self._changes.zones, self._changes.submit, {apex})
+        rejections = await self._changes.delegations.prepare_signing(apex)
         if rejections:
             child, rejection = rejections[0]
             reason = f"{name_to_text(child)} can't be delegated: {rejection.reason}"
@@ -321,6 +320,7 @@ class OriginSigner(Signer):
         await self._proposer.propose(SIGNED_ORIGINS.put(self.name, b""))
         if zone_keys is not None:
             await propose_zone(self._proposer, ZoneUnsign(self.apex))
+        await self._changes.delegations.repair([self.apex])
         log.info("origin_signed", origin=self.name)
 
     def _check_parent(self) -> None:

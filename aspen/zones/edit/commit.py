@@ -9,6 +9,7 @@ A caller fills a `ZoneDraft`, and these stages follow:
 
 The second and third stage call the later ones themselves, because they hold the zone's lock until the change
 has been applied. A stage tries only once. After a conflict, the transaction starts again with a new draft.
+Once it has succeeded, `edit.delegations` moves any delegations that now belong elsewhere.
 
 An unconditional edit of an unsigned zone depends on nothing that was read. It needs no read barrier, and
 never conflicts.
@@ -29,6 +30,7 @@ from aspen.state.zones.commands import Author, ZoneEdit, ZoneResult, ZoneStatus,
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import zones_in_view
 from aspen.zones.aliases.stage import derive_alias_changes
+from aspen.zones.edit.delegations import Delegations, ZoneBefore
 from aspen.zones.edit.rewrite import rewrite_zone
 from aspen.zones.signing.incremental import Encryptor, NoClusterSecret
 from aspen.zones.signing.stage import SigningStage
@@ -56,6 +58,7 @@ class ZoneChanges:
         locks = ZoneLocks()
         self.signing = SigningStage(proposer, zones, locks, encryptor or NoClusterSecret(), now_s)
         self._variants = VariantStage(zones, locks, self.signing)
+        self.delegations = Delegations(proposer, zones, self.signing.keys, self._commit_delegation)
 
     async def commit(self, name: ZoneName, build: Build, author: Author | None = None) -> ZoneResult:
         """Apply a change atomically. Raises `ZoneError` if it is rejected, or `ProposalError`."""
@@ -78,15 +81,23 @@ class ZoneChanges:
 
         return await self.try_commit(ZoneName(edit.apex, view), build)
 
-    async def _run(self, name: ZoneName, build: Build, author: Author | None) -> tuple[ZoneResult, str]:
+    async def _commit_delegation(self, name: ZoneName, build: Build) -> ZoneResult:
+        result, _ = await self._run(name, build, author=None, moves_delegations=False)
+        return result
+
+    async def _run(
+        self, name: ZoneName, build: Build, author: Author | None, *, moves_delegations: bool = True
+    ) -> tuple[ZoneResult, str]:
         """Return the result, and the user's text of the record that was rejected, if any."""
         source = ""
+        before: ZoneBefore | None = None
 
         async def attempt() -> ZoneResult:
-            nonlocal source
+            nonlocal source, before
             draft = ZoneDraft(self.proposer, zones_in_view(self.zones, name.view), name, author)
             try:
                 await build(draft)
+                before = self.delegations.before(draft) if moves_delegations else None
                 result = await self._run_stages(draft)
             except Refused as refused:
                 result = refused.result
@@ -99,6 +110,8 @@ class ZoneChanges:
             return result
 
         result = await retry_conflicts(attempt)
+        if before is not None and result.status is ZoneStatus.DONE:
+            await self.delegations.follow(before)
         return result, source
 
     async def _run_stages(self, draft: ZoneDraft) -> ZoneResult:

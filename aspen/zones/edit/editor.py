@@ -10,7 +10,6 @@ from typing import Any, Final
 import structlog
 
 from aspen.dns.text.lenient import is_network
-from aspen.dns.wire.message import NS
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.acl import stored_acl
 from aspen.dns.zones.import_checks import ImportValidator
@@ -29,11 +28,8 @@ from aspen.errors import ZoneError
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import (
     Author,
-    ChangeKind,
-    RecordUpdate,
     ZoneCreate,
     ZoneDelete,
-    ZoneEdit,
     ZoneReconfigure,
     ZoneRestore,
     ZoneResult,
@@ -44,7 +40,6 @@ from aspen.zones.annotations.stage import annotate_new_zone
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.importing import ImportResult, ZoneImport
 from aspen.zones.edit.record_changes import add_changes
-from aspen.zones.signing.delegation import local_parent
 from aspen.zones.transaction.attributes import ZoneAttributes
 from aspen.zones.transaction.draft import Build, ZoneDraft
 from aspen.zones.transaction.proposing import check_editable
@@ -143,17 +138,8 @@ class ZoneEditor:
         with ZoneHistory(self.zones.store, apex) as history:
             retained = history.retained_copy(deletion)
         result = await self.commit(ZoneName(apex), build)
-        edit = None if retained is None else self._delegation_edit(apex, retained.delegation)
-        if edit is not None:
-            await self._changes.submit(edit)
+        await self._changes.delegations.restore(apex, () if retained is None else retained.delegation)
         return result
-
-    def _delegation_edit(self, apex: bytes, records: Sequence[ZoneRecord]) -> ZoneEdit | None:
-        """Return the edit that puts the delegation back into a local parent zone, or None if unnecessary."""
-        parent = local_parent(self.zones, apex)
-        if not records or parent is None or NS in (parent.node(apex) or ()):
-            return None
-        return ZoneEdit(parent.apex, tuple(RecordUpdate(ChangeKind.ADD, *record) for record in records))
 
     async def import_zone(
         self,

@@ -2,20 +2,26 @@
 
 A signed parent zone gets NS records and glue for its child zones automatically. Without the delegation,
 validating resolvers would accept the parent's proof that the child's name doesn't exist, and reject the child
-zone.
+zone. This module has the records, `placement` says where they belong, and `aspen.zones.edit.delegations`
+keeps them there.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable
 from functools import partial
+from typing import Final
 
+from aspen.base.networks import Networks
 from aspen.base.tasks import Pace
+from aspen.dns.server.origin_keys import SIGNED_ORIGINS
 from aspen.dns.wire.message import AAAA, DS, NS, A
-from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
+from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
+from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.zones.zone import Node, ZoneReader, ZoneSettings, make_rrset
 from aspen.limits import DNSSEC_SCAN_NAMES
+from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import (
     UNSPECIFIED_TTL,
     ChangeKind,
@@ -24,37 +30,47 @@ from aspen.state.zones.commands import (
     ZoneCreate,
     ZoneDelete,
     ZoneEdit,
-    ZoneResult,
-    ZoneStatus,
 )
 from aspen.state.zones.reader import LmdbZone, LmdbZones
+from aspen.zones.signing.placement import Placement, delegates, stores_delegation
 
 NodeLookup = Callable[[bytes], Node | None]
 """A function that returns the records of a name in one zone."""
-_Submit = Callable[[ZoneEdit], Awaitable[ZoneResult]]
-_Updates = list[RecordUpdate]
-_Rejections = list[tuple[bytes, ZoneResult]]
+_UNROUTABLE: Final = Networks(
+    (
+        "10.0.0.0/8",
+        "172.16.0.0/12",
+        "192.168.0.0/16",
+        "100.64.0.0/10",
+        "169.254.0.0/16",
+        "127.0.0.0/8",
+        "fc00::/7",
+        "fe80::/10",
+        "::1",
+    )
+)
+"""The private, shared, link-local and loopback addresses (RFC 6890)."""
 
 
 def local_parent(zones: LmdbZones, apex: bytes) -> LmdbZone | None:
-    """Return the parent zone, or None if this cluster doesn't serve the zone's direct parent."""
-    first_label_bytes = 1 + apex[0]  # A length byte and the label itself.
-    parent_name = apex[first_label_bytes:]
-    parent = zones.find(parent_name) if parent_name else None
-    return None if parent is None or delegates(parent, parent_name) else parent
+    """Return the zone or variant that decides on a zone's chain of trust, if it is in this cluster."""
+    placement = Placement(zones)
+    places = placement.of(apex)
+    return None if places.has_external_parent or not places.layers else placement.read(places.layers[0])
+
+
+def is_signed_here(zones: LmdbZones, apex: bytes) -> bool:
+    """Return True if Aspen signs a primary zone, ahead of time or as a pkarr origin."""
+    info = zones.info(apex)
+    if info is None or info.primaries or info.presigned is not None:
+        return False
+    return bool(info.signatures_id) or SIGNED_ORIGINS.exists(LmdbSettings(zones.store), name_to_text(apex))
 
 
 def signed_parent(zones: LmdbZones, origins: Collection[bytes], apex: bytes) -> LmdbZone | None:
     """Return the parent zone if it is in this cluster and is either signed or a pkarr origin."""
     parent = local_parent(zones, apex)
     return parent if parent is not None and (parent.signatures_id or parent.apex in origins) else None
-
-
-def delegates(zone: ZoneReader, name: bytes) -> bool:
-    """Return True if the zone has a delegation at or above `name`."""
-    apex_labels = len(label_offsets(zone.apex))
-    offsets_below_apex = label_offsets(name)[:-apex_labels]
-    return any(NS in (zone.node(name[offset:]) or {}) for offset in offsets_below_apex)
 
 
 def child_ds_records(parent: LmdbZone, apex: bytes) -> tuple[bytes, ...]:
@@ -64,62 +80,26 @@ def child_ds_records(parent: LmdbZone, apex: bytes) -> tuple[bytes, ...]:
 
 
 async def find_undelegated(zones: LmdbZones, origins: Collection[bytes], zone: ZoneReader) -> list[str]:
-    """Return the names of the cluster's zones and origins that are below `zone`, but not delegated by it."""
+    """Return the names of the cluster's zones and origins that are below `zone`, but not delegated by it.
+
+    Those whose delegation belongs in variants are left out, because readers of the zone may not know them.
+    """
     apex = zone.apex
+    placement = Placement(zones)
+
+    def is_missing(child: bytes) -> bool:
+        if delegates(zone, child):
+            return False
+        info = zones.info(child)
+        if info is not None and not placement.exists_throughout(info.settings, zone.settings):
+            return False
+        return not any(layer.apex == apex and layer.view for layer in placement.of(child).layers)
+
     names: list[str] = []
     below = {origin for origin in origins if origin != apex and relative_to(origin, apex) is not None}
     async for batch in Pace().batches(below.union(zones.below(apex)), DNSSEC_SCAN_NAMES):
-        names += [name_to_text(other) for other in batch if not delegates(zone, other)]
+        names += map(name_to_text, filter(is_missing, batch))
     return sorted(names)
-
-
-async def delegate(zones: LmdbZones, submit: _Submit, parents: Iterable[bytes]) -> _Rejections:
-    """Add the missing delegations of child zones to each of `parents`.
-
-    Returns the children that couldn't be delegated, each with the rejection. Raises `ZoneError` or
-    `ProposalError`.
-    """
-    pace = Pace()
-    rejections: _Rejections = []
-    for parent in parents:
-        with pace:
-            children = zones.below(parent)
-        await pace.throttle()
-        async for batch in pace.batches(children, DNSSEC_SCAN_NAMES):
-            candidates = [(apex, _missing_delegation(zones, apex, parent)) for apex in batch]
-            missing = [(apex, updates) for apex, updates in candidates if updates]
-            if missing:
-                rejections += await _add_delegations(submit, parent, missing)
-    return rejections
-
-
-def _missing_delegation(zones: LmdbZones, apex: bytes, parent_apex: bytes) -> _Updates:
-    """Return the updates that delegate the zone `apex` from `parent_apex`.
-
-    The list is empty if the delegation exists, or if `parent_apex` isn't the zone's direct parent.
-    """
-    child = zones.get(apex)
-    parent = local_parent(zones, apex)
-    if child is None or not child.settings.enabled or parent is None or parent.apex != parent_apex:
-        return []
-    return _delegation_updates(parent.node, apex, child.node)
-
-
-async def _add_delegations(
-    submit: _Submit, parent: bytes, missing: Sequence[tuple[bytes, _Updates]]
-) -> _Rejections:
-    """Add the delegations in one command. If it is rejected, bisect to find the zones that cause it."""
-    result = await submit(ZoneEdit(parent, tuple(update for _, updates in missing for update in updates)))
-    if result.status is ZoneStatus.DONE:
-        return []
-    if len(missing) == 1:
-        [(child, _)] = missing
-        return [(child, result)]
-    middle = len(missing) // 2
-    return [
-        *await _add_delegations(submit, parent, missing[:middle]),
-        *await _add_delegations(submit, parent, missing[middle:]),
-    ]
 
 
 def replace_ds(parent: LmdbZone, apex: bytes, rdatas: Iterable[bytes]) -> ZoneEdit | None:
@@ -136,59 +116,99 @@ def parent_edit(
 ) -> ZoneEdit | None:
     """Return the edit that a signed parent zone needs when `command` creates or deletes a child, if any."""
     child = zones.get(apex)
-    parent = local_parent(zones, apex)
-    if parent is None or not parent.signatures_id:
+    if isinstance(command, ZoneDelete):
+        if child is None:
+            return None
+        settings = child.settings
+    elif child is None:
+        settings = command.settings or ZoneSettings()
+    else:  # The command replaces an existing zone, so the delegation stays.
+        return None
+    placement = Placement(zones)
+    layer = next((layer for layer in placement.of(apex, settings).layers if not layer.view), None)
+    if layer is None or not (parent := placement.read(layer)).signatures_id:
         return None
     if isinstance(command, ZoneDelete):
-        changes = [] if child is None else _removal_updates(parent.node, apex, child.node)
-    elif child is not None:  # The command replaces an existing zone, so the delegation stays.
+        changes = removals(parent.node, apex) if points_to(parent.node, zones.existing(apex)) else []
+    elif stores_delegation(parent, apex):
         return None
-    elif isinstance(command, ZoneActivate):
-        changes = _delegation_updates(parent.node, apex, partial(zones.staged, command.stage_id))
     else:
-        changes = _delegation_updates(parent.node, apex, _node_lookup(command.records))
+        records = delegation_records(apex, _new_content(zones, command))
+        changes = additions(publishable(placement, layer, settings, records))
     return ZoneEdit(parent.apex, tuple(changes)) if changes else None
 
 
-def _delegation_updates(parent: NodeLookup, apex: bytes, child: NodeLookup) -> _Updates:
-    """Return the updates that copy a child's NS records and glue to its parent, unless it is delegated."""
-    servers = (child(apex) or {}).get(NS)
-    if servers is None or NS in (parent(apex) or {}):
-        return []
-    changes = [RecordUpdate(ChangeKind.ADD, apex, NS, servers.ttl, rdata) for rdata in servers.rdatas]
-    for server in _in_bailiwick(apex, servers.rdatas):
-        for rrtype in (A, AAAA):
-            addresses = (child(server) or {}).get(rrtype)
-            if addresses:
-                ttl, rdatas = addresses
-                changes += [RecordUpdate(ChangeKind.ADD, server, rrtype, ttl, rdata) for rdata in rdatas]
-    return changes
+def _new_content(zones: LmdbZones, command: ZoneCreate | ZoneActivate) -> NodeLookup:
+    if isinstance(command, ZoneActivate):
+        return partial(zones.staged, command.stage_id)
+    return group_records(command.records).get
 
 
-def _removal_updates(parent: NodeLookup, apex: bytes, child: NodeLookup) -> _Updates:
-    """Return the updates that remove a deleted zone's delegation, unless it points to other nameservers."""
-    parent_ns = (parent(apex) or {}).get(NS)
-    child_ns = (child(apex) or {})[NS]
-    if parent_ns is None:
+def delegation_rrsets(source: NodeLookup, apex: bytes) -> list[tuple[bytes, int]]:
+    """Return the owners and types that belong to the delegation of `apex`, if `source` has its NS records."""
+    servers = (source(apex) or {}).get(NS)
+    if servers is None:
         return []
-    if {name.lower() for name in parent_ns.rdatas}.isdisjoint(name.lower() for name in child_ns.rdatas):
-        return []
-    rrsets = [(apex, NS), (apex, DS)]
-    rrsets += [(server, rrtype) for server in _in_bailiwick(apex, parent_ns.rdatas) for rrtype in (A, AAAA)]
+    glue = [(server, rrtype) for server in in_bailiwick(apex, servers.rdatas) for rrtype in (A, AAAA)]
+    return [(apex, NS), (apex, DS), *glue]
+
+
+def delegation_records(apex: bytes, source: NodeLookup) -> list[ZoneRecord]:
+    """Return the NS records and glue of the zone `apex`, from the zone itself or from its parent."""
+    records: list[ZoneRecord] = []
+    for owner, rrtype in delegation_rrsets(source, apex):
+        rrset = (source(owner) or {}).get(rrtype)
+        if rrset is not None and rrtype != DS:
+            records += [ZoneRecord(owner, rrtype, rrset.ttl, rdata) for rdata in rrset.rdatas]
+    return records
+
+
+def is_private_glue(record: ZoneRecord) -> bool:
+    return record.rrtype in (A, AAAA) and record.rdata in _UNROUTABLE
+
+
+def publishable(
+    placement: Placement, layer: ZoneName, child: ZoneSettings, records: Iterable[ZoneRecord]
+) -> list[ZoneRecord]:
+    """Leave out private glue if the child refuses some of the layer's clients.
+
+    Routable glue stays, because a hidden primary has a query ACL too, and its secondaries answer everybody.
+    """
+    is_allowed = placement.answers_throughout(child, placement.read(layer).settings, layer.view)
+    return [record for record in records if is_allowed or not is_private_glue(record)]
+
+
+def additions(records: Iterable[ZoneRecord]) -> list[RecordUpdate]:
+    return [RecordUpdate(ChangeKind.ADD, *record) for record in records]
+
+
+def removals(parent: NodeLookup, apex: bytes) -> list[RecordUpdate]:
+    """Return the updates that remove the delegation of `apex`."""
+    rrsets = delegation_rrsets(parent, apex)
     return [RecordUpdate(ChangeKind.DELETE_RRSET, owner, rrtype) for owner, rrtype in rrsets]
 
 
-def _in_bailiwick(apex: bytes, servers: Iterable[bytes]) -> list[bytes]:
+def points_to(parent: NodeLookup, child: ZoneReader) -> bool:
+    """Return True if the parent delegates the child's name to at least one of the child's nameservers."""
+    parent_ns = (parent(child.apex) or {}).get(NS)
+    child_ns = (child.node(child.apex) or {}).get(NS)
+    if parent_ns is None or child_ns is None:
+        return False
+    return not set(map(bytes.lower, parent_ns.rdatas)).isdisjoint(map(bytes.lower, child_ns.rdatas))
+
+
+def in_bailiwick(apex: bytes, servers: Iterable[bytes]) -> list[bytes]:
     """Return the nameservers whose names are inside the zone `apex`, and which therefore need glue."""
     return [name.lower() for name in servers if relative_to(name.lower(), apex) is not None]
 
 
-def _node_lookup(records: Iterable[ZoneRecord]) -> NodeLookup:
+def group_records(records: Iterable[ZoneRecord]) -> dict[bytes, Node]:
     nodes: dict[bytes, dict[int, tuple[int, list[bytes]]]] = {}
     for owner, rrtype, ttl, rdata in records:
         node = nodes.setdefault(owner, {})
         _, rdatas = node.setdefault(rrtype, (ttl, []))
         rdatas.append(rdata)
-    return lambda owner: {
-        rrtype: make_rrset(rrtype, ttl, rdatas) for rrtype, (ttl, rdatas) in nodes.get(owner, {}).items()
+    return {
+        owner: {rrtype: make_rrset(rrtype, ttl, rdatas) for rrtype, (ttl, rdatas) in node.items()}
+        for owner, node in nodes.items()
     }

@@ -82,6 +82,8 @@ class VariantPlan:
     """See `ZoneResult.changed`."""
     replaced_names: set[bytes] = field(default_factory=set)
     """The names whose whole content the change states, so that it must not uncover an ALIAS of the zone."""
+    moves_delegation: bool = False
+    """True for the cluster's own change to the delegation of a child zone."""
 
 
 @dataclass(slots=True, eq=False)

@@ -12,7 +12,7 @@ from typing import Final
 from aspen import limits
 from aspen.dns.dnssec.records import KEY_TYPES
 from aspen.dns.text.presentation import type_name
-from aspen.dns.wire.message import ALIAS, CNAME, DS, NS, SOA, Rcode
+from aspen.dns.wire.message import ALIAS, NS, SOA, Rcode
 from aspen.dns.wire.name import ancestor_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import fingerprint, is_annotation
@@ -64,7 +64,7 @@ def records_of(node: Node) -> dict[int, RRset]:
     return {rrtype: rrset for rrtype, rrset in node.items() if not is_annotation(rrtype)}
 
 
-def _refusal(rule: str, reason: str) -> Refused:
+def refusal(rule: str, reason: str) -> Refused:
     return Refused(ZoneResult(ZoneStatus.REFUSED, rule=rule, reason=reason, rcode=Rcode.REFUSED.value))
 
 
@@ -101,7 +101,7 @@ def plan_edit(
     owners = {update.owner for update in updates} | {record.owner for record in annotations.records}
     owners |= aliases.changed
     if not owners.isdisjoint(reset.owner for reset in resets):
-        raise _refusal("reset", "one batch can't both reset a name and change it in another way")
+        raise refusal("reset", "one batch can't both reset a name and change it in another way")
 
     draft = zone.empty_draft()
     prerequisites = command.prerequisites if isinstance(command, ZoneUpdate) else ()
@@ -125,10 +125,7 @@ def plan_edit(
         base = zone.base.annotated_node(owner)
         own = zone.own.annotated_node(owner)
         if owner == apex and not is_same_soa(base[SOA], node[SOA]):
-            raise _refusal("soa", f"a variant shares the SOA of its zone: change it in {name_to_text(apex)}")
-        if NS not in node and NS in (zone.node(owner) or {}) and zone.must_delegate(owner):
-            reason = f"{name_to_text(owner)} is a zone of this cluster, so every view needs its delegation"
-            raise _refusal("signed", reason)
+            raise refusal("soa", f"a variant shares the SOA of its zone: change it in {name_to_text(apex)}")
         hidden = aliases.hidden_types(owner)
         new = _differences(apex, owner, base, own, node, hidden, hides_name=owner in deleted_names)
         if new != own:
@@ -174,7 +171,7 @@ def _differences(
         reason = (
             f"{type_name(ABSENT)} marks what a variant hides, so only a file without an SOA may contain it"
         )
-        raise _refusal("type", reason)
+        raise refusal("type", reason)
     shows_records = bool(records_of(combine(base, own, is_apex=is_apex)))
     if hides_name and records_of(base) and shows_records and not records_of(wanted):
         hidden = (WHOLE_NAME,)
@@ -184,7 +181,7 @@ def _differences(
 def _check_apex_types(rrtypes: Iterable[int]) -> None:
     for rrtype in sorted({*KEY_TYPES, ZONEMD}.intersection(rrtypes)):
         reason = f"a variant shares the DNSSEC data of its zone, so it can't have its own {type_name(rrtype)}"
-        raise _refusal("signed", reason)
+        raise refusal("signed", reason)
 
 
 def _plan_resets(plan: VariantPlan, zone: VariantZone, resets: Iterable[Reset]) -> None:
@@ -255,9 +252,6 @@ def _compare_view(
             user_types = without_derived_records(base)
             derived = {rrtype: rrset for rrtype, rrset in base.items() if rrtype not in user_types}
             wanted = {**without_derived_records(wanted), **derived}
-        if NS in base and wanted.keys().isdisjoint((NS, CNAME)) and zone.must_delegate(owner):
-            # The cluster adds this delegation itself, so the user's file may lack it.
-            wanted = {**{rrtype: base[rrtype] for rrtype in (NS, DS) if rrtype in base}, **wanted}
         own = old.get(owner, {})
         hidden = aliases.hidden_types(owner)
         if own or hidden or wanted != base:
@@ -268,12 +262,12 @@ def _read_differences(staged: LmdbZone, aliases: AliasOwners) -> Iterator[tuple[
     for owner, node in staged.walk_annotated():
         if ABSENT in node and not all(map(is_valid_mark, node[ABSENT].rdatas)):
             reason = f"the data of a {type_name(ABSENT)} record must be a type in two octets, or empty"
-            raise _refusal("rdata", f"{name_to_text(owner)}: {reason}")
+            raise refusal("rdata", f"{name_to_text(owner)}: {reason}")
         hidden = hidden_types(node)
         if owner == staged.apex:
             _check_apex_types(node)
             if not hidden.isdisjoint((SOA, NS)):
-                raise _refusal("soa", "a variant can't hide the SOA or all NS records of its zone")
+                raise refusal("soa", "a variant can't hide the SOA or all NS records of its zone")
         if owner in aliases.own:
             hidden.update(ADDRESS_TYPES)
         yield owner, with_marks(node, hidden)

@@ -45,6 +45,7 @@ from aspen.state.zones.tables import ZoneInfo, ZoneTables
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.state.zones.variant_table import NOT_OUR_ZONE
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
+from aspen.zones.signing.placement import Placement
 from aspen.zones.signing.stage import SigningStage
 from aspen.zones.signing.variants import VariantDraft, fits_in_command, layer_changes
 from aspen.zones.signing.whole_zone import with_zonemd_removed
@@ -52,6 +53,7 @@ from aspen.zones.transaction.conflicts import ZoneLocks, is_conflict
 from aspen.zones.transaction.downgrade import propose_change
 from aspen.zones.transaction.draft import VariantPlan, ZoneDraft
 from aspen.zones.variants.alias_rules import apply_alias_rules
+from aspen.zones.variants.delegation_rules import apply_delegation_rules
 from aspen.zones.variants.plans import TOO_MANY_RECORDS, plan_deletion, plan_edit, plan_import, records_of
 
 
@@ -96,6 +98,9 @@ class VariantStage:
             plan = (
                 await asyncio.to_thread(_plan, zone, draft, change) if large else _plan(zone, draft, change)
             )
+            if not plan.moves_delegation:
+                is_edit = draft.variant_plan is None and plan.action is VariantAction.EDIT
+                apply_delegation_rules(Placement(self._zones), zone, plan, is_edit=is_edit)
             creates = plan.action is VariantAction.IMPORT and not zone.exists
             if not (plan.nodes or plan.aliases or creates or plan.action is VariantAction.DELETE):
                 return ZoneResult(ZoneStatus.DONE, zone.serial, plan.changed)
