@@ -138,3 +138,13 @@ async def test_alias_that_an_older_version_stored_outlasts_the_placeholder_of_th
         await change(node, VARIANT, op("set", "www", "ALIAS", "private.example.com."))
     await change(node, ZONE, op("set", "www", "CNAME", "ns1"))
     assert await types_at(node, VARIANT) == ["ALIAS"]
+
+
+async def test_edit_of_a_variant_does_not_revisit_its_other_aliases(node, monkeypatch):
+    await change(node, VARIANT, ALIAS)
+    visited = []
+    monkeypatch.setattr(
+        "aspen.zones.variants.alias_rules.needs_placeholder", lambda _apex, owner, _: visited.append(owner)
+    )
+    await change(node, VARIANT, ALIAS | {"name": "app"})
+    assert set(visited) == {b"\3app\7example\3com\0"}

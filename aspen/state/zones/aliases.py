@@ -8,6 +8,7 @@ For an ALIAS in a variant, the zone is written with its view, as in `example.com
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -16,6 +17,7 @@ from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName, split_view
+from aspen.limits import ALIASES
 from aspen.state.setting_kinds import SettingKind, json_codec
 from aspen.state.settings import SettingDelete, SettingPut
 
@@ -92,9 +94,16 @@ def variant_aliases_prefix(apex: bytes) -> str:
 
 def read_aliases(settings: Iterable[tuple[str, bytes]]) -> Iterator[Alias]:
     for name, value in settings:
-        stored = STORED_ALIASES.decode(value)
-        if stored is None:
-            continue
-        zone, _, owner = STORED_ALIASES.key(name).partition(" ")
-        apex, view = split_view(zone)
-        yield Alias(name_from_text(apex), name_from_text(owner), stored.target, stored.ttl, view)
+        if (alias := _read_alias(name, value)) is not None:
+            yield alias
+
+
+@lru_cache(maxsize=2 * ALIASES)
+def _read_alias(name: str, value: bytes) -> Alias | None:
+    """Parse a setting. This is cached, because several stages of an edit read all aliases of the zone."""
+    stored = STORED_ALIASES.decode(value)
+    if stored is None:
+        return None
+    zone, _, owner = STORED_ALIASES.key(name).partition(" ")
+    apex, view = split_view(zone)
+    return Alias(name_from_text(apex), name_from_text(owner), stored.target, stored.ttl, view)

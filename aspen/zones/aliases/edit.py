@@ -56,13 +56,12 @@ class AliasEdit:
             self._other_aliases = [alias for alias in all_aliases if (alias.apex, alias.view) != own]
         in_same_view = (alias for alias in self._other_aliases if alias.view in ("", self._view))
         aliases = (*(alias for alias in in_same_view if alias.apex != self._apex), *self.after.values())
-        targets = {name_to_text(alias.owner): alias.target for alias in aliases}
-        name = name_to_text(owner)
+        by_owner = {alias.owner: alias for alias in aliases}
         # Follow the chain of aliases from the target. Each link is removed once used, so this terminates.
-        next_name = name_to_text(target.lower())
-        while next_name != name and next_name in targets:
-            next_name = targets.pop(next_name).lower()
-        if next_name == name:
+        next_name = target.lower()
+        while next_name != owner and next_name in by_owner:
+            next_name = by_owner.pop(next_name).canonical_target
+        if next_name == owner:
             raise InputError("an ALIAS can't point to itself, directly or through other ALIAS records")
         if len(alias_setting(self._apex, owner, self._view).encode()) > limits.SETTING_NAME_BYTES:
             raise InputError("the name is too long for an ALIAS")

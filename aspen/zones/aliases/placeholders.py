@@ -24,7 +24,6 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
 from aspen.state.level import ALIAS_PLACEHOLDER_LEVEL, cluster_level
 from aspen.state.settings import LmdbSettings
-from aspen.state.zones.aliases import alias_setting
 from aspen.state.zones.commands import ChangeKind, RecordUpdate
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.aliases.edit import current_aliases
@@ -70,9 +69,7 @@ def placeholder_updates(
     apex = draft.apex
     found = PlaceholderUpdates(removals=[], additions=[])
     settings = LmdbSettings(zones.store)
-    stored_aliases: Collection[str] = settings.under(alias_setting(apex))
-    if zones.view:
-        stored_aliases = {alias_setting(apex, owner) for owner in current_aliases(zones, apex)}
+    stored_aliases = current_aliases(zones, apex)
     if not (stored_aliases or aliased_after):
         return found
     by_owner: dict[bytes, list[RecordUpdate]] = {}
@@ -86,7 +83,7 @@ def placeholder_updates(
         if zone is None:
             return found
         for owner, own_updates in by_owner.items():
-            had_alias = alias_setting(apex, owner) in stored_aliases
+            had_alias = owner in stored_aliases
             has_alias = had_alias if aliased_after is None else owner in aliased_after
             if not (had_alias or has_alias):
                 continue

@@ -182,8 +182,9 @@ def variant_findings(
     owners = zone.differing_names() if selected is None else sorted(selected)
     yield from check_variant(layers, owners, trusts_subnets=subnet_settings is not None)
     for owner, alias in zone.aliases().items():
-        is_selected = selected is None or not selected.isdisjoint((owner, alias.canonical_target))
-        if is_selected and not alias.view:
+        if alias.view:
+            continue
+        if selected is None or not selected.isdisjoint((owner, alias.canonical_target)):
             yield from check_inherited_alias(layers, owner, alias.canonical_target)
     if subnet_settings is not None and selected is None:
         definition = VIEW_DEFINITIONS.all(subnet_settings).get(zone.view)

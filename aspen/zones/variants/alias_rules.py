@@ -31,7 +31,8 @@ def apply_alias_rules(zone: VariantZone, plan: VariantPlan) -> None:
         return
     aliases = AliasOwners(zone, plan.aliases)
     zone_aliases = zone.base.aliases()
-    for owner in dict.fromkeys((*plan.nodes, *sorted(aliases.own))):
+    written = aliases.own if plan.action is VariantAction.IMPORT else aliases.own & aliases.changed
+    for owner in dict.fromkeys((*plan.nodes, *sorted(written))):
         base = zone.base.annotated_node(owner)
         stored = zone.own.annotated_node(owner)
         node = plan.nodes.get(owner, stored)
