@@ -148,3 +148,10 @@ async def test_edit_of_a_variant_does_not_revisit_its_other_aliases(node, monkey
     )
     await change(node, VARIANT, ALIAS | {"name": "app"})
     assert set(visited) == {b"\3app\7example\3com\0"}
+
+
+async def test_embedded_api_counts_a_single_alias_as_http_does(node):
+    await change(node, ZONE, ALIAS, ALIAS | {"name": "app"}, op("set", "lb", "A", "192.0.2.1", "192.0.2.2"))
+    over_http = await change_records(node, op("delete", "www", "ALIAS"), zone=f"/v1/zones/{ZONE}")
+    embedded = await node.zones.change(ZONE, [RecordChange("delete", "app", "ALIAS")])
+    assert embedded.changed == over_http.json["changed"] == 1

@@ -39,7 +39,7 @@ from aspen.zones.aliases.stage import restore_aliases
 from aspen.zones.annotations.stage import annotate_new_zone
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.importing import ImportResult, ZoneImport
-from aspen.zones.edit.record_changes import add_changes
+from aspen.zones.edit.record_changes import add_changes, with_user_count
 from aspen.zones.transaction.attributes import ZoneAttributes
 from aspen.zones.transaction.draft import Build, ZoneDraft
 from aspen.zones.transaction.proposing import check_editable
@@ -73,7 +73,8 @@ class ZoneEditor:
 
     async def change(self, name: ZoneName, changes: Sequence[RecordChange]) -> ZoneResult:
         """Apply record changes atomically."""
-        return await self.commit(name, partial(add_changes, changes=changes))
+        result = await self.commit(name, partial(add_changes, changes=changes))
+        return with_user_count(result, changes)
 
     async def create(self, new: NewZone) -> ZoneResult:
         apex = apex_from_text(new.name)

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 
+from msgspec.structs import replace
+
 from aspen import limits
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.zones.record_input import Edit, RecordChange, count_records, read_changes
@@ -14,7 +16,7 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import WHOLE_NAME
 from aspen.dns.zones.zone_file import record_text
 from aspen.errors import ZoneError
-from aspen.state.zones.commands import UNSPECIFIED_TTL, ChangeKind, RecordUpdate
+from aspen.state.zones.commands import UNSPECIFIED_TTL, ChangeKind, RecordUpdate, ZoneResult
 from aspen.zones.annotations.stage import annotate
 from aspen.zones.transaction.draft import AliasEntry, DraftEntry, RecordEntry, Reset, ZoneDraft
 
@@ -35,6 +37,12 @@ async def add_changes(draft: ZoneDraft, changes: Sequence[RecordChange]) -> None
         raise ZoneError.RuleBroken(reason, rule="reset")
     served = await annotate(draft, edits, in_thread=is_large)
     draft.entries += await asyncio.to_thread(_to_entries, served) if is_large else _to_entries(served)
+
+
+def with_user_count(result: ZoneResult, changes: Sequence[RecordChange]) -> ZoneResult:
+    """Count the change of a single ALIAS as one record, regardless of its addresses."""
+    is_single_alias = len(changes) == 1 and (changes[0].type or "").upper() == "ALIAS"
+    return replace(result, changed=min(result.changed, 1)) if is_single_alias else result
 
 
 def _to_entries(edits: Iterable[Edit]) -> list[DraftEntry]:

@@ -49,7 +49,7 @@ from aspen.zones.dnssec.admin import DnssecAdmin, ImportedKeys
 from aspen.zones.dnssec.status import SigningStatus
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.importing import ImportResult
-from aspen.zones.edit.record_changes import add_changes
+from aspen.zones.edit.record_changes import add_changes, with_user_count
 from aspen.zones.primary.catalog import create_catalog
 from aspen.zones.routes import types
 from aspen.zones.routes.conflicts import check_expected
@@ -258,9 +258,7 @@ class ZoneRoutes:
             )
         else:
             result = await editor.commit(name, build)
-        # A change of a single ALIAS counts as one record, regardless of its addresses.
-        is_single_alias = [(change.type or "").upper() for change in body.changes] == [ALIAS_TYPE]
-        changed = min(result.changed, 1) if is_single_alias else result.changed
+        changed = with_user_count(result, body.changes).changed
         aliased = {
             _parse_owner(change.name, apex)
             for change in body.changes
