@@ -249,11 +249,15 @@ ZONE_PAGE: Final = 1_000
 # A page of records ends once it has this many records. The records of one name are never split across pages.
 ZONE_PAGE_RECORDS: Final = 20_000
 
+# A page of records or of history entries also ends once its JSON has this size.
+ZONE_PAGE_BYTES: Final = 2 * 1_048_576
+
 # Long loops over zones, names or RRsets yield to the event loop after this many items.
 ZONE_SLICE: Final = 50
 
-# An export yields to the event loop after this many lines.
+# An export yields to the event loop after this many lines, or once they have this total length.
 ZONE_EXPORT_LINES: Final = 50
+ZONE_EXPORT_CHARS: Final = 65_536
 
 # `aspen zone show` prints at most this many records.
 ZONE_SHOWN_RECORDS: Final = 100
@@ -264,6 +268,9 @@ ZONE_SEARCH_MS: Final = 10_000
 # The maximum number of results of a zone search, and the maximum length of its pattern.
 ZONE_SEARCH_RESULTS: Final = 10_000
 ZONE_SEARCH_CHARS: Final = 255
+
+# The maximum size of the results of a search in the PowerDNS API.
+ZONE_SEARCH_BYTES: Final = 8 * 1_048_576
 
 # /v1/search returns up to this many hits each for zones, key-value entries and pkarr packets.
 SEARCH_HITS: Final = 200
@@ -409,6 +416,9 @@ HISTORY_TRIM_ENTRIES: Final = 2_000
 # One response lists this many history entries. For each, it shows up to this many removed and added records.
 HISTORY_PAGE: Final = 100
 HISTORY_SHOWN_RECORDS: Final = 100
+
+# The removed records of an entry are cut off once their JSON has this size, and so are the added records.
+HISTORY_SHOWN_BYTES: Final = 4 * 1_048_576
 
 # `aspen zone log` truncates a change's records to this width.
 HISTORY_ROW_CHARS: Final = 80

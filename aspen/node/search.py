@@ -82,11 +82,17 @@ class Search:
         pattern = compile_text_query(call.query.get("q", ""))
         max_hits = limits.SEARCH_HITS
         # Request one extra hit, to learn whether there are more.
-        matches, timed_out, searched_zones = await self._zone_search.find(
-            call.caller, pattern, max_hits + 1, zones=True, records=True, comments=True
+        results = await self._zone_search.find(
+            call.caller,
+            pattern,
+            max_hits + 1,
+            max_bytes=call.route.operation.response_bytes,
+            zones=True,
+            records=True,
+            comments=True,
         )
         hits = []
-        for zone, record in matches[:max_hits]:
+        for zone, record in results.hits[:max_hits]:
             if record is None:
                 hits.append(Hit("zone", zone, zone))
             elif record.comments:
@@ -96,11 +102,11 @@ class Search:
                 hits.append(Hit("disabled", zone, record.name, record.type, record.disabled[0]))
             else:
                 hits.append(Hit("record", zone, record.name, record.type, record.data[0]))
-        searched = {"zone": searched_zones}
+        searched = {"zone": results.searched}
         stop_reasons: dict[str, StopReason] = {}
-        if len(matches) > max_hits:
+        if results.is_full:
             stop_reasons["zones"] = "hits"
-        elif timed_out:
+        elif results.timed_out:
             stop_reasons["zones"] = "time"
         scans = {"keys": self._scan_keys(call.caller), "packets": self._scan_packets(call.caller)}
         for section, items in scans.items():

@@ -55,6 +55,11 @@ class UserRRset(msgspec.Struct, frozen=True, omit_defaults=True):
     """In a list of differences, the data of the zone's disabled records."""
 
 
+def json_bytes(part: object) -> int:
+    """Return the size of a part of a response. Escapes can make a record five times as large as its RDATA."""
+    return len(msgspec.json.encode(part))
+
+
 class UserZone:
     """Reads a zone or a view. It is valid for as long as `reader` is."""
 

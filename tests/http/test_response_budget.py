@@ -18,6 +18,7 @@ MIB = 1_048_576
 LARGE = "/v1/kv/large"
 GET_LARGE = get(LARGE)
 SCAN = "/v1/kv?prefix="
+ZONE = "/v1/zones/example.org"
 
 
 @pytest.fixture
@@ -267,3 +268,66 @@ async def test_history_reserves_more_for_the_records_of_one_change(start_node):
     await hold(node)
     await enqueue(node, get("/v1/zones/example.org/history?serial=1"))
     assert [waiter.size_bytes for waiter in budget_of(node)._waiters] == [limits.RESPONSE_ZONE_CHANGE_BYTES]
+
+
+async def import_texts(node, octet=1):
+    """Import ten records, each of which has 200 bytes of data and about 1,100 bytes of JSON."""
+    text = f"\\{octet:03}" * 200
+    records = "".join(f'n{number} TXT "{text}"\n' for number in range(10))
+    answer = await node.post(ZONE + "/import", f"@ 60 SOA n. h. {octet} 2 3 4 5\n@ NS n.\n{records}".encode())
+    assert answer.status == 200
+
+
+async def test_page_of_records_is_limited_by_the_size_of_its_json(nodes):
+    node = await nodes.start(ZONE_PAGE_BYTES=6_000)
+    await import_texts(node)
+    pages = [(await node.get(f"{ZONE}/records?type=TXT{after}")).json for after in ("", "&after=n5")]
+    assert [(len(page["records"]), page["more"]) for page in pages] == [(6, True), (4, False)]
+
+
+async def test_history_is_limited_by_the_size_of_its_json(nodes):
+    node = await nodes.start(ZONE_PAGE_BYTES=3_000, HISTORY_SHOWN_BYTES=3_000)
+    await import_texts(node)
+    await import_texts(node, 2)
+    for query, more in (("", True), ("?serial=2", False)):
+        page = (await node.get(f"{ZONE}/history{query}")).json
+        (change,) = page["changes"]
+        assert (len(change["removed"]), len(change["added"]), change["complete"]) == (3, 3, False)
+        assert page["more"] == more
+    assert not (await node.get(ZONE + "/history?before=2")).json["more"]
+
+
+async def test_history_also_reserves_memory_for_its_stored_entries(start_node):
+    node = await start_node()
+    await import_texts(node)
+    await import_texts(node, 2)
+    await hold(node)
+    await enqueue(node, get(ZONE + "/history"))
+    (waiter,) = budget_of(node)._waiters
+    assert waiter.size_bytes > limits.RESPONSE_PAGE_BYTES + 20 * 200
+
+
+async def test_export_sends_long_lines_in_short_batches(nodes):
+    node = await nodes.start(ZONE_EXPORT_CHARS=1_500)
+    await import_texts(node)
+    pauses = nodes.record_pauses()
+    assert (await node.get(ZONE + "/export")).body.count(b"TXT") == 10
+    assert len(pauses) == 5
+
+
+async def test_powerdns_search_says_how_many_results_fit(nodes):
+    node = await nodes.start(ZONE_SEARCH_BYTES=4_000)
+    await import_texts(node)
+    search = "/api/v1/servers/localhost/search-data?q=*001*"
+    answer = await node.get(search)
+    assert answer.status == 422
+    assert answer.json["error"].endswith("set max to 3")
+    assert len((await node.get(search + "&max=3")).json) == 3
+
+
+async def test_search_stops_when_its_hits_fill_the_reservation(empty_node):
+    text = " ".join(["x" * 250] * 200)
+    records = "".join(f"n{number} TXT {text}\n" for number in range(25))
+    await empty_node.post(ZONE + "/import", f"@ 60 SOA n. h. 1 2 3 4 5\n@ NS n.\n{records}".encode())
+    found = (await empty_node.get("/v1/search?q=xxx")).json
+    assert (len(found["hits"]), found["stop_reasons"]) == (20, {"zones": "hits"})

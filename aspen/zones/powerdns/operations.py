@@ -103,7 +103,7 @@ SEARCH: Final = _operation(
             "object_type", "The type of object to find.", ("all", "zone", "record", "comment"), default="all"
         ),
     ),
-    response_bytes=limits.RESPONSE_LISTING_BYTES,
+    response_bytes=limits.RESPONSE_PAGE_BYTES,
 )
 LIST: Final = _operation(
     f"GET {_ZONES}",

@@ -173,12 +173,18 @@ class PowerDnsRoutes:
             call.caller,
             call.query.get("q", ""),
             limit,
+            max_bytes=limits.ZONE_SEARCH_BYTES,
             zones=object_type in ("all", "zone"),
             records=object_type in ("all", "record"),
             comments=object_type in ("all", "comment"),
         )
         if results.timed_out:  # The response format has no way to mark the results as incomplete.
             raise HttpError(503, "timeout", f"the search took over {limits.ZONE_SEARCH_MS // 1_000} seconds")
+        if results.too_large:
+            raise InputError(
+                f"the results exceed {limits.ZONE_SEARCH_BYTES >> 20} MiB: "
+                f"narrow the search, or set max to {len(results.hits)}"
+            )
         return [representations.search_result(hit.zone, hit.record) for hit in results.hits]
 
     async def list_zones(self, call: Call, view: str = "") -> object:

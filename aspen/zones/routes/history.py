@@ -33,7 +33,7 @@ from aspen.zones.history.past_change import PastChange, changed_records, find_en
 from aspen.zones.history.undo import undo
 from aspen.zones.routes.types import ZoneChanged
 from aspen.zones.routes.variants import hidden_rrset
-from aspen.zones.user_zone import UserRRset, annotation_rrset
+from aspen.zones.user_zone import UserRRset, annotation_rrset, json_bytes
 
 
 @schema_name("ChangeView")
@@ -87,8 +87,7 @@ class HistoryRoutes:
         self._editor = editor
 
     async def history(self, call: Call, name: ZoneName) -> ChangeList:
-        response_bytes = limits.RESPONSE_ZONE_CHANGE_BYTES if "serial" in call.query else None
-        await call.wait_for_consistency(self._proposer, response_bytes)
+        await call.wait_for_consistency(self._proposer, self._estimate_memory(call, name))
         await self._proposer.require_level(LEVELS[ZoneAttributed], "supports zone history")
         query = call.query
         changes: list[ChangeDetails] = []
@@ -100,10 +99,23 @@ class HistoryRoutes:
                 change = await _change_details(entry, limits.ZONE_PAGE_RECORDS, name.view)
                 return ChangeList(str(name), (change,), more=False)
             entries = history.entries(query.get("before"))
+            size_bytes = 0
             # Batches of one entry let the event loop run between entries.
             async for [entry] in Pace().batches(islice(entries, query["limit"]), 1):
                 changes.append(await _change_details(entry, limits.HISTORY_SHOWN_RECORDS, name.view))
-            return ChangeList(str(name), tuple(changes), more=next(entries, None) is not None)
+                size_bytes += json_bytes(changes[-1])
+                if size_bytes > limits.ZONE_PAGE_BYTES:
+                    break
+            more = bool(changes) and changes[-1].number > history.span.first
+            return ChangeList(str(name), tuple(changes), more)
+
+    def _estimate_memory(self, call: Call, name: ZoneName) -> int:
+        """An entry is decoded as a whole, and that of an import may be nearly as large as the history."""
+        with ZoneHistory(self._zones.store, *name) as history:
+            stored_bytes = history.span.size
+        if "serial" in call.query:
+            return stored_bytes + limits.RESPONSE_ZONE_CHANGE_BYTES
+        return stored_bytes + call.route.operation.response_bytes
 
     async def undo(self, call: Call, name: ZoneName, body: Undo) -> Undone:
         if body.serial is not None and body.number is not None:
@@ -149,19 +161,28 @@ class HistoryRoutes:
             rrsets = change.rrsets()
         else:
             return entry
+        size_bytes = 0
+        is_cut_off = False
         async for batch in Pace().batches(rrsets, limits.ZONE_SLICE):
             # An item of None isn't a change. It only provides a chance to yield to the event loop.
             for old, new in map(changed_records, filter(None, batch)):
                 removed += old
                 added += new
-            if max(len(removed), len(added)) > limits.ZONE_PAGE_RECORDS:
+                size_bytes += sum(len(record.rdata) for record in (*old, *new))
+            is_cut_off = (
+                max(len(removed), len(added)) > limits.ZONE_PAGE_RECORDS
+                or size_bytes > 2 * limits.HISTORY_SHOWN_BYTES
+            )
+            if is_cut_off:
                 break
-        return msgspec.structs.replace(entry, listed=True, removed=tuple(removed), added=tuple(added))
+        return msgspec.structs.replace(
+            entry, listed=not is_cut_off, removed=tuple(removed), added=tuple(added)
+        )
 
 
 async def _change_details(entry: Entry, max_records: int, view: str) -> ChangeDetails:
-    removed = await _record_sets(entry.removed[:max_records], in_variant=bool(view))
-    added = await _record_sets(entry.added[:max_records], in_variant=bool(view))
+    removed, has_all_removed = await _record_sets(entry.removed, max_records, in_variant=bool(view))
+    added, has_all_added = await _record_sets(entry.added, max_records, in_variant=bool(view))
     has_records = entry.listed  # An entry for a deletion or a large import doesn't list its records.
     return ChangeDetails(
         number=entry.number,
@@ -173,22 +194,30 @@ async def _change_details(entry: Entry, max_records: int, view: str) -> ChangeDe
         records=entry.records,
         removed=removed,
         added=added,
-        complete=has_records and max(len(entry.removed), len(entry.added)) <= max_records,
+        complete=has_records and has_all_removed and has_all_added,
     )
 
 
-async def _record_sets(records: Sequence[ZoneRecord], *, in_variant: bool = False) -> tuple[UserRRset, ...]:
+async def _record_sets(
+    records: Sequence[ZoneRecord], max_records: int, *, in_variant: bool
+) -> tuple[tuple[UserRRset, ...], bool]:
+    """Return as many RRsets as a response may show, and whether they include all of the records."""
     rrsets: list[UserRRset] = []
-    groups = groupby(records, lambda record: (record.owner, record.rrtype, record.ttl))
+    size_bytes = 0
+    groups = groupby(records[:max_records], lambda record: (record.owner, record.rrtype, record.ttl))
     # Batches of one RRset let the event loop run between RRsets.
     async for [(key, group)] in Pace().batches(groups, 1):
+        if size_bytes > limits.HISTORY_SHOWN_BYTES:
+            return tuple(rrsets), False
         owner, rrtype, ttl = key
         rdatas = tuple(record.rdata for record in group)
         if is_annotation(rrtype):
-            rrsets.append(annotation_rrset(owner, rrtype, RRset(ttl, rdatas)))
+            shown = [annotation_rrset(owner, rrtype, RRset(ttl, rdatas))]
         elif rrtype == ABSENT and in_variant:
-            rrsets += [hidden_rrset(owner, hidden_type(mark)) for mark in rdatas]
+            shown = [hidden_rrset(owner, hidden_type(mark)) for mark in rdatas]
         else:
             data = tuple(format_rdata(rrtype, rdata) for rdata in rdatas)
-            rrsets.append(UserRRset(name_to_text(owner), type_name(rrtype), ttl, data))
-    return tuple(rrsets)
+            shown = [UserRRset(name_to_text(owner), type_name(rrtype), ttl, data)]
+        rrsets += shown
+        size_bytes += json_bytes(shown)
+    return tuple(rrsets), len(records) <= max_records

@@ -14,7 +14,7 @@ from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.routes.types import RecordList, with_address
 from aspen.zones.routes.variants import VariantListing
-from aspen.zones.user_zone import UserRRset, UserZone
+from aspen.zones.user_zone import UserRRset, UserZone, json_bytes
 
 _NAMES_PER_YIELD: Final = 16
 """Listing records yields to the event loop after this many names."""
@@ -62,11 +62,10 @@ class RecordListing:
         size_bytes = 0
         pace = Pace()
         for owner, node in nodes:
-            # A page has the same size limit as a key-value scan.
             if (
                 name_count == limit
                 or record_count > limits.ZONE_PAGE_RECORDS
-                or size_bytes > limits.KV_SCAN_BYTES
+                or size_bytes > limits.ZONE_PAGE_BYTES
             ):
                 return True
             with pace:
@@ -77,7 +76,7 @@ class RecordListing:
                     name_count += 1
                     for _, rdatas in node.values():
                         record_count += len(rdatas)
-                        size_bytes += sum(map(len, rdatas))
+                    size_bytes += json_bytes(found)
             if not found or name_count % _NAMES_PER_YIELD == 0:
                 await pace.throttle()
         return False

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
 
@@ -537,7 +537,7 @@ async def send_zone(call: Call, apex: bytes, media_type: str, chunks: Iterable[s
     try:
         while True:
             with pace:
-                batch = list(islice(remaining, limits.ZONE_EXPORT_LINES))
+                batch = _next_batch(remaining)
             if not batch:
                 break
             await response.write("".join(batch).encode())
@@ -549,6 +549,17 @@ async def send_zone(call: Call, apex: bytes, media_type: str, chunks: Iterable[s
         return response
     await response.write_eof()
     return response
+
+
+def _next_batch(chunks: Iterator[str]) -> list[str]:
+    batch = []
+    length = 0
+    for chunk in islice(chunks, limits.ZONE_EXPORT_LINES):
+        batch.append(chunk)
+        length += len(chunk)
+        if length >= limits.ZONE_EXPORT_CHARS:
+            break
+    return batch
 
 
 def _request_author(call: Call) -> Author:

@@ -18,7 +18,7 @@ from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Caller
 from aspen.state.zones.reader import LmdbZone, LmdbZones, ZoneSummary
 from aspen.state.zones.variant_reader import VariantZone, in_view
-from aspen.zones.user_zone import UserRRset, UserZone
+from aspen.zones.user_zone import UserRRset, UserZone, json_bytes
 
 
 class SearchHit(NamedTuple):
@@ -28,12 +28,29 @@ class SearchHit(NamedTuple):
     """An RRset with only the matching record or comment, or None if the zone's name matched."""
 
 
-class SearchResults(NamedTuple):
-    hits: list[SearchHit]
-    timed_out: bool
-    """True if the search ran out of time before it had scanned all zones."""
-    searched: int
-    """The number of zones that were scanned to their end."""
+class SearchResults:
+    def __init__(self, max_hits: int, max_bytes: int) -> None:
+        self.hits: list[SearchHit] = []
+        self.timed_out = False
+        """True if the search ran out of time before it had scanned all zones."""
+        self.too_large = False
+        """True if the search stopped because the next hit would have exceeded `max_bytes`."""
+        self.searched = 0
+        """The number of zones that were scanned to their end."""
+        self._max_hits = max_hits
+        self._free_bytes = max_bytes
+
+    @property
+    def is_full(self) -> bool:
+        return self.too_large or len(self.hits) >= self._max_hits
+
+    def add(self, hit: SearchHit) -> None:
+        if self.is_full:
+            return
+        self._free_bytes -= json_bytes(hit)
+        self.too_large = self._free_bytes < 0
+        if not self.too_large:
+            self.hits.append(hit)
 
 
 class ZoneSearch:
@@ -48,6 +65,7 @@ class ZoneSearch:
         pattern: str | re.Pattern[str],
         limit: int,
         *,
+        max_bytes: int,
         zones: bool,
         records: bool,
         comments: bool = False,
@@ -73,19 +91,18 @@ class ZoneSearch:
 
         def matching_parts(rrset: UserRRset) -> Iterator[UserRRset]:
             is_named = matches(rrset.name)
-            bare = UserRRset(rrset.name, rrset.type, rrset.ttl, data=(), as_sent=rrset.as_sent)
+            bare = UserRRset(rrset.name, rrset.type, rrset.ttl, data=())
             for data in rrset.data if records else ():
                 if is_named or matches(data):
-                    yield msgspec.structs.replace(bare, data=(data,))
+                    yield msgspec.structs.replace(bare, data=(data,), as_sent=_as_sent(rrset, data))
             for data in rrset.disabled if records else ():
                 if is_named or matches(data):
-                    yield msgspec.structs.replace(bare, disabled=(data,))
+                    yield msgspec.structs.replace(bare, disabled=(data,), as_sent=_as_sent(rrset, data))
             for comment in rrset.comments if comments else ():
                 if is_named or matches(comment.content):
                     yield msgspec.structs.replace(bare, comments=(comment,))
 
-        hits: list[SearchHit] = []
-        searched = 0
+        results = SearchResults(limit, max_bytes)
         pace = Pace()
         try:
             async with asyncio.timeout(limits.ZONE_SEARCH_MS / 1_000), self.lock:
@@ -95,25 +112,24 @@ class ZoneSearch:
                 for name in names:
                     with pace:
                         if zones and matches(str(name)):
-                            hits.append(SearchHit(str(name), None))
+                            results.add(SearchHit(str(name), None))
                     if records or comments:
-                        await self._search_zone(caller, name, matching_parts, hits, limit, pace)
-                    if len(hits) >= limit:
+                        await self._search_zone(caller, name, matching_parts, results, pace)
+                    if results.is_full:
                         break
                     if not name.view:
-                        searched += 1
+                        results.searched += 1
                     await pace.throttle()
         except TimeoutError:
-            return SearchResults(hits[:limit], timed_out=True, searched=searched)
-        return SearchResults(hits[:limit], timed_out=False, searched=searched)
+            results.timed_out = True
+        return results
 
     async def _search_zone(
         self,
         caller: Caller,
         name: ZoneName,
         matching_parts: Callable[[UserRRset], Iterable[UserRRset]],
-        hits: list[SearchHit],
-        limit: int,
+        results: SearchResults,
         pace: Pace,
     ) -> None:
         with self._zones.reading(name.apex) as zone:
@@ -125,9 +141,15 @@ class ZoneSearch:
                 rrsets = UserZone(in_view(zone, name.view)).rrsets()
             async for [rrset] in pace.batches(rrsets, 1):
                 if rrset is not None:
-                    hits += [SearchHit(str(name), part) for part in matching_parts(rrset)]
-                if len(hits) >= limit:
+                    for part in matching_parts(rrset):
+                        results.add(SearchHit(str(name), part))
+                if results.is_full:
                     return
+
+
+def _as_sent(rrset: UserRRset, data: str) -> dict[str, str]:
+    """Return the part of `UserRRset.as_sent` that belongs to one record."""
+    return {data: rrset.as_sent[data]} if data in rrset.as_sent else {}
 
 
 def _differing_rrsets(variant: VariantZone) -> Iterator[UserRRset | None]:
