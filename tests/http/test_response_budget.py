@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import itertools
 import re
 import socket
 
@@ -331,3 +332,22 @@ async def test_search_stops_when_its_hits_fill_the_reservation(empty_node):
     await empty_node.post(ZONE + "/import", f"@ 60 SOA n. h. 1 2 3 4 5\n@ NS n.\n{records}".encode())
     found = (await empty_node.get("/v1/search?q=xxx")).json
     assert (len(found["hits"]), found["stop_reasons"]) == (20, {"zones": "hits"})
+
+
+async def test_abandoned_zone_check_releases_its_memory(start_node, monkeypatch):
+    node = await start_node()
+    await import_texts(node)
+    monkeypatch.setattr("aspen.zones.routes.routes.check_zone", lambda *_: itertools.repeat(None))
+    endless_check = await hold(node, get(ZONE + "/check"))
+    await endless_check.close()
+    await wait_until_unused(node)
+
+
+async def test_zone_check_answers_a_client_that_has_half_closed(start_node):
+    node = await start_node()
+    await import_texts(node)
+    holder = await hold(node)
+    half_closed = await enqueue(node, get(ZONE + "/check"))
+    half_closed.writer.write_eof()
+    await holder.response()
+    assert (await half_closed.reader.read()).startswith(b"HTTP/1.1 200 OK\r\n")

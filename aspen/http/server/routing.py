@@ -107,7 +107,7 @@ class Caller:
 class Call:
     """A parsed and authenticated request, as passed to a handler."""
 
-    __slots__ = ("caller", "headers", "query", "request", "route")
+    __slots__ = ("_presence", "caller", "headers", "query", "request", "route")
 
     def __init__(self, route: Route, request: Request, query: Query, caller: Caller) -> None:
         self.route = route
@@ -116,6 +116,7 @@ class Call:
         self.caller = caller
         self.headers = {"Cache-Control": "no-store"}
         """Response headers, used if the handler returns a value to encode as JSON."""
+        self._presence: Presence | None = None
 
     async def wait_for_consistency(self, proposer: Proposer, response_bytes: int | None = None) -> None:
         """Wait for the requested read consistency, and add the freshness headers to `headers`.
@@ -142,9 +143,19 @@ class Call:
             return
         invariant(self.route.operation.response_bytes != 0, "the operation must declare response_bytes")
         await exchange.reserve_memory(self._budget_client(), size_bytes)
-        # Build nothing for a client that has timed out. A write makes this check before it is proposed.
-        if exchange.received_eof and self.route.operation.method == "GET":
-            await Presence(exchange).check()
+        await self.stop_if_abandoned()
+
+    async def stop_if_abandoned(self) -> None:
+        """Raise `ConnectionResetError` if the client of a read has gone. The response must not have started.
+
+        A write makes this check before it is proposed.
+        """
+        if self.route.operation.method != "GET":
+            return
+        if self._presence is None:  # A half-closed client can be probed only once.
+            self._presence = Presence(get_exchange(self.request))
+        if self._presence.has_closed():
+            await self._presence.check()
 
     async def read_within_budget(self, read: Callable[[], tuple[_T, int]]) -> _T:
         """Call `read`, which returns data and the size of the response for it, and reserve that size.

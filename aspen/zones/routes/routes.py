@@ -404,12 +404,12 @@ class ZoneRoutes:
             elif not zone_name.view:
                 variants = tuple(str(ZoneName(apex, variant.view)) for variant in zone.variants)
         if match is None:
-            checked = await self._check(zone_name, name, query["signatures"])
+            checked = await self._check(call, zone_name, name)
             return msgspec.structs.replace(checked, unchecked_variants=variants or msgspec.UNSET)
-        checked = await self._check(ZoneName(apex, match.view), name, query["signatures"])
+        checked = await self._check(call, ZoneName(apex, match.view), name)
         return msgspec.structs.replace(checked, network=match.network)
 
-    async def _check(self, zone_name: ZoneName, name: bytes | None, signatures: bool) -> ZoneChecked:
+    async def _check(self, call: Call, zone_name: ZoneName, name: bytes | None) -> ZoneChecked:
         data = self._aliases.served()
         trusts_subnets = data is not None and data.policy.subnet_clients is not None
         subnet_settings = self._aliases.settings if trusts_subnets else None
@@ -419,9 +419,9 @@ class ZoneRoutes:
                 alias_findings = await self._aliases.findings(zone, names)
                 others = chain(alias_findings, variant_findings(zone, names, subnet_settings))
                 async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
-                    signatures = signatures and name is None
+                    signatures = call.query["signatures"] and name is None
                     now_s = int(self._dnssec_admin.changes.now_s())
-                    return await _run_checks(zone, name, others, now_s, signatures=signatures)
+                    return await _run_checks(call, zone, name, others, now_s, signatures=signatures)
         except TimeoutError:
             reason = f"the zone check didn't finish within {limits.ZONE_CHECK_MS // 1_000} seconds"
             raise HttpError(503, "timeout", reason) from None
@@ -593,7 +593,13 @@ def _acl_findings(zone: LmdbZone) -> list[ZoneFinding]:
 
 
 async def _run_checks(
-    zone: LmdbZone, name: bytes | None, others: Iterable[ZoneFinding | None], now_s: int, *, signatures: bool
+    call: Call,
+    zone: LmdbZone,
+    name: bytes | None,
+    others: Iterable[ZoneFinding | None],
+    now_s: int,
+    *,
+    signatures: bool,
 ) -> ZoneChecked:
     """Check a zone or one name in it, and merge the findings with `others`."""
     counts: Counter[Level] = Counter()
@@ -603,6 +609,7 @@ async def _run_checks(
         is_renewed_by_aspen = zone.presigned is None
         findings = chain(findings, check_signatures(zone, now_s, is_renewed_by_aspen=is_renewed_by_aspen))
     async for batch in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
+        await call.stop_if_abandoned()
         for finding in filter(None, batch):
             counts[finding.level] += 1
             if len(by_level[finding.level]) < limits.ZONE_CHECK_FINDINGS:
