@@ -78,7 +78,7 @@ async def test_only_the_liveness_probe_passes(tmp_path):
 
 async def test_commands_say_what_the_node_waits_for(waiting_addr, tmp_path, monkeypatch):
     await command("cluster", "status", "--addr", waiting_addr, code=4, says=REASON)
-    assert REASON in (await command("health", "--addr", waiting_addr, code=1)).stdout
+    assert REASON in (await command("health", "--addr", waiting_addr, code=4)).stdout
     monkeypatch.setenv("ASPEN_HTTP_ADDR", waiting_addr)
     monkeypatch.setenv("ASPEN_DATA_DIR", str(tmp_path / "waiting"))
     monkeypatch.setenv("ASPEN_IROH_ENABLE_MDNS", "false")

@@ -17,7 +17,8 @@ if TYPE_CHECKING:
 def health(nodes: Nodes) -> None:
     """Show the result of each of a node's health checks.
 
-    Exits 1 if the node is unhealthy. A degraded node still serves but needs attention soon, and exits 0.
+    Exits 1 if the node is unhealthy, and 4 if it is still waiting to join a cluster. A degraded node still
+    serves but needs attention soon, and exits 0.
     """
 
     async def get_health(client: NodeCalls) -> dict[str, Any]:
@@ -28,6 +29,8 @@ def health(nodes: Nodes) -> None:
 
     response = nodes.call(get_health)
     nodes.show(response, lambda: _print_health(response))
+    if joining_reason(response):
+        raise SystemExit(Exit.UNAVAILABLE)
     if response["status"] == "unhealthy":
         raise SystemExit(Exit.FAILED)
 
