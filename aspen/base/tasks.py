@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from itertools import islice
 from typing import Any, Self, TypeVar
@@ -109,7 +109,7 @@ class Pace:
             self._worked_s = 0.0
             await self._sleep(min(times * worked_s, PACE_MAX_SLEEP_MS / 1_000))
 
-    async def batches(self, items: Iterable[_T], size: int) -> AsyncIterator[list[_T]]:
+    async def batches(self, items: Iterable[_T], size: int) -> AsyncGenerator[list[_T], None]:
         """Yield `items` in batches of `size`. Fetching and processing a batch counts as one paced step."""
         iterator = iter(items)
         while True:

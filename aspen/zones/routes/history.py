@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import aclosing
 from itertools import groupby, islice
 from typing import Annotated
 
@@ -100,12 +101,14 @@ class HistoryRoutes:
                 return ChangeList(str(name), (change,), more=False)
             entries = history.entries(query.get("before"))
             size_bytes = 0
-            # Batches of one entry let the event loop run between entries.
-            async for [entry] in Pace().batches(islice(entries, query["limit"]), 1):
-                changes.append(await _change_details(entry, limits.HISTORY_SHOWN_RECORDS, name.view))
-                size_bytes += json_bytes(changes[-1])
-                if size_bytes > limits.ZONE_PAGE_BYTES:
-                    break
+            # Batches of one entry let the event loop run between entries. Closing the iterator frees the
+            # last entry before the next request gets its turn.
+            async with aclosing(Pace().batches(islice(entries, query["limit"]), 1)) as batches:
+                async for [entry] in batches:
+                    changes.append(await _change_details(entry, limits.HISTORY_SHOWN_RECORDS, name.view))
+                    size_bytes += json_bytes(changes[-1])
+                    if size_bytes > limits.ZONE_PAGE_BYTES:
+                        break
             more = bool(changes) and changes[-1].number > history.span.first
             return ChangeList(str(name), tuple(changes), more)
 
@@ -206,18 +209,19 @@ async def _record_sets(
     size_bytes = 0
     groups = groupby(records[:max_records], lambda record: (record.owner, record.rrtype, record.ttl))
     # Batches of one RRset let the event loop run between RRsets.
-    async for [(key, group)] in Pace().batches(groups, 1):
-        if size_bytes > limits.HISTORY_SHOWN_BYTES:
-            return tuple(rrsets), False
-        owner, rrtype, ttl = key
-        rdatas = tuple(record.rdata for record in group)
-        if is_annotation(rrtype):
-            shown = [annotation_rrset(owner, rrtype, RRset(ttl, rdatas))]
-        elif rrtype == ABSENT and in_variant:
-            shown = [hidden_rrset(owner, hidden_type(mark)) for mark in rdatas]
-        else:
-            data = tuple(format_rdata(rrtype, rdata) for rdata in rdatas)
-            shown = [UserRRset(name_to_text(owner), type_name(rrtype), ttl, data)]
-        rrsets += shown
-        size_bytes += json_bytes(shown)
+    async with aclosing(Pace().batches(groups, 1)) as batches:
+        async for [(key, group)] in batches:
+            if size_bytes > limits.HISTORY_SHOWN_BYTES:
+                return tuple(rrsets), False
+            owner, rrtype, ttl = key
+            rdatas = tuple(record.rdata for record in group)
+            if is_annotation(rrtype):
+                shown = [annotation_rrset(owner, rrtype, RRset(ttl, rdatas))]
+            elif rrtype == ABSENT and in_variant:
+                shown = [hidden_rrset(owner, hidden_type(mark)) for mark in rdatas]
+            else:
+                data = tuple(format_rdata(rrtype, rdata) for rdata in rdatas)
+                shown = [UserRRset(name_to_text(owner), type_name(rrtype), ttl, data)]
+            rrsets += shown
+            size_bytes += json_bytes(shown)
     return tuple(rrsets), len(records) <= max_records
