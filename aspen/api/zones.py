@@ -6,7 +6,10 @@ from collections.abc import AsyncIterable, AsyncIterator, Iterable, Sequence
 from itertools import chain
 from typing import Any, Protocol
 
+import msgspec
+
 from aspen.api.kv import Handle
+from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.zones.annotation import Comment as Comment
 from aspen.dns.zones.record_input import NewZone as NewZone
 from aspen.dns.zones.record_input import RecordChange as RecordChange
@@ -36,8 +39,14 @@ from aspen.zones.bulk.reverse_zones import (
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.importing import ImportResult
+from aspen.zones.review.change import Review, as_remarks
 from aspen.zones.user_zone import UserZone, export_zone, read_user_type
 from aspen.zones.variants.stage import require_view
+
+
+class ChangeResult(ZoneResult, frozen=True):
+    warnings: tuple[ZoneFinding, ...] = ()
+    """How the change may publish private data or break a view."""
 
 
 class ZoneStore(Protocol):
@@ -89,27 +98,48 @@ class ZoneClient:
         # The author under which this client's changes appear in the zone history.
         author = Author("this process", ChangeChannel.PYTHON)
         self._editor = ZoneEditor(changes, author)
+        self._review = Review(node.zones)
 
-    async def create(self, zone: NewZone) -> ZoneResult:
+    async def create(self, zone: NewZone) -> ChangeResult:
         """Create a primary zone. Raises `ZoneError.Exists` if there already is a zone with that name."""
-        return await self._editor.create(zone)
+        async with self._review.of_zone(ZoneName(apex_from_text(zone.name))) as findings:
+            result = await self._editor.create(zone)
+        return _with_warnings(result, findings)
 
     async def configure(self, name: str, **settings: Any) -> ZoneSettings:
         """Change the given settings, which are fields of `ZoneSettings`, and return all current settings."""
-        with acting_as(THIS_PROCESS):
-            return await self._editor.configure(apex_from_text(name), settings)
+        current, _ = await self.configure_with_warnings(name, **settings)
+        return current
 
-    async def delete(self, name: str) -> ZoneResult:
+    async def configure_with_warnings(
+        self, name: str, **settings: Any
+    ) -> tuple[ZoneSettings, list[ZoneFinding]]:
+        """Like `configure`, but also say how the change may publish private data or break a view."""
+        apex = apex_from_text(name)
+        await self._node.proposer.barrier(Consistency.CONSISTENT)
+        async with self._review.of_settings(apex) as findings:
+            with acting_as(THIS_PROCESS):
+                current = await self._editor.configure(apex, settings)
+        return current, findings
+
+    async def delete(self, name: str) -> ChangeResult:
         """Delete a zone with its records and variants, or only one variant."""
-        return await self._editor.delete(zone_name_from_text(name))
+        zone = zone_name_from_text(name)
+        async with self._review.of_zone(zone) as findings:
+            result = await self._editor.delete(zone)
+        return _with_warnings(result, findings)
 
-    async def change(self, name: str, changes: Iterable[RecordChange]) -> ZoneResult:
+    async def change(self, name: str, changes: Iterable[RecordChange]) -> ChangeResult:
         """Apply a list of record changes atomically."""
-        return await self._editor.change(zone_name_from_text(name), tuple(changes))
+        zone = zone_name_from_text(name)
+        changes = tuple(changes)
+        async with self._review.of_records(zone, changes) as findings:
+            result = await self._editor.change(zone, changes)
+        return _with_warnings(result, findings)
 
     async def change_with_ptr(
         self, name: str, changes: Iterable[RecordChange]
-    ) -> tuple[ZoneResult, list[PtrOffer]]:
+    ) -> tuple[ChangeResult, list[PtrOffer]]:
         """Like `change`, but then change the PTR records of the addresses to match.
 
         The list says what became of each PTR record that wasn't right already. Those of other names are kept.
@@ -134,9 +164,10 @@ class ZoneClient:
         require_view(self._node.zones, apex, view)
         with self._node.zones.existing(apex) as zone:
             paste = await read_paste(in_view(zone, view), data, replace=replace)
-        if not dry_run:
-            await self._editor.change(ZoneName(apex, view), paste.changes)
-        return paste
+        if dry_run:
+            return paste
+        result = await self.change(name, paste.changes)
+        return paste._replace(warnings=paste.warnings + as_remarks(result.warnings, apex))
 
     async def copy(self, source: str, name: str, *, keep_targets: bool = False) -> ImportResult:
         """Create the zone `name` with the records of `source`.
@@ -145,7 +176,10 @@ class ZoneClient:
         """
         await self._node.proposer.barrier(Consistency.CONSISTENT)
         source_name = zone_name_from_text(source)
-        return await copy_zone(self._editor, source_name, apex_from_text(name), keep_targets=keep_targets)
+        apex = apex_from_text(name)
+        async with self._review.of_zone(ZoneName(apex)) as findings:
+            result = await copy_zone(self._editor, source_name, apex, keep_targets=keep_targets)
+        return msgspec.structs.replace(result, warnings=result.warnings + as_remarks(findings, apex))
 
     async def replace_address(
         self, old: str, new: str, *, zones: Iterable[str] = (), ptr: bool = False, dry_run: bool = False
@@ -217,14 +251,17 @@ class ZoneClient:
         serve them. With `views`, the zone exists only in those views.
         """
         chunks = _split_into_chunks(master_file) if isinstance(master_file, bytes) else master_file
-        return await self._editor.import_zone(
-            zone_name_from_text(name),
-            chunks,
-            replace=replace,
-            drop_dnssec=drop_dnssec,
-            presigned=presigned,
-            views=views,
-        )
+        zone = zone_name_from_text(name)
+        async with self._review.of_zone(zone) as findings:
+            result = await self._editor.import_zone(
+                zone,
+                chunks,
+                replace=replace,
+                drop_dnssec=drop_dnssec,
+                presigned=presigned,
+                views=views,
+            )
+        return msgspec.structs.replace(result, warnings=result.warnings + as_remarks(findings, zone.apex))
 
     async def export_zone(self, name: str, consistency: Consistency = Consistency.CONSISTENT) -> str:
         """Return the zone as a zone file."""
@@ -240,6 +277,10 @@ class ZoneClient:
         await self._node.proposer.barrier(consistency)
         require_view(self._node.zones, name.apex, name.view)
         return in_view(self._node.zones.existing(name.apex), name.view)
+
+
+def _with_warnings(result: ZoneResult, findings: Iterable[ZoneFinding]) -> ChangeResult:
+    return ChangeResult(**msgspec.structs.asdict(result), warnings=tuple(findings))
 
 
 async def _split_into_chunks(zone_file: bytes) -> AsyncIterator[bytes]:

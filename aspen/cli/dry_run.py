@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, cast
 
 from aspen.cli.command import option
 from aspen.cli.common import Addrs, Json, Nodes, Token, printable
+from aspen.cli.findings import finding_as_warning, print_warnings
 
 if TYPE_CHECKING:
     from aspen.client import responses
@@ -49,6 +50,11 @@ class DryRunNodes(Nodes):
             document = {**document, "dry_run": diff}
             text = partial(print_record_lines, _diff_lines(self.diff))
         super().show(document, text)
+
+    def print_findings(self, findings: Iterable[responses.ZoneFinding]) -> None:
+        """Print the findings in a command's result. Those of a dry run include them."""
+        if not self.as_json:
+            print_warnings(map(finding_as_warning, self.diff.get("warnings", findings)))
 
 
 def _diff_lines(diff: responses.DryRun) -> Iterator[str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Literal, cast
 
@@ -64,6 +64,17 @@ async def lint_after_change(
         for finding in findings
         # A finding without a type concerns the name as a whole.
         if rrtype is None or finding["type"] in ("", rrtype.upper())
+    ]
+
+
+def without_repeats(
+    findings: Iterable[responses.ImportRemark], reasons: Collection[str]
+) -> list[responses.ImportRemark]:
+    """Leave out the findings that a command's result has reported, with or without their name in front."""
+    return [
+        finding
+        for finding in findings
+        if finding["reason"] not in reasons and f"{finding['record']}: {finding['reason']}" not in reasons
     ]
 
 

@@ -13,7 +13,7 @@ from aspen.cli import bulk
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Consistency, JsonList, Nodes, Output, WithComments, printable
 from aspen.cli.dry_run import DryRunNodes, print_record_lines, record_lines
-from aspen.cli.findings import finding_as_warning, lint_after_change, print_warnings
+from aspen.cli.findings import lint_after_change, print_warnings
 from aspen.cli.names import (
     NameQualifier,
     ascii_data,
@@ -430,11 +430,8 @@ def _print_changed(result: responses.RecordsChanged, output: DryRunNodes, effect
     ptr_offers = result.get("ptr", ())
     unchanged = f"nothing to change in {result['zone']}" if ptr_offers else "nothing to change"
     output.show(result, changed if result["changed"] else unchanged)
-    if not output.dry_run:  # The warnings of a dry run include these.
-        for warning in result.get("warnings", ()):
-            output.note(f"warning: {warning['reason']}")
+    output.print_findings(result.get("warnings", ()))
     if not output.as_json:
-        print_warnings(map(finding_as_warning, output.diff.get("warnings", ())))
         print_ptr_results(ptr_offers, dry_run=output.dry_run)
     exit_if_ptr_failed(ptr_offers)
 

@@ -81,6 +81,8 @@ def delete(nodes: Nodes, name: Name) -> None:
     """Delete a view. Delete its variants first, with `aspen zone delete`. Exits 3 if it does not exist."""
     result = nodes.call_zones(lambda zones: zones.delete_view(name))
     nodes.show(result, f"deleted view {result['name']}")
+    for warning in result.get("warnings", ()):
+        warn(warning)
 
 
 def _split(values: list[str] | None) -> list[str] | None:

@@ -81,10 +81,30 @@ class ZoneList(TypedDict):
     more: bool
 
 
-class ZoneChanged(TypedDict):
+class Fix(TypedDict):
+    label: str
+    remove: list[str]
+    add: list[str]
+
+
+class ZoneFinding(TypedDict):
+    level: Literal["problem", "warning"]
+    name: str
+    type: str
+    rule: str
+    reason: str
+    fix: NotRequired[Fix]
+    summary: NotRequired[str]
+    data: NotRequired[str]
+    target: NotRequired[str]
+    zone: NotRequired[str]
+
+
+class ZoneDeleted(TypedDict):
     zone: str
     serial: int
     changed: int
+    warnings: NotRequired[list[ZoneFinding]]
 
 
 class Comment(TypedDict):
@@ -136,24 +156,6 @@ class PtrOffer(TypedDict):
     ttl: int
     before: list[str]
     after: list[str]
-
-
-class Fix(TypedDict):
-    label: str
-    remove: list[str]
-    add: list[str]
-
-
-class ZoneFinding(TypedDict):
-    level: Literal["problem", "warning"]
-    name: str
-    type: str
-    rule: str
-    reason: str
-    fix: NotRequired[Fix]
-    summary: NotRequired[str]
-    data: NotRequired[str]
-    target: NotRequired[str]
 
 
 class RecordsChanged(TypedDict):
@@ -228,6 +230,7 @@ class Undone(TypedDict):
     serial: int
     changed: int
     undone: ChangeDetails
+    warnings: NotRequired[list[ZoneFinding]]
 
 
 class KeyStatus(TypedDict):
@@ -422,6 +425,7 @@ class ViewStored(TypedDict):
 
 class ViewDeleted(TypedDict):
     name: str
+    warnings: NotRequired[list[str]]
 
 
 class MatchedView(TypedDict):

@@ -133,7 +133,7 @@ class NodeZones:
         body: requests.SettingsChange = {"settings": settings}
         return await self._call(zones.CONFIGURE, zone, body=body)
 
-    async def delete(self, zone: str) -> responses.ZoneChanged:
+    async def delete(self, zone: str) -> responses.ZoneDeleted:
         """Delete a zone and all of its records."""
         return await self._call(zones.DELETE, zone)
 

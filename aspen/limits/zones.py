@@ -295,6 +295,16 @@ ZONE_CHECK_FINDINGS: Final = 200
 # An imported zone with up to this many records is checked automatically, which takes about 2 seconds.
 ZONE_AUTO_CHECK_RECORDS: Final = 100_000
 
+# The review of a change stops after about this many names and rules, which take a few seconds.
+REVIEW_STEPS: Final = 50_000
+
+# An edit searches this many names of a zone's variants for records that depend on it. A dry run searches
+# `ZONE_AUTO_CHECK_RECORDS`.
+REVIEW_EDIT_SCANNED_NAMES: Final = 1_000
+
+# A change of a view lists this many findings of each rule, because it may affect all zones alike.
+REVIEW_VIEW_FINDINGS: Final = 5
+
 # Record data is truncated to this length in a finding.
 ZONE_CHECK_DATA_CHARS: Final = 120
 

@@ -112,7 +112,7 @@ class Zones(Part):
         search = Search(node.proposer, powerdns.zone_search, node.zones, node.kv, node.packets)
         http.router.add({SEARCH: search.get})
         add_tsig_keys(http.router, node.proposer, node.tsig_keys)
-        ViewRoutes(self.views, node.proposer).add_routes(http.router)
+        ViewRoutes(self.views, node.proposer, node.zones).add_routes(http.router)
         http.router.add({QUERY_AS: refuse_query_as if self._dns is None else self._dns.query_as_route().get})
         add_dry_runs(http.router, self._start_dry_run)
         bulk = BulkRoutes(node.proposer, node.zones, ZoneEditor(node.dnssec.changes), http.router)

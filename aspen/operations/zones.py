@@ -107,7 +107,7 @@ DELETE: Final = _zone_or_variant(
     "DELETE /v1/zones/{zone}",
     "Delete a zone and its records",
     "The zone was deleted.",
-    answer=_TYPES + "ZoneChanged",
+    answer=_TYPES + "ZoneDeleted",
     errors=_NO_ZONE,
 )
 RECORDS: Final = _zone_or_variant(
@@ -410,12 +410,14 @@ _CHECK_RESULT: Final = Parameter(
     default=True,
 )
 
+DRY_RUN_PREFIX: Final = "/v1/dry-run/"
+
 
 def dry_run_of(operation: Operation) -> Operation:
     """Declare the dry run of an operation."""
     return replace(
         operation,
-        route=operation.route.replace("/v1/", "/v1/dry-run/"),
+        route=operation.route.replace("/v1/", DRY_RUN_PREFIX),
         summary=f"Preview the effect of `{operation.route}`",
         response_description="The diff that the request would apply. Nothing was changed.",
         answer=_TYPES + "DryRun",

@@ -102,7 +102,7 @@ def test_listings_name_the_variants(variant):
 def test_set_warns_once_about_the_inherited_family(variant):
     result = aspen("record", "set", "www.example.com..internal", "A", "10.0.0.6")
     assert result.stdout.startswith(f"{VARIANT}: ")
-    assert result.stderr.count("AAAA") == 1
+    assert result.stderr.count("AAAA still comes from the zone") == 1
 
 
 def test_delete_hides_until_reset(variant):

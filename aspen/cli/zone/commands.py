@@ -28,6 +28,7 @@ from aspen.cli.findings import (
     format_counts,
     lint_after_change,
     print_warnings,
+    without_repeats,
 )
 from aspen.cli.names import mailbox_argument, name_argument, parse_new_records, ttl_argument, zones_argument
 from aspen.cli.table import pluralize, printable
@@ -138,10 +139,12 @@ def create(
     zone = nodes.call_zones(lambda zones: zones.create(request))
     nodes.show(zone, lambda: _print_created(zone, nodes, settings))
     if not nodes.as_json:
-        # `_print_created` has already printed the zone's own warnings, except in a dry run.
-        printed = set() if nodes.dry_run else {warning["reason"] for warning in zone.get("warnings", ())}
-        warnings = nodes.call_zones(lambda zones: lint_after_change(zones, name))
-        print_warnings(warning for warning in warnings if warning["reason"] not in printed)
+        if nodes.dry_run:
+            _print_zone_warnings(zone)
+        printed = {warning["reason"] for warning in zone.get("warnings", ())}
+        print_warnings(
+            without_repeats(nodes.call_zones(lambda zones: lint_after_change(zones, name)), printed)
+        )
 
 
 def _create_missing_zones(nodes: DryRunNodes, names: list[str], request: requests.NewZone) -> None:
@@ -151,13 +154,14 @@ def _create_missing_zones(nodes: DryRunNodes, names: list[str], request: request
     async def action(zones: NodeZones) -> None:
         for name in names[sum(map(len, outcomes.values())) :]:  # After a failover, this resumes.
             try:
-                await zones.create({**request, "name": name})
+                zone = await zones.create({**request, "name": name})
             except ClientError as error:
                 if error.code != "zone_exists":
                     raise
                 outcome = "existing"
                 line = f"{name}. already exists"
             else:
+                _print_zone_warnings(zone)
                 outcome = "created"
                 line = f"{'would create' if nodes.dry_run else 'created'} {name}."
             outcomes[outcome].append(f"{name}.")
@@ -287,6 +291,7 @@ def delete(nodes: DryRunNodes, name: Name) -> None:
     """
     result = nodes.call_zones(lambda zones: zones.delete(name))
     nodes.show(result, f"deleted {result['zone']} and its {result['changed']} records")
+    nodes.print_findings(result.get("warnings", ()))
 
 
 app.command(name="import")(import_zone)

@@ -117,6 +117,7 @@ def undo(
             undone += " and all later changes"
         lines.append(f"undid {undone}: {result['changed']} changed, serial {result['serial']}")
     nodes.show(result, lambda: print_record_lines(lines))
+    nodes.print_findings(result.get("warnings", ()))
 
 
 def _check_selection(serial: int | None, number: int | None) -> None:

@@ -17,7 +17,13 @@ from aspen.cli.command import argument, option
 from aspen.cli.common import Nodes, Output, json_text, progress
 from aspen.cli.dry_run import DryRunNodes
 from aspen.cli.failures import Exit
-from aspen.cli.findings import format_diagnostic, lint_after_change, mistakes_of, print_warnings
+from aspen.cli.findings import (
+    format_diagnostic,
+    lint_after_change,
+    mistakes_of,
+    print_warnings,
+    without_repeats,
+)
 from aspen.cli.table import pluralize
 from aspen.cli.zone.includes import IncludeExpander
 from aspen.cli.zone.options import Name, OnlyInViews
@@ -221,6 +227,7 @@ def _show_import(nodes: Nodes, result: responses.ZoneImported, upload: _Upload |
             owner, _ttl, _class, rrtype = fields[:4]
             already_warned.update((owner, f"{owner} {rrtype}"))
     findings = nodes.call_zones(lambda zones: lint_after_change(zones, result["zone"], lint_name))
+    findings = without_repeats(findings, {warning["reason"] for warning in warnings})
     warnings += [finding for finding in _located(findings, upload) if finding["record"] not in already_warned]
     if warnings:
         result["warnings"] = list(warnings)

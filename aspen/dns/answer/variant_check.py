@@ -5,19 +5,30 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator
 from ipaddress import ip_network
 from typing import Final, NamedTuple
 
 from aspen.base.networks import is_negated
-from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.dns.text.presentation import type_name
-from aspen.dns.wire.message import AAAA, CNAME, NS, A
-from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.variants import ABSENT, combine, dname_above, inherits, redirects
+from aspen.dns.answer.zone_check import TARGET_OFFSETS, ZoneFinding
+from aspen.dns.text.presentation import format_rdata, type_name
+from aspen.dns.wire.message import AAAA, CNAME, HTTPS, NS, SVCB, A
+from aspen.dns.wire.name import ROOT, name_to_text, skip_name
+from aspen.dns.zones.placeholder import without_placeholder
+from aspen.dns.zones.variants import (
+    ABSENT,
+    WHOLE_NAME,
+    combine,
+    dname_above,
+    hidden_types,
+    inherits,
+    redirects,
+)
 from aspen.dns.zones.zone import Node, ZoneReader
 
 _OTHER_ADDRESS_TYPE: Final = {A: AAAA, AAAA: A}
+_ADDRESS_HINT: Final = re.compile(r" ipv[46]hint=")
 _SUBNET_PREFIX_BITS: Final = {4: 24, 6: 56}
 """For each IP version, how much of a client's address resolvers reveal (RFC 7871 §11.1)."""
 
@@ -40,11 +51,13 @@ def check_variant(
     """
     for owner in names:
         own = layers.own.node(owner) or {}
+        yield from _check_hints(layers, owner, own)
         if own:
             base = layers.base.node(owner) or {}
             is_apex = owner == layers.base.apex
             yield from _check_addresses(owner, base, own, is_apex)
             yield from _check_cname(owner, base, own)
+            yield from _check_zone_cname(owner, base, own)
             yield from _check_dname(layers, owner, base, own)
             yield from _check_delegation(layers, owner)
             if trusts_subnets:
@@ -67,10 +80,40 @@ def _check_addresses(owner: bytes, base: Node, own: Node, is_apex: bool) -> Iter
             yield _warning(owner, rrtype, "inherited-address", reason)
 
 
+def _check_hints(layers: Layers, owner: bytes, own: Node) -> Iterator[ZoneFinding]:
+    """Warn about inherited address hints for a host whose addresses differ in the view (RFC 9460 §7.3)."""
+    shown = layers.shown.node(owner) or {}
+    for rrtype in sorted(shown.keys() & {HTTPS, SVCB} - own.keys()):
+        hinted = (
+            rdata for rdata in shown[rrtype].rdatas if _ADDRESS_HINT.search(format_rdata(rrtype, rdata))
+        )
+        start = TARGET_OFFSETS[rrtype]
+        targets = (rdata[start : skip_name(rdata, start)].lower() for rdata in hinted)
+        for host in sorted({owner if target == ROOT else target for target in targets}):
+            if (layers.own.node(host) or {}).keys() & {A, AAAA, CNAME}:
+                reason = (
+                    f"the addresses of {name_to_text(host)} differ in this view, but the {type_name(rrtype)} "
+                    "record still has the zone's address hints, and clients may use them"
+                )
+                yield _warning(owner, rrtype, "inherited-hint", reason)
+
+
 def _check_cname(owner: bytes, base: Node, own: Node) -> Iterator[ZoneFinding]:
     if CNAME in own:
         for rrtype in sorted(base.keys() - own.keys()):
             yield _warning(owner, rrtype, "hidden-by-cname", "the variant's CNAME hides the zone's records")
+
+
+def _check_zone_cname(owner: bytes, base: Node, own: Node) -> Iterator[ZoneFinding]:
+    """Warn if other data displaces the zone's CNAME, unless it gives the name addresses in its own way."""
+    rrtypes = own.keys() - {ABSENT}
+    is_deliberate = rrtypes & {A, AAAA, CNAME, NS} or hidden_types(own) & {CNAME, WHOLE_NAME}
+    if CNAME in base and rrtypes and not is_deliberate and without_placeholder(own) == own:
+        reason = (
+            f"the variant's {type_name(min(rrtypes))} records hide the zone's CNAME, so the name has no "
+            "address in this view"
+        )
+        yield _warning(owner, CNAME, "hidden-cname", reason)
 
 
 def _check_dname(layers: Layers, owner: bytes, base: Node, own: Node) -> Iterator[ZoneFinding]:

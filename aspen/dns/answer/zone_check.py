@@ -101,6 +101,8 @@ class ZoneFinding(msgspec.Struct, frozen=True, omit_defaults=True):
     """The record's data, possibly shortened, if the finding concerns a single record."""
     target: str = ""
     """The name that the record points to, if the finding is that it doesn't exist or has no address."""
+    zone: str = ""
+    """The zone or variant, if a change to another one has caused the finding."""
 
     def __post_init__(self) -> None:
         msgspec.structs.force_setattr(self, "summary", self.summary or self.reason)

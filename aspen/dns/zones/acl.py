@@ -55,7 +55,10 @@ class Acl:
 
     def allows(self, address: bytes, key: str | None) -> bool:
         """Return True if a request is allowed. `address` is packed, and `key` is None if it is unsigned."""
-        return address in self._networks_by_key.get(key, self.unsigned)
+        return address in self.networks_for(key)
+
+    def networks_for(self, key: str | None) -> Networks:
+        return self._networks_by_key.get(key, self.unsigned)
 
 
 def is_allowed(acl: tuple[str, ...], keys: tuple[str, ...], address: bytes, key: bytes) -> bool:
@@ -108,8 +111,9 @@ class AclWarning(msgspec.Struct, frozen=True):
     """A warning about a setting that probably allows more than the operator intended."""
 
     setting: str
+    """It is empty for a finding of the zone check."""
     rule: str
-    """`open-updates` or `address-or-key`."""
+    """`open-updates`, `address-or-key`, or the rule of a finding."""
     reason: str
     summary: str = ""
     """`reason` without the names that the settings have in the API and on the command line."""

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.change_check import check_change
+from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.dnssec.records import KEY_TYPES
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
@@ -36,6 +37,7 @@ from aspen.state.ports import Consistency, Proposer
 from aspen.state.store.environment import TableStore
 from aspen.state.store.overlay import Layer, Overlay, ReadOnlyLayer
 from aspen.state.zones.aliases import Alias
+from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.change import Wrapper, unwrap
 from aspen.state.zones.commands import StagedContent, ZoneAbandon, ZoneChunk, ZoneStage
 from aspen.state.zones.reader import LmdbZone, LmdbZones
@@ -43,9 +45,11 @@ from aspen.state.zones.variant_reader import read_in_view, zones_in_view
 from aspen.zones.aliases.reader import TYPE as ALIAS
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.bulk.ptr import Addresses, served_addresses
+from aspen.zones.review.subject import Subject
+from aspen.zones.review.variants import check_layers
 from aspen.zones.routes.reverse import ptr_records
+from aspen.zones.routes.review import reader_for
 from aspen.zones.routes.types import DryRun, RRsetDifference
-from aspen.zones.routes.variants import variant_findings
 from aspen.zones.transaction.staging import Stage
 from aspen.zones.user_zone import UserRRset, UserZone, annotation_rrset, record_sets
 
@@ -116,8 +120,8 @@ async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Cal
 
     `args` are the handler's arguments: the zone, if the path has one, and then the request body.
     """
-    subject = apex_from_text(args[0].name) if operation is operations.CREATE else args[0]
-    zone_name = subject if isinstance(subject, ZoneName) else ZoneName(subject)
+    target = apex_from_text(args[0].name) if operation is operations.CREATE else args[0]
+    zone_name = target if isinstance(target, ZoneName) else ZoneName(target)
     apex, view = zone_name
     call.caller.require_access(zone_resource(apex, view), write=False)  # The response reveals records.
     proposer, routes, aliases = begin()
@@ -135,7 +139,8 @@ async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Cal
             changed = _changed_names(report, apex)
             report.more_warnings = report.more
         if zone is not None and changed and old_zones.has(apex):
-            await _report_warnings(report, old_zones.existing(apex), zone, changed, aliases)
+            subject = Subject(zone, new_zones, Audiences(new_zones), reader_for(call.caller), changed)
+            await _report_warnings(report, old_zones.existing(apex), subject, aliases)
             has_made_ptr_changes = operation is operations.CHANGE and args[1].ptr
             # A variant's names must stay out of the public reverse zone.
             if not (has_made_ptr_changes or view):
@@ -143,6 +148,8 @@ async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Cal
                 new = await _served_addresses(new_zones, apex, changed)
                 offers = ptr_records(new_zones, call.caller).offers(removed=old - new, added=new - old)
                 report.ptr, report.more_ptr = await offers
+        if operation in (operations.CHANGE, operations.UNDO, operations.DELETE):
+            report.warnings += _further_warnings(report)
         if zone is not None and call.query.get("check", True):
             # Reuse the handler of the zone check. For a large zone, check only the apex.
             call.query = {"signatures": False}
@@ -188,10 +195,10 @@ async def _report_differences(
             await stage.keep_alive()  # This also counts as progress for a client that polls the import.
 
 
-async def _report_warnings(
-    report: DryRun, before: LmdbZone, after: LmdbZone, names: set[bytes], aliases: Aliases
-) -> None:
-    """Add the findings of the zone check that the change of `names` would introduce to the report."""
+async def _report_warnings(report: DryRun, before: LmdbZone, subject: Subject, aliases: Aliases) -> None:
+    """Add the findings of the zone check that the change of the subject's names would introduce."""
+    after = subject.zone
+    names = set(subject.names or ())
     may_scan = after.counters().records <= limits.ZONE_AUTO_CHECK_RECORDS
     report.more_warnings |= not may_scan and report.lost > 0
     affected_aliases = {
@@ -199,13 +206,17 @@ async def _report_warnings(
     }
     report.warnings += await aliases.findings(after, affected_aliases)
     findings = check_change(before, after, names, is_signed=bool(after.signatures_id), may_scan=may_scan)
-    async for batch in Pace().batches(
-        chain(findings, variant_findings(after, names)), limits.ZONE_CHECK_NAMES
-    ):
+    async for batch in Pace().batches(chain(findings, check_layers(subject)), limits.ZONE_CHECK_NAMES):
         report.warnings += filter(None, batch)
         if len(report.warnings) >= limits.ZONE_CHECK_FINDINGS:
             report.more_warnings = True
             break
+
+
+def _further_warnings(report: DryRun) -> list[ZoneFinding]:
+    """Return the findings of the real operation that neither the report's warnings nor its diff show yet."""
+    findings: tuple[ZoneFinding, ...] = report.answer.warnings
+    return [each for each in findings if each not in report.warnings and each.rule != "same-as-zone"]
 
 
 def _read_zone(store: TableStore, name: ZoneName) -> UserZone | None:

@@ -12,6 +12,7 @@ import msgspec
 from aspen import limits
 from aspen.base.aliases import DEPRECATED, fill_old_fields, schema_name
 from aspen.base.tasks import Pace
+from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
@@ -32,6 +33,7 @@ from aspen.state.zones.variant_reader import VariantsOfView, VariantZone
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.history.past_change import PastChange, changed_records, find_entry
 from aspen.zones.history.undo import undo
+from aspen.zones.routes.review import review
 from aspen.zones.routes.types import ZoneChanged
 from aspen.zones.routes.variants import hidden_rrset
 from aspen.zones.user_zone import UserRRset, annotation_rrset, json_bytes
@@ -77,8 +79,10 @@ class Undo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """If true, undo all later changes as well as the selected change."""
 
 
-class Undone(ZoneChanged, frozen=True):
+class Undone(ZoneChanged, frozen=True, omit_defaults=True):
     undone: ChangeDetails
+    warnings: tuple[ZoneFinding, ...] = ()
+    """How the undo may publish private data or break a view."""
 
 
 class HistoryRoutes:
@@ -135,9 +139,10 @@ class HistoryRoutes:
             if contacts_other_servers:
                 call.caller.require_access(ALL_ZONES, write=True)
         editor = self._editor.on_behalf_of(Author(call.caller.author_name, ChangeChannel.HTTP))
-        result = await undo(editor, name, entry, since=body.since)
+        async with review(call, self._zones).of_zone(name) as findings:
+            result = await undo(editor, name, entry, since=body.since)
         change = await _change_details(entry, limits.HISTORY_SHOWN_RECORDS, name.view)
-        return Undone(str(name), result.serial, result.changed, change)
+        return Undone(str(name), result.serial, result.changed, change, tuple(findings))
 
     def _check_available(self, history: ZoneHistory) -> None:
         if history.zone is None and next(history.entries(), None) is None:

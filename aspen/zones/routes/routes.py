@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from functools import partial
 from itertools import chain, islice
 
@@ -22,7 +22,7 @@ from aspen.base.tasks import Pace
 from aspen.dns.answer.zone_check import Level, ZoneFinding, check_signatures, check_zone
 from aspen.dns.dnssec.keys import Role, StoredKey
 from aspen.dns.wire.name import label_offsets, name_to_text
-from aspen.dns.zones.acl import acl_warnings
+from aspen.dns.zones.acl import AclWarning, acl_warnings
 from aspen.dns.zones.record_input import NewZone, apex_from_text, owner_from_text, zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
@@ -36,6 +36,7 @@ from aspen.operations import Operation, Permission, bulk
 from aspen.operations import zones as operations
 from aspen.state.audit.commands import DNSSEC, Note
 from aspen.state.ports import Consistency, Proposer
+from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.reader import LmdbZone, LmdbZones, SecondaryZone, ZoneSummary
 from aspen.state.zones.tables import ZoneCounters
@@ -51,20 +52,23 @@ from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.importing import ImportResult
 from aspen.zones.edit.record_changes import add_changes, with_user_count
 from aspen.zones.primary.catalog import create_catalog
+from aspen.zones.review.change import as_message, as_remarks
+from aspen.zones.review.checks import all_findings
+from aspen.zones.review.subject import Subject
 from aspen.zones.routes import types
 from aspen.zones.routes.conflicts import check_expected
 from aspen.zones.routes.history import HistoryRoutes
 from aspen.zones.routes.listing import RecordListing
 from aspen.zones.routes.reverse import ReverseRoutes, ptr_records
+from aspen.zones.routes.review import reader_for, review
 from aspen.zones.routes.types import (
     RecordList,
     SecondaryDetails,
-    ZoneChanged,
     ZoneChecked,
     ZoneDetails,
     ZoneList,
 )
-from aspen.zones.routes.variants import match_client, still_inherited, variant_findings
+from aspen.zones.routes.variants import match_client
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.catalog_admin import CatalogAdmin
 from aspen.zones.secondary.catalog_state import ConsumedCatalogs
@@ -202,8 +206,10 @@ class ZoneRoutes:
         return ZoneList(tuple(listed), more)
 
     async def create(self, call: Call, new: NewZone) -> ZoneDetails:
-        await self._editor.on_behalf_of(_request_author(call)).create(new)
-        return self._zone_response(call, apex_from_text(new.name))
+        apex = apex_from_text(new.name)
+        async with review(call, self._zones).of_zone(ZoneName(apex)) as findings:
+            await self._editor.on_behalf_of(_request_author(call)).create(new)
+        return self._zone_response(call, apex, findings)
 
     async def show(self, call: Call, name: ZoneName) -> ZoneDetails:
         await call.wait_for_consistency(self._proposer)
@@ -214,12 +220,15 @@ class ZoneRoutes:
         if "notify" in change.settings:
             # Whoever sets `notify` can make the node send messages to any address and use any TSIG key.
             call.caller.require_access(ALL_ZONES, write=True)
-        await self._editor.configure(apex, change.settings)
-        return self._zone_response(call, apex)
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        async with review(call, self._zones).of_settings(apex) as findings:
+            await self._editor.configure(apex, change.settings)
+        return self._zone_response(call, apex, findings)
 
-    async def delete(self, call: Call, name: ZoneName) -> ZoneChanged:
-        deleted = await self._editor.on_behalf_of(_request_author(call)).delete(name)
-        return ZoneChanged(str(name), deleted.serial, deleted.changed)
+    async def delete(self, call: Call, name: ZoneName) -> types.ZoneDeleted:
+        async with review(call, self._zones).of_zone(name) as findings:
+            deleted = await self._editor.on_behalf_of(_request_author(call)).delete(name)
+        return types.ZoneDeleted(str(name), deleted.serial, deleted.changed, tuple(findings))
 
     # --- records ------------------------------------------------------------------------------
 
@@ -251,13 +260,14 @@ class ZoneRoutes:
 
         editor = self._editor.on_behalf_of(_request_author(call))
         ptr_offers: list[PtrOffer] | msgspec.UnsetType = msgspec.UNSET
-        if body.ptr:
-            await self._proposer.barrier(Consistency.CONSISTENT)
-            result, ptr_offers = await ptr_records(self._zones, call.caller).along_with(
-                editor, apex, body.changes, partial(editor.commit, name, build)
-            )
-        else:
-            result = await editor.commit(name, build)
+        async with review(call, self._zones).of_records(name, body.changes) as findings:
+            if body.ptr:
+                await self._proposer.barrier(Consistency.CONSISTENT)
+                result, ptr_offers = await ptr_records(self._zones, call.caller).along_with(
+                    editor, apex, body.changes, partial(editor.commit, name, build)
+                )
+            else:
+                result = await editor.commit(name, build)
         changed = with_user_count(result, body.changes).changed
         aliased = {
             _parse_owner(change.name, apex)
@@ -265,21 +275,7 @@ class ZoneRoutes:
             if (change.type or "").upper() == ALIAS_TYPE and change.op != "comment"
         }
         lookups = await self._aliases.probe(name, aliased) if aliased else ()
-        warnings = await self._variant_warnings(name, body.changes) if name.view else ()
-        return types.RecordsChanged(str(name), result.serial, changed, lookups, ptr_offers, warnings)
-
-    async def _variant_warnings(
-        self, name: ZoneName, changes: Sequence[types.Change]
-    ) -> tuple[ZoneFinding, ...]:
-        names = (_parse_owner(change.name, name.apex) for change in changes)
-        warnings: list[ZoneFinding] = []
-        with zones_in_view(self._zones, name.view).reading(name.apex) as zone:
-            if not isinstance(zone, VariantZone):
-                return ()
-            findings = chain(still_inherited(zone, changes), variant_findings(zone, names))
-            async for batch in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
-                warnings += filter(None, batch)
-        return tuple(warnings[: limits.ZONE_CHECK_FINDINGS])
+        return types.RecordsChanged(str(name), result.serial, changed, lookups, ptr_offers, tuple(findings))
 
     # --- whole zones --------------------------------------------------------------------------
 
@@ -294,6 +290,11 @@ class ZoneRoutes:
         return types.ImportList(tuple(progress))
 
     async def import_zone(self, call: Call, name: ZoneName) -> types.ZoneImported:
+        async with review(call, self._zones).of_zone(name) as findings:
+            result = await self._import(call, name)
+        return _import_response(name, result, findings)
+
+    async def _import(self, call: Call, name: ZoneName) -> ImportResult:
         query = call.query
         replace = query["replace"]
         drop_dnssec = query["drop_dnssec"]
@@ -306,7 +307,7 @@ class ZoneRoutes:
         if "from" in query:
             primary = parse_primary(query["from"])
             async with self._transfers.transfer(name.apex, primary) as transfer:
-                result = await self._editor.on_behalf_of(_request_author(call)).transfer(
+                return await self._editor.on_behalf_of(_request_author(call)).transfer(
                     name,
                     transfer.batches(),
                     replace=replace,
@@ -314,10 +315,9 @@ class ZoneRoutes:
                     presigned=presigned,
                     views=views,
                 )
-            return _import_response(str(name), result)
         chunks = iter_body(call.request, limits.ZONE_IMPORT_BYTES, limits.ZONE_IMPORT_IDLE_MS)
         try:
-            result = await self._editor.on_behalf_of(_request_author(call)).import_zone(
+            return await self._editor.on_behalf_of(_request_author(call)).import_zone(
                 name,
                 chunks,
                 replace=replace,
@@ -331,7 +331,6 @@ class ZoneRoutes:
             async for _ in chunks:
                 pass
             raise
-        return _import_response(str(name), result)
 
     async def create_copy(self, call: Call, apex: bytes) -> types.ZoneImported:
         if "source" not in call.query:
@@ -340,14 +339,16 @@ class ZoneRoutes:
         call.caller.require_access(zone_resource(*source), write=False)
         await self._proposer.barrier(Consistency.CONSISTENT)
         editor = self._editor.on_behalf_of(_request_author(call))
-        result = await copy_zone(editor, source, apex, keep_targets=call.query["keep_targets"])
-        return types.ZoneImported(name_to_text(apex), result.serial, result.changed, result.warnings)
+        async with review(call, self._zones).of_zone(ZoneName(apex)) as findings:
+            result = await copy_zone(editor, source, apex, keep_targets=call.query["keep_targets"])
+        return _import_response(ZoneName(apex), result, findings)
 
     async def make_secondary(self, call: Call, apex: bytes, body: types.Primaries) -> ZoneDetails:
-        await self._secondary_zones.make_secondary(
-            apex, body.primaries, _request_author(call), replace=body.replace, settings=body.settings
-        )
-        return self._zone_response(call, apex)
+        async with review(call, self._zones).of_zone(ZoneName(apex)) as findings:
+            await self._secondary_zones.make_secondary(
+                apex, body.primaries, _request_author(call), replace=body.replace, settings=body.settings
+            )
+        return self._zone_response(call, apex, findings)
 
     async def promote(self, call: Call, apex: bytes) -> ZoneDetails:
         await self._secondary_zones.promote(apex)
@@ -370,10 +371,11 @@ class ZoneRoutes:
         return self._zone_response(call, apex)
 
     async def create_catalog(self, call: Call, apex: bytes, body: types.SettingsChange) -> ZoneDetails:
-        await create_catalog(
-            self._dnssec_admin.changes, name_to_text(apex), body.settings, _request_author(call)
-        )
-        return self._zone_response(call, apex)
+        async with review(call, self._zones).of_zone(ZoneName(apex)) as findings:
+            await create_catalog(
+                self._dnssec_admin.changes, name_to_text(apex), body.settings, _request_author(call)
+            )
+        return self._zone_response(call, apex, findings)
 
     async def export(self, call: Call, name: ZoneName) -> web.StreamResponse:
         differences = _wants_differences(call, name)
@@ -412,12 +414,13 @@ class ZoneRoutes:
     async def _check(self, call: Call, zone_name: ZoneName, name: bytes | None) -> ZoneChecked:
         data = self._aliases.served()
         trusts_subnets = data is not None and data.policy.subnet_clients is not None
-        subnet_settings = self._aliases.settings if trusts_subnets else None
+        reader = reader_for(call.caller)
         names = None if name is None else {name}
         try:
             with self._read(zone_name) as zone:
                 alias_findings = await self._aliases.findings(zone, names)
-                others = chain(alias_findings, variant_findings(zone, names, subnet_settings))
+                subject = Subject(zone, self._zones, Audiences(self._zones), reader, names, trusts_subnets)
+                others = chain(alias_findings, all_findings(subject))
                 async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
                     signatures = call.query["signatures"] and name is None
                     now_s = int(self._dnssec_admin.changes.now_s())
@@ -462,10 +465,12 @@ class ZoneRoutes:
 
     # --- responses ----------------------------------------------------------------------------
 
-    def _zone_response(self, call: Call, apex: bytes) -> ZoneDetails:
+    def _zone_response(self, call: Call, apex: bytes, findings: Iterable[ZoneFinding] = ()) -> ZoneDetails:
         call.headers = freshness_headers(self._proposer) | call.headers
         with self._zones.existing(apex) as zone:
-            return self._zone_details(zone)
+            details = self._zone_details(zone)
+        warnings = (AclWarning("", finding.rule, *as_message(finding, apex)) for finding in findings)
+        return msgspec.structs.replace(details, warnings=(*details.warnings, *warnings))
 
     def _zone_details(self, zone: LmdbZone) -> ZoneDetails:
         signed = zone.signed is not None
@@ -573,8 +578,11 @@ def _wants_differences(call: Call, name: ZoneName) -> bool:
     return differences
 
 
-def _import_response(name: str, result: ImportResult) -> types.ZoneImported:
-    return types.ZoneImported(name, result.serial, result.changed, result.warnings, result.scope)
+def _import_response(
+    name: ZoneName, result: ImportResult, findings: Iterable[ZoneFinding]
+) -> types.ZoneImported:
+    warnings = result.warnings + as_remarks(findings, name.apex)
+    return types.ZoneImported(str(name), result.serial, result.changed, warnings, result.scope)
 
 
 def _parse_owner(text: str, apex: bytes) -> bytes:

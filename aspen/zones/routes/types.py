@@ -64,7 +64,8 @@ class ZoneDetails(msgspec.Struct, frozen=True):
     catalog: bool = False
     """True for the catalog zone. Changing it requires write permission for all zones."""
     warnings: tuple[AclWarning, ...] = ()
-    """Settings that allow more than was probably intended, such as unsigned updates from any address."""
+    """Settings that allow more than was probably intended, such as unsigned updates from any address. The
+    response to a change also says how it may publish private data or break a view."""
     annotation_revision: int | msgspec.UnsetType = msgspec.UNSET
     """A number that changes whenever a comment or a disabled record does, which the serial doesn't. It is
     omitted if the zone has neither, and in a list of zones."""
@@ -114,7 +115,13 @@ class RecordsChanged(ZoneChanged, frozen=True, omit_defaults=True):
     ptr: list[PtrOffer] | msgspec.UnsetType = msgspec.UNSET
     """If the request had `ptr`, what became of each PTR record that wasn't right already."""
     warnings: tuple[ZoneFinding, ...] = ()
-    """For a variant, likely mistakes in the way that the changed names combine with the zone."""
+    """How the change may publish private data or break a view."""
+
+
+@schema_name("ZoneChanged")
+class ZoneDeleted(ZoneChanged, frozen=True, omit_defaults=True):
+    warnings: tuple[ZoneFinding, ...] = ()
+    """How the deletion may publish private data or break a view."""
 
 
 class ZoneImported(ZoneChanged, frozen=True, omit_defaults=True):

@@ -1,4 +1,4 @@
-"""What the zone routes add for a variant: how its RRsets relate to the zone, and the warnings about it."""
+"""What the zone routes add for a variant: how its RRsets relate to the zone, and which clients see it."""
 
 from __future__ import annotations
 
@@ -7,22 +7,13 @@ from ipaddress import ip_address
 
 from msgspec.structs import replace
 
-from aspen.dns.answer.variant_check import (
-    Layers,
-    check_inherited_alias,
-    check_subnet_lengths,
-    check_variant,
-    same_as_zone,
-)
 from aspen.dns.answer.views import ViewMatch, ViewTable
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import annotated_type, is_annotation
 from aspen.dns.zones.placeholder import ADDRESS_TYPES, has_addresses, without_placeholder
-from aspen.dns.zones.record_input import owner_from_text, read_type
 from aspen.dns.zones.variants import (
     NO_ANNOTATION,
     WHOLE_NAME,
@@ -40,7 +31,6 @@ from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.zones.aliases.reader import TYPE as ALIAS_TYPE
-from aspen.zones.routes.types import Change
 from aspen.zones.user_zone import UserRRset, annotated_rrset
 
 
@@ -166,47 +156,6 @@ def _with_zone_alias(rrset: UserRRset, state: RRsetState, base: Alias | None) ->
     if base is None:
         return replace(rrset, state=state)
     return replace(rrset, state=state, zone_data=(base.target,), zone_ttl=base.ttl)
-
-
-def variant_findings(
-    zone: LmdbZone, names: Iterable[bytes] | None, subnet_settings: LmdbSettings | None = None
-) -> Iterator[ZoneFinding | None]:
-    """Yield the warnings about how a variant combines with its zone, at some names or at all.
-
-    Pass `subnet_settings` to include the warnings for resolvers that send EDNS Client Subnet.
-    """
-    if not isinstance(zone, VariantZone):
-        return
-    layers = Layers(zone.base, zone.own, zone, zone.must_delegate)
-    selected = None if names is None else set(names)
-    owners = zone.differing_names() if selected is None else sorted(selected)
-    yield from check_variant(layers, owners, trusts_subnets=subnet_settings is not None)
-    for owner, alias in zone.aliases().items():
-        if alias.view:
-            continue
-        if selected is None or not selected.isdisjoint((owner, alias.canonical_target)):
-            yield from check_inherited_alias(layers, owner, alias.canonical_target)
-    if subnet_settings is not None and selected is None:
-        definition = VIEW_DEFINITIONS.all(subnet_settings).get(zone.view)
-        yield from check_subnet_lengths(zone.apex, () if definition is None else definition.networks)
-
-
-def still_inherited(zone: VariantZone, changes: Iterable[Change]) -> Iterator[ZoneFinding | None]:
-    """Yield a warning for each RRset that was set to the zone's records, and None for other changes.
-
-    The variant doesn't store such an RRset. A user who then removes it from the zone, to make it private,
-    would remove it from the view too.
-    """
-    own = zone.own
-    for change in changes:
-        is_annotated = change.comments is not None or change.disabled is not None
-        if change.op not in ("set", "add") or is_annotated or (change.type or "").upper() == ALIAS_TYPE:
-            yield None
-            continue
-        owner = owner_from_text(change.name, zone.apex)
-        rrtype = read_type(change.type or "")
-        is_inherited = rrtype in (zone.node(owner) or {}) and rrtype not in (own.node(owner) or {})
-        yield same_as_zone(owner, rrtype) if is_inherited else None
 
 
 def match_client(settings: LmdbSettings, zone: LmdbZone, address_untrusted: str) -> ViewMatch | None:

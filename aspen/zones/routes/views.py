@@ -23,9 +23,12 @@ from aspen.http.dns.doh import build_query_from_parameters, decode_dns_parameter
 from aspen.http.server.request import Query, bad_query
 from aspen.http.server.routing import Call, Router
 from aspen.operations import views
-from aspen.state.ports import Proposer
+from aspen.state.ports import Consistency, Proposer
+from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tsig_keys import TsigKeys
 from aspen.zones.primary.handler import PrimaryHandler
+from aspen.zones.review.change import as_view_warnings
+from aspen.zones.routes.review import review
 from aspen.zones.variants.views import ViewAdmin
 
 
@@ -65,8 +68,9 @@ class ViewList(msgspec.Struct):
     views: list[ViewDetails]
 
 
-class ViewDeleted(msgspec.Struct):
+class ViewDeleted(msgspec.Struct, omit_defaults=True):
     name: str
+    warnings: tuple[str, ...] = ()
 
 
 class MatchedView(msgspec.Struct):
@@ -85,7 +89,8 @@ class QueryAnswered(msgspec.Struct):
 
 
 class ViewRoutes:
-    def __init__(self, admin: ViewAdmin, proposer: Proposer) -> None:
+    def __init__(self, admin: ViewAdmin, proposer: Proposer, zones: LmdbZones) -> None:
+        self._zones = zones
         self._admin = admin
         self._proposer = proposer
 
@@ -105,14 +110,19 @@ class ViewRoutes:
         complete = ViewInput(body.networks or (), body.keys or (), body.secondaries or ())
         return await self.change(call, name, complete)
 
-    async def change(self, _call: Call, name: str, body: ViewInput) -> ViewStored:
-        change = await self._admin.change(name, body.applied_to)
+    async def change(self, call: Call, name: str, body: ViewInput) -> ViewStored:
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        async with review(call, self._zones).of_views() as findings:
+            change = await self._admin.change(name, body.applied_to)
         details = msgspec.structs.asdict(self._details(name, change.definition))
-        return ViewStored(**details, created=change.created, warnings=change.warnings)
+        warnings = (*change.warnings, *as_view_warnings(findings))
+        return ViewStored(**details, created=change.created, warnings=warnings)
 
-    async def delete(self, _call: Call, name: str) -> ViewDeleted:
-        await self._admin.delete(name)
-        return ViewDeleted(name)
+    async def delete(self, call: Call, name: str) -> ViewDeleted:
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        async with review(call, self._zones).of_views() as findings:
+            await self._admin.delete(name)
+        return ViewDeleted(name, tuple(as_view_warnings(findings)))
 
     def _details(self, name: str, definition: ViewDefinition) -> ViewDetails:
         zones = tuple(map(name_to_text, self._admin.zones(name)))

@@ -47,8 +47,13 @@ CORRECTIONS = (
     "aspen.zones.aliases.updater._is_cname_inherited",
     "aspen.zones.annotations.importing.ImportedAnnotations.note_deleted_aliases",
     "aspen.zones.user_zone._aliased_in_zone",
+    "aspen.dns.answer.variant_check._check_zone_cname",
+    "aspen.zones.review.access._updaters",
+    "aspen.zones.review.change._introduced",
+    "aspen.zones.review.change.Review._comparisons",
+    "aspen.zones.review.variants._answering_child",
 )
-"""The functions that correct wrong results of 714f7384, which tests/dns/test_zone_model.py covers.
+"""The functions that correct wrong results of 714f7384, which other tests cover.
 
 They are switched off here, because after one intended difference, nothing that follows could be compared.
 """

@@ -1,0 +1,35 @@
+"""Lists the checks that concern views and audiences. Each is called for a zone and for its variants."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from aspen.dns.answer.zone_check import ZoneFinding
+from aspen.zones.review import access, variants
+from aspen.zones.review.subject import Check, Subject
+
+SETTINGS_CHECKS: Final[tuple[Check, ...]] = (
+    access.check_updaters,
+    access.check_rules_select_view,
+    access.check_notify_targets,
+    access.check_secondaries_can_query,
+    access.check_variant_is_seen,
+    access.check_catalog,
+)
+"""These read no records, and ignore `Subject.names`."""
+
+RECORD_CHECKS: Final[tuple[Check, ...]] = (
+    variants.check_layers,
+    variants.check_child_zones,
+)
+
+
+def run_checks(checks: Iterable[Check], subject: Subject) -> Iterator[ZoneFinding | None]:
+    for check in checks:
+        yield from check(subject)
+
+
+def all_findings(subject: Subject) -> Iterator[ZoneFinding | None]:
+    """Yield the findings for a zone check."""
+    return run_checks(SETTINGS_CHECKS + RECORD_CHECKS if subject.names is None else RECORD_CHECKS, subject)

@@ -1,0 +1,182 @@
+"""A command and its dry run refuse or warn if they would publish private data or break a view."""
+
+import json
+import shlex
+from pathlib import Path
+
+import pytest
+from structlog.testing import capture_logs
+
+from aspen.api.views import ViewClient
+from aspen.api.zones import RecordChange, ZoneClient
+from tests.support.cli.runner import aspen
+from tests.support.real_node import level_raised, node_in_thread, set_limit, url_of
+
+VARIANT = "example.com..internal"
+NS = "--ns ns.example.net."
+SOA = "@ 300 SOA ns.example.net. hostmaster 1 7200 900 1209600 300\n@ 3600 NS ns.example.net.\n"
+
+
+def sh(line: str, code: int = 0, says: str = "") -> str:
+    return aspen(*shlex.split(line), code=code, says=says).stdout
+
+
+def document(line: str) -> dict:
+    return json.loads(sh(f"{line} --json"))
+
+
+def warnings(line: str) -> str:
+    lines = aspen(*shlex.split(line)).stderr.splitlines()
+    return "\n".join(line for line in lines if "warning" in line)
+
+
+def assert_warns_once(line: str, text: str) -> None:
+    for option in ("--dry-run", ""):
+        printed = warnings(f"{line} {option}")
+        assert printed.count(text) == 1, (option, printed)
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory):
+    with capture_logs(), node_in_thread(tmp_path_factory.mktemp("node")) as running:
+        running.run(level_raised(running.node))
+        yield running
+
+
+@pytest.fixture(autouse=True)
+def split_zone(running, monkeypatch):
+    """Create a zone whose variant overrides `www`, and afterwards remove all zones, views and keys."""
+    monkeypatch.setenv("ASPEN_ADDR", url_of(running.node))
+    set_limit(monkeypatch, "NOTIFY_TRIES", 0)  # The secondaries don't exist.
+    sh(f"zone create example.com {NS} --record 'www A 192.0.2.1' --record 'mail A 192.0.2.25'")
+    sh("view set internal --network 10.0.0.0/8")
+    sh(f"record set www.{VARIANT} A 10.0.0.5")
+    yield
+    for group, field, verb in (
+        ("zone", "zones", "delete"),
+        ("view", "views", "delete"),
+        ("zone key", "keys", "remove"),
+    ):
+        for item in document(f"{group} list")[field]:
+            sh(f"{group} {verb} {item['name']}")
+
+
+# --- changes that break a view ------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("in_variant", "command", "text"),
+    [
+        ("shop TXT web", "record set shop.example.com CNAME www", "hide the zone's CNAME"),
+        ("", "record set www.example.com AAAA 2001:db8::1", "AAAA still comes from the zone"),
+        ("", "record set www.example.com HTTPS '1 . ipv4hint=192.0.2.1'", "address hints"),
+        ("", "record set example.com HTTPS '1 www.example.com. ipv4hint=192.0.2.1'", "address hints"),
+        ("pc.lab A 10.0.0.9", f"zone create lab.example.com {NS}", "answers for this name"),
+        ("pc.lab A 10.0.0.9", "zone copy example.com lab.example.com", "answers for this name"),
+        ("pc.lab TXT pc", "record set lab.example.com NS ns.example.net.", "below the delegation"),
+        ("pc.lab A 10.0.0.9", "record set lab.example.com DNAME example.net.", "hides the name"),
+        ("lab MX '10 mail'", "record delete mail.example.com", "has no A or AAAA"),
+        ("", "zone import example.com new.zone --replace", "AAAA still comes from the zone"),
+        ("", "record paste example.com new.zone", "AAAA still comes from the zone"),
+    ],
+)
+def test_change_to_the_zone_reports_what_it_breaks_in_a_view(in_variant, command, text):
+    Path("new.zone").write_text(SOA + "www 60 AAAA 2001:db8::1\n")
+    if in_variant:
+        sh(f"record set --zone {VARIANT} {in_variant}")
+    assert_warns_once(command, text)
+    assert text in sh("zone check example.com")
+    assert warnings("record set www.example.com TXT unrelated") == ""
+
+
+def test_undo_reports_what_it_breaks_in_a_view():
+    sh("record set www.example.com AAAA 2001:db8::1")
+    assert warnings("record delete www.example.com AAAA") == ""
+    assert_warns_once("zone undo example.com --yes", f"in {VARIANT}: A differs")
+
+
+def test_hiding_a_name_reports_the_inherited_records_that_need_it():
+    sh("record set example.com MX '10 mail'")
+    assert_warns_once(f"record delete mail.{VARIANT}", "has no A or AAAA")
+
+
+def test_review_says_if_it_is_incomplete(monkeypatch):
+    set_limit(monkeypatch, "REVIEW_STEPS", 1)
+    assert_warns_once("record set www.example.com TXT text", "run `aspen zone check`")
+    sh(f"zone delete {VARIANT}")
+    assert warnings("record set www.example.com TXT other") == ""  # Without variants, there is no review.
+
+
+# --- settings and views -------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("rule", ["--update-key {}", "--update-acl 10.0.0.0/8#{}", "--update-self {}"])
+def test_rotating_an_update_key_warns_until_the_view_has_it(rule):
+    old, new = "old.example.com", "new.example.com"
+    sh(f"zone key add {old}")
+    sh(f"zone key add {new}")
+    sh(f"view set internal --key {old}")
+    assert warnings(f"zone configure example.com {rule.format(old)}") == ""
+    assert warnings(f"zone configure example.com {rule.format(new)}").count(f"{new} select no view") == 1
+    assert "public-updates" in sh("zone check example.com")
+    sh(f"view set internal --key {new}")
+    assert "0 warnings" in sh("zone check example.com")
+
+
+@pytest.mark.parametrize("command", ["view delete internal", "view set internal --key '' --secondary ''"])
+def test_updaters_that_leave_a_view_are_reported_even_without_a_variant(command):
+    sh(f"zone delete {VARIANT}")
+    sh("zone key add dhcp")
+    sh("view set internal --key dhcp --secondary 192.0.2.67")
+    sh("zone configure example.com --update-key dhcp --update-acl 192.0.2.67")
+    assert warnings(command).count("select no view") == 2
+
+
+def test_only_updaters_that_may_be_internal_are_reported():
+    sh("zone key add acme --only '_acme-challenge.* TXT'")
+    assert warnings("zone configure example.com --update-acl 192.0.2.0/24 --update-acl 0.0.0.0/0#acme") == ""
+    assert "192.0.2.0/24 without a key" in warnings("view set internal --network 192.0.2.0/25")
+
+
+def test_wider_audience_is_reported():
+    assert warnings(f"zone create office.lan {NS} --view internal") == ""
+    assert warnings("view set internal --network 10.0.0.0/8 --network '!10.9.0.0/16'") == ""
+    widened = warnings("view set internal --network 10.0.0.0/8")
+    assert f"in {VARIANT}: the private" in widened
+    assert "in office.lan: the private" in widened
+    assert warnings("zone configure office.lan --view '' --query-acl 10.1.0.0/16") == ""
+    assert "visible to everyone" in warnings("zone configure office.lan --query-acl ''")
+
+
+@pytest.mark.parametrize("rule", ["--transfer-acl", "--update-acl", "--notify"])
+def test_rule_of_a_private_zone_must_select_its_view(rule):
+    assert_warns_once(
+        f"zone create office.lan {NS} --view internal {rule} 127.0.0.53", "none of the zone's views"
+    )
+    assert "unsigned SOA queries" in warnings("view set internal --secondary 127.0.0.53")
+    sh("view set internal --network 127.0.0.53")
+    assert "0 warnings" in sh("zone check office.lan")
+
+
+def test_variant_that_nobody_sees_is_reported():
+    sh("view set lab --network 192.168.0.0/16")
+    assert "view internal may see" in warnings("zone configure example.com --query-acl 192.0.2.0/24")
+    assert_warns_once("record set pc.example.com..lab A 192.168.0.1", "view lab may see")
+
+
+def test_zone_that_the_catalog_withholds_is_reported():
+    sh(f"zone create office.lan {NS} --view internal")
+    assert "office.lan. is private" in warnings("zone catalog catalog.example --transfer-acl 192.0.2.53")
+    assert_warns_once(f"zone create acl.lan {NS} --query-acl 10.0.0.0/8", "the catalog withholds it")
+    sh("zone configure acl.lan --query-acl 10.0.0.0/8 --query-acl 192.0.2.53")
+    assert "0 warnings" in sh("zone check acl.lan")
+
+
+def test_python_api_returns_the_findings(running):
+    zones = ZoneClient(running.node)
+    result = running.run(zones.change("example.com", [RecordChange("add", "www", "AAAA", ("2001:db8::1",))]))
+    assert [(finding.zone, finding.rule) for finding in result.warnings] == [(VARIANT, "inherited-address")]
+    _, findings = running.run(zones.configure_with_warnings("example.com", update_acl=["10.1.0.0/16"]))
+    assert [finding.rule for finding in findings] == ["public-updates"]
+    change = running.run(ViewClient(running.node).set_view("internal", networks=["0.0.0.0/0", "::/0"]))
+    assert change.warnings == (f"in {VARIANT}: the private records are now visible to everyone",)
