@@ -78,6 +78,8 @@ CHECKED_ADDRESSES_LEVEL: Final = 7
 ALIAS_PLACEHOLDER_LEVEL: Final = 7
 """From this level on, a name whose ALIAS has no addresses gets a placeholder record. An older member would
 list it as an ordinary record, and leave it behind when it deletes the ALIAS."""
+ALIAS_APPROVAL_LEVEL: Final = 8
+"""The level from which an ALIAS notes the zones that its author may read."""
 NEGATED_NETWORKS_LEVEL: Final = 8
 """From this level on, views and a zone's ACLs may have negated networks. An older member can't parse them."""
 AUDIT_LEVEL: Final = LEVELS[Audited]

@@ -355,6 +355,35 @@ async def test_delegation_at_a_hidden_name_is_a_warning(view_node):
     assert "hidden-delegation" in [finding["rule"] for finding in findings]
 
 
+@pytest.mark.parametrize(
+    ("record", "settings", "rule"),
+    [
+        (("corp.eu", "CNAME", "www"), {}, "hidden-delegation"),
+        (("corp.eu", "CNAME", "www"), {"views": ["internal"]}, "hidden-delegation"),
+        (("eu", "DNAME", "example.net."), {}, "hidden-delegation"),
+        (("wiki", "A", "10.0.0.6"), {"views": ["office"]}, "not-delegated"),
+        (("wiki", "A", "10.0.0.6"), {"query_acl": ["10.0.0.0/8"]}, "public-delegation"),
+    ],
+)
+async def test_creating_a_child_warns_about_its_delegation(view_node, record, settings, rule):
+    await call(view_node, "POST", ZONE + "/dnssec", {})
+    await view_node.send("PUT", "/v1/views/office", {"networks": ["10.1.0.0/16"]})
+    await change(view_node, op("set", *record))
+    created = await create_zone(view_node, "corp.eu.example.com", settings=settings)
+    assert rule in [warning["rule"] for warning in created.json["warnings"]]
+
+
+async def test_variant_that_only_delegates_is_reported_once_it_hides_another(view_node):
+    await call(view_node, "POST", ZONE + "/dnssec", {})
+    await view_node.send("PUT", "/v1/views/office", {"networks": ["10.1.0.0/16"]})
+    created = await create_zone(view_node, "corp.example.com", settings={"views": ["office"]})
+    assert not created.json.get("warnings")
+    for route in "/dnssec", "/history", "/export":
+        assert "corp" not in str((await view_node.send("GET", ZONE + route)).body)
+    changed = await change(view_node, op("set", "wiki", "A", "10.0.0.6"))
+    assert [warning["rule"] for warning in changed["warnings"]] == ["shadowing-variant"]
+
+
 async def test_concurrent_edits_of_a_signed_zone_all_succeed(view_node):
     await call(view_node, "POST", ZONE + "/dnssec", {})
     edits = [

@@ -1,6 +1,7 @@
 """ALIAS records whose targets are external or have no addresses, on one node with a scripted resolver."""
 
 from contextlib import AsyncExitStack
+from ipaddress import ip_address
 
 import aiohttp
 import dns.asyncquery
@@ -12,6 +13,8 @@ import dns.zonefile
 import pytest
 
 from aspen.client import NodeClient
+from aspen.dns.wire.message import A
+from aspen.dns.wire.name import name_from_text
 from aspen.migrate import migrate
 from aspen.migrate.core.content import read_zone_file
 from aspen.migrate.core.description import ServerDescription, ZoneDescription
@@ -20,7 +23,16 @@ from aspen.state.settings import SettingPut
 from tests.support.dns.forwarding import ScriptedResolver
 from tests.support.node_handle import NodeHandle, quiet_node
 from tests.support.real_node import set_limit, url_of
-from tests.support.state.zone_helpers import OPEN, ZONE, alias_tasks, change_records, follow_aliases, op
+from tests.support.state.zone_helpers import (
+    NS1,
+    OPEN,
+    ZONE,
+    alias_tasks,
+    change_records,
+    create_zone,
+    follow_aliases,
+    op,
+)
 
 NEGATIVE_TTL_S = 300
 HEAD = f"$TTL 3600\n@ SOA ns1 h 1 3600 600 86400 {NEGATIVE_TTL_S}\n@ NS ns1\nns1 A 192.0.2.53\n"
@@ -498,3 +510,83 @@ async def test_variant_follows_an_external_target(alias_node):
     [addresses] = (await alias_node.get_json(ZONE + "..internal/records?name=app&type=A"))["records"]
     assert addresses["data"] == [ONE]
     assert (await alias_node.get_json(ZONE + "/records?name=app"))["records"] == []
+
+
+# --- private targets ----------------------------------------------------------------------------
+
+PRIVATE = "10.20.0.9"
+WITH_ACL = {"query_acl": ["10.0.0.0/8"]}
+IN_VIEW = {"views": ["internal"]}
+each_kind = pytest.mark.parametrize("settings", [WITH_ACL, IN_VIEW], ids=["acl", "view"])
+
+
+async def create_private(node: NodeHandle, settings: dict, name: str = "office.lan") -> None:
+    await node.send("PUT", "/v1/views/internal", {"networks": ["10.0.0.0/8"]})
+    records = [NS1, {"name": "@", "type": "A", "ttl": 60, "data": [PRIVATE]}]
+    response = await create_zone(node, name, records=records, settings=settings)
+    assert response.status < 300, response.json
+
+
+def stored_addresses(node: NodeHandle) -> list[str]:
+    rrset = node.node.zones.existing(name_from_text("example.com")).node(name_from_text("app.example.com"))[A]
+    return [str(ip_address(rdata)) for rdata in rrset.rdatas]
+
+
+async def token_header(node: NodeHandle, *readable: str) -> dict:
+    access = {"write": ["zone:example.com"], "read": readable}
+    response = await node.send("PUT", f"/v1/tokens/reads-{len(readable)}", access)
+    return {"Authorization": f"Bearer {response.json['token']}"}
+
+
+@each_kind
+async def test_alias_follows_targets_that_its_audience_sees(alias_node, settings):
+    await create_private(alias_node, settings)
+    await alias_node.zones.configure("example.com", **settings)
+    await alias(alias_node, target="ns1")
+    assert stored_addresses(alias_node) == ["192.0.2.53"]
+    body = {"changes": [op("set", "app", "ALIAS", "office.lan.")]}
+    response = await alias_node.send("POST", ZONE + "/records", body, **await token_header(alias_node))
+    assert not response.json.get("warnings")
+    await follow_aliases(alias_node)
+    assert stored_addresses(alias_node) == [PRIVATE]
+
+
+@each_kind
+async def test_only_a_reader_of_a_private_zone_can_publish_its_addresses(alias_node, settings):
+    async def set_alias(header: dict, ttl: int) -> str:
+        body = {"changes": [op("set", "app", "ALIAS", "office.lan.", ttl=ttl)]}
+        response = await alias_node.send("POST", ZONE + "/records", body, **header)
+        await follow_aliases(alias_node)
+        await follow_aliases(alias_node)
+        return str(response.json)
+
+    await create_private(alias_node, settings)
+    stranger = await token_header(alias_node)
+    said = await set_alias(stranger, 30)
+    said += str((await alias_node.send("GET", ZONE + "/check", **stranger)).json)
+    assert await served(alias_node) == NODATA
+    assert ("may read" in said) == (settings is WITH_ACL)
+    assert "may read" in await warnings(alias_node)
+
+    assert "alias-publishes" in await set_alias(await token_header(alias_node, "zone:office.lan"), 30)
+    assert await served(alias_node) == [PRIVATE]
+    await change_records(alias_node, op("set", "@", "A", "10.20.0.10"), zone="/v1/zones/office.lan")
+    await set_alias(stranger, 20)
+    assert await served(alias_node) == ["10.20.0.10"]
+
+
+@each_kind
+async def test_redirected_cname_publishes_nothing(alias_node, settings):
+    await create_private(alias_node, settings)
+    await alias(alias_node, target="www")
+    await change_records(alias_node, op("set", "www", "CNAME", "office.lan."))
+    await follow_aliases(alias_node)
+    await follow_aliases(alias_node)
+    assert await served(alias_node) == ["192.0.2.99"]
+
+
+async def test_override_in_a_view_does_not_capture_a_public_alias(alias_node):
+    await create_private(alias_node, IN_VIEW, "lb.test")
+    await alias(alias_node)
+    await follow_aliases(alias_node)
+    assert await served(alias_node) == [ONE]

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from ipaddress import ip_network
 from typing import Final, NamedTuple
 
@@ -38,8 +38,6 @@ class Layers(NamedTuple):
     own: ZoneReader
     """What the variant stores."""
     shown: ZoneReader
-    must_delegate: Callable[[bytes], bool]
-    """Returns True for the name of a child zone that can't be validated without its delegation."""
 
 
 def check_variant(
@@ -59,7 +57,6 @@ def check_variant(
             yield from _check_cname(owner, base, own)
             yield from _check_zone_cname(owner, base, own)
             yield from _check_dname(layers, owner, base, own)
-            yield from _check_delegation(layers, owner)
             if trusts_subnets:
                 yield from _check_negative_answers(owner, base, combine(base, own, is_apex=is_apex))
         yield None
@@ -123,15 +120,6 @@ def _check_dname(layers: Layers, owner: bytes, base: Node, own: Node) -> Iterato
         yield _warning(owner, None, "below-dname", f"the DNAME at {name_to_text(above)} hides the name")
     elif redirects(own, is_apex=owner == apex) and not base and layers.base.node(owner) is not None:
         yield _warning(owner, None, "below-dname", "the variant's DNAME hides the zone's names below it")
-
-
-def _check_delegation(layers: Layers, owner: bytes) -> Iterator[ZoneFinding]:
-    if layers.must_delegate(owner) and NS not in (layers.shown.node(owner) or {}):
-        reason = (
-            f"the variant hides the delegation of {name_to_text(owner)}, so validating resolvers in this "
-            "view reject that zone: reset the name"
-        )
-        yield _warning(owner, NS, "hidden-delegation", reason)
 
 
 def _check_negative_answers(owner: bytes, base: Node, shown: Node) -> Iterator[ZoneFinding]:

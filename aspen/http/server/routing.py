@@ -190,7 +190,7 @@ def _attributed(operation: Operation, handler: Handler) -> Handler:
     channel = ChangeChannel.POWERDNS if operation.right is Permission.POWERDNS else ChangeChannel.HTTP
 
     async def handle(call: Call, *arguments: Any) -> object:
-        with acting_as(Actor(call.caller.author_name, channel.value)):
+        with acting_as(Actor(call.caller.author_name, channel.value), call.caller.may_read):
             return await handler(call, *arguments)
 
     return handle

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -20,15 +20,19 @@ THIS_PROCESS: Final = Actor("this process", ChangeChannel.PYTHON.value)
 @dataclass(slots=True)
 class _Scope:
     actor: Actor
+    may_read: Callable[[str], bool] | None
 
 
 _SCOPE: Final[ContextVar[_Scope | None]] = ContextVar("aspen_actor", default=None)
 
 
 @contextmanager
-def acting_as(actor: Actor) -> Iterator[None]:
-    """Attribute the changes that are proposed inside the block to `actor`."""
-    scope = _Scope(actor)
+def acting_as(actor: Actor, may_read: Callable[[str], bool] | None = None) -> Iterator[None]:
+    """Attribute the changes that are proposed inside the block to `actor`.
+
+    `may_read` tells which resources the actor may read, unless that is all of them.
+    """
+    scope = _Scope(actor, may_read)
     token = _SCOPE.set(scope)
     try:
         yield
@@ -36,6 +40,11 @@ def acting_as(actor: Actor) -> Iterator[None]:
         _SCOPE.reset(token)
         # Tasks and timers that were started in the block have a copy of its context, and may outlive it.
         scope.actor = AUTOMATIC
+
+
+def actor_may_read(resource: str) -> bool:
+    scope = _SCOPE.get()
+    return scope is None or scope.may_read is None or scope.may_read(resource)
 
 
 def current_actor() -> Actor:

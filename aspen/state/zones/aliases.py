@@ -22,9 +22,11 @@ from aspen.state.setting_kinds import SettingKind, json_codec
 from aspen.state.settings import SettingDelete, SettingPut
 
 
-class _StoredAlias(msgspec.Struct, frozen=True):
+class _StoredAlias(msgspec.Struct, frozen=True, omit_defaults=True):
     target: str
     ttl: int
+    approved: tuple[str, ...] = ()
+    """Older versions ignore this field."""
 
 
 STORED_ALIASES: Final = SettingKind(
@@ -46,6 +48,8 @@ class Alias(msgspec.Struct, frozen=True):
     """The maximum TTL of the addresses."""
     view: str = ""
     """The view of the variant that has the alias, or empty if the zone itself has it."""
+    approved: tuple[str, ...] = ()
+    """The other zones whose addresses it may publish (see `aspen.zones.aliases.sources`)."""
 
     @property
     def setting(self) -> str:
@@ -61,7 +65,7 @@ class Alias(msgspec.Struct, frozen=True):
 
     def put(self) -> SettingPut:
         key = _alias_key(self.apex, self.owner, self.view)
-        return STORED_ALIASES.put(key, _StoredAlias(self.target, self.ttl))
+        return STORED_ALIASES.put(key, _StoredAlias(self.target, self.ttl, self.approved))
 
     def delete(self) -> SettingDelete:
         return alias_deletion(self.apex, self.owner, self.view)
@@ -106,4 +110,6 @@ def _read_alias(name: str, value: bytes) -> Alias | None:
         return None
     zone, _, owner = STORED_ALIASES.key(name).partition(" ")
     apex, view = split_view(zone)
-    return Alias(name_from_text(apex), name_from_text(owner), stored.target, stored.ttl, view)
+    return Alias(
+        name_from_text(apex), name_from_text(owner), stored.target, stored.ttl, view, stored.approved
+    )

@@ -14,7 +14,7 @@ from typing import Final
 
 from aspen import limits
 from aspen.dns.dnssec.records import NSEC
-from aspen.dns.wire.message import ALIAS, NS
+from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import relative_to, skip_name
 from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.variants import combine, combine_walks, dname_above, inherits, pair_walks, redirects
@@ -112,16 +112,6 @@ class VariantZone(LmdbZone):
             shown = combine(base, own, is_apex=owner == self.apex)
             count += count_records([shown]) - count_records([base])
         return count
-
-    def must_delegate(self, owner: bytes) -> bool:
-        """Return True if the zone is signed, and delegates `owner` to another zone of this cluster.
-
-        The view needs this delegation too. Otherwise it would prove that the child zone doesn't exist, and
-        validating resolvers would reject the child's answers.
-        """
-        if not self.signatures_id or owner == self.apex or NS not in (self.base.node(owner) or {}):
-            return False
-        return ZoneTables(self._store, self._txn).info(owner) is not None
 
     def empty_draft(self) -> Content:
         """Return an empty in-memory content for trying out changes. It must never be flushed."""
@@ -303,7 +293,7 @@ class ZonesInView(LmdbZones):
     def __init__(self, zones: LmdbZones, view: str) -> None:
         super().__init__(zones.store)
         self.view = view
-        self._zones: LmdbZones = zones._zones if isinstance(zones, ZonesInView) else zones
+        self._zones: LmdbZones = without_view(zones)
 
     def find_in(self, txn: Txn, name: bytes, views: tuple[str, ...] | None) -> LmdbZone | None:
         zone = self._zones.find_in(txn, name, views)
@@ -330,6 +320,10 @@ class VariantsOfView(ZonesInView):
 def zones_in_view(zones: LmdbZones, view: str) -> LmdbZones:
     """Return the zones as a view sees them. Without a view, these are the zones themselves."""
     return ZonesInView(zones, view) if view else zones
+
+
+def without_view(zones: LmdbZones) -> LmdbZones:
+    return zones._zones if isinstance(zones, ZonesInView) else zones
 
 
 def read_in_view(store: TableStore, apex: bytes, view: str) -> LmdbZone | None:

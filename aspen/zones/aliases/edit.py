@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from msgspec.structs import replace
+
 from aspen import limits
 from aspen.dns.wire.message import AAAA, CNAME, A
 from aspen.dns.wire.name import name_to_text
@@ -16,9 +18,12 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import InputError
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import STORED_ALIASES, Alias, alias_deletion, alias_setting, read_aliases
+from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.change import AliasChanges
 from aspen.state.zones.commands import UNSPECIFIED_TTL, ChangeKind, RecordUpdate
 from aspen.state.zones.reader import LmdbZone, LmdbZones
+from aspen.state.zones.variant_reader import without_view
+from aspen.zones.aliases.sources import approvals
 from aspen.zones.transaction.draft import DraftEntry, RecordEntry
 
 
@@ -42,6 +47,8 @@ class AliasEdit:
     def __init__(self, zones: LmdbZones, apex: bytes) -> None:
         self._apex = apex
         self._view = zones.view
+        self._zones = without_view(zones)
+        self._audiences = Audiences(self._zones)
         self._settings = LmdbSettings(zones.store)
         self.before = current_aliases(zones, apex)
         self.after = dict(self.before)
@@ -69,7 +76,9 @@ class AliasEdit:
             raise InputError(f"the cluster has reached the limit of {limits.ALIASES} ALIAS records")
         if ttl == UNSPECIFIED_TTL:
             ttl = limits.ALIAS_TTL_S
-        self.after[owner] = Alias(self._apex, owner, name_to_text(target), ttl, self._view)
+        alias = Alias(self._apex, owner, name_to_text(target), ttl, self._view)
+        approved = approvals(self._zones, self._audiences, alias, self.before.get(owner))
+        self.after[owner] = replace(alias, approved=approved)
 
     def inherit_unchanged(self) -> None:
         """Let a variant go on inheriting the aliases that were set again with the same target and TTL."""

@@ -20,27 +20,31 @@ from typing import Final
 import msgspec
 
 from aspen import limits
-from aspen.base.networks import UNKNOWN_ADDRESS
 from aspen.base.tasks import Pace
-from aspen.dns.answer.lookup import AnswerContext, Resolution, Upstream, Verdict, resolve, search
+from aspen.dns.answer.layers import ServedZone
+from aspen.dns.answer.lookup import AnswerContext, Resolution, Upstream, Verdict, locate, resolve, search
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.client import DnsClient
 from aspen.dns.server.dht_fallback import UnknownKey
-from aspen.dns.wire.message import AAAA, A
+from aspen.dns.wire.message import AAAA, CNAME, A
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneReader
+from aspen.errors import InputError
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.setting_kinds import Setting, json_codec
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import STORED_ALIASES, Alias, alias_setting, read_aliases
+from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
-from aspen.state.zones.variant_reader import ZonesInView, read_in_view
+from aspen.state.zones.variant_reader import read_in_view
+from aspen.zones.aliases.sources import AliasSources, approvals
 from aspen.zones.aliases.targets import Lookup, look_up
 
 TYPE: Final = "ALIAS"
 ENABLE_HINT: Final = "to follow external names, set dns_server.alias_outside on every node"
 LOOP: Final = "it leads back to the ALIAS"
+PRIVATE: Final = "fewer clients may query it than the ALIAS: somebody who may read it must set the ALIAS"
 
 
 class AliasFailure(msgspec.Struct, frozen=True):
@@ -86,16 +90,58 @@ class AliasLookup(msgspec.Struct, frozen=True):
     """Why the lookup failed for at least one address family, or empty if it succeeded."""
 
 
-def resolve_locally(context: AnswerContext, name: bytes, rrtype: int) -> Resolution:
+def resolve_unchecked(context: AnswerContext, name: bytes, rrtype: int) -> Resolution:
     """Resolve a name until it leaves the cluster (`upstream_name`). Raises `UnknownKey`."""
-    return resolve(context, name, rrtype, UNKNOWN_ADDRESS, upstream=Upstream.STOP)
+    return resolve(context, name, rrtype, client=None, upstream=Upstream.STOP)
 
 
-def seen_in(data: AnswerContext, view_name: str) -> AnswerContext:
-    """Return the data that the DNS server answers from, with the zones of a view if one is named."""
-    if view_name and isinstance(data.zones, LmdbZones):
-        return data._replace(zones=ZonesInView(data.zones, view_name))
-    return data
+def resolve_locally(context: AnswerContext, name: bytes, rrtype: int) -> Resolution:
+    """Like `resolve_unchecked`, for an answer that an ALIAS will use.
+
+    Also raises `InputError` if it passes a private zone for which the ALIAS has no approval.
+    """
+    resolution = resolve_unchecked(context, name, rrtype)
+    sources = context.zones
+    if isinstance(sources, AliasSources):
+        redirected = (records.rdatas[0].lower() for records in resolution.answer if records.rrtype == CNAME)
+        for link in (name, *redirected):
+            zone = locate(context, link, rrtype)
+            if not isinstance(zone, ServedZone) or zone.lists_services:
+                continue
+            if sources.is_private(zone.base) and not sources.is_approved(zone.base):
+                raise InputError(PRIVATE)
+    return resolution
+
+
+def with_hidden_target(context: AnswerContext, alias: Alias) -> AnswerContext | None:
+    """Add the approved zones that the alias's audience lacks, or return None if it leads into none."""
+    if not alias.approved or not isinstance(context.zones, AliasSources):
+        return None
+    sources = context.zones.revealing(alias.approved)
+    is_hidden = any(sources.is_hidden(zone) for _, zone in sources.chain())
+    return context._replace(zones=sources) if is_hidden else None
+
+
+class AliasContexts:
+    """Gives each alias the data that it sees. Create one for each request or each run of a task."""
+
+    def __init__(self, served: AnswerContext) -> None:
+        self._served = served
+        self._audiences: Audiences | None = None
+
+    def of(self, alias: Alias) -> AnswerContext:
+        zones = self._served.zones
+        if not isinstance(zones, LmdbZones):
+            return self._served
+        self._audiences = self._audiences or Audiences(zones)
+        return self._served._replace(zones=AliasSources(zones, self._audiences, alias))
+
+    def as_if_set(self, alias: Alias) -> Alias:
+        """Return an alias with the approvals that the current actor would give it."""
+        zones = self._served.zones
+        if not isinstance(zones, LmdbZones):
+            return alias
+        return msgspec.structs.replace(alias, approved=approvals(zones, Audiences(zones), alias, old=None))
 
 
 class Aliases:
@@ -118,9 +164,9 @@ class Aliases:
         self.resolver = resolver
         self._lookup_slots = asyncio.Semaphore(limits.ALIAS_LOOKUPS)
 
-    def _served_in(self, view_name: str) -> AnswerContext | None:
-        data = self.served()
-        return None if data is None else seen_in(data, view_name)
+    def _contexts(self) -> AliasContexts | None:
+        served = self.served()
+        return None if served is None else AliasContexts(served)
 
     def all(self) -> Iterator[Alias]:
         return self._with_prefix(STORED_ALIASES.prefix)
@@ -162,22 +208,20 @@ class Aliases:
         It differs from the target if local CNAME records lead to it. A node without DNS can't tell, and
         treats all targets as local.
         """
-        apex = name.apex
-        context = self._served_in(name.view)
-        if context is None:
+        contexts = self._contexts()
+        alias = Alias(name.apex, name.apex, name_to_text(target), limits.ALIAS_TTL_S, name.view)
+        if contexts is None:
             return b""
-        if relative_to(target, apex) is not None and context.zones.get(apex) is None:
-            return b""  # The zone is disabled, or is about to be created.
-        try:
-            return resolve_locally(context, target, A).upstream_name
-        except UnknownKey:
-            return b""
+        return _external_name(_fullest(contexts, contexts.as_if_set(alias), name.view), alias)
 
     async def _external_names(self, name: ZoneName, owners: Collection[bytes] | None) -> dict[Alias, bytes]:
         selected = (alias for alias in self.in_zone(name) if owners is None or alias.owner in owners)
+        contexts = self._contexts()
+        if contexts is None:
+            return dict.fromkeys(selected, b"")
         names: dict[Alias, bytes] = {}
         async for batch in Pace().batches(selected, limits.ZONE_CHECK_NAMES):
-            names |= {alias: self.external_name(name, alias.canonical_target) for alias in batch}
+            names |= {alias: _external_name(_fullest(contexts, alias, name.view), alias) for alias in batch}
         return names
 
     async def _look_up_all(self, resolver: DnsClient, names: Iterable[bytes]) -> dict[bytes, Lookup]:
@@ -207,12 +251,13 @@ class Aliases:
         lookups = await self._probe(await self._external_names(name, owners))
         return tuple(lookups.values())
 
-    def _lacks_addresses(self, zone: LmdbZone, target: bytes) -> bool:
+    def _lacks_addresses(self, contexts: AliasContexts | None, zone: LmdbZone, alias: Alias) -> bool:
         """Return True if a target in one of the cluster's zones has no addresses.
 
         In a dry run, `zone` has changes that the DNS server doesn't know.
         """
-        context = self._served_in(zone.view)
+        target = alias.canonical_target
+        context = None if contexts is None else _fullest(contexts, alias, zone.view)
         served = None if context is None else context.zones.find(target)
         if context is None or served is None:
             return False
@@ -222,7 +267,7 @@ class Aliases:
             return True
         try:  # The name may also be synthesized, as those of services are.
             answers = [resolve_locally(context, target, rrtype).answer for rrtype in (A, AAAA)]
-        except UnknownKey:
+        except (UnknownKey, InputError):
             return False
         return not any(answers)
 
@@ -234,6 +279,7 @@ class Aliases:
         alias_owners = {alias.owner for alias in self.in_zone(zone_name)}
         lookups = await self._probe(external_names)
         failures = {(each.name, each.view, each.target): each for each in self.failures().oldest}
+        contexts = self._contexts()
         findings = []
         async for [(alias, external_name)] in Pace().batches(external_names.items(), 1):
             name = name_to_text(alias.owner)
@@ -244,7 +290,7 @@ class Aliases:
                 reason = f"the leader {failure.describe()}; the name keeps its last addresses"
             elif not external_name:
                 target = alias.canonical_target
-                if target in alias_owners or not self._lacks_addresses(zone, target):
+                if target in alias_owners or not self._lacks_addresses(contexts, zone, alias):
                     continue
                 rule = "no-address"
                 reason = f"{alias.target} has no addresses"
@@ -263,6 +309,22 @@ class Aliases:
                 continue
             findings.append(ZoneFinding("warning", name, TYPE, rule, reason))
         return findings
+
+
+def _fullest(contexts: AliasContexts, alias: Alias, view: str) -> AnswerContext:
+    """Return all data that an alias may use, as a view shows it."""
+    context = contexts.of(msgspec.structs.replace(alias, view=view))
+    return with_hidden_target(context, alias) or context
+
+
+def _external_name(context: AnswerContext, alias: Alias) -> bytes:
+    target = alias.canonical_target
+    if relative_to(target, alias.apex) is not None and context.zones.get(alias.apex) is None:
+        return b""  # The zone is disabled, or is about to be created.
+    try:
+        return resolve_locally(context, target, A).upstream_name
+    except (UnknownKey, InputError):
+        return b""
 
 
 def _leads_to_addresses(zone: ZoneReader, name: bytes) -> bool:

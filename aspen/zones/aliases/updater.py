@@ -36,7 +36,16 @@ from aspen.state.zones.commands import ChangeKind, RecordUpdate
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.aliases.placeholders import add_placeholder, may_write_placeholders, remove_placeholder
-from aspen.zones.aliases.reader import LOOP, Aliases, AliasFailure, AliasFailures, resolve_locally, seen_in
+from aspen.zones.aliases.reader import (
+    LOOP,
+    AliasContexts,
+    Aliases,
+    AliasFailure,
+    AliasFailures,
+    resolve_locally,
+    resolve_unchecked,
+    with_hidden_target,
+)
 from aspen.zones.aliases.targets import ExternalTargets, Lookup
 from aspen.zones.transaction.draft import Commit, ZoneDraft
 
@@ -62,6 +71,8 @@ class _Tracked:
     """True if the alias was set under this leader, and hasn't been compared with a lookup yet."""
     external_name: bytes = b""
     """The name to ask a resolver for, or empty if the target is local."""
+    public_name: bytes = b""
+    """For a target in a hidden zone, the external name that must stay without addresses."""
     is_urgent: bool = False
     """True if the addresses should be written without delay, because the alias is new or has none."""
     empty_since_ms: int | None = None
@@ -149,7 +160,9 @@ class AliasUpdater:
             return
         external = self._external()
         urgent = {tracked.external_name for tracked in external if tracked.is_urgent}
-        self.targets.track({tracked.external_name for tracked in external}, urgent, now.led_for_ms)
+        names = {tracked.external_name for tracked in external}
+        names.update(tracked.public_name for tracked in self._tracked.values() if tracked.public_name)
+        self.targets.track(names, urgent, now.led_for_ms)
 
     async def _update_external(self, now: _Now) -> None:
         if self._term != self._leading_term():
@@ -200,6 +213,7 @@ class AliasUpdater:
         context = self._aliases.served()
         if context is None:
             return changed_zones
+        contexts = AliasContexts(context)
         pace = Pace()
         pending: dict[ZoneName, list[_Change]] = {}
         pending_counts = Counter[ZoneName]()
@@ -209,7 +223,7 @@ class AliasUpdater:
             await pace.throttle()
             zone = ZoneName(tracked.alias.apex, tracked.alias.view)
             with pace:
-                updates = self._plan(seen_in(context, zone.view), tracked, plan, now)
+                updates = self._plan(contexts.of(tracked.alias), tracked, plan, now)
             if updates is None:
                 await self._aliases.delete(tracked.alias)
             elif updates:
@@ -275,6 +289,11 @@ class AliasUpdater:
         """Find out whether the target is local, and return the updates if it is."""
         tracked.is_urgent = tracked.is_new or not has_addresses(node)
         tracked.external_name = b""
+        hidden = with_hidden_target(context, tracked.alias)
+        if hidden is not None and self._exists_only_privately(context, tracked):
+            context = hidden
+        else:
+            tracked.public_name = b""
         wanted: dict[int, RRset] = {}
         for rrtype in ADDRESS_TYPES:
             resolution = resolve_locally(context, tracked.target, rrtype)
@@ -290,6 +309,20 @@ class AliasUpdater:
         if not updates:
             tracked.recover()
         return updates
+
+    def _exists_only_privately(self, context: AnswerContext, tracked: _Tracked) -> bool:
+        """Return True if the alias's audience finds nothing at the target, so no hidden zone overrides it."""
+        resolution = resolve_locally(context, tracked.target, A)
+        name = resolution.upstream_name
+        if not name:
+            return resolution.rcode == Rcode.NXDOMAIN
+        if self.targets is None:
+            return True
+        lookup = self.targets.results.get(name)
+        if lookup is None or lookup.error:
+            return tracked.public_name == name  # A resolver's failure changes nothing.
+        tracked.public_name = name
+        return not lookup.chain and not any(lookup.addresses.values())
 
     def _plan_external(
         self, context: AnswerContext, zone: ZoneReader, node: Node, tracked: _Tracked, now: _Now
@@ -367,13 +400,13 @@ class AliasUpdater:
         while tracked is not None and tracked not in seen:
             seen.add(tracked)
             name = tracked.target
-            for records in resolve_locally(context, name, A).answer:
+            for records in resolve_unchecked(context, name, A).answer:
                 if records.rrtype == CNAME:
                     name = records.rdatas[0].lower()
             lookup = None if self.targets is None else self.targets.results.get(name)
             if lookup is not None and lookup.chain:
                 name = lookup.chain[-1]
-            if resolve_locally(context, name, A).upstream_name:
+            if resolve_unchecked(context, name, A).upstream_name:
                 return False
             apex, owner = _answering_owner(context, name)
             tracked = self._tracked.get((apex, owner, start.alias.view))

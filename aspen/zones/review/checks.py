@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.zones.review import access, variants
+from aspen.zones.review import access, aliases, delegations, variants
 from aspen.zones.review.subject import Check, Subject
 
 SETTINGS_CHECKS: Final[tuple[Check, ...]] = (
@@ -16,12 +16,17 @@ SETTINGS_CHECKS: Final[tuple[Check, ...]] = (
     access.check_secondaries_can_query,
     access.check_variant_is_seen,
     access.check_catalog,
+    delegations.check_published_name,
+    delegations.check_delegated_in_views,
+    delegations.check_shadowing,
 )
-"""These read no records, and ignore `Subject.names`."""
+"""These concern a zone as a whole, and ignore `Subject.names`."""
 
 RECORD_CHECKS: Final[tuple[Check, ...]] = (
     variants.check_layers,
     variants.check_child_zones,
+    delegations.check_hidden_delegations,
+    aliases.check_private_targets,
 )
 
 

@@ -33,7 +33,7 @@ def check_layers(subject: Subject) -> Iterator[ZoneFinding | None]:
     names = subject.names
     if not isinstance(zone, VariantZone):
         return
-    layers = Layers(zone.base, zone.own, zone, zone.must_delegate)
+    layers = Layers(zone.base, zone.own, zone)
     yield from check_variant(layers, _owners(zone, names), trusts_subnets=subject.trusts_subnets)
     if names is None:  # A service binding may have hints for another name.
         for owner, node in zone.base.walk():

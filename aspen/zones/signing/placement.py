@@ -46,9 +46,9 @@ class Places:
 class Placement:
     """It reads the views at most once, so create one for each request or each run of a task."""
 
-    def __init__(self, zones: LmdbZones) -> None:
+    def __init__(self, zones: LmdbZones, audiences: Audiences | None = None) -> None:
         self.zones = zones
-        self._audiences = Audiences(zones)
+        self._audiences = audiences or Audiences(zones)
 
     def of(self, apex: bytes, settings: ZoneSettings | None = None) -> Places:
         """Return the places for a zone or origin. Pass the `settings` of a zone that doesn't exist yet."""

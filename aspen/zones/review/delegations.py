@@ -1,0 +1,121 @@
+"""Checks that a zone's delegation reaches its audience, and nobody else (`aspen.zones.signing.placement`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from aspen.dns.answer.lookup import get_parent_name
+from aspen.dns.answer.zone_check import ZoneFinding
+from aspen.dns.server.origin_keys import SIGNED_ORIGINS
+from aspen.dns.wire.message import NS
+from aspen.dns.wire.name import label_offsets, name_to_text
+from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.zones.variants import dname_above
+from aspen.state.settings import LmdbSettings
+from aspen.state.zones.variant_reader import VariantZone, without_view
+from aspen.zones.edit.delegations import has_history
+from aspen.zones.review.subject import Subject
+from aspen.zones.signing.delegation import delegation_records, is_private_glue, is_signed_here, points_to
+from aspen.zones.signing.placement import Placement, delegates, stores_delegation
+
+
+def _placement(subject: Subject) -> Placement:
+    return Placement(without_view(subject.zones), subject.audiences)
+
+
+def check_published_name(subject: Subject) -> Iterator[ZoneFinding]:
+    """Warn if the public parent delegates a private zone."""
+    child = subject.zone
+    if child.view or subject.audience.is_public:
+        return
+    placement = _placement(subject)
+    parent = placement.zones.find(get_parent_name(child.apex), views=())
+    if parent is None or placement.answers_throughout(child.settings, parent.settings):
+        return
+    if not points_to(parent.node, child):
+        return
+    has_private_glue = any(map(is_private_glue, delegation_records(child.apex, parent.node)))
+    published = "name and private glue" if has_private_glue else "name"
+    summary = f"the delegation in {name_to_text(parent.apex)} shows the zone's {published} to other clients"
+    if not placement.exists_throughout(child.settings, parent.settings):
+        yield subject.warning("public-delegation", summary, ": delete it, unless other servers answer them")
+    elif parent.signatures_id or has_private_glue:
+        if not has_private_glue and any(map(is_private_glue, delegation_records(child.apex, child.node))):
+            summary += ", and leaves out the private addresses of its nameservers"
+        advice = f": to hide it, run `aspen zone configure {name_to_text(child.apex)} --view VIEW`"
+        yield subject.warning("public-delegation", summary, advice)
+
+
+def check_delegated_in_views(subject: Subject) -> Iterator[ZoneFinding]:
+    """Warn if the cluster can't add the delegation of a zone in views to its signed parent."""
+    child = subject.zone
+    if child.view or child.settings.exists_in(()):
+        return
+    placement = _placement(subject)
+    places = placement.of(child.apex)
+    rejected = "validating resolvers reject the zone"
+    for layer in filter(subject.reader.may_read, places.too_wide):
+        if is_signed_here(placement.zones, layer.apex) and not delegates(placement.read(layer), child.apex):
+            summary = (
+                f"{rejected} if they get {layer}, which can't delegate it without revealing it to others: "
+                f"add the view {layer.view} to the zone, or give the parent a variant for each of its views"
+            )
+            yield subject.warning("not-delegated", summary)
+    for apex in dict.fromkeys(layer.apex for layer in filter(subject.reader.may_read, places.layers)):
+        parent = placement.zones.existing(apex)
+        if parent.presigned is not None and not delegates(parent, child.apex):
+            summary = f"{rejected}, because another server signs {name_to_text(apex)} without its delegation"
+            yield subject.warning("not-delegated", summary)
+    if origin := _origin_without_zone(subject):
+        summary = f"{rejected}, because the signed origin {origin} has no zone to hold its delegation"
+        yield subject.warning("not-delegated", summary, f": run `aspen zone create {origin} --ns <server>`")
+
+
+def _origin_without_zone(subject: Subject) -> str:
+    """Return the name of the parent if it is a signed pkarr origin that has no stored zone."""
+    apex = subject.zone.apex
+    for offset in label_offsets(apex)[1:]:
+        if subject.zones.has(apex[offset:]):
+            break
+        name = name_to_text(apex[offset:])
+        if SIGNED_ORIGINS.exists(LmdbSettings(subject.zones.store), name):
+            return name
+    return ""
+
+
+def check_shadowing(subject: Subject) -> Iterator[ZoneFinding]:
+    """Warn if a variant that the cluster has created keeps its clients from a later, wider one."""
+    zone = subject.zone
+    if not isinstance(zone, VariantZone) or not zone.stored_records:
+        return
+    placement = _placement(subject)
+    if placement.has_own_records(zone) or has_history(placement.zones, subject.name):
+        return
+    for view in placement.shadowed_by(zone.base, zone.view):
+        if subject.reader.may_read(wider := ZoneName(zone.apex, view)):
+            summary = (
+                f"the variant only delegates private zones, but its clients get it instead of {wider}: "
+                "add the records that they need to both"
+            )
+            yield subject.warning("shadowing-variant", summary)
+
+
+def check_hidden_delegations(subject: Subject) -> Iterator[ZoneFinding | None]:
+    zone = subject.zone
+    if not isinstance(zone, VariantZone) or not is_signed_here(subject.zones, zone.apex):
+        return
+    placement = _placement(subject)
+    zones = placement.zones
+    for child in zones.below(zone.apex) if subject.names is None else filter(zones.has, subject.names):
+        yield None
+        is_redirected = len(child) > len(zone.apex) and dname_above(zone.apex, child, zone.node) is not None
+        if not is_redirected and (NS in (zone.node(child) or {}) or not zone.own.node(child)):
+            continue
+        layers = placement.of(child).layers
+        if subject.name in layers or (ZoneName(zone.apex) in layers and stores_delegation(zone.base, child)):
+            name = name_to_text(child)
+            reason = (
+                f"the variant hides the delegation of {name}, so validating resolvers in this view reject "
+                f"that zone: {'remove the DNAME above it' if is_redirected else 'reset the name'}"
+            )
+            yield ZoneFinding("warning", name, "NS", "hidden-delegation", reason)
