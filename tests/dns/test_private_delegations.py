@@ -192,11 +192,20 @@ async def test_public_zone_below_a_private_one_has_two_parents(site):
     assert site.holders(NS, shop).keys() == {CHILD}
 
 
-async def test_parent_in_the_same_view_needs_no_variant(site):
+async def test_parent_in_the_same_view_needs_a_variant_only_once_it_is_public(site, monkeypatch):
     await site.create_child(views=["internal"])
     await site.secure(zone=CHILD)
     await site.create_child(f"lab.{CHILD}", views=["internal"])
     assert site.holders(name=f"lab.{CHILD}").keys() == {CHILD}
+
+    def apply_and_check(*commands):
+        result = Site.apply(site, *commands)
+        assert site.zones.info(name_from_text(CHILD)).settings.views or not site.node(f"lab.{CHILD}", CHILD)
+        return result
+
+    monkeypatch.setattr(site, "apply", apply_and_check)
+    await site.configure_child(views=[])
+    assert site.holders(name=f"lab.{CHILD}").keys() == {f"{CHILD}..internal"}
 
 
 async def test_override_of_a_delegated_name_leaves_the_public_delegation_alone(site):

@@ -97,7 +97,7 @@ class ZoneChanges:
             draft = ZoneDraft(self.proposer, zones_in_view(self.zones, name.view), name, author)
             try:
                 await build(draft)
-                before = self.delegations.before(draft) if moves_delegations else None
+                before = await self.delegations.prepare(draft) if moves_delegations else None
                 result = await self._run_stages(draft)
             except Refused as refused:
                 result = refused.result

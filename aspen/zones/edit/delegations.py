@@ -97,14 +97,16 @@ class Delegations:
         self._keys = keys
         self._try_commit = try_commit
 
-    # --- after a change -----------------------------------------------------------------------
+    # --- around a change ----------------------------------------------------------------------
 
-    def before(self, draft: ZoneDraft) -> ZoneBefore | None:
+    async def prepare(self, draft: ZoneDraft) -> ZoneBefore | None:
         """Return what `follow` needs to know afterwards, or None if the draft can't move a delegation."""
         if draft.name.view:
             return ZoneBefore(draft.name, self._zones.info(draft.apex))
         if not isinstance(draft.command, _WHOLE_ZONE_COMMANDS):
             return None
+        if isinstance(draft.command, ZoneReconfigure):
+            await self._withdraw_before_widening(draft.command)
         child = self._zones.get(draft.apex)
         if child is None:
             return ZoneBefore(draft.name, None)
@@ -115,6 +117,20 @@ class Delegations:
             if self._is_automatic(layer) and points_to(placement.read(layer).node, child)
         ]
         return ZoneBefore(draft.name, self._zones.info(draft.apex), layers)
+
+    async def _withdraw_before_widening(self, command: ZoneReconfigure) -> None:
+        """Remove the delegations that a parent's new clients must not see. `follow` adds them to variants."""
+        if command.settings.views == command.expected.views:
+            return
+        placement = Placement(self._zones)
+        parent = ZoneName(command.apex)
+        async for (child,) in Pace().batches(self._zones.below(command.apex), 1):
+            info = self._zones.info(child)
+            is_revealed = info is not None and not placement.exists_throughout(
+                info.settings, command.settings
+            )
+            if is_revealed and parent in self._kept(child):
+                await self._withdraw(placement, child, parent)
 
     async def follow(self, before: ZoneBefore) -> None:
         """Update the delegations after a change. It has been committed, so a failure is only logged."""
