@@ -2,86 +2,22 @@
 
 import time
 
-import msgspec
 import pytest
 
 from aspen.dns.wire.message import DS, NS, A
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.record_input import NewZone, RecordSet
-from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.views import ViewDefinition
-from aspen.dns.zones.zone import ZoneSettings
-from aspen.state.zones.change import unwrap
-from aspen.state.zones.commands import ZoneSignedDiff
-from aspen.state.zones.history import ZoneHistory
-from aspen.state.zones.variant_reader import in_view
-from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
-from aspen.state.zones.view_reader import ViewReader
-from tests.support.dns.signed_world import APEX, DAY_S, FILE_HEAD, ZONE, refused
-from tests.support.dns.validators import delv
-from tests.support.dns.variant_world import VariantWorld
+from tests.support.dns.private_site import CHILD, Site
+from tests.support.dns.signed_world import DAY_S, FILE_HEAD, ZONE, refused
 
-CHILD = "corp.example.com"
 GLUE = f"dc1.{CHILD}"
 INTERNAL = "example.com..internal"
 OFFICE = "example.com..office"
 SOME_DS = "1 13 2 " + 32 * "ab"
 
 
-class Site(VariantWorld):
-    """The view `office` lies within `internal`, which includes this machine."""
-
-    def set_view(self, name, *networks, **more):
-        self.apply(VIEW_DEFINITIONS.put(name, ViewDefinition(networks=networks, **more)))
-
-    async def create_child(self, zone=CHILD, glue=("10.20.0.1",), **settings):
-        records = (RecordSet("dc1", "A", 300, glue),)
-        settings = msgspec.convert(settings, ZoneSettings)
-        await self._editor.create(NewZone(zone, ("dc1",), records=records, settings=settings))
-
-    async def configure_child(self, **settings):
-        await self._editor.configure(name_from_text(CHILD), settings)
-
-    async def delete_and_restore_child(self):
-        with self.in_view(""):
-            await self.delete(CHILD)
-            assert not self.holders()
-            with ZoneHistory(self.store, name_from_text(CHILD)) as history:
-                deletion = next(history.entries())
-            await self._editor.restore(name_from_text(CHILD), deletion)
-
-    async def trust(self, zone=CHILD):
-        await self.secure(zone=zone)
-        await self.renew(DAY_S, 3)
-
-    def holders(self, rrtype=NS, name=CHILD):
-        """Return the data that the zones and variants above a name store for it, apart from its own zone."""
-        owner = name_from_text(name)
-        closest = self.zones.find(owner).apex
-        found = {}
-        for apex, info in self.zones.infos().items():
-            for view in ("", *(variant.view for variant in info.variants)):
-                zone = in_view(self.zones.existing(apex), view)
-                node = (zone.own if view else zone).node(owner) or {}
-                if rrtype in node and (apex == APEX or apex != closest):
-                    found[str(ZoneName(apex, view)).removesuffix(".")] = node[rrtype].rdatas
-        return found
-
-    def variants(self):
-        return {variant.view for variant in self.zones.info(APEX).variants}
-
-    async def validate(self, name):
-        """Return what delv says from inside, trusting only the parent's key."""
-        self.worker_key_messages()
-        server = self.server(time.time())
-        server.context = server.context._replace(view_source=ViewReader(self.zones))
-        anchors = [f"DNSKEY {(await self.status()).dnskey}"]
-        async with server.serving() as port:
-            return await delv(self.folder, port, ZONE, anchors, name, "A")
-
-
 @pytest.fixture
 async def unsigned_site(tmp_path):
+    """The view `office` lies within `internal`, which includes the validator."""
     site = Site(tmp_path / "store", now_s=time.time() - 3 * DAY_S)
     site.set_view("internal", "127.0.0.0/8")
     site.set_view("office", "127.1.0.0/16")
@@ -115,9 +51,7 @@ async def test_child_in_a_view_validates_inside_and_leaves_no_public_trace(site)
 
     await site.delete(CHILD)
     assert not site.variants()
-    commands = [unwrap(command).command for command in site.commands]
-    diffs = [command for command in commands if isinstance(command, ZoneSignedDiff) and command.apex == APEX]
-    added = [record for diff in diffs for record in diff.added]
+    added = site.ever_published()
     assert added
     assert not any(b"\4corp" in record.owner + record.rdata for record in added)
 
