@@ -21,7 +21,7 @@ import ipaddress
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from aspen.errors import ConfigError
 
@@ -34,6 +34,17 @@ _IPV4_MAPPED_PREFIX: Final = bytes(10) + b"\xff\xff"
 _IPV4_BYTES: Final = 4
 _FIRST_IPV6: Final = 1 << 32
 _END: Final = _FIRST_IPV6 + (1 << 128)
+
+
+class ProxyPeer(NamedTuple):
+    """The socket address of a proxy that stands for an unknown client.
+
+    Rate limits and logs use it like any other, but its `packed_address` is `UNKNOWN_ADDRESS`. A proxy usually
+    has an internal address, whose privileges its clients must not get.
+    """
+
+    host: str
+    port: int
 
 
 class Entry:
@@ -155,6 +166,8 @@ def unmapped(address: bytes) -> bytes:
 
 def packed_address(address: Any) -> bytes:
     """Return the packed IP address of a socket address, or `UNKNOWN_ADDRESS` if it has none."""
+    if isinstance(address, ProxyPeer):
+        return UNKNOWN_ADDRESS
     try:
         return ipaddress.ip_address(str(address[0]).partition("%")[0]).packed
     except (ValueError, TypeError, IndexError):

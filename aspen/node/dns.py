@@ -199,7 +199,7 @@ class NodeDns(Part):
 
     def routes(self, http: HttpServer) -> None:
         clients = ClientAddressResolver(self.node.config.proxy_networks)
-        DohRoutes(self._doh, self.node.proposer, clients).add_routes(http.router)
+        DohRoutes(self._doh, self.node.proposer, clients, http).add_routes(http.router)
 
     def query_as_route(self) -> QueryAsRoute:
         """Return the route behind `aspen dig --as`, whose answers appear in no metrics and no query log."""

@@ -23,7 +23,7 @@ import structlog
 from aioquic.quic import events
 
 from aspen import limits
-from aspen.base.networks import UNKNOWN_ADDRESS, packed_address
+from aspen.base.networks import ProxyPeer, packed_address
 from aspen.base.ratelimit import client_key
 from aspen.dns.server.connection_answers import MessageAnswers
 from aspen.dns.server.forward import needs_deferring
@@ -65,8 +65,8 @@ class DoqConnection(Connection):
         self._answers = server.answers
         self._mark_dirty = server.mark_dirty
         self._proxies = server.proxies
-        self._client = UNKNOWN_ADDRESS
-        """The client's packed address, as last validated. Access control must use no other address."""
+        self._peer: SocketAddress | None = None
+        """The client's address, as last validated. Access control must use no other address."""
         self._last_query_at = now
         self._partial_queries: dict[int, tuple[float, bytearray]] = {}
         """The incomplete query on each stream and the arrival time of its first byte, oldest first."""
@@ -147,17 +147,18 @@ class DoqConnection(Connection):
             return
         # The first datagram's source may be spoofed, and a client can migrate to another network.
         if (address := self.quic.validated_address) is not None:
-            self._client = packed_address(address)
+            # A load balancer can't name its client, because QUIC has no PROXY header.
+            is_proxy = self._proxies is not None and packed_address(address) in self._proxies.networks
+            self._peer = ProxyPeer(address[0], address[1]) if is_proxy else address
         answers = self._answers
         self._responding_streams.add(stream_id)
         is_deferred = answers.defer is not None and needs_deferring(query_untrusted)
         reply = None
         if not is_deferred:
-            is_known = self._is_client_known(self._client)
-            reply = answers.answer(query_untrusted, self._client, is_client_known=is_known)
+            reply = answers.answer(query_untrusted, packed_address(self._peer))
         # `answer` sets `must_defer` if it could not answer the query right away.
         if is_deferred or answers.must_defer:
-            task = asyncio.create_task(self._answer_later(stream_id, query_untrusted, self._client))
+            task = asyncio.create_task(self._answer_later(stream_id, query_untrusted, self._peer))
             self.deferred_tasks.add(task)
             task.add_done_callback(self.deferred_tasks.discard)
         elif reply is None:
@@ -168,15 +169,11 @@ class DoqConnection(Connection):
             with suppress(*_STREAM_CLOSED_ERRORS):  # The client has cancelled the query.
                 self.quic.send_stream_data(stream_id, _framed(reply), end_stream=True)
 
-    def _is_client_known(self, client: bytes) -> bool:
-        """Return False for a load balancer, which can't name its client because QUIC has no PROXY header."""
-        return self._proxies is None or client not in self._proxies.networks
-
     @property
     def _unacknowledged_bytes(self) -> int:
         return sum(self.quic.unacknowledged_bytes(stream_id) for stream_id in self._responding_streams)
 
-    async def _answer_later(self, stream_id: int, query: bytes, client: bytes) -> None:
+    async def _answer_later(self, stream_id: int, query: bytes, peer: SocketAddress | None) -> None:
         """Send the response to a query that cannot be answered immediately. It may span several messages."""
 
         async def send(reply: bytes) -> None:
@@ -188,9 +185,8 @@ class DoqConnection(Connection):
                 raise ConnectionResetError("the client cancelled the query") from None
             self._mark_dirty(self)
 
-        is_known = self._is_client_known(client)
         try:
-            await self._answers.answer_deferred(query, client, self.address, send, is_client_known=is_known)
+            await self._answers.answer_deferred(query, packed_address(peer), peer, send)
         except Exception as error:
             # A ConnectionError only means that the client disconnected or cancelled the query.
             if not isinstance(error, ConnectionError):

@@ -9,6 +9,7 @@ import socket
 import ssl
 from contextlib import closing
 
+import aiohttp
 import dns.asyncquery
 import dns.edns
 import dns.flags
@@ -16,6 +17,7 @@ import dns.message
 import dns.query
 import dns.rcode
 import dns.tsig
+import dns.update
 import pytest
 
 from aspen.client import NodeClient
@@ -97,6 +99,9 @@ async def add_other_zones(node) -> None:
         await zones.import_zone("big.test", chunks(ZONE + big))
         await zones.import_zone("closed.test", chunks(ZONE))
         await zones.configure("closed.test", {"query_acl": ["10.0.0.0/8"]})
+        await zones.import_zone("local.test", chunks(ZONE))
+        acls = ("query_acl", "transfer_acl", "update_acl")
+        await zones.configure("local.test", dict.fromkeys(acls, NETWORKS))
 
 
 @pytest.fixture(scope="module")
@@ -162,6 +167,47 @@ async def test_quic_client_of_a_proxy_does_not_get_its_view(served, source, view
     query = signed(query_for()) if is_signed else query_for()
     reply = await dns.asyncquery.quic(query, HOST, TIMEOUT_S, served.ports["tls"], source, verify=False)
     assert view_of(reply) == view
+
+
+@pytest.mark.parametrize("kind", ["query", "signed query", "transfer", "update"])
+@pytest.mark.parametrize(("source", "rcode"), [(PROXY, "REFUSED"), (RESOLVER, "NOERROR")])
+async def test_quic_client_of_a_proxy_does_not_pass_its_acls(served, source, rcode, kind):
+    message = {
+        "query": query_for("www.local.test"),
+        "signed query": signed(query_for("www.local.test")),
+        "transfer": dns.message.make_query("local.test", "AXFR"),
+        "update": dns.update.UpdateMessage("local.test"),
+    }[kind]
+    reply = await dns.asyncquery.quic(message, HOST, TIMEOUT_S, served.ports["tls"], source, verify=False)
+    assert dns.rcode.to_text(reply.rcode()) == rcode
+
+
+@pytest.mark.parametrize("forwarded", [f"for={INSIDE}", "for=unknown"])
+def test_client_with_contradicting_headers_passes_no_acl(served, forwarded):
+    headers = {"X-Forwarded-For": OUTSIDE, "Forwarded": forwarded}
+    _, body = served.request("http", PROXY, LOCAL_HEADER, "/resolve?name=www.local.test", None, headers)
+    assert json.loads(body)["Status"] == dns.rcode.REFUSED
+
+
+@pytest.mark.parametrize(
+    ("networks", "headers", "view"),
+    [
+        (NETWORKS, {}, "public"),
+        (NETWORKS, {"Authorization": "Bearer wrong"}, "public"),
+        (NETWORKS, {"Authorization": f"Bearer {SECRET}"}, "internal"),
+        (NETWORKS, {"X-Forwarded-For": INSIDE}, "internal"),
+        (["0.0.0.0/0", "::/0"], {}, "internal"),
+        (["0.0.0.0/0", "::/0", f"!{OUTSIDE}"], {}, "public"),
+    ],
+)
+async def test_client_of_admin_listener_is_unknown(tmp_path, networks, headers, view):
+    async with real_node(
+        tmp_path, admin_addr=f"{HOST}:0", admin_token=SECRET, trusted_proxies=[HOST]
+    ) as node:
+        await add_split_zone(node, networks)
+        url = f"{admin_url(node)}/resolve?name={WWW}&type=TXT"
+        async with aiohttp.request("GET", url, headers=headers) as response:
+            assert (await response.json())["Answer"][0]["data"] == f'"{view}"'
 
 
 def test_cookie_belongs_to_the_client(served):

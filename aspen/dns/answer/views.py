@@ -20,7 +20,7 @@ from collections.abc import Mapping
 from ipaddress import ip_address
 from typing import Final, NamedTuple, Protocol
 
-from aspen.base.networks import Entry, nested_entries, position, unmapped
+from aspen.base.networks import Entry, Networks, nested_entries, position, unmapped
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.views import ViewDefinition
 from aspen.dns.zones.zone import Zones
@@ -127,13 +127,17 @@ class ViewTable:
         self._numbers: dict[ViewNames, int] = {(): NO_VIEW}
         self._ipv4 = _Ranges(_IPV4_BYTES, networks, self._numbers)
         self._ipv6 = _Ranges(_IPV6_BYTES, networks, self._numbers)
+        for_everybody = [name for name, view in views.items() if Networks(view.networks).admits_everybody]
+        self._number_of_unknown = self._numbers.setdefault(tuple(for_everybody), len(self._numbers))
         self.selections: list[ViewNames] = list(self._numbers)
         """The tuples of views that addresses can have, indexed by their number."""
 
     def number_of(self, address: bytes) -> int:
-        """Return the number of an address's views. An unknown address has none."""
-        if self.is_empty or not address:
+        """Return the number of an address's views. An unknown address is only in views for everybody."""
+        if self.is_empty:
             return NO_VIEW
+        if not address:
+            return self._number_of_unknown
         address = unmapped(address)
         ranges = self._ranges(address)
         return ranges.numbers[ranges.index_of(address)]
@@ -194,7 +198,7 @@ class ViewTable:
         """Return the views of an address, in order, each with its longest network that holds the address."""
         address = unmapped(address)
         if not address:
-            return []
+            return [ViewMatch(view, network="") for view in self.for_address(address)]
         ranges = self._ranges(address)
         selected = ranges.containing(Subnet(address, ranges.address_bits))
         return [ViewMatch(view, str(entry.network)) for view, entry in selected.items()]

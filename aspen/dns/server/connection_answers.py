@@ -11,14 +11,13 @@ import asyncio
 import time
 from collections.abc import Callable
 from enum import Enum
-from typing import Any, NamedTuple
+from typing import Any
 
 import structlog
 
 from aspen.base.networks import UNKNOWN_ADDRESS, unmapped
 from aspen.dns.answer.respond import AnswerContext, DnsTransport, answer, error_reply, servfail
 from aspen.dns.answer.response_stats import ResponseTally
-from aspen.dns.answer.views import Subnet
 from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.server.forward import Defer, Send, is_signed_query, may_ask_upstream
 from aspen.dns.server.upstream import UpstreamAnswers, UpstreamReply
@@ -41,22 +40,6 @@ class Padding(Enum):
     """Pad the reply if the query was padded."""
     ALWAYS = 2
     """Pad every reply to an EDNS query (RFC 9250 §5.4)."""
-
-
-class ProxyPeer(NamedTuple):
-    """The socket address of a proxy that stands for an unknown client."""
-
-    host: str
-    port: int
-
-
-def unknown_client(proxy: bytes) -> Subnet:
-    """Return what selects the views for the unknown client of a proxy, given the proxy's packed address.
-
-    A proxy usually has an internal address, whose views its clients must not get. The client could be
-    anywhere, so it is only in a view that holds all addresses.
-    """
-    return Subnet(unmapped(proxy), prefix_bits=0)
 
 
 class MessageAnswers:
@@ -85,20 +68,14 @@ class MessageAnswers:
         """The same for the replies of `upstream`."""
         self._failure_logged_at = -float("inf")
 
-    def answer(
-        self, query_untrusted: bytes, client: bytes = UNKNOWN_ADDRESS, *, is_client_known: bool = True
-    ) -> bytes | None:
+    def answer(self, query_untrusted: bytes, client: bytes = UNKNOWN_ADDRESS) -> bytes | None:
         """Return the reply to a query from `client`, a packed IP address.
 
         Return None if the message must be ignored or deferred. `must_defer` distinguishes the two cases.
-
-        `is_client_known` is False if `client` is a proxy that stands for an unknown client. Such a query is
-        never passed to a resolver, and doesn't get the proxy's views.
         """
         started_ns = time.perf_counter_ns()
-        has_upstream = is_client_known and self._upstream_for(query_untrusted, client) is not None
-        subnet = None if is_client_known else unknown_client(client)
-        reply = self._answer(query_untrusted, client, has_upstream, subnet)
+        has_upstream = self._upstream_for(query_untrusted, client) is not None
+        reply = self._answer(query_untrusted, client, has_upstream)
         if reply is None:
             return None
         if has_upstream:
@@ -124,20 +101,18 @@ class MessageAnswers:
             return None
         return extract_cookie(query_untrusted, unmapped(client), int(time.time()), maker)
 
-    def _answer(
-        self, query_untrusted: bytes, client: bytes, has_upstream: bool, subnet: Subnet | None
-    ) -> bytes | None:
+    def _answer(self, query_untrusted: bytes, client: bytes, has_upstream: bool) -> bytes | None:
         """Like `answer`, but without padding and metrics."""
         self.must_defer = False
         reply: bytes | None
         try:
             cookie = self._take_cookie(query_untrusted, client)
             if cookie is None:
-                reply = self._run_pipeline(query_untrusted, client, has_upstream, subnet)
+                reply = self._run_pipeline(query_untrusted, client, has_upstream)
             elif cookie.reply is not None:
                 reply = cookie.reply
             else:
-                reply = self._run_pipeline(cookie.stripped_query, client, has_upstream, subnet)
+                reply = self._run_pipeline(cookie.stripped_query, client, has_upstream)
                 if reply is not None:
                     reply = add_cookie(reply, cookie.value, DNS_TCP_MESSAGE_BYTES)
         except DnsWireError as error:
@@ -157,13 +132,9 @@ class MessageAnswers:
             reply = servfail(query_untrusted)
         return reply
 
-    def _run_pipeline(
-        self, query_untrusted: bytes, client: bytes, has_upstream: bool, subnet: Subnet | None
-    ) -> bytes | None:
+    def _run_pipeline(self, query_untrusted: bytes, client: bytes, has_upstream: bool) -> bytes | None:
         """Like `_answer`, but for a query whose cookie has been removed."""
-        result = answer(
-            query_untrusted, self.context, DnsTransport.TCP, client, has_upstream=has_upstream, subnet=subnet
-        )
+        result = answer(query_untrusted, self.context, DnsTransport.TCP, client, has_upstream=has_upstream)
         if result is None:
             return None
         needs_read_barrier = result.consistency != "stale"
@@ -172,14 +143,12 @@ class MessageAnswers:
             return None
         return result.message
 
-    async def answer_with_wait(
-        self, query_untrusted: bytes, client: bytes, peer: Any, *, is_client_known: bool = True
-    ) -> bytes | None:
+    async def answer_with_wait(self, query_untrusted: bytes, client: bytes, peer: Any) -> bytes | None:
         """Like `answer`, but run the deferred handler if necessary. `peer` is the client's socket address."""
         reply: bytes | None = None
         # Only the deferred handler verifies TSIG, and the key may select a view.
         if self.defer is None or not is_signed_query(query_untrusted):
-            reply = self.answer(query_untrusted, client, is_client_known=is_client_known)
+            reply = self.answer(query_untrusted, client)
             if reply is not None or not self.must_defer:
                 return reply
 
@@ -187,12 +156,10 @@ class MessageAnswers:
             nonlocal reply
             reply = message
 
-        await self.answer_deferred(query_untrusted, client, peer, send, is_client_known=is_client_known)
+        await self.answer_deferred(query_untrusted, client, peer, send)
         return reply
 
-    async def answer_deferred(
-        self, query_untrusted: bytes, client: bytes, peer: Any, send: Send, *, is_client_known: bool = True
-    ) -> None:
+    async def answer_deferred(self, query_untrusted: bytes, client: bytes, peer: Any, send: Send) -> None:
         """Answer a message that has to wait, and pass each padded message of the response to `send`.
 
         If this raises, the connection must be closed.
@@ -207,11 +174,10 @@ class MessageAnswers:
                 self._record_latency(message, started_ns)
             await send(self.pad(query_untrusted, message))
 
-        upstream = self._upstream_for(query_untrusted, client) if is_client_known else None
+        upstream = self._upstream_for(query_untrusted, client)
         if upstream is None:
             assert self.defer is not None  # Without a handler, nothing is deferred.
-            sender = peer if is_client_known else ProxyPeer(host=peer[0], port=peer[1])
-            await self.defer(query_untrusted, sender, pad_and_send)
+            await self.defer(query_untrusted, peer, pad_and_send)
             return
         reply = await upstream.answer(query_untrusted, client, peer, DnsTransport.TCP)
         cookie = self._take_cookie(query_untrusted, client)

@@ -27,13 +27,16 @@ from aspen.dns.text.presentation import format_rdata, type_number
 from aspen.dns.wire import message as wire
 from aspen.dns.wire.name import HEADER_BYTES, name_from_text, name_to_text, read_name
 from aspen.errors import DnsWireError, HttpError, InputError, StorageError
+from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.errors import json_response
 from aspen.http.server.forwarded import ClientAddressResolver
+from aspen.http.server.listeners import HttpServer
 from aspen.http.server.request import Query, bad_query, freshness_headers, read_body
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.service import Request
 from aspen.limits import DNS_TCP_MESSAGE_BYTES, DOH_MAX_AGE_S
 from aspen.operations import BINARY, JSON, READ_BY_HANDLER, Body, Operation, Parameter, Permission
+from aspen.operations.views import QUERY_AS
 from aspen.state.ports import Proposer
 
 DNS_MESSAGE: Final = "application/dns-message"
@@ -100,10 +103,13 @@ _RESOLVE: Final = _doh_operation(
 
 
 class DohRoutes:
-    def __init__(self, answers: MessageAnswers, proposer: Proposer, client: ClientAddressResolver) -> None:
+    def __init__(
+        self, answers: MessageAnswers, proposer: Proposer, client: ClientAddressResolver, http: HttpServer
+    ) -> None:
         """`client` determines the client's address, taking trusted proxies into account."""
         self._answers = answers
         self._client = client
+        self._http = http
         self._proposer = proposer
 
     def add_routes(self, router: Router) -> None:
@@ -151,11 +157,9 @@ class DohRoutes:
         if media_type is None:
             raise HttpError(406, "not_acceptable", f"supported response types: {', '.join(media_types)}")
         headers = freshness_headers(self._proposer)
-        peer = (self._client.from_request(request), 0)  # The client's port is unknown.
+        peer = self._client.socket_address(request, expects_proxy=self._expects_proxy(request))
         had_views = self._has_views()
-        reply = await self._answers.answer_with_wait(
-            message, packed_address(peer), peer, is_client_known=self._client.is_client_known(request)
-        )
+        reply = await self._answers.answer_with_wait(message, packed_address(peer), peer)
         if reply is None:
             raise HttpError(400, "bad_message", "the message is not a DNS query")
         # The first view may have been created, or the last one deleted, while the query was being answered.
@@ -164,6 +168,16 @@ class DohRoutes:
         if media_type == DNS_MESSAGE:
             return web.Response(body=reply, headers=headers)
         return json_response(response_to_json(reply, quote_txt=quote_txt), headers=headers)
+
+    def _expects_proxy(self, request: Request) -> bool:
+        """Return True on the admin listener, whose proxy is set up for the dashboard, and not for DNS.
+
+        The exception is a caller who could query from any address anyway.
+        """
+        if not self._http.is_on_admin_listener(request):
+            return False
+        caller = self._http.identify(request, QUERY_AS)
+        return caller is None or not caller.may_read(ALL_ZONES)
 
     def _has_views(self) -> bool:
         try:

@@ -19,11 +19,12 @@ from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final
 
+import lmdb
 import structlog
 from aiohttp import web
 from structlog.contextvars import bound_contextvars
 
-from aspen.errors import ConfigError, HttpError
+from aspen.errors import ConfigError, HttpError, NotReady, StorageError
 from aspen.http.server.connection import Exchange, get_exchange
 from aspen.http.server.forwarded import find_proxy_header
 from aspen.http.server.operators import UNKNOWN_UID, Operators, connection_uid
@@ -84,7 +85,14 @@ class AdminGuard:
         """Accept the users that `headers` finds, with the permissions that `caller_for` gives them."""
         self._sso = (headers, caller_for)
 
-    def check(self, request: Request, operation: Operation) -> Caller:
+    def identify(self, request: Request, operation: Operation) -> Caller | None:
+        """Like `check`, for a request that needs no credentials. Return None if it has no valid ones."""
+        try:
+            return self.check(request, operation, logs_denial=False)
+        except (HttpError, NotReady, StorageError, lmdb.Error):
+            return None
+
+    def check(self, request: Request, operation: Operation, *, logs_denial: bool = True) -> Caller:
         """Identify the caller. The permissions of a scoped token are checked later, by `Caller.check`."""
         if operation.right is Permission.PUBLIC:
             return _ANYONE
@@ -111,7 +119,7 @@ class AdminGuard:
                 # The holder of an invalid scoped token must not fall back to full local access.
                 reason = "the token is revoked, has expired, or belongs to another cluster"
                 raise HttpError(403, "no_right", reason)
-            self._check_operator(request, operation)
+            self._check_operator(request, operation, logs_denial=logs_denial)
             return _LOCAL_ADMIN
         # Some proxies pass on their own bearer token. One that was meant for us must not be ignored, though.
         is_token_for_us = is_scoped_token or bool(request.headers.get(_TOKEN_HEADER))
@@ -144,17 +152,17 @@ class AdminGuard:
             return Caller("admin_token", lambda: credentials in self._tokens)
         return self.find_scoped_token(credentials)
 
-    def _check_operator(self, request: Request, operation: Operation) -> None:
+    def _check_operator(self, request: Request, operation: Operation, *, logs_denial: bool) -> None:
         """Require that a request without a token comes directly from a local administrator."""
         proxy_header = find_proxy_header(request.headers)
-        if proxy_header is not None:
-            self._log_denial(proxy_header[1].lower(), header=proxy_header[0])
-        else:
+        if proxy_header is None:
             uid = connection_uid(get_exchange(request))
             if self._operators.is_allowed(uid, monitored=operation.monitored):
                 return
-            if uid != UNKNOWN_UID:
+            if logs_denial and uid != UNKNOWN_UID:
                 self._log_denial(uid, user=self._operators.user_name(uid))
+        elif logs_denial:
+            self._log_denial(proxy_header[1].lower(), header=proxy_header[0])
         raise HttpError(
             403,
             "no_operator",

@@ -15,7 +15,7 @@ from typing import Final
 from aiohttp import web
 from multidict import MultiMapping
 
-from aspen.base.networks import NO_ADDRESS, Networks
+from aspen.base.networks import NO_ADDRESS, Networks, ProxyPeer
 from aspen.limits import RATE_LIMIT_PEERS
 
 Address = IPv4Address | IPv6Address
@@ -58,14 +58,19 @@ class ClientAddressResolver:
                 break
         return str(address)
 
-    def is_client_known(self, request: web.BaseRequest) -> bool:
-        """Return False if the headers show that `from_request` may return a proxy instead of the client.
+    def socket_address(self, request: web.BaseRequest, *, expects_proxy: bool) -> tuple[str, int]:
+        """Return the client for views and ACLs. It is a `ProxyPeer` if the address may be a proxy's.
 
-        A proxy usually has an internal address, so its clients must not get the privileges of that address.
+        With `expects_proxy`, that also applies to a request without any header from a proxy.
         """
+        host = self.from_request(request)
+        is_direct = not expects_proxy and find_proxy_header(request.headers) is None
+        port = 0  # The client's port is unknown.
+        return (host, port) if is_direct or self._names_client(request) else ProxyPeer(host, port)
+
+    def _names_client(self, request: web.BaseRequest) -> bool:
+        """Return True if the headers agree on the client, and only trusted proxies have written them."""
         headers = request.headers
-        if find_proxy_header(headers) is None:
-            return True
         peer = request.transport.get_extra_info("peername") if request.transport is not None else None
         if not isinstance(peer, tuple):
             return False

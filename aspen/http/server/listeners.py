@@ -33,7 +33,7 @@ from aspen.base.systemd import NO_SOCKETS, ActivatedSockets
 from aspen.dns.server.sockets import bind_tcp
 from aspen.errors import AspenError, BindError, ConfigError, HttpError, InvariantViolation
 from aspen.http.server.admin_access import AdminGuard, is_loopback_host
-from aspen.http.server.connection import Exchange, HttpConnection, serialize_response
+from aspen.http.server.connection import Exchange, HttpConnection, get_exchange, serialize_response
 from aspen.http.server.errors import DYNDNS_PATH, error_response, problem, to_dyndns_error, to_powerdns_error
 from aspen.http.server.http2 import Http2Connection
 from aspen.http.server.openapi import document
@@ -41,7 +41,7 @@ from aspen.http.server.presence import Presence
 from aspen.http.server.put_fast_path import FastPut
 from aspen.http.server.request import split_request_target
 from aspen.http.server.response_budget import ResponseBudget
-from aspen.http.server.routing import Call, Resource, Router
+from aspen.http.server.routing import Call, Caller, Resource, Router
 from aspen.http.server.service import (
     SERVER_NAME,
     HttpLimits,
@@ -180,6 +180,7 @@ class Listener:
         response_budget: ResponseBudget | None = None,
     ) -> None:
         """The admin routes of `router` are served only if `admin` is true."""
+        self.serves_admin_routes = admin
         self._all_routes = router
         self._router = router.only(public=True, admin=admin)
         self._tracing = tracing or Tracing(SlowLog())
@@ -459,6 +460,20 @@ class HttpServer:
             raise
         if self.admin_address is None:
             log.warning("admin_routes_disabled", reason="the listener is not loopback and no token is set")
+
+    def identify(self, request: Request, operation: Operation) -> Caller | None:
+        """Authenticate a request to a public route as if it were for `operation`, or return None.
+
+        A listener without the admin routes ignores credentials, so that nobody can guess a token there.
+        """
+        return self.guard.identify(request, operation) if self._serves_admin_routes(request) else None
+
+    def is_on_admin_listener(self, request: Request) -> bool:
+        return self._admin_listen is not None and self._serves_admin_routes(request)
+
+    def _serves_admin_routes(self, request: Request) -> bool:
+        service = get_exchange(request).service
+        return any(each.serves_admin_routes and each.service is service for each in self._listeners)
 
     @property
     def is_open(self) -> bool:

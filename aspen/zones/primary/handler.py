@@ -24,8 +24,6 @@ from aspen.dns.answer import transfer
 from aspen.dns.answer.respond import AnswerContext, DnsTransport, Reply, answer, error_reply, size_limit
 from aspen.dns.answer.settings import Staleness
 from aspen.dns.answer.transfer import TransferKind
-from aspen.dns.answer.views import Subnet
-from aspen.dns.server.connection_answers import ProxyPeer, unknown_client
 from aspen.dns.wire import tsig
 from aspen.dns.wire.message import (
     AXFR,
@@ -205,10 +203,8 @@ class PrimaryHandler:
         if query.qtype in (AXFR, IXFR) and is_edns_supported:
             await self._handle_transfer(request, query, send)
             return
-        client = request.address
-        subnet = unknown_client(client) if isinstance(request.client, ProxyPeer) else None
         reply = await self.answer_query(
-            request.message, request.transport, client, subnet=subnet, key=request.key_name
+            request.message, request.transport, request.address, key=request.key_name
         )
         await send(reply.message)
 
@@ -219,16 +215,13 @@ class PrimaryHandler:
         client: bytes,
         *,
         has_upstream: bool = False,
-        subnet: Subnet | None = None,
         key: bytes = b"",
     ) -> Reply:
         """Run the pipeline, with a read barrier if a zone requires one. The message must be a request."""
 
         def run_pipeline() -> Reply:
             context = self._context()
-            reply = answer(
-                query_untrusted, context, transport, client, has_upstream=has_upstream, subnet=subnet, key=key
-            )
+            reply = answer(query_untrusted, context, transport, client, has_upstream=has_upstream, key=key)
             assert reply is not None  # The pipeline ignores only responses and incomplete headers.
             return reply
 

@@ -30,7 +30,7 @@ def admin_url(node: Node) -> str:
 async def add_split_zone(node: Node, networks: Sequence[str]) -> None:
     """Create `example.com`, and a variant of it for the view `internal`."""
     await level_raised(node)
-    async with NodeClient(admin_url(node)) as client:
+    async with NodeClient(admin_url(node), token=node.config.admin_token) as client:
         zones = NodeZones(client)
         await zones.set_view("internal", networks=networks)
         await zones.import_zone("example.com", chunks(ZONE))
