@@ -31,6 +31,8 @@ from aspen.limits import KV_KEY_BYTES, TOKEN_RESOURCES, TSIG_KEY_RULES
 from aspen.operations import Permission
 from aspen.operations.registry import PREFIX as SERVICES_PREFIX
 from aspen.state.kv.reader import KvRange, prefix_range
+from aspen.state.zones.audiences import Audiences
+from aspen.state.zones.reader import LmdbZones
 
 ALL_ZONES: Final = "zone:*"
 _READ_METHODS: Final = frozenset({"GET", "HEAD"})
@@ -87,6 +89,25 @@ def zone_resource(apex: bytes, view: str = "") -> str:
     if view:
         return f"zone:{ZoneName(apex, view)}"
     return f"zone:{name_to_text(apex).removesuffix('.') or '.'}"
+
+
+def may_know(caller: Caller, zones: LmdbZones, apex: bytes) -> bool:
+    """Return False for a zone that exists only in some views, unless the caller may read it or a variant.
+
+    Any other zone shows its name to everybody, because it either answers or refuses their queries.
+    """
+    if caller.may_read(zone_resource(apex)) or apex in (name.apex for name in granted_variants(caller)):
+        return True
+    zone = zones.info(apex)
+    return zone is None or Audiences(zones).with_settings(zone.settings).views is None
+
+
+def granted_variants(caller: Caller) -> list[ZoneName]:
+    """Return the variants that a caller's permissions name explicitly."""
+    rights = caller.rights if isinstance(caller, ScopedCaller) else TokenPermissions()
+    resources = dict.fromkeys(rights.write + rights.edit + rights.read)
+    names = [resource.removeprefix("zone:") for resource in resources if resource.startswith("zone:")]
+    return [zone_name_from_text(name) for name in names if split_view(name)[1]]
 
 
 def _zone_in_path(route: Route, path_parameters: Sequence[str]) -> ZoneName:

@@ -327,7 +327,7 @@ class StandaloneRelay(MetricsPage):
         self._router = Router()
         self.server.add_routes(self._router)
         self._router.add({_HEALTH: self._health})
-        add_metrics(self._router, self.render)
+        add_metrics(self._router, lambda _caller: self.render())
         self._listeners: list[Listener] = []
         self.metrics_address: Address | None = None
         """The address at which metrics are served, or None if they are not served."""

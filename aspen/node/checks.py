@@ -21,7 +21,7 @@ from aspen.checks.prober import Prober
 from aspen.checks.routes import CheckRoutes
 from aspen.cluster.duties import LeaderTask
 from aspen.errors import KeyValueStoreError, ProposalError, StorageError
-from aspen.http.admin.health import Check, HealthState
+from aspen.http.admin.health import PUBLIC, Check, HealthState
 from aspen.http.server.listeners import HttpServer
 from aspen.node.base import NodeBase, Part
 from aspen.node.kv import NodeKv
@@ -127,10 +127,9 @@ class NodeChecks(Part):
         except (StorageError, lmdb.Error):
             return  # The store is switching to a new LMDB environment.
         if count := sum(undecidable.values()):
-            # Anyone may read the reason, so it names no service.
             subject = "1 checked address" if count == 1 else f"{count} checked addresses"
             reason = f"too few voters can probe {subject} to reach a majority: see `aspen service list`"
-            yield Check(name, HealthState.DEGRADED, reason)
+            yield Check(name, HealthState.DEGRADED, reason, PUBLIC)
         elif undecidable:
             yield Check(name)
 

@@ -18,10 +18,13 @@ import structlog
 
 from aspen import limits
 from aspen.errors import StorageError
-from aspen.http.admin.health import Check, Health, HealthState, add_health
+from aspen.http.admin.health import PUBLIC, Check, Health, HealthState, add_health
+from aspen.http.permissions import may_know
 from aspen.http.server.listeners import HttpServer
+from aspen.http.server.routing import Call
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
+from aspen.operations.admin import METRICS
 from aspen.raft.core.driver import Driver
 from aspen.raft.node.cluster import Consensus
 from aspen.raft.node.shell import NodeShell
@@ -72,9 +75,9 @@ def check_writer(shell: NodeShell) -> Check:
 
 def check_membership(consensus: Consensus) -> Check:
     if consensus.removed:
-        return Check("membership", _UNHEALTHY, "this node was removed from the cluster")
+        return Check("membership", _UNHEALTHY, "this node was removed from the cluster", PUBLIC)
     if not consensus.roster.members:
-        return Check("membership", _DEGRADED, "this node is not part of a cluster yet")
+        return Check("membership", _DEGRADED, "this node is not part of a cluster yet", PUBLIC)
     return Check("membership")
 
 
@@ -84,7 +87,7 @@ def check_leader(consensus: Consensus) -> Check:
         return Check("leader")
     # A brief gap is normal during an election. A longer one means that writes are failing.
     is_prolonged = consensus.driver.leaders.without_ms > limits.LEADERLESS_MS
-    return Check("leader", _UNHEALTHY if is_prolonged else _DEGRADED, "no leader is known")
+    return Check("leader", _UNHEALTHY if is_prolonged else _DEGRADED, "no leader is known", PUBLIC)
 
 
 def check_replica(
@@ -93,13 +96,13 @@ def check_replica(
     """Check that the replica is up to date. `without_contact_ms` is the time since contact with a leader."""
     driver = consensus.driver
     if is_syncing:
-        return Check("replica", _DEGRADED, "this node has not received the cluster's data yet")
+        return Check("replica", _DEGRADED, "this node has not received the cluster's data yet", PUBLIC)
     lag_entries = driver.raw.commit_index - driver.applied_index
     if lag_entries > limits.RAFT_READY_LAG_ENTRIES:
-        return Check("replica", _DEGRADED, f"catching up: {lag_entries} entries behind")
+        return Check("replica", _DEGRADED, f"catching up: {lag_entries} entries behind", PUBLIC)
     if max_stale_ms and without_contact_ms > max_stale_ms:
         reason = f"no contact with the cluster for {without_contact_ms // 1000} s: answers may be stale"
-        return Check("replica", _DEGRADED, reason)
+        return Check("replica", _DEGRADED, reason, PUBLIC)
     return Check("replica")
 
 
@@ -166,7 +169,13 @@ class NodeHealth(Part):
         self.run_in_background(self._watch(), "health")
 
     def routes(self, http: HttpServer) -> None:
-        add_health(http.router, self.health)
+        def may_read(call: Call, check: Check) -> bool:
+            caller = http.identify(call.request, METRICS)
+            if caller is None or (check.resource is not None and not caller.may_read(check.resource)):
+                return False
+            return all(may_know(caller, self.node.zones, apex) for apex in check.zones)
+
+        add_health(http.router, self.health, may_read)
 
     async def _watch(self) -> None:
         """Run the checks periodically, so that status changes get logged."""

@@ -18,7 +18,7 @@ from aspen.base.networks import Networks
 from aspen.base.systemd import ActivatedSockets
 from aspen.config import ClusterBootstrapConfig
 from aspen.errors import HttpError, NotReady
-from aspen.http.admin.health import Check, Health, HealthState, add_health
+from aspen.http.admin.health import PUBLIC, Check, Health, HealthState, add_health
 from aspen.http.server.admin_access import AdminGuard
 from aspen.http.server.listeners import Listener
 from aspen.http.server.routing import Router
@@ -43,7 +43,7 @@ class JoiningHttp:
         """Raises `ConfigError` if an address can't be bound."""
         config = self._config
         router = Router()
-        add_health(router, self._health)
+        add_health(router, self._health, may_read=lambda _call, _check: False)
         router.no_route_error = lambda: HttpError(503, NotReady.code, self._reason(), close=True)
         http_limits = HttpLimits(unlimited_clients=config.proxy_networks)
         public_proxies = Proxies(Networks(config.proxy_from)) if config.proxy_from else None
@@ -69,5 +69,5 @@ class JoiningHttp:
         return f"this node is waiting to join a cluster: {self._progress}"
 
     def _health(self) -> Health:
-        check = Check(JOINING_CHECK, HealthState.UNHEALTHY, self._reason())
+        check = Check(JOINING_CHECK, HealthState.UNHEALTHY, self._reason(), PUBLIC)
         return Health((check,), alive=True, answers=False, ready=False)

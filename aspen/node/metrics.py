@@ -13,11 +13,15 @@ from typing import Final
 
 import lmdb
 from prometheus_client.metrics_core import Metric
+from prometheus_client.registry import Collector
 
 from aspen import __version__
+from aspen.dns.wire.name import name_from_text
 from aspen.errors import NoLeader, NoRoom, OutcomeUnknown, Overloaded, StorageError
 from aspen.http.admin.health import add_metrics
+from aspen.http.permissions import may_know
 from aspen.http.server.listeners import HttpServer
+from aspen.http.server.routing import Caller
 from aspen.node.base import NodeBase, Part
 from aspen.node.metrics_history import MetricsHistory
 from aspen.operations.admin import METRICS_HISTORY
@@ -26,7 +30,7 @@ from aspen.raft.core.rawnode import RawNode, Role
 from aspen.raft.node.cluster import Consensus
 from aspen.state.store.environment import STATE_TABLES
 from aspen.state.store.renewals.rows import JOURNAL_TABLE
-from aspen.telemetry.metrics import MetricsPage, counter, counters, gauge, gauges, histogram
+from aspen.telemetry.metrics import MetricsPage, counter, counters, gauge, gauges, histogram, render_page
 
 _META_PAGES: Final = 2  # LMDB reserves the first two pages of the file.
 
@@ -47,7 +51,7 @@ class NodeMetrics(Part, MetricsPage):
             yield from self._dns.metrics()
 
     def routes(self, http: HttpServer) -> None:
-        add_metrics(http.router, self.render)
+        add_metrics(http.router, lambda caller: render_page(_CallersPage(self, caller)))
         http.router.add({METRICS_HISTORY: self._history.get})
 
     def collect(self) -> Iterator[Metric]:
@@ -95,6 +99,22 @@ class NodeMetrics(Part, MetricsPage):
         yield gauge("aspen_store_map_bytes", "Maximum size of the store (the LMDB map).", info["map_size"])
         help_text = "Stored signed packets, including tombstones."
         yield gauge("aspen_packets", help_text, tables["packets"]["entries"])
+
+
+class _CallersPage(Collector):
+    """A node's metrics, without the series whose label `zone` names a zone that is hidden from the caller."""
+
+    def __init__(self, metrics: NodeMetrics, caller: Caller) -> None:
+        self._metrics = metrics
+        self._caller = caller
+
+    def collect(self) -> Iterator[Metric]:
+        for metric in self._metrics.collect():
+            metric.samples = [sample for sample in metric.samples if self._shows(sample.labels.get("zone"))]
+            yield metric
+
+    def _shows(self, zone: str | None) -> bool:
+        return zone is None or may_know(self._caller, self._metrics.node.zones, name_from_text(zone))
 
 
 def _page_count(stat: Mapping[str, int]) -> int:

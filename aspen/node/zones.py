@@ -16,9 +16,11 @@ from aspen.cluster.duties import ConditionalLeaderTask, LeaderTask, ZoneGarbageC
 from aspen.config import DnsServerConfig
 from aspen.config.forwarding import parse_resolver
 from aspen.dns.client import PlainDns
-from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import InputError, StorageError
 from aspen.http.admin.health import Check, HealthState
+from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.forwarded import ClientAddressResolver
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.routing import Router
@@ -29,6 +31,7 @@ from aspen.node.search import Search
 from aspen.operations.admin import SEARCH
 from aspen.operations.views import QUERY_AS
 from aspen.state.settings import LmdbSettings
+from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZones, SecondaryZone
 from aspen.telemetry.metrics import counters, gauge
 from aspen.zones.aliases.reader import Aliases
@@ -172,7 +175,7 @@ class Zones(Part):
         yield check_signatures(self.node.zones, self.node.now_s(), without_keys, self._renewal_failures())
         yield check_secondary_zones(self.node.zones, self.node.clock.wall_ms())
         yield from check_catalogs(self._consumed_catalogs)
-        yield from check_aliases(self._aliases)
+        yield from check_aliases(self._aliases, self.node.zones)
 
     def metrics(self) -> Iterator[Metric]:
         node = self.node
@@ -207,7 +210,7 @@ def alias_resolver(config: DnsServerConfig) -> PlainDns | None:
     return PlainDns([parse_resolver(text) for text in config.resolvers], tcp_only=True)
 
 
-def check_aliases(aliases: Aliases) -> Iterator[Check]:
+def check_aliases(aliases: Aliases, zones: LmdbZones) -> Iterator[Check]:
     """Check for aliases that the leader keeps failing to update. A cluster without any has no such check."""
     name = "aliases"
     try:
@@ -220,13 +223,19 @@ def check_aliases(aliases: Aliases) -> Iterator[Check]:
         yield Check(name)
         return
     first = failures.oldest[0]
-    if first.view:  # Anyone may read the reason, so it must not reveal a variant's names.
-        reason = "an ALIAS in a variant is failing (see `alias_update_failed` in the leader's log)"
-    else:
-        reason = f"the ALIAS at {first.name} {first.describe()}"
+    name_in_view = ZoneName(name_from_text(first.name), first.view)
+    reason = f"the ALIAS at {name_in_view} {first.describe()}"
     if failures.persistent_count > 1:
         reason += f", and {failures.persistent_count - 1} more are failing (see `aspen zone check`)"
-    yield Check(name, HealthState.DEGRADED, reason)
+    is_public = not first.view and _is_public(zones, first.name) and _is_public(zones, first.target)
+    yield Check(name, HealthState.DEGRADED, reason, resource="cluster" if is_public else ALL_ZONES)
+
+
+def _is_public(zones: LmdbZones, name_text: str) -> bool:
+    """Return True if everybody may see all the zones that enclose a name."""
+    name = name_from_text(name_text).lower()
+    apexes = filter(zones.has, (name[offset:] for offset in label_offsets(name)))
+    return all(Audiences(zones).of(ZoneName(apex)).is_public for apex in apexes)
 
 
 def check_signatures(
@@ -256,12 +265,12 @@ def check_signatures(
     remaining_s = earliest.expires_s - wall_s
     if remaining_s <= 0:
         reason = f"signatures of {name_to_text(apex)} have expired: import the zone again"
-        return Check(name, HealthState.UNHEALTHY, reason)
+        return Check(name, HealthState.UNHEALTHY, reason, zones=(apex,))
     if remaining_s < limits.DNSSEC_WARN_S:
         reason = (
             f"signatures of {name_to_text(apex)} expire in {remaining_s / 86_400:.1f} days: import it again"
         )
-        return Check(name, HealthState.DEGRADED, reason)
+        return Check(name, HealthState.DEGRADED, reason, zones=(apex,))
     return Check(name)
 
 
@@ -282,13 +291,14 @@ def check_secondary_zones(zones: LmdbZones, wall_ms: int) -> Check:
         return Check(name)
     failed.sort(key=lambda zone: not zone.expired)  # List expired zones first.
     descriptions = []
-    for zone in failed[: limits.HEALTH_ZONES]:
+    named = failed[: limits.HEALTH_ZONES]
+    for zone in named:
         suffix = " (expired)" if zone.expired else ""
         descriptions.append(name_to_text(zone.apex) + suffix)
     if len(failed) > len(descriptions):
         descriptions.append(f"and {len(failed) - len(descriptions)} more")
     reason = f"secondary zones not refreshed (see `aspen zone show`): {', '.join(descriptions)}"
-    return Check(name, HealthState.DEGRADED, reason)
+    return Check(name, HealthState.DEGRADED, reason, zones=tuple(zone.apex for zone in named))
 
 
 def check_catalogs(catalogs: ConsumedCatalogs) -> Iterator[Check]:
@@ -298,10 +308,11 @@ def check_catalogs(catalogs: ConsumedCatalogs) -> Iterator[Check]:
         statuses = catalogs.statuses()
     except (StorageError, lmdb.Error):
         return  # The store is switching to a new LMDB environment.
-    names = [name_to_text(apex) for apex, status in statuses.items() if status.needs_attention]
-    if names:
-        reason = f"catalog zones not fully applied (see `aspen zone show`): {', '.join(names)}"
-        yield Check(name, HealthState.DEGRADED, reason)
+    apexes = tuple(apex for apex, status in statuses.items() if status.needs_attention)
+    if apexes:
+        names = ", ".join(map(name_to_text, apexes))
+        reason = f"catalog zones not fully applied (see `aspen zone show`): {names}"
+        yield Check(name, HealthState.DEGRADED, reason, zones=apexes)
     elif statuses:
         yield Check(name)
 

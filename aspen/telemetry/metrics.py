@@ -42,9 +42,13 @@ class MetricsPage(Collector):
         DESCRIPTORS.keep_reserve()
 
     def render(self) -> bytes:
-        """Return all metrics in the Prometheus text format."""
-        with DESCRIPTORS.borrow_reserve():  # The process metrics are read from files.
-            return generate_latest(self)
+        return render_page(self)
+
+
+def render_page(page: Collector) -> bytes:
+    """Return all metrics in the Prometheus text format."""
+    with DESCRIPTORS.borrow_reserve():  # The process metrics are read from files.
+        return generate_latest(page)
 
 
 def gauge(name: str, help_text: str, value: float) -> Metric:

@@ -7,7 +7,8 @@
 - `/health` lists all checks. An `unhealthy` node (503) needs attention now, and a `degraded` node soon.
 - `/metrics` serves the Prometheus text format.
 
-Only `/metrics` is an admin route. The others are public and reveal no details about stored data.
+Only `/metrics` is an admin route. The others give everybody the status of each check. A reason may name zones
+and addresses, so it is only for those who may read `cluster`, unless its check says otherwise.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from aiohttp import web
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 
 from aspen.http.server.errors import json_response
-from aspen.http.server.routing import Call, Router
+from aspen.http.server.routing import Call, Caller, Router
 from aspen.operations import admin as operations
 
 
@@ -34,15 +35,29 @@ class HealthState(StrEnum):
 
 
 _SEVERITY_ORDER: Final = tuple(HealthState)
+PUBLIC: Final = None
 
 
-class Check(msgspec.Struct, frozen=True):
+class CheckResult(msgspec.Struct, frozen=True):
     """The result of one check."""
 
     name: str
     status: HealthState = HealthState.HEALTHY
     reason: str = ""
     """A description of the problem, or empty if the check passed."""
+
+
+class Check(CheckResult, frozen=True):
+    """A result, and who may read its reason."""
+
+    resource: str | None = "cluster"
+    """What a caller must be allowed to read, or `PUBLIC` for a reason without any name or address."""
+    zones: tuple[bytes, ...] = ()
+    """The zones that the reason names. The caller must also be allowed to know that they exist."""
+
+    def without_details(self) -> Check:
+        reason = f"the check `{self.name}` is {self.status}: an administrator can see why with `aspen health`"
+        return Check(self.name, self.status, reason, PUBLIC)
 
 
 class Health(msgspec.Struct, frozen=True):
@@ -79,16 +94,28 @@ class ProbeResponse(msgspec.Struct):
 class HealthResponse(ProbeResponse):
     """The response of `/health`. A 503 also includes `error` and `reason`."""
 
-    checks: tuple[Check, ...]
+    checks: tuple[CheckResult, ...]
 
 
-def add_health(router: Router, get_health: Callable[[], Health]) -> None:
-    async def healthz(call: Call) -> web.StreamResponse:
+def add_health(
+    router: Router, get_health: Callable[[], Health], may_read: Callable[[Call, Check], bool]
+) -> None:
+    """`may_read` decides whether the sender of a request gets a reason that isn't public."""
+
+    def check_for(call: Call, check: Check) -> Check:
+        is_shown = not check.reason or check.resource is PUBLIC or may_read(call, check)
+        return check if is_shown else check.without_details()
+
+    def health_for(call: Call) -> Health:
         health = get_health()
+        return msgspec.structs.replace(health, checks=tuple(check_for(call, each) for each in health.checks))
+
+    async def healthz(call: Call) -> web.StreamResponse:
+        health = health_for(call)
         return _health_response(health, health.alive, "unhealthy")
 
     async def readyz(call: Call) -> web.StreamResponse:
-        health = get_health()
+        health = health_for(call)
         is_ok = health.answers if call.query.get("for") == "dns" else health.ready
         if call.query.get("promoted") and health.awaits_promotion:
             check = Check("membership", HealthState.DEGRADED, "this node is waiting to become a voter")
@@ -97,9 +124,10 @@ def add_health(router: Router, get_health: Callable[[], Health]) -> None:
         return _health_response(health, is_ok, "not_ready")
 
     async def checks(call: Call) -> web.StreamResponse:
-        health = get_health()
+        health = health_for(call)
         is_ok = health.state is not HealthState.UNHEALTHY
-        return _health_response(health, is_ok, "unhealthy", checks=health.checks)
+        results = [CheckResult(check.name, check.status, check.reason) for check in health.checks]
+        return _health_response(health, is_ok, "unhealthy", checks=results)
 
     # iroh-dns-server serves its health check at this path.
     healthcheck = msgspec.structs.replace(operations.HEALTHZ, route="GET /healthcheck")
@@ -120,9 +148,9 @@ def _health_response(health: Health, is_ok: bool, error_code: str, **extra_field
     return json_response(body, status=200 if is_ok else 503, headers={"Cache-Control": "no-store"})
 
 
-def add_metrics(router: Router, render: Callable[[], bytes]) -> None:
+def add_metrics(router: Router, render: Callable[[Caller], bytes]) -> None:
     async def get(call: Call) -> web.StreamResponse:
         headers = {"Content-Type": CONTENT_TYPE_PLAIN_0_0_4, "Cache-Control": "no-store"}
-        return web.Response(body=render(), headers=headers)
+        return web.Response(body=render(call.caller), headers=headers)
 
     router.add({operations.METRICS: get})

@@ -28,7 +28,7 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.disclosures import record_disclosure
-from aspen.http.permissions import ALL_ZONES, zone_resource
+from aspen.http.permissions import ALL_ZONES, may_know, zone_resource
 from aspen.http.server.connection import get_exchange
 from aspen.http.server.request import bad_query, freshness_headers, iter_body
 from aspen.http.server.routing import Call, Handler, Router
@@ -176,7 +176,7 @@ class ZoneRoutes:
             zones = zones_in_view(self._zones, view_name)
             for offset in label_offsets(name):
                 with zones.reading(name[offset:]) as zone:  # This includes disabled zones.
-                    if zone is not None:
+                    if zone is not None and may_know(call.caller, zones, zone.apex):
                         call.caller.require_access(zone_resource(zone.apex, view_name), write=False)
                         require_view(zones, zone.apex, view_name)
                         return ZoneList((self._zone_details(zone),), more=False)
