@@ -11,7 +11,9 @@ from aspen.cli.names import resource_argument
 app = Group("Manage the permissions of users and groups that sign in through a single sign-on proxy.")
 
 Subject = Annotated[str, argument("SUBJECT", "user:NAME or group:NAME, as the proxy sends the name.")]
-_RESOURCES = "zone:NAME, zone:* (all zones), keys:PREFIX, packets or cluster"
+_RESOURCES = (
+    "zone:NAME, zone-only:NAME (without variants), zone:* (all zones), keys:PREFIX, packets or cluster"
+)
 _COLUMNS = ("subject", "reads", "writes", "admin")
 
 

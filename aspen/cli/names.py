@@ -116,7 +116,8 @@ def resource_argument(text: str) -> str:
         raise typer.BadParameter(
             f"keys:PREFIX already matches all keys with that prefix: remove the * from {text!r}"
         )
-    return f"zone:{zone_argument(name)}" if kind == "zone" and name not in ("", "*") else text
+    names_zone = kind in ("zone", "zone-only") and name not in ("", "*")
+    return f"{kind}:{zone_argument(name)}" if names_zone else text
 
 
 class ParsedRecord(NamedTuple):

@@ -13,7 +13,9 @@ from aspen.cli.names import resource_argument, rule_argument
 app = Group("Manage API tokens with limited permissions.\n\nPass them with --token, like the admin token.")
 
 Name = Annotated[str, argument("NAME", "Name of the token. May contain a-z, 0-9, - and _.")]
-_RESOURCES = "zone:NAME, zone:* (all zones), keys:PREFIX, packets or cluster"
+_RESOURCES = (
+    "zone:NAME, zone-only:NAME (without variants), zone:* (all zones), keys:PREFIX, packets or cluster"
+)
 
 
 @app.command(example="aspen token create deploy --write zone:example.com --read keys:config/")

@@ -2,6 +2,9 @@
 
 A token grants access to resources: `zone:example.com`, `zone:*`, `keys:<prefix>`, `packets` or `cluster`.
 Access to a zone includes its variants, and `zone:example.com..internal` grants access to only one of them.
+`zone-only:example.com` covers the zone without its variants. It allows changing only records, because the
+variants share the zone's settings and keys, and are deleted with it.
+
 Write access implies read access. Each operation declares the permission it requires as an
 `aspen.operations.Permission`. In the names of fields, *right* is a synonym of permission.
 
@@ -31,10 +34,14 @@ from aspen.limits import KV_KEY_BYTES, TOKEN_RESOURCES, TSIG_KEY_RULES
 from aspen.operations import Permission
 from aspen.operations.registry import PREFIX as SERVICES_PREFIX
 from aspen.state.kv.reader import KvRange, prefix_range
+from aspen.state.level import ZONE_ONLY_LEVEL
+from aspen.state.ports import Proposer
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZones
 
 ALL_ZONES: Final = "zone:*"
+_ZONE_ONLY: Final = "zone-only:"
+_ZONE_KINDS: Final = ("zone:", _ZONE_ONLY)
 _READ_METHODS: Final = frozenset({"GET", "HEAD"})
 
 
@@ -62,11 +69,17 @@ def validate_permissions(read: Sequence[str], write: Sequence[str], only: Sequen
     read = tuple(dict.fromkeys(map(_parse_resource, read)))
     write = tuple(dict.fromkeys(map(_parse_resource, write)))
     # With update rules, write access to a zone becomes the more limited `edit` access.
-    edit = tuple(resource for resource in write if resource.startswith("zone:")) if only else ()
+    edit = tuple(resource for resource in write if resource.startswith(_ZONE_KINDS)) if only else ()
     if only and not edit:
         raise InputError("`only` restricts changes to zones, so it needs write access to zone:NAME or zone:*")
     unrestricted = tuple(resource for resource in write if resource not in edit)
     return TokenPermissions(read, unrestricted, edit, tuple(map(normalize_rule, only)))
+
+
+async def require_supported(proposer: Proposer, resources: Iterable[str]) -> None:
+    """Raise `LevelTooLow` unless all members know these resources."""
+    if any(resource.startswith(_ZONE_ONLY) for resource in resources):
+        await proposer.require_level(ZONE_ONLY_LEVEL, "supports the resource zone-only:NAME")
 
 
 def _parse_resource(text: str) -> str:
@@ -75,14 +88,24 @@ def _parse_resource(text: str) -> str:
         return text
     if kind == "keys" and separator and len(text) <= KV_KEY_BYTES:
         return text
-    if kind == "zone" and name:
-        try:
-            return zone_resource(*zone_name_from_text(name))
-        except ZoneError as error:
-            raise InputError(f"{text[:100]!r}: {error}") from None
-    raise InputError(
-        f"{text[:100]!r} is not a resource: use zone:NAME, zone:*, keys:PREFIX, packets or cluster"
-    )
+    if not text.startswith(_ZONE_KINDS) or not name:
+        raise InputError(
+            f"{text[:100]!r} is not a resource: "
+            "use zone:NAME, zone-only:NAME, zone:*, keys:PREFIX, packets or cluster"
+        )
+    try:
+        apex, view = zone_name_from_text(name)
+    except ZoneError as error:
+        raise InputError(f"{text[:100]!r}: {error}") from None
+    if kind == "zone":
+        return zone_resource(apex, view)
+    if view or name == "*":
+        raise InputError(f"{text[:100]!r} must name a single zone, as in zone-only:example.com")
+    return _without_variants(zone_resource(apex))
+
+
+def _without_variants(resource: str) -> str:
+    return _ZONE_ONLY + resource.removeprefix("zone:")
 
 
 def zone_resource(apex: bytes, view: str = "") -> str:
@@ -124,7 +147,8 @@ class ScopedCaller(Caller):
         super().__init__(name, is_valid)
         self.rights = rights
         self._readable = frozenset(rights.write + rights.edit + rights.read)
-        self._writable = frozenset(rights.write)
+        self._writable = frozenset(each for each in rights.write if not each.startswith(_ZONE_ONLY))
+        """The resources that the caller may change as a whole."""
 
     def _allowed(self, *, write: bool) -> frozenset[str]:
         return self._writable if write else self._readable
@@ -175,13 +199,17 @@ class ScopedCaller(Caller):
             action = f"{_verb(write)} {resource}"
             if _includes(self.rights.edit, resource):
                 action += " as a whole, only some records"
+            elif _includes(self.rights.write, resource):
+                action += " as a whole, only its records"
             raise self._forbidden(action)
 
     def require_record_access(
         self, apex: bytes, changed: Iterable[tuple[bytes, str | None]], view: str = ""
     ) -> None:
-        if not _includes(self.rights.edit, zone_resource(apex, view)):
-            self.require_access(zone_resource(apex, view), write=True)
+        resource = zone_resource(apex, view)
+        if not _includes(self.rights.edit, resource):
+            if not _includes(self.rights.write, resource):
+                raise self._forbidden(f"write {resource}")
             return
         for owner, type_name in changed:
             if not all(permits(self.rights.only, owner, rrtype) for rrtype in _affected_types(type_name)):
@@ -202,7 +230,8 @@ class ScopedCaller(Caller):
 
     def _require_any(self, kind: str, *, write: bool) -> None:
         """Require access to at least one resource of a kind (`keys` or `zone`)."""
-        if not any(resource.startswith(f"{kind}:") for resource in self._allowed(write=write)):
+        prefixes = _ZONE_KINDS if kind == "zone" else f"{kind}:"
+        if not any(resource.startswith(prefixes) for resource in self._allowed(write=write)):
             raise self._forbidden(f"{_verb(write)} any {kind}")
 
     def _forbidden(self, action: str) -> HttpError:
@@ -213,7 +242,7 @@ def _includes(allowed: Collection[str], resource: str) -> bool:
     if resource in allowed or not resource.startswith("zone:"):
         return resource in allowed
     zone, view = split_view(resource.removeprefix("zone:"))
-    return ALL_ZONES in allowed or (bool(view) and f"zone:{zone}" in allowed)
+    return ALL_ZONES in allowed or (f"zone:{zone}" if view else _without_variants(resource)) in allowed
 
 
 def _affected_types(type_name: str | None) -> tuple[int, ...]:

@@ -40,6 +40,7 @@ export function mayRead(kind, ...args) {
 export function mayWrite(kind, ...args) {
   if (identity.admin) return true;
   if (kind === "cluster" || !covers(identity.write, kind, ...args)) return false;
+  if (kind === "zone" && !coversWithVariants(identity.write, ...args)) return false;
   if (!identity.only.length || !["zone", "record"].includes(kind)) return true;
   const [, name, type] = args;
   if (kind === "zone" || name === undefined) return kind === "record";
@@ -58,7 +59,8 @@ export function mayWriteIn(zone, kind, ...args) {
 export function readableResources(kind) {
   if (identity.admin) return [kind === "zone" ? "*" : ""];
   const all = [...identity.read, ...identity.write];
-  if (kind === "zone") return stripPrefix(all, "zone:");
+  if (kind === "zone")
+    return [...new Set([...stripPrefix(all, "zone:"), ...stripPrefix(all, "zone-only:")])];
   const prefixes = stripPrefix(all, "keys:").map(keyFromText);
   if (kind === "key") return prefixes;
   if (mayRead("service")) return [""];
@@ -69,11 +71,15 @@ function stripPrefix(resources, prefix) {
   return resources.filter((item) => item.startsWith(prefix)).map((item) => item.slice(prefix.length));
 }
 
+function coversWithVariants(resources, name = "") {
+  const names = ["*", ...[name, splitView(name).name].map((item) => stripDot(item).toLowerCase())];
+  return stripPrefix(resources, "zone:").some((zone) => names.includes(zone));
+}
+
 function covers(resources, kind, name = "") {
   if (kind === "zone" || kind === "record") {
-    // A permission for a zone includes its variants.
-    const names = ["*", ...[name, splitView(name).name].map((item) => stripDot(item).toLowerCase())];
-    return stripPrefix(resources, "zone:").some((zone) => names.includes(zone));
+    const zoneOnly = `zone-only:${stripDot(name).toLowerCase()}`;
+    return resources.includes(zoneOnly) || coversWithVariants(resources, name);
   }
   if (kind === "service") return covers(resources, "key", SERVICES_PREFIX + (name && `${name}/`));
   if (kind === "key")

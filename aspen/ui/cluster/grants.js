@@ -21,6 +21,7 @@ const RESOURCE_LABELS = {
 export function describeResource(resource) {
   const service = /^keys:aspen\/services\/([^/]+)\/$/.exec(resource)?.[1];
   if (service) return `service ${service}`;
+  if (resource.startsWith("zone-only:")) return resource.replace(/^zone-only:(.*)/, "$1 without variants");
   return RESOURCE_LABELS[resource] ?? resource.replace(/^zone:/, "").replace(/^keys:(.*)/s, "keys $1…");
 }
 
@@ -97,9 +98,11 @@ export async function permissionsField(zones, signal, { granted, hasRecordRules 
     return [...new Set([...resources, ...readable.filter(isOfKind)])];
   };
   const keys = group("Key prefixes", withGranted("keys:", ["keys:", ...folders]), addRow);
-  const zoneResources = withGranted("zone:", [
+  const zoneResources = withGranted("zone", [
     "zone:*",
-    ...zones.map(({ name }) => `zone:${stripDot(name)}`),
+    ...zones.flatMap(({ name, variants }) =>
+      (variants ? ["zone", "zone-only"] : ["zone"]).map((kind) => `${kind}:${stripDot(name)}`),
+    ),
   ]);
   const content = [
     group("Zones", zoneResources, hasRecordRules && only.content),
@@ -113,7 +116,7 @@ export async function permissionsField(zones, signal, { granted, hasRecordRules 
     const write = selected(({ write }) => write.checked);
     const read = selected(({ read, write }) => read.checked && !write.checked);
     if (!read.length && !write.length) throw new Error("Select at least one permission");
-    if (only.getValue().length && !write.some((item) => item.startsWith("zone:")))
+    if (only.getValue().length && !write.some((item) => item.startsWith("zone")))
       throw new Error("Record restrictions require write permission for a zone");
     return { read, write, only: only.getValue() };
   };

@@ -126,7 +126,7 @@ async function mountList(root, { signal, query, go }) {
   const create = mayCreate && h("a", { class: "button primary", href: "#/zones/new" }, "New zone");
   const viewsLink = mayRead("zone", "*") && h("a", { class: "button", href: VIEWS_PAGE }, "Views");
   const restriction = !mayCreate && "Creating a zone requires write permission for all zones.";
-  const mayEditAnyZone = identity.admin || identity.write.some((resource) => resource.startsWith("zone:"));
+  const mayEditAnyZone = identity.admin || identity.write.some((resource) => resource.startsWith("zone"));
   const replace = mayEditAnyZone && button("Replace address…", () => replaceAddress(() => go(location.hash)));
   const top = [heading("Zones", restriction, replace, viewsLink, create)];
   show(root, top, loadingState());

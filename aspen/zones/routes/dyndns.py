@@ -26,11 +26,11 @@ from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.message import AAAA, CNAME, MX, A
 from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.record_input import RecordChange
-from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import WILDCARD, Node, ZoneReader
+from aspen.dns.zones.variant_name import ZoneName, split_view
+from aspen.dns.zones.zone import WILDCARD, Node
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.ignored import IgnoredInputLog
-from aspen.http.permissions import ALL_ZONES
+from aspen.http.permissions import ALL_ZONES, granted_variants, may_know
 from aspen.http.server.errors import DYNDNS_PATH, REASON_HEADER
 from aspen.http.server.forwarded import ClientAddressResolver
 from aspen.http.server.request import split_request_target
@@ -38,6 +38,8 @@ from aspen.http.server.routing import Call, Caller
 from aspen.operations import TEXT, Body, Operation, Permission
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import Author, ChangeChannel
+from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.variant_reader import in_view
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.editor import ZoneEditor
@@ -48,6 +50,7 @@ from aspen.zones.routes.dyndns_request import (
     parse_request,
 )
 from aspen.zones.transaction.proposing import check_editable
+from aspen.zones.variants.stage import require_view
 
 log = structlog.get_logger("aspen.http")
 
@@ -163,23 +166,24 @@ class DynDns:
         addresses = request.addresses
         address_list = ",".join(str(address) for rrtype in sorted(addresses) for address in addresses[rrtype])
         lines = [f"nochg {address_list}".rstrip()] * len(request.names)
-        changes_by_zone: dict[bytes, dict[int, _NameChanges]] = {}
+        changes_by_zone: dict[ZoneName, dict[int, _NameChanges]] = {}
         for index, name in enumerate(request.names):
             try:
-                apex, changes = self._changes_for_name(
-                    caller, parse_host_name(name.strip()), request, ignored
-                )
+                host, view = split_view(name.strip())
+                owner = parse_host_name(host)
+                zone_name = self._zone_for(caller, owner, view)
+                changes = self._changes_for_name(caller, zone_name, owner, request, ignored)
             except InputError:
                 lines[index] = "notfqdn"
             except (HttpError, ZoneError) as error:
                 lines[index] = _reject(caller, error)
             else:
                 if changes.addresses or changes.extras:
-                    changes_by_zone.setdefault(apex, {})[index] = changes
+                    changes_by_zone.setdefault(zone_name, {})[index] = changes
         editor = ZoneEditor(self._changes, Author(caller.author_name, ChangeChannel.DYNDNS))
-        for apex, changes_by_index in changes_by_zone.items():
+        for zone_name, changes_by_index in changes_by_zone.items():
             try:
-                indexes = await _change_zone(editor, apex, changes_by_index, ignored)
+                indexes = await _change_zone(editor, zone_name, changes_by_index, ignored)
                 line = f"good {address_list}".rstrip()
             except ZoneError as error:
                 indexes = list(changes_by_index)
@@ -188,21 +192,39 @@ class DynDns:
                 lines[index] = line
         return lines
 
-    def _changes_for_name(
-        self, caller: Caller, owner: bytes, request: DynDnsRequest, ignored: list[str]
-    ) -> tuple[bytes, _NameChanges]:
-        """Return a name's zone and the changes it needs. Raises `HttpError` or `ZoneError`."""
-        enclosing_names = (owner[offset:] for offset in label_offsets(owner))
-        apex = next(filter(self._zones.has, enclosing_names), None)
+    def _zone_for(self, caller: Caller, owner: bytes, view: str) -> ZoneName:
+        """Return the zone or variant that an update changes. Raises `ZoneError`.
+
+        Many routers reject `NAME..VIEW`, so a token that may change just one variant needn't name it.
+        """
+        apexes = filter(self._zones.has, (owner[offset:] for offset in label_offsets(owner)))
+        apex = next((apex for apex in apexes if may_know(caller, self._zones, apex)), None)
         if apex is None:  # Keep the name out of the log: it may be a token entered in the wrong field.
             raise ZoneError.NotFound("no zone contains the name")
-        alias_owners = {alias.owner for alias in self._aliases.in_zone(ZoneName(apex))}
-        with self._zones.existing(apex) as zone:
+        if view or _may_change(caller, ZoneName(apex)):
+            return ZoneName(apex, view)
+        variants = [
+            name for name in granted_variants(caller) if name.apex == apex and _may_change(caller, name)
+        ]
+        if len(variants) > 1:
+            raise ZoneError.NotFound("the token may change several variants: write the name as NAME..VIEW")
+        return variants[0] if variants else ZoneName(apex)
+
+    def _changes_for_name(
+        self, caller: Caller, zone_name: ZoneName, owner: bytes, request: DynDnsRequest, ignored: list[str]
+    ) -> _NameChanges:
+        """Return the changes that a name needs. Raises `HttpError` or `ZoneError`."""
+        apex, view = zone_name
+        require_view(self._zones, apex, view)
+        alias_owners = {alias.owner for alias in self._aliases.in_zone(zone_name)}
+        with in_view(self._zones.existing(apex), view) as zone:
             node = zone.node(owner) or {}
             addresses = _address_rrsets(node, owner, request)
-            caller.require_record_access(apex, [(name, type_name(rrtype)) for name, rrtype in addresses])
-            if request.is_offline and not _may_change(caller, apex, owner, "A"):
-                caller.require_record_access(apex, [(owner, "AAAA")])  # Either family is enough.
+            caller.require_record_access(
+                apex, [(name, type_name(rrtype)) for name, rrtype in addresses], view
+            )
+            if request.is_offline and not _may_change(caller, zone_name, (owner, "A")):
+                caller.require_record_access(apex, [(owner, "AAAA")], view)  # Either family is enough.
             if apex == self._zones.catalog():
                 # The catalog's records affect all zones and their secondaries.
                 caller.require_access(ALL_ZONES, write=True)
@@ -219,30 +241,30 @@ class DynDns:
             elif request.wildcard:
                 # The wildcard is a CNAME, so that it follows later updates that don't mention it.
                 extras[WILDCARD + owner, CNAME] = [owner]
-            return apex, _NameChanges(
+            return _NameChanges(
                 _record_changes(zone, addresses, request.ttl), _record_changes(zone, extras, request.ttl)
             )
 
 
 async def _change_zone(
-    editor: ZoneEditor, apex: bytes, changes_by_index: Mapping[int, _NameChanges], ignored: list[str]
+    editor: ZoneEditor, name: ZoneName, changes_by_index: Mapping[int, _NameChanges], ignored: list[str]
 ) -> list[int]:
     """Apply the changes, and return the indexes of the names that have changed. Raises `ZoneError`."""
     addresses = [change for changes in changes_by_index.values() for change in changes.addresses]
     extras = [change for changes in changes_by_index.values() for change in changes.extras]
     if extras:
         try:
-            await editor.change(ZoneName(apex), [*addresses, *extras])
+            await editor.change(name, [*addresses, *extras])
         except ZoneError.RuleBroken as error:
             ignored.append(f"wildcard and mx: the change would break the zone rule {error.rule}")
         else:
             return list(changes_by_index)
     if addresses:
-        await editor.change(ZoneName(apex), addresses)
+        await editor.change(name, addresses)
     return [index for index, changes in changes_by_index.items() if changes.addresses]
 
 
-def _record_changes(zone: ZoneReader, rrsets: _RRsets, ttl: int | None) -> list[RecordChange]:
+def _record_changes(zone: LmdbZone, rrsets: _RRsets, ttl: int | None) -> list[RecordChange]:
     """Return a change for each RRset that the zone doesn't have yet."""
     changes = []
     for (name, rrtype), rdatas in rrsets.items():
@@ -271,12 +293,12 @@ def _address_rrsets(node: Node, owner: bytes, request: DynDnsRequest) -> _RRsets
 
 
 def _mx_rrsets(
-    caller: Caller, zone: ZoneReader, owner: bytes, request: DynDnsRequest, ignored: list[str]
+    caller: Caller, zone: LmdbZone, owner: bytes, request: DynDnsRequest, ignored: list[str]
 ) -> _RRsets:
     """Return the MX RRset that a request sets, if the token may change it."""
     if request.mx is None:
         return {}
-    if not _may_change(caller, zone.apex, owner, "MX"):
+    if not _may_change(caller, ZoneName(zone.apex, zone.view), (owner, "MX")):
         ignored.append("mx: the token may not change the MX records")
         return {}
     own_mx = _OWN_MX_PREFERENCE + owner
@@ -287,14 +309,12 @@ def _mx_rrsets(
     return {(owner, MX): [_MX_PREFERENCE + request.mx, *([own_mx] if is_backup else [])]}
 
 
-def _wildcard_obstacle(
-    caller: Caller, zone: ZoneReader, owner: bytes, alias_owners: Collection[bytes]
-) -> str:
+def _wildcard_obstacle(caller: Caller, zone: LmdbZone, owner: bytes, alias_owners: Collection[bytes]) -> str:
     """Return the reason why the name can't get a wildcard, or an empty string if it can."""
     wildcard = WILDCARD + owner
     if len(wildcard) > limits.DNS_NAME_BYTES:
         return "the name is too long"
-    if not _may_change(caller, zone.apex, wildcard, "CNAME"):
+    if not _may_change(caller, ZoneName(zone.apex, zone.view), (wildcard, "CNAME")):
         return "the token may not change the wildcard's CNAME record"
     node = zone.node(wildcard) or {}
     if wildcard in alias_owners or (node and not _is_cname_for(node, owner)):
@@ -302,7 +322,7 @@ def _wildcard_obstacle(
     return ""
 
 
-def _has_removable_wildcard(caller: Caller, zone: ZoneReader, owner: bytes) -> bool:
+def _has_removable_wildcard(caller: Caller, zone: LmdbZone, owner: bytes) -> bool:
     """Return True if the name has a wildcard that this token could have added with `wildcard=ON`.
 
     Many routers send `wildcard=OFF` with every update. A wildcard that the token can't change is someone
@@ -311,12 +331,12 @@ def _has_removable_wildcard(caller: Caller, zone: ZoneReader, owner: bytes) -> b
     wildcard = WILDCARD + owner
     if len(wildcard) > limits.DNS_NAME_BYTES or not _is_cname_for(zone.node(wildcard) or {}, owner):
         return False
-    return _may_change(caller, zone.apex, wildcard, "CNAME")
+    return _may_change(caller, ZoneName(zone.apex, zone.view), (wildcard, "CNAME"))
 
 
-def _may_change(caller: Caller, apex: bytes, owner: bytes, rrtype: str) -> bool:
+def _may_change(caller: Caller, zone: ZoneName, *rrsets: tuple[bytes, str]) -> bool:
     try:
-        caller.require_record_access(apex, [(owner, rrtype)])
+        caller.require_record_access(zone.apex, rrsets, zone.view)
     except HttpError:
         return False
     return True

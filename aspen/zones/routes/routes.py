@@ -31,7 +31,7 @@ from aspen.http.disclosures import record_disclosure
 from aspen.http.permissions import ALL_ZONES, may_know, zone_resource
 from aspen.http.server.connection import get_exchange
 from aspen.http.server.request import bad_query, freshness_headers, iter_body
-from aspen.http.server.routing import Call, Handler, Router
+from aspen.http.server.routing import Call, Caller, Handler, Router
 from aspen.operations import Operation, Permission, bulk
 from aspen.operations import zones as operations
 from aspen.state.audit.commands import DNSSEC, Note
@@ -61,6 +61,7 @@ from aspen.zones.routes.history import HistoryRoutes
 from aspen.zones.routes.listing import RecordListing
 from aspen.zones.routes.reverse import ReverseRoutes, ptr_records
 from aspen.zones.routes.review import reader_for, review
+from aspen.zones.routes.search import readable_names
 from aspen.zones.routes.types import (
     RecordList,
     SecondaryDetails,
@@ -179,7 +180,7 @@ class ZoneRoutes:
                     if zone is not None and may_know(call.caller, zones, zone.apex):
                         call.caller.require_access(zone_resource(zone.apex, view_name), write=False)
                         require_view(zones, zone.apex, view_name)
-                        return ZoneList((self._zone_details(zone),), more=False)
+                        return ZoneList((self._zone_details(zone, call.caller),), more=False)
             return ZoneList((), more=False)
         presigned = self._zones.presigned()
         catalog = self._zones.catalog()
@@ -214,7 +215,7 @@ class ZoneRoutes:
     async def show(self, call: Call, name: ZoneName) -> ZoneDetails:
         await call.wait_for_consistency(self._proposer)
         with self._read(name) as zone:
-            return self._zone_details(zone)
+            return self._zone_details(zone, call.caller)
 
     async def configure(self, call: Call, apex: bytes, change: types.SettingsChange) -> ZoneDetails:
         if "notify" in change.settings:
@@ -402,9 +403,11 @@ class ZoneRoutes:
         variants: tuple[str, ...] = ()
         with self._zones.existing(apex) as zone:
             if "as" in query:
-                match = match_client(self._aliases.settings, zone, query["as"])
+                match = match_client(
+                    self._aliases.settings, zone, _readable_views(zone, call.caller), query["as"]
+                )
             elif not zone_name.view:
-                variants = tuple(str(ZoneName(apex, variant.view)) for variant in zone.variants)
+                variants = tuple(str(ZoneName(apex, view)) for view in _readable_views(zone, call.caller))
         if match is None:
             checked = await self._check(call, zone_name, name)
             return msgspec.structs.replace(checked, unchecked_variants=variants or msgspec.UNSET)
@@ -468,11 +471,11 @@ class ZoneRoutes:
     def _zone_response(self, call: Call, apex: bytes, findings: Iterable[ZoneFinding] = ()) -> ZoneDetails:
         call.headers = freshness_headers(self._proposer) | call.headers
         with self._zones.existing(apex) as zone:
-            details = self._zone_details(zone)
+            details = self._zone_details(zone, call.caller)
         warnings = (AclWarning("", finding.rule, *as_message(finding, apex)) for finding in findings)
         return msgspec.structs.replace(details, warnings=(*details.warnings, *warnings))
 
-    def _zone_details(self, zone: LmdbZone) -> ZoneDetails:
+    def _zone_details(self, zone: LmdbZone, caller: Caller) -> ZoneDetails:
         signed = zone.signed is not None
         presigned = zone.presigned is not None
         details = self._listed_details(
@@ -485,6 +488,7 @@ class ZoneRoutes:
             )
         return msgspec.structs.replace(
             details,
+            variants=_readable_views(zone, caller) or msgspec.UNSET,
             annotation_revision=zone.annotation_revision or msgspec.UNSET,
             expires_at_ms=zone.expires_at_ms or msgspec.UNSET,
         )
@@ -521,6 +525,10 @@ class ZoneRoutes:
         """Return the name of the catalog that manages a zone, if that catalog is still consumed."""
         catalog = None if zone is None else self._consumed_catalogs.owner_of(zone)
         return None if catalog is None else name_to_text(catalog)
+
+
+def _readable_views(zone: LmdbZone, caller: Caller) -> tuple[str, ...]:
+    return tuple(name.view for name in readable_names(zone, caller) if name.view)
 
 
 def _secondary_details(zone: SecondaryZone | None) -> SecondaryDetails | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from ipaddress import ip_address
 
 from msgspec.structs import replace
@@ -158,13 +158,14 @@ def _with_zone_alias(rrset: UserRRset, state: RRsetState, base: Alias | None) ->
     return replace(rrset, state=state, zone_data=(base.target,), zone_ttl=base.ttl)
 
 
-def match_client(settings: LmdbSettings, zone: LmdbZone, address_untrusted: str) -> ViewMatch | None:
-    """Return the view whose variant of the zone a client sees, if there is one.
+def match_client(
+    settings: LmdbSettings, zone: LmdbZone, views: Collection[str], address_untrusted: str
+) -> ViewMatch | None:
+    """Return the one of `views` whose variant of the zone a client sees, if there is one.
 
     Raises `InputError`, or `ZoneError.NotFound` if the zone doesn't exist for the client.
     """
     address = ip_address(parse_address(address_untrusted)).packed
-    views = {variant.view for variant in zone.variants}
     matches = ViewTable(VIEW_DEFINITIONS.all(settings)).matches(address)
     if not zone.settings.exists_in(tuple(match.view for match in matches)):
         reason = f"{name_to_text(zone.apex)} doesn't exist for {ip_address(address)}"
