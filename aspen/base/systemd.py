@@ -125,6 +125,13 @@ class ActivatedSockets:
         host, port = sock.getsockname()[:2]
         return str(host), int(port)
 
+    def all_addresses(self) -> dict[str, list[tuple[str, int]]]:
+        """Return the addresses of each listener's TCP and UDP sockets."""
+        addresses = {name: [sock.getsockname()[:2]] for name, sock in self._streams.items()}
+        for name, sockets in self._datagrams.items():
+            addresses.setdefault(name, []).extend(sock.getsockname()[:2] for sock in sockets)
+        return addresses
+
     def check_all_taken(self) -> None:
         """Raise `ConfigError` if any socket has no listener, because its clients would wait forever."""
         unused = sorted({*self._streams, *self._datagrams} - self._taken)

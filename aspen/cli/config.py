@@ -54,7 +54,7 @@ def check(file: ConfigFile, output: Output, origin: OriginFlag = False) -> None:
     """
     problems: Problems = []
     loaded, overridden, unit = load_node_config(file.path, problems)
-    missing, warnings, security = validate_config(loaded, problems)
+    missing, warnings, security = validate_config(loaded, problems, unit)
     warnings = [*warnings, *overridden]
     rows = _rows(loaded, include_defaults=origin)
     if output.as_json:
@@ -122,12 +122,13 @@ def load_node_config(
 
 
 def validate_config(
-    loaded: LoadedConfig, problems: Problems
+    loaded: LoadedConfig, problems: Problems, unit: Unit | None
 ) -> tuple[list[str], list[str], Mapping[str, str]]:
     """Validate a configuration, and return the missing settings, the warnings and the security report.
 
     Raises a `ConfigError` that lists every problem, including those already in `problems`.
     """
+    from aspen.cli.node.installed import socket_addresses
     from aspen.config.security import security_report
     from aspen.config.sources import LoadedConfig
     from aspen.discovery.core.join import parse_ticket
@@ -164,7 +165,8 @@ def validate_config(
             FileSource(Path(https.cert_file), Path(https.key_file)).load(now_s=0)
         except CertificateError as error:  # Only a warning, because the files may be on another machine.
             warnings = [*warnings, f"a node will not start with this certificate: {error}"]
-    return missing, warnings, security_report(loaded.config, loaded.origin)
+    sockets = None if unit is None else socket_addresses(unit)
+    return missing, warnings, security_report(loaded.config, loaded.origin, sockets)
 
 
 def _rows(loaded: LoadedConfig, *, include_defaults: bool) -> list[tuple[str, Any, str]]:

@@ -7,7 +7,8 @@ from ipaddress import IPv6Network, ip_network
 from typing import Final
 
 from aspen.base.networks import NEGATION, Networks, has_only_negations, is_negated
-from aspen.config.values import short_repr
+from aspen.config.values import short_repr, shortened
+from aspen.limits import CONFIG_TEXT_CHARS
 
 _LOCALHOST: Final = Networks(["127.0.0.1", "::1"])
 _SHORTEST_PREFIX: Final = {4: 8, 6: 16}
@@ -45,6 +46,25 @@ def _own_network_error(text: str, danger: str) -> str | None:
     if not is_local and not is_negated(text) and network.prefixlen < _SHORTEST_PREFIX[network.version]:
         return f"{danger}: list only your own networks, such as 10.0.0.0/8"
     return None
+
+
+def describe_networks(entries: Sequence[str], separator: str = ", ") -> str:
+    """Describe whom a valid address list admits, as in "10.0.0.0/8 except 10.9.0.0/16"."""
+
+    def join(texts: Sequence[str]) -> str:
+        return shortened(separator.join(texts), CONFIG_TEXT_CHARS)
+
+    entries = [text.strip() for text in entries]
+    admitted = Networks(entries)
+    if not admitted:
+        return "nobody"
+    negated = [text.removeprefix(NEGATION) for text in entries if is_negated(text)]
+    listed = [text for text in entries if not is_negated(text)]
+    if not negated:
+        return join(listed)
+    if admitted.overlaps(Networks(negated)):  # An exception has an exception of its own.
+        return f"{join(entries)} (the longest prefix decides)"
+    return f"{join(listed) or 'everybody'} except {join(negated)}"
 
 
 def proxy_warnings(proxy_from: Sequence[str], *, has_admin_listener: bool) -> Iterator[str]:

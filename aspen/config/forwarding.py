@@ -9,9 +9,9 @@ from typing import Final
 
 from aspen import limits
 from aspen.base.networks import Networks, is_negated
-from aspen.config.client_addresses import own_network_errors
+from aspen.config.client_addresses import describe_networks, own_network_errors
 from aspen.config.sections import DnsServerConfig
-from aspen.config.values import is_address, parse_host_and_optional_port, short_repr, shortened
+from aspen.config.values import is_address, parse_host_and_optional_port, short_repr
 from aspen.errors import ConfigError
 
 _DNS_PORT: Final = 53
@@ -103,5 +103,5 @@ def describe_forwarding(dns: DnsServerConfig) -> str:
     """Describe who may use forwarding, for the summary of a node's security."""
     if not dns.forward_for or not dns.enable:
         return "off"
-    clients = shortened(" and ".join(dns.forward_for), limits.CONFIG_TEXT_CHARS)
+    clients = describe_networks(dns.forward_for, " and ")
     return f"other names are forwarded for {clients}, to {' and '.join(dns.resolvers)}"

@@ -8,11 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from aspen.config.client_addresses import describe_networks
 from aspen.config.cluster import ClusterBootstrapConfig
 from aspen.config.forwarding import describe_forwarding
+from aspen.config.listeners import (
+    ENCRYPTED_PROTOCOLS,
+    ListenAddress,
+    Listeners,
+    SocketAddresses,
+    describe_reach,
+    join_addresses,
+)
 from aspen.config.sso import describe_sso
-from aspen.config.values import is_loopback, shortened
-from aspen.limits import CONFIG_TEXT_CHARS
 
 DescribeSource = Callable[[str], str]
 """A function that takes the name of a setting and describes where its value comes from."""
@@ -30,20 +37,23 @@ def apply_security_defaults(config: ClusterBootstrapConfig) -> dict[str, str]:
     return {"iroh.enable_raft_auth": f"iroh.enable_raft_auth = false is overruled: {reason}"}
 
 
-def security_report(config: ClusterBootstrapConfig, describe_source: DescribeSource) -> dict[str, str]:
+def security_report(
+    config: ClusterBootstrapConfig, describe_source: DescribeSource, sockets: SocketAddresses | None = None
+) -> dict[str, str]:
     """Return a human-readable description of each aspect of the node's security, keyed by topic."""
+    listeners = Listeners(config, sockets or {})
     return {
         "peers": _describe_peers(config),
         "trust": _describe_cluster_secret(config, describe_source),
         "identity": _describe_identity(config, describe_source),
-        "admin": _describe_admin_access(config),
+        "admin": _describe_admin_access(config, listeners),
         "sso": describe_sso(config.sso),
-        "publishing": _describe_publishing(config),
-        "dns": _describe_dns(config),
+        "publishing": _describe_publishing(config, listeners),
+        "dns": _describe_dns(config, listeners),
         "forwarding": describe_forwarding(config.dns_server),
         "announced": _describe_announcements(config),
         "relays": "for nodes that know the cluster secret, at /relay" if config.iroh.relay_server else "off",
-        "encrypted": _describe_encryption(config),
+        "encrypted": _describe_encryption(config, listeners),
     }
 
 
@@ -80,41 +90,52 @@ def _describe_identity(config: ClusterBootstrapConfig, describe_source: Describe
     return f"{file}, which will be created, readable only by its owner"
 
 
-def _describe_admin_access(config: ClusterBootstrapConfig) -> str:
+def _describe_admin_access(config: ClusterBootstrapConfig, listeners: Listeners) -> str:
     """Describe who can use the admin routes (key-value store, zones, cluster, peers and metrics)."""
-    host, port = config.admin_listen or config.http_listen
-    if not is_loopback(host) and not config.admin_tokens:
-        return "not served: http_addr is open to the network, and there is no admin_token"
-    clients = f"this machine at {host}:{port}" if is_loopback(host) else f"all clients of {host}:{port}"
     count = len(config.admin_tokens)
+    addresses = listeners.named("admin") or listeners.named("http")
+    is_exposed = not all(address.is_local for address in addresses)
+    if not count and is_exposed:
+        return f"not served: {addresses[0].name}_addr is open to the network, and there is no admin_token"
     if not count:
-        return f"{clients}, without a token: root, the node's user, members of sudo and wheel"
+        return (
+            f"{describe_reach(addresses)}, without a token: root, the node's user, members of sudo and wheel"
+        )
+    if not listeners.named("admin"):
+        addresses += listeners.named("https")
     token = "the token" if count == 1 else f"one of {count} tokens"
-    caveat = "" if is_loopback(host) else "; over plain HTTP others can read the token"
-    https = config.dns_server.https_config
-    if https is not None and config.admin_listen is None:
-        clients += f" or {config.https_host}:{https.port} (HTTPS)"
-    return f"{clients}, with {token}{caveat}"
+    caveat = "; over plain HTTP others can read the token" if is_exposed else ""
+    return f"{describe_reach(addresses, 'all clients of')}, with {token}{caveat}"
 
 
-def _describe_publishing(config: ClusterBootstrapConfig) -> str:
-    host, port = config.http_listen
-    clients = "this machine" if is_loopback(host) else "everybody"
+def _describe_publishing(config: ClusterBootstrapConfig, listeners: Listeners) -> str:
+    clients = describe_reach(listeners.public_routes)
     pkarr = config.pkarr
     keys = f"{len(pkarr.allowed_keys)} keys" if pkarr.allowed_keys else "any key"
     limit = f"{pkarr.puts_per_address:g}/s per address" if pkarr.puts_per_address else "no rate limit"
-    return f"accepts signed packets from {clients} at {host}:{port}, for {keys}, {limit}"
+    return f"accepts signed packets from {clients}, for {keys}, {limit}{_describe_proxies(config)}"
 
 
-def _describe_dns(config: ClusterBootstrapConfig) -> str:
+def _describe_dns(config: ClusterBootstrapConfig, listeners: Listeners) -> str:
     dns = config.dns_server
     if not dns.enable:
         return "off"
-    clients = "this machine" if is_loopback(config.dns_host) else "everybody"
-    if dns.query_acl:
-        clients = shortened(", ".join(dns.query_acl), CONFIG_TEXT_CHARS)
+
+    def describe_clients(addresses: list[ListenAddress]) -> str:
+        if dns.query_acl:
+            return f"{describe_networks(dns.query_acl)} at {join_addresses(addresses)}"
+        return describe_reach(addresses)
+
+    clients = describe_clients(listeners.named("dns", "dot", "doq"))
+    doh_clients = describe_clients(listeners.public_routes)
     limits = f"cookies {dns.cookies}, rate limit " + (f"{dns.rrl_rate}/s" if dns.rrl_rate else "off")
-    return f"answers {clients} at {config.dns_host}:{config.dns_port}; {limits}"
+    return f"answers {clients}; {limits}; DoH for {doh_clients}{_describe_proxies(config)}"
+
+
+def _describe_proxies(config: ClusterBootstrapConfig) -> str:
+    """A proxy makes even a loopback listener reachable from elsewhere."""
+    lists = [describe_networks(entries) for entries in (config.trusted_proxies, config.proxy_from) if entries]
+    return f"; also through the proxies {' or '.join(lists)}" if lists else ""
 
 
 def _describe_announcements(config: ClusterBootstrapConfig) -> str:
@@ -131,13 +152,9 @@ def _describe_announcements(config: ClusterBootstrapConfig) -> str:
     return f"this node's address to {', '.join(channels)}" if channels else "nowhere"
 
 
-def _describe_encryption(config: ClusterBootstrapConfig) -> str:
+def _describe_encryption(config: ClusterBootstrapConfig, listeners: Listeners) -> str:
     https = config.dns_server.https_config
     if https is None:
         return "HTTP and DNS are not encrypted (no https_config)"
-    protocols = ["HTTPS"]
-    if https.enable_dot:
-        protocols.append("DoT")
-    if https.enable_doq:
-        protocols.append("DoQ")
+    protocols = [protocol for name, protocol in ENCRYPTED_PROTOCOLS.items() if listeners.named(name)]
     return f"{', '.join(protocols)}; certificate {https.mode}"

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from aspen.base.networks import LOOPBACK, NEGATION, Networks, is_negated
-from aspen.config.client_addresses import only_negations_errors
+from aspen.config.client_addresses import describe_networks, only_negations_errors
 from aspen.config.values import short_repr, shortened
 from aspen.errors import ConfigError
 from aspen.limits import CONFIG_TEXT_CHARS
@@ -118,7 +118,7 @@ def describe_sso(sso: SsoConfig) -> str:
     """Describe who may name the user of a request, for the security report."""
     if not sso.proxies:
         return "off"
-    senders = ", ".join(sso.proxies)
+    senders = describe_networks(sso.proxies)
     if sso.proxy_accounts:
-        senders += f" (on this machine, only {', '.join(sso.proxy_accounts)})"
-    return f"{shortened(senders, CONFIG_TEXT_CHARS)} may act as any user by sending {sso.user_header}"
+        senders += f" (on this machine, only {shortened(', '.join(sso.proxy_accounts), CONFIG_TEXT_CHARS)})"
+    return f"{senders} may act as any user by sending {sso.user_header}"

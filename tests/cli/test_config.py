@@ -8,6 +8,7 @@ In increasing precedence, the sources are defaults, environment variables, the T
 import difflib
 import json
 import os
+import shutil
 import stat
 import subprocess
 import sys
@@ -415,6 +416,10 @@ def test_authentication_cannot_be_disabled():
         ("[iroh]\nenable_pkarr = true", {}, "peers", "at 0.0.0.0:7300, authenticated by identity key and cluster secret, encrypted by QUIC (required by iroh.enable_pkarr)"),
         ("[iroh]\nenable_mdns = false\nenable_gossip = false", {}, "announced", "nowhere"),
         ("[dns_server]\nenable = false", {}, "dns", "off"),
+        (f'admin_token = "{TOKEN}"\n[dns_server.https_config]\nhost = "::"', {}, "admin", "all clients of [::]:8443 (HTTPS) and this machine at 127.0.0.1:8080, with the token"),
+        ('[dns_server.https_config]\nhost = "0.0.0.0"', {}, "publishing", "accepts signed packets from everybody at 0.0.0.0:8443 (HTTPS) and this machine at 127.0.0.1:8080, for any key, 2/s per address"),
+        ('admin_addr = "10.0.0.1:81"\ntrusted_proxies = ["::1"]', {}, "publishing", "accepts signed packets from everybody at 10.0.0.1:81 and this machine at 127.0.0.1:8080, for any key, 2/s per address; also through the proxies ::1"),
+        ("[dns_server]\nenable = false\n[dns_server.https_config]\nport = 8443", {}, "encrypted", "HTTPS; certificate self_signed"),
         ("", {"ASPEN_CLUSTER_SECRET": ""}, "trust", "no cluster secret yet: set ASPEN_CLUSTER_SECRET"),
         ("", {}, "identity", "DIR/n/identity.key, which will be created, readable only by its owner"),
         ('ticket = "aspensigned…"', {"ASPEN_CLUSTER_SECRET": ""}, "trust", "no cluster secret yet: the signed ticket contains it"),
@@ -430,6 +435,36 @@ def test_security_report(toml, environment, topic, says):
     report = security_report(loaded.config, loaded.origin)
     assert report[topic] == expand_placeholders(says)
     assert not any(secret in str(report) for secret in (TOKEN, "one of all", CLUSTER_SECRET))
+
+
+@pytest.mark.parametrize(
+    ("acl", "clients"),
+    [
+        (["!10.9.0.0/16"], "everybody except 10.9.0.0/16"),
+        (["!10.9.0.0/16", "10.0.0.0/8"], "10.0.0.0/8 except 10.9.0.0/16"),
+        (["!10.0.0.0/8", "10.9.0.1"], "!10.0.0.0/8, 10.9.0.1 (the longest prefix decides)"),
+        (["!10.0.0.0/8", "10.0.0.0/8"], "nobody"),
+    ],
+)
+def test_security_report_explains_negated_networks(acl, clients):
+    loaded = load(f"[dns_server]\nquery_acl = {acl}")
+    assert security_report(loaded.config, loaded.origin)["dns"].startswith(f"answers {clients} at ")
+
+
+def test_security_report_includes_enabled_socket_units(tmp_path, monkeypatch):
+    units = shutil.copytree(Path(__file__).parents[2] / "deploy/systemd", tmp_path / "units")
+    monkeypatch.setattr("aspen.cli.node.installed._UNIT_DIRECTORIES", [units])
+    monkeypatch.setattr("aspen.cli.node.installed._query_systemctl", lambda _unit: {})
+    config = tmp_path / "node.toml"
+    config.write_text('host = "127.0.0.1"\n[dns_server.https_config]\ndot_port = 8853\n')
+    (units / "aspen.service").write_text(f"[Service]\nExecStart=aspen node run --config {config}\n")
+    (units / "sockets.target.wants").mkdir()
+    for name in ("aspen-dns.socket", "aspen-doq.socket", "aspen-https.socket"):
+        (units / "sockets.target.wants" / name).symlink_to(units / name)
+    output = aspen("config", "check", str(config)).stdout
+    assert "answers everybody at [::]:53 or [::]:853 (DoQ) and this machine at 127.0.0.1:8853 (DoT)" in output
+    assert "DoH for everybody at [::]:443 (HTTPS) and this machine at 127.0.0.1:8080" in output
+    assert "packets from everybody at [::]:443 (HTTPS)" in output
 
 
 def test_cluster_secret_flag_overrides_the_file_and_is_reported():

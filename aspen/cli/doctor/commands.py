@@ -145,7 +145,7 @@ def _check_configuration(file: Path | None) -> tuple[LoadedConfig | None, Unit |
     unit = None
     try:
         loaded, overridden, unit = load_node_config(file)
-        _missing, warnings, _security = validate_config(loaded, [])
+        _missing, warnings, _security = validate_config(loaded, [], unit)
     except ConfigError as error:
         hint = "fix the setting; `aspen config show --origin` shows where each value comes from"
         return loaded, unit, [problem(topic, message, hint) for message in error.problems]

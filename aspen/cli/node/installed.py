@@ -21,7 +21,9 @@ from aspen.errors import AspenError
 
 _ROOT_UID: Final = 0
 _SYSTEMCTL_TIMEOUT_S: Final = 10
-_PROPERTIES: Final = "ExecStart,Environment,EnvironmentFiles,User,WorkingDirectory,ActiveState"
+_PROPERTIES: Final = "ExecStart,Environment,EnvironmentFiles,User,WorkingDirectory,ActiveState,TriggeredBy"
+_LISTEN_ADDRESS: Final = re.compile(r"(?:(?P<host>.+):)?(?P<port>[0-9]+)(?:%.+)?")
+"""A port, with an optional address and interface (systemd.socket(5))."""
 _UNIT_DIRECTORIES: Final = (
     "/etc/systemd/system",
     "/run/systemd/system",
@@ -62,6 +64,32 @@ def find_unit(config_file: Path | None) -> Unit | None:
                 active_state = "".join(properties.get("ActiveState", []))
                 return Unit(name, _environment(name, properties), flags, user, working_dir, active_state)
     return None
+
+
+def socket_addresses(unit: Unit) -> dict[str, list[tuple[str, int]]]:
+    """Return the addresses of the sockets that systemd passes to a unit, by the name of their listener."""
+    addresses: dict[str, list[tuple[str, int]]] = {}
+    for properties in _socket_units(unit.name):
+        name = properties.get("FileDescriptorName") or [""]
+        for text in (*properties.get("ListenStream", ()), *properties.get("ListenDatagram", ())):
+            if match := _LISTEN_ADDRESS.fullmatch(text.strip()):
+                host = (match["host"] or "::").strip("[]")
+                addresses.setdefault(name[-1], []).append((host, int(match["port"])))
+    return addresses
+
+
+def _socket_units(service: str) -> Iterator[dict[str, list[str]]]:
+    """Yield the properties of a service's socket units: the requested, active and enabled ones."""
+    requested = " ".join(_read_unit_files(service).get("Sockets", ())).split()
+    triggers = " ".join(_query_systemctl(service).get("TriggeredBy", ())).split()
+    active = [name for name in triggers if _query_systemctl(name).get("ActiveState") == ["active"]]
+    enabled = [link.name for each in _UNIT_DIRECTORIES for link in Path(each).glob("*.wants/*.socket")]
+    for name in dict.fromkeys([*requested, *active, *enabled]):
+        with suppress(PermissionError):  # Another service's units may be private.
+            properties = _read_unit_files(name)
+            services = properties.get("Service") or [name.removesuffix(".socket") + ".service"]
+            if name in requested or services[-1] == service:
+                yield properties
 
 
 def is_listening(unit: Unit, host: str, port: int) -> bool:
@@ -131,7 +159,7 @@ def _query_systemctl(unit: str) -> dict[str, list[str]]:
 
 def _read_unit_files(unit: str) -> dict[str, list[str]]:
     """Return the unit's properties from its files, for an image or container without a running systemd."""
-    instance = unit.partition("@")[2].removesuffix(".service")
+    instance = Path(unit).stem.partition("@")[2]
     template = re.sub("@.*[.]", "@.", unit)  # `aspen@a.service` is defined by `aspen@.service`.
     candidates = [Path(directory, template) for directory in _UNIT_DIRECTORIES]
     files = [file for file in candidates if file.is_file()][:1]  # systemd uses the first file that it finds.

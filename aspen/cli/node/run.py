@@ -215,18 +215,20 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
     log = structlog.get_logger("aspen.cli")
     for text in warnings:
         log.warning("configuration", says=text)
-    log.info("security", **security_report(loaded.config, loaded.origin))
 
     import asyncio
 
     import uvloop
 
+    from aspen.base.systemd import ActivatedSockets
     from aspen.telemetry.descriptors import raise_file_limit
 
     raise_file_limit()
     try:
+        sockets = ActivatedSockets.from_environment(os.environ, os.getpid())
+        log.info("security", **security_report(loaded.config, loaded.origin, sockets.all_addresses()))
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            should_restart = runner.run(_serve(loaded.config, lambda: load().config, show_joining))
+            should_restart = runner.run(_serve(loaded.config, sockets, lambda: load().config, show_joining))
     except Exception as error:
         is_expected = isinstance(error, AspenError | OSError) and not isinstance(error, InvariantViolation)
         if not is_expected:
@@ -276,7 +278,10 @@ def _was_not_added(error: Exception, data_dir: Path) -> bool:
 
 
 async def _serve(
-    config: ClusterBootstrapConfig, reread_config: Callable[[], ClusterBootstrapConfig], show_joining: bool
+    config: ClusterBootstrapConfig,
+    sockets: ActivatedSockets,
+    reread_config: Callable[[], ClusterBootstrapConfig],
+    show_joining: bool,
 ) -> bool:
     """Wait for the listen addresses, start answering DNS early if possible, then run the full node.
 
@@ -284,12 +289,11 @@ async def _serve(
     """
     import asyncio
 
-    from aspen.base.systemd import ActivatedSockets, ServiceManager
+    from aspen.base.systemd import ServiceManager
     from aspen.cli.node.addresses import listen_hosts, missing_addresses, wait_for_addresses
     from aspen.cli.node.timeout_extension import extend_timeout
     from aspen.cluster.early_start import start_dns_early
 
-    sockets = ActivatedSockets.from_environment(os.environ, os.getpid())
     manager = ServiceManager.from_environment(os.environ, os.getpid())
     hosts = listen_hosts(config, sockets)
     stop = asyncio.Event()
