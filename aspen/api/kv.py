@@ -23,6 +23,7 @@ from aspen.state.kv.leases import LmdbLeases
 from aspen.state.kv.reader import KvEvent, KvPage, KvRange, LmdbKv, prefix_range
 from aspen.state.ports import Consistency, Proposer, propose_kv
 from aspen.state.zones.reader import LmdbZones
+from aspen.zones.variants.intermediaries import Intermediaries
 
 
 class Handle(Protocol):
@@ -42,6 +43,9 @@ class Handle(Protocol):
 
     @property
     def zones(self) -> LmdbZones: ...
+
+    @property
+    def intermediaries(self) -> Intermediaries: ...
 
     def kv_beyond(self, revision: int, /) -> Awaitable[None]:
         """Wait until the key-value store on this node has advanced beyond `revision`."""

@@ -23,7 +23,7 @@ class ViewClient:
 
     def __init__(self, node: Handle) -> None:
         self._proposer = node.proposer
-        self._admin = ViewAdmin(node.proposer, node.zones)
+        self._admin = ViewAdmin(node.proposer, node.zones, node.intermediaries)
         self._review = Review(node.zones)
 
     async def set_view(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Any
 
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Nodes
+from aspen.cli.common import Nodes, warn
 from aspen.cli.names import resource_argument
 
 app = Group("Manage the permissions of users and groups that sign in through a single sign-on proxy.")
@@ -36,6 +36,7 @@ def set_grant(
         lambda client: client.grant_put(subject, read=read or [], write=write or [], admin=admin)
     )
     nodes.show_table(grant, _COLUMNS, [_row(grant)])
+    _print_warnings([grant])
 
 
 @app.command("list")
@@ -43,6 +44,7 @@ def list_grants(nodes: Nodes) -> None:
     """List the users and groups that have permissions."""
     grants: list[dict[str, Any]] = nodes.call(lambda client: client.grants())
     nodes.show_table({"grants": grants}, _COLUMNS, [_row(grant) for grant in grants])
+    _print_warnings(grants)
 
 
 @app.command()
@@ -50,6 +52,12 @@ def revoke(nodes: Nodes, subject: Subject) -> None:
     """Revoke the grant of a user or group. Exits 3 if it has none."""
     revoked = nodes.call(lambda client: client.grant_delete(subject))
     nodes.show(revoked, f"revoked the grant of {subject}")
+
+
+def _print_warnings(grants: list[dict[str, Any]]) -> None:
+    for grant in grants:
+        for warning in grant.get("warnings", ()):
+            warn(warning)
 
 
 def _row(grant: dict[str, Any]) -> tuple[str, ...]:

@@ -40,6 +40,7 @@ from aspen.state.ports import Consistency, Freshness
 from aspen.state.store.memory import MemoryStore
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.variants.intermediaries import Intermediaries
 
 START_MS: Final = 1_700_000_000_000
 """The wall-clock time, in Unix milliseconds, at which a simulation starts."""
@@ -191,6 +192,7 @@ class DeterministicMember(ClusterMember):
         self._next_lease_check_ms = 0
         self.packets = LmdbPackets(self.replica)
         self.zones = LmdbZones(self.replica)
+        self.intermediaries: Intermediaries = {}
         self.control = MembershipControl(self)
         self.proposer = DeterministicProposer(self)
         self.zone_changes = ZoneChanges(self.proposer, self.zones)

@@ -6,12 +6,13 @@ The *subject* of a grant is `user:<name>` or `group:<name>`, and the grant is th
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final
 
 import msgspec
 import structlog
 
+from aspen.config.sso import SsoConfig
 from aspen.errors import HttpError, InputError
 from aspen.http.permissions import ScopedCaller, TokenPermissions, require_supported, validate_permissions
 from aspen.http.server.request import unquote
@@ -41,6 +42,8 @@ class Grant(msgspec.Struct, frozen=True):
     read: tuple[str, ...]
     write: tuple[str, ...]
     admin: bool
+    warnings: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """Why the grant can't match anybody, given the settings of the node that answers."""
 
 
 class GrantList(msgspec.Struct, frozen=True):
@@ -80,10 +83,10 @@ def parse_subject(path_untrusted: str) -> str:
 class Grants:
     """Looks up the permissions of users in the local replica, and serves the grant routes."""
 
-    def __init__(self, proposer: Proposer, settings: LmdbSettings, *, sso_enabled: bool) -> None:
+    def __init__(self, proposer: Proposer, settings: LmdbSettings, sso: SsoConfig) -> None:
         self._proposer = proposer
         self._settings = settings
-        self._sso_enabled = sso_enabled
+        self._sso = sso
 
     def caller_for(self, user: User) -> Caller:
         """Return a caller with the user's permissions. Raises `NotReady` if this node has no data yet."""
@@ -106,11 +109,8 @@ class Grants:
 
     async def get_all(self, call: Call) -> GrantList:
         await self._proposer.barrier(Consistency.CONSISTENT)
-        grants = [
-            Grant(subject, access.read, access.write, access.admin)
-            for subject, access in GRANTS.all(self._settings).items()
-        ]
-        return GrantList(tuple(grants), self._sso_enabled)
+        grants = [self._describe(subject, access) for subject, access in GRANTS.all(self._settings).items()]
+        return GrantList(tuple(grants), sso_enabled=bool(self._sso.proxies))
 
     async def put(self, call: Call, subject: str, body: GrantedAccess) -> Grant:
         access = _validate_access(body)
@@ -120,13 +120,31 @@ class Grants:
             raise HttpError(409, "too_many", f"the limit of {SSO_GRANTS} grants is reached; revoke one first")
         await propose_setting(self._proposer, GRANTS.put(subject, access))
         log.info("grant_set", subject=subject, read=access.read, write=access.write, admin=access.admin)
-        return Grant(subject, access.read, access.write, access.admin)
+        return self._describe(subject, access)
+
+    def _describe(self, subject: str, access: GrantedAccess) -> Grant:
+        warnings = tuple(_subject_warnings(subject, self._sso))
+        return Grant(subject, access.read, access.write, access.admin, warnings or msgspec.UNSET)
 
     async def revoke(self, call: Call, subject: str) -> GrantRevoked:
         if not await propose_setting(self._proposer, GRANTS.delete(subject)):
             raise HttpError(404, "not_found", f"{subject} has no grant")
         log.info("grant_revoked", subject=subject)
         return GrantRevoked(subject)
+
+
+def _subject_warnings(subject: str, sso: SsoConfig) -> Iterator[str]:
+    """These aren't errors, because the proxy may use another node, with other settings."""
+    kind, _, name = subject.partition(":")
+    if kind != "group":
+        return
+    if sso.proxies and sso.groups_header is None:
+        yield f"{subject} can never match on this node, because sso.groups_header isn't set"
+    elif sso.groups_separator in name:
+        yield (
+            f"{subject} can never match on this node, which splits groups at {sso.groups_separator!r}: "
+            "have the proxy send short names, or use another sso.groups_separator"
+        )
 
 
 def _combine(name: str, granted: list[GrantedAccess], is_valid: Callable[[], bool]) -> Caller:

@@ -53,6 +53,7 @@ from aspen.tcp.proxies import Proxies
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.variants.intermediaries import Intermediaries
 
 
 class Part:
@@ -166,6 +167,11 @@ class NodeBase:
         self.kv = LmdbKv(store)
         self.packets = LmdbPackets(store)
         self.zones = LmdbZones(store)
+        self.intermediaries: Intermediaries = {
+            "proxy_from": config.proxy_from,
+            "trusted_proxies": [text.strip() for text in config.trusted_proxies],
+            "dns_server.subnet_from": config.dns_server.subnet_from,
+        }
         self.tsig_keys = TsigKeys(self.settings)
 
         # Authenticating and locating peers.

@@ -75,7 +75,7 @@ class Http(Part):
         self.server.guard.set_tokens(config.admin_tokens)
         self._tokens = Tokens(node.proposer, node.settings, node.now_s, config.sso.sign_out_url)
         self.server.guard.find_scoped_token = self._tokens.find
-        self._grants = Grants(node.proposer, node.settings, sso_enabled=bool(config.sso.proxies))
+        self._grants = Grants(node.proposer, node.settings, config.sso)
         if config.sso.proxies:
             self.server.guard.enable_sso(SsoHeaders(config.sso), self._grants.caller_for)
 

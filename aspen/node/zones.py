@@ -60,7 +60,8 @@ class Zones(Part):
     def __init__(self, node: NodeBase, dns: NodeDns | None) -> None:
         super().__init__(node)
         self._dns = dns
-        self.views = ViewAdmin(node.proposer, node.zones)
+        self.views = ViewAdmin(node.proposer, node.zones, node.intermediaries)
+        self.views.log_intermediaries()
         folder = str(node.config.data_path)
         self._transfers = TransferClient(
             node.tsig_keys, node.now_s, lambda: dns.local_host if dns else None, folder

@@ -74,6 +74,26 @@ def test_private_zone_guide_commands_succeed(request, empty_node):
     assert "10.20.0.9" in sh("dig payroll.office.lan --as 10.9.0.7")
 
 
+def test_view_warns_about_proxies_inside(request, tmp_path, monkeypatch):
+    settings = {"proxy_from": ["10.0.0.10"], "trusted_proxies": ["10.0.0.11"]}
+    settings["dns"] = {"subnet_from": ["10.0.0.53", "192.0.2.53"]}
+    ((documented,),) = blocks_for(request).values()
+    with capture_logs(), node_in_thread(tmp_path, **settings) as running:
+        running.run(level_raised(running.node))
+        monkeypatch.setenv("ASPEN_ADDR", url_of(running.node))
+        assert not aspen(*shlex.split(documented)[1:]).stderr
+        for address in ("10.0.0.10", "10.0.0.11", "10.0.0.53"):
+            sh("view set internal --network 10.0.0.0/8", says=f"add !{address} to")
+    with capture_logs() as events, node_in_thread(tmp_path, **settings):
+        assert any("addresses in dns_server.subnet_from" in event.get("says", "") for event in events)
+
+
+def test_grant_warns_about_a_group_that_cannot_match(empty_node):
+    sh("grant set group:CN=dns,DC=example --read zone-only:example.com", says="can never match")
+    assert "zone-only:example.com" in sh("grant list", says="can never match")
+    sh("grant revoke group:CN=dns,DC=example")
+
+
 def test_import_into_a_view_keeps_the_other_settings(variant):
     sh("zone configure example.com --default-ttl 77")
     sh("zone import example.com public.zone --view nowhere", code=1, says="there is no view nowhere")

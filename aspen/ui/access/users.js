@@ -35,11 +35,12 @@ function ownAccessWarning(subject) {
   return isOwn && h("p", null, "This also changes your own permissions.");
 }
 
-function describeAccess({ read, write, admin }) {
+function describeAccess({ read, write, admin, warnings = [] }) {
   const lines = [
     admin && "Administrator",
     write.length && `Write: ${write.map(describeResource).join(", ")}`,
     read.length && `Read: ${read.map(describeResource).join(", ")}`,
+    ...warnings.map((text) => `Warning: ${text}`),
   ];
   return lines.filter(Boolean).map((text) => h("p", null, text));
 }

@@ -22,6 +22,7 @@ from aspen.state.zones.commands import ZoneLayers
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tsig_keys import TsigKeys, stored_key_name
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
+from aspen.zones.variants.intermediaries import Intermediaries, intermediary_warnings
 
 log = structlog.get_logger("aspen.zones.views")
 
@@ -40,7 +41,8 @@ class ViewChange(NamedTuple):
 class ViewAdmin:
     """Its methods raise `InputError`, `ViewError` and the errors of `Proposer.propose`."""
 
-    def __init__(self, proposer: Proposer, zones: LmdbZones) -> None:
+    def __init__(self, proposer: Proposer, zones: LmdbZones, intermediaries: Intermediaries) -> None:
+        self._intermediaries = intermediaries
         self._proposer = proposer
         self._zones = zones
         self._settings = LmdbSettings(zones.store)
@@ -65,6 +67,12 @@ class ViewAdmin:
         """Return the apexes of the zones that exist only in a view, and possibly in other views."""
         return self._zones.limited_to(name)
 
+    def log_intermediaries(self) -> None:
+        """Repeat the warnings about this node's proxies, whose settings may be newer than the views."""
+        for name, definition in self.all().items():
+            for warning in intermediary_warnings(self._intermediaries, name, definition):
+                log.warning("configuration", says=warning)
+
     async def change(self, name: str, edit: Callable[[ViewDefinition], ViewDefinition]) -> ViewChange:
         """Store the definition that `edit` makes of a view's current one, which is empty for a new view."""
         name = check_view_name(name)
@@ -75,6 +83,7 @@ class ViewAdmin:
         before, after = await self._change_views(edit_one)
         old = before.get(name, ViewDefinition())
         warnings = _transfer_warnings(old, after[name]) if self.zones(name) else ()
+        warnings += tuple(intermediary_warnings(self._intermediaries, name, after[name]))
         return ViewChange(after[name], created=name not in before, warnings=warnings)
 
     async def move_network(self, network: str, target: str | None) -> None:

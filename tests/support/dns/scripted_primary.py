@@ -59,3 +59,9 @@ async def scripted(messages: Any) -> AsyncIterator[str]:
             yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
         finally:
             await asyncio.wait_for(asyncio.gather(*answering), 30)
+
+
+async def small_zone(query: bytes, _reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
+    """A script that answers a transfer of any zone."""
+    soa = "@ 60 SOA ns.test. admin.test. 1 3600 600 604800 60"
+    yield answer_with(query, [soa, "@ 60 NS ns.test.", "www 60 A 10.20.0.1", soa])
