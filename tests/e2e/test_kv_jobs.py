@@ -164,6 +164,15 @@ def test_deleted_lock_stops_all_descendants(kv, client, name):
     wait_until(lambda: not alive(pids), "the process group ends")
 
 
+def test_holder_whose_token_is_revoked_reports_a_lost_lock(kv, single_node, name):
+    token = single_node.cli_json("token", "create", "holder", "--write", f"keys:{name}/")["token"]
+    holder = kv("lock", "-n", "2", name, "--token", token, "--", "sh", "-c", "echo $$; exec sleep 600")
+    pids = holder.pids()
+    single_node.cli_json("token", "revoke", "holder")
+    holder.ends_with(Exit.OUTCOME_UNKNOWN, "stopped the command: the token is revoked")
+    assert alive(pids) == []
+
+
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
 def test_command_ends_before_the_next_holder_starts(kv, client, name, fault):
     holder = kv("lock", name, "--ttl", "3", "--", "sh", "-c", STUBBORN)

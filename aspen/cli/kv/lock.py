@@ -28,6 +28,7 @@ from aspen.client import Client, Semaphore, Session
 from aspen.client.services import process_label
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown, ClientUnavailable
 
+_NOT_RENEWED: Final = "its lease could not be renewed in time"
 _MIN_LEASE_LEFT_AT_START: Final = 0.5
 """The command starts only while this fraction of the TTL is left. Otherwise, it might be stopped at once."""
 
@@ -128,10 +129,10 @@ class LockHolder:
         self._nodes.show(document, lock.token)
         sys.stdout.flush()
         try:
-            await lock.wait_lost()
+            cause = await self._wait_lost()
         except asyncio.CancelledError:  # A signal is the normal way to release the lock.
             return Exit.OK
-        raise self._lost_error(is_overdue=not self._session.valid)
+        raise self._lost_error(cause if self._session.valid else _NOT_RENEWED)
 
     async def _run_job(self, command: Sequence[str]) -> int:
         variables = {
@@ -147,15 +148,22 @@ class LockHolder:
             tasks = Tasks()
             tasks.start(self._extend_deadline(job))
             ended = tasks.start(job.wait())
-            lost = tasks.start(self._lock.wait_lost())
+            lost = tasks.start(self._wait_lost())
             await asyncio.wait([ended, lost], return_when=asyncio.FIRST_COMPLETED)
             is_overdue = job.is_overdue
             await tasks.stop()
         if is_overdue or ended.cancelled():
-            if not lost.cancelled():
-                lost.result()  # Raises the task's exception, if any.
-            raise self._lost_error(is_overdue=is_overdue, consequence=", and stopped the command")
+            cause = _NOT_RENEWED if is_overdue else lost.result()
+            raise self._lost_error(cause, consequence=", and stopped the command")
         return ended.result()
+
+    async def _wait_lost(self) -> str:
+        """Wait until the lock is lost, and return the cause."""
+        try:
+            await self._lock.wait_lost()
+        except ClientError as error:  # For example, the token has expired or was revoked.
+            return str(error)
+        return "its key or lease was deleted"
 
     def _deadline(self) -> float:
         return self._session.expires_at - (1 - limits.LOCK_TERMINATE_FRACTION) * self._ttl_s
@@ -166,8 +174,7 @@ class LockHolder:
                 job.set_deadline(self._deadline())
                 await self._session.wait_renewed()
 
-    def _lost_error(self, *, is_overdue: bool, consequence: str = "") -> ExitCodeError:
-        cause = "its lease could not be renewed in time" if is_overdue else "its key or lease was deleted"
+    def _lost_error(self, cause: str, *, consequence: str = "") -> ExitCodeError:
         reason = f"lost the lock {self._name!r}{consequence}: {cause}"
         return ExitCodeError(Exit.OUTCOME_UNKNOWN, reason, code="lock_lost")
 
