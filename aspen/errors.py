@@ -14,7 +14,7 @@ A few exceptions that are only used within one package are defined there instead
     │   └── CommandError        CommandTooLarge
     ├── BackupError, CannotSign
     ├── HttpError               a rejected HTTP request
-    │   └── ViewError, CheckError   raised by `ViewClient` and `CheckClient`
+    │   └── ViewError, ForwardError, CheckError   raised by `ViewClient`, `ForwardClient` and `CheckClient`
     ├── StorageError            a disk or LMDB failure: StorageFull, StorageSetBack
     ├── RemovedError, DuplicateNodeError, JoinError, NetworkError
     ├── ClientError             raised by `aspen.client`, with a subclass for each outcome
@@ -595,9 +595,18 @@ class ViewError(_FixedHttpError):
     Conflict: ClassVar[type[ViewError]] = _subclass("view_conflict", 409)
     """A network, key or secondary belongs to another view, or other clients keep changing the views."""
     InUse: ClassVar[type[ViewError]] = _subclass("view_in_use", 409)
-    """The view can't be deleted, because a zone has a variant for it."""
+    """The view can't be deleted, because a variant, a zone or a forwarding rule needs it."""
     KeyInUse: ClassVar[type[ViewError]] = _subclass("key_in_use", 409)
     """A TSIG key can't be removed, because a view lists it."""
+
+
+class ForwardError(_FixedHttpError):
+    """An operation on a forwarding rule failed, and changed nothing. This is a subclass of `HttpError`."""
+
+    NotFound: ClassVar[type[ForwardError]] = _subclass("not_found", 404)
+    """There is no such rule."""
+    Conflict: ClassVar[type[ForwardError]] = _subclass("forward_conflict", 409)
+    """The domain has several rules and no view was given, or other clients keep changing the rules."""
 
 
 class CheckError(_FixedHttpError):

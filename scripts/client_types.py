@@ -19,12 +19,12 @@ import msgspec
 from msgspec import inspect
 
 from aspen.http.server.routing import resolve_declared
-from aspen.operations import Operation, bulk, reverse, views, zones
+from aspen.operations import Operation, bulk, forwards, reverse, views, zones
 
 OPERATIONS: Final = (
     *(
         declared
-        for module in (zones, bulk, reverse, views)
+        for module in (zones, bulk, reverse, views, forwards)
         for declared in vars(module).values()
         if isinstance(declared, Operation)
     ),

@@ -10,8 +10,8 @@ The node comes from `aspen.node.bootstrap_node`. In tests, it can instead be a m
 `aspen.deterministic.DeterministicCluster`, which needs no network, disk or real time. Failures raise
 subclasses of `ControlPlaneError`, `KeyValueStoreError` and `ZoneError` from `aspen.errors`.
 
-`CheckClient` manages health-checked addresses, `ViewClient` manages views, and `AuditClient` reads the audit
-log. These need a real node.
+`CheckClient` manages health-checked addresses, `ViewClient` manages views, `ForwardClient` manages forwarding
+rules, and `AuditClient` reads the audit log. These need a real node.
 
 To talk to a cluster that runs in other processes, use `aspen.client`.
 """
@@ -25,6 +25,7 @@ from aspen.api.control import ClusterNode as ClusterNode
 from aspen.api.control import ClusterState as ClusterState
 from aspen.api.control import InitRequest as InitRequest
 from aspen.api.control import RaftControlClient as RaftControlClient
+from aspen.api.forwards import ForwardClient as ForwardClient
 from aspen.api.kv import Handle as Handle
 from aspen.api.kv import KeyValueStore as KeyValueStore
 from aspen.api.kv import KvClient as KvClient

@@ -49,6 +49,7 @@ _TOPICS: Final = {
     "tsig_key": Topic("settings", "TSIG key"),
     "health_check": Topic("settings", "health check"),
     "view": Topic("settings", "view", ALL_ZONES),
+    "forward_rule": Topic("settings", "forwarding rule", ALL_ZONES),
     "catalog": Topic("settings", "catalog", ALL_ZONES),
     "consumed_catalog": Topic("settings", "consumed catalog", ALL_ZONES),
     "default_nameservers": Topic("settings", "default name servers", ALL_ZONES),

@@ -28,6 +28,7 @@ COMMANDS: Final = {
     "zone": "zone.commands:app",
     "record": "record:app",
     "view": "view:app",
+    "forward": "forward:app",
     "migrate": "migrate:app",
     "dig": "dig.commands:dig",
     "kv": "kv.commands:app",
@@ -50,7 +51,7 @@ app = Group(
     "come before or after the command. Durations take a unit, as in 500ms, 10s, 5m, 1h30m or 2d.",
     sections={
         "Run nodes": ["dev", "node", "cluster", "config", "relay"],
-        "Serve DNS": ["zone", "record", "view", "pkarr", "migrate"],
+        "Serve DNS": ["zone", "record", "view", "forward", "pkarr", "migrate"],
         "Coordinate applications": ["kv", "service"],
         "Control access": ["token", "grant", "audit"],
         "Diagnose problems": ["doctor", "health", "peers", "dig", "version"],

@@ -163,3 +163,9 @@ class ViewInput(TypedDict):
     networks: NotRequired[Sequence[str] | None]
     keys: NotRequired[Sequence[str] | None]
     secondaries: NotRequired[Sequence[str] | None]
+
+
+class ForwardInput(TypedDict):
+    suffix: str
+    servers: Sequence[str]
+    view: NotRequired[str]

@@ -439,6 +439,23 @@ class QueryAnswered(TypedDict):
     response: dict[str, Any]
 
 
+class ForwardDetails(TypedDict):
+    suffix: str
+    view: str
+    servers: list[str]
+    warnings: list[str]
+
+
+class ForwardList(TypedDict):
+    rules: list[ForwardDetails]
+
+
+class ForwardRule(TypedDict):
+    suffix: str
+    view: str
+    servers: list[str]
+
+
 class RRsetDifference(TypedDict):
     before: UserRRset | None
     after: UserRRset | None

@@ -35,7 +35,7 @@ from aspen.limits import (
     REPLACE_ADDRESS_MS,
     ZONE_CHECK_MS,
 )
-from aspen.operations import Operation, bulk, reverse, views, zones
+from aspen.operations import Operation, bulk, forwards, reverse, views, zones
 
 if TYPE_CHECKING:
     from aspen.client import requests, responses
@@ -79,6 +79,8 @@ class NodeZones:
         except ClientError as error:
             if error.status in _REJECTED_STATUSES and _uses_views(operation, zone, options):
                 await self._require_views()
+            if error.status in _REJECTED_STATUSES and operation.path == forwards.FORWARDS.path:
+                await require_route(self._client, operation, "forwarding rules", "no_forwards")
             raise
 
     async def _require_views(self) -> None:
@@ -585,6 +587,22 @@ class NodeZones:
             views.QUERY_AS, address=address, key=key, dns=encoded
         )
         return ViewAnswer(base64.b64decode(result["message"]), result["views"])
+
+    async def forwards(self) -> list[responses.ForwardDetails]:
+        """Return all forwarding rules, each with its `suffix`, `view`, `servers` and `warnings`."""
+        response: responses.ForwardList = await self._call(forwards.FORWARDS)
+        return response["rules"]
+
+    async def set_forward(
+        self, suffix: str, servers: Sequence[str], *, view: str = ""
+    ) -> responses.ForwardDetails:
+        """Forward a domain's names to `servers`, for a view or for all. The result may have `warnings`."""
+        body: requests.ForwardInput = {"suffix": suffix, "servers": servers, "view": view}
+        return await self._call(forwards.SET_FORWARD, body=body)
+
+    async def delete_forward(self, suffix: str, *, view: str | None = None) -> responses.ForwardRule:
+        """Delete a rule. If the domain has several, give its `view`, which is empty for all clients."""
+        return await self._call(forwards.DELETE_FORWARD, suffix=suffix, view=view)
 
     # Aliases for backward compatibility.
     of = find_zone

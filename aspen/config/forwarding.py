@@ -48,12 +48,13 @@ def _resolver_error(resolver: tuple[str, int], listen: tuple[str, int]) -> str |
     address = _unmapped(host)
     if address.is_unspecified or address.is_multicast:
         return "is not the address of a single host"
-    if _is_own_address(resolver, listen):
+    if is_own_address(resolver, listen):
         return "is this node's own DNS address, so forwarded queries would loop: name a recursive resolver"
     return None
 
 
-def _is_own_address(resolver: tuple[str, int], listen: tuple[str, int]) -> bool:
+def is_own_address(resolver: tuple[str, int], listen: tuple[str, int]) -> bool:
+    """Return True if a query to `resolver` reaches a socket that this machine has bound to `listen`."""
     host, port = resolver
     listen_host, listen_port = listen
     if port != listen_port or not is_address(listen_host):

@@ -2,7 +2,11 @@
 
 The resolvers are asked in their configured order. The next one is asked as soon as the current one returns an
 error, or has been silent for `DNS_UPSTREAM_NEXT_MS`. A resolver that is merely slow can still answer after
-that. A silent resolver moves to the end of the order, and is probed until it responds again.
+that. A silent resolver moves to the end of the order, and is probed until it responds again. An unanswered
+datagram is sent again, and a query that the resolver rejects is repeated without EDNS (RFC 6891 §6.2.2).
+
+An error may concern only one name, which is blocked or bogus. It therefore counts as a fault of the resolver
+only if a probe for another name fails too.
 
 Equal questions that are asked at the same time share one query. Besides saving work, this makes a forwarding
 loop harmless: a question that comes back from a resolver waits for itself, and fails once. It also denies an
@@ -36,6 +40,10 @@ from aspen.base.tasks import Tasks
 from aspen.dns.client import query_tcp
 from aspen.dns.exchange import Server, udp_exchange, udp_socket
 from aspen.dns.wire.message import (
+    EDE_NO_REACHABLE_AUTHORITY,
+    EDE_NOT_AUTHORITATIVE,
+    EDE_OPTION,
+    EDE_PROHIBITED,
     FLAG_RD,
     FLAG_TC,
     FLAGS_OFFSET,
@@ -44,8 +52,10 @@ from aspen.dns.wire.message import (
     RCODE_OFFSET,
     Rcode,
     build_query,
+    find_opt,
     is_reply,
     matches_query,
+    read_options,
     section_counts,
 )
 from aspen.dns.wire.name import HEADER_BYTES, ROOT
@@ -57,6 +67,9 @@ log = structlog.get_logger("aspen.dns.resolvers")
 
 _FINAL_RCODES: Final = frozenset({Rcode.NOERROR, Rcode.NXDOMAIN, Rcode.YXDOMAIN})
 """The response codes that say something about the name. After any other, the next resolver is asked."""
+_ERRORS_ABOUT_US: Final = frozenset({EDE_PROHIBITED, EDE_NOT_AUTHORITATIVE})
+"""The extended errors that describe this node's access to a resolver, and would mislead its clients."""
+_INFO_CODE_BYTES: Final = 2
 _TIMED_OUT: Final = "dns_timeout"
 _RCODE_NAMES: Final = {code.value: code.name for code in Rcode}
 
@@ -71,6 +84,18 @@ class Question(NamedTuple):
     checking_disabled: bool = False
 
 
+ROOT_SERVERS: Final = Question(ROOT, NS)
+
+
+class ResolversFailed(NetworkError):
+    """No resolver has answered a question."""
+
+    def __init__(self, code: str, reason: str, info_code: int = EDE_NO_REACHABLE_AUTHORITY) -> None:
+        """`info_code` is the Extended DNS Error for the client (RFC 8914)."""
+        super().__init__(code, reason)
+        self.info_code = info_code
+
+
 class Outcome(StrEnum):
     """The result of one query to one resolver."""
 
@@ -81,6 +106,13 @@ class Outcome(StrEnum):
     """The resolver doesn't offer recursion to this node."""
     SILENT = "silent"
     """The resolver didn't respond in time, or is unreachable."""
+
+
+class _Failure(NamedTuple):
+    outcome: Outcome
+    reason: str
+    info_code: int | None = None
+    """The Extended DNS Error with which the resolver has explained the failure."""
 
 
 class Resolver:
@@ -96,12 +128,14 @@ class Resolver:
             raise ConfigError(f"the resolver {self.text} is not a usable IP address: {error}") from None
         self.outcomes: Counter[Outcome] = Counter()
         self.fault: Outcome | None = None
-        """`SILENT` or `REFUSED` while the resolver is unusable, and None otherwise."""
+        """What makes the resolver unusable, or None while it works."""
         self.fault_since_s = 0.0
         """The Unix time at which the current fault began."""
         self.response_count = 0
         """The number of responses of any kind, including those to probes."""
         self.is_being_probed = False
+        self.next_verification_s = 0.0
+        """The monotonic time before which an error causes no further probe."""
 
     def set_fault(self, fault: Outcome | None) -> None:
         if fault is self.fault:
@@ -119,11 +153,15 @@ class _SharedQuery:
 class Resolvers:
     """Answers questions through the first resolver that works. Call `close` when done."""
 
-    def __init__(self, servers: Sequence[Server], *, monitors_faults: bool = True) -> None:
+    def __init__(
+        self, servers: Sequence[Server], *, monitors_faults: bool = True, probe: Question = ROOT_SERVERS
+    ) -> None:
         """Raises `ConfigError` unless all hosts are IP addresses.
 
         Without `monitors_faults`, a faulty resolver is neither logged nor probed. That suits a single check.
+        `probe` is a question that every working resolver answers.
         """
+        self._probe_question = probe
         self._monitors_faults = monitors_faults
         self.members = [Resolver(server) for server in dict.fromkeys(servers)]
         self.shared_count = 0
@@ -143,7 +181,7 @@ class Resolvers:
 
         `client` is the packed address of the machine that has asked the question, if any.
 
-        Raises `NetworkError` if every resolver fails. Its message is the reason for the last failure.
+        Raises `ResolversFailed` if every resolver fails. Its message is the reason.
         """
         if unmapped(client) in self._addresses:
             return await self._query_for_resolver(question)
@@ -159,7 +197,7 @@ class Resolvers:
         """
         key = (question.name, question.rrtype)
         if time.monotonic() < self._looping_until_s.get(key, 0):
-            raise NetworkError(_TIMED_OUT, "timed out, possibly in a forwarding loop")
+            raise ResolversFailed(_TIMED_OUT, "timed out, possibly in a forwarding loop")
         variants = [question, *(Question(*key, *flags) for flags in product((False, True), repeat=2))]
         pending = next((variant for variant in variants if variant in self._queries), None)
         if pending is not None:
@@ -200,8 +238,8 @@ class Resolvers:
         deadline = loop.time() + limits.DNS_UPSTREAM_TIMEOUT_MS / 1_000
         # The sort is stable, so the configured order holds within both groups.
         order = sorted(self.members, key=lambda resolver: resolver.fault is Outcome.SILENT)
-        running: set[asyncio.Task[Response | str]] = set()
-        reason = "no resolver is configured"
+        running: set[asyncio.Task[Response | _Failure]] = set()
+        failure = _Failure(Outcome.FAILED, "no resolver is configured")
         try:
             for resolver in order:
                 response_count = resolver.response_count
@@ -220,51 +258,56 @@ class Resolvers:
                     for result in [task.result() for task in done]:
                         if isinstance(result, Response):
                             return result
-                        reason = result
+                        if failure.info_code is None:
+                            failure = result
                 if attempt in running:
                     resolver.outcomes[Outcome.SILENT] += 1
                     # If the resolver has answered other queries meanwhile, only this name is slow.
                     if resolver.response_count == response_count:
                         self._report_fault(resolver, Outcome.SILENT)
-            if running:
-                raise NetworkError(_TIMED_OUT, "timed out")
-            raise NetworkError("dns_unreachable", reason)
+            code = _TIMED_OUT if running else "dns_unreachable"
+            if failure.info_code is not None:
+                raise ResolversFailed(code, failure.reason, failure.info_code)
+            raise ResolversFailed(code, "timed out" if running else failure.reason)
         finally:
             for task in running:
                 task.cancel()
 
-    async def _ask(self, resolver: Resolver, question: Question) -> Response | str:
-        """Query one resolver, without a time limit. Return its final response, or the reason for failure."""
-        query = build_query(
-            secrets.randbits(16),
-            question.name,
-            question.rrtype,
-            FLAG_RD,
-            dnssec_ok=question.dnssec_ok,
-            checking_disabled=question.checking_disabled,
-        )
+    async def _ask(self, resolver: Resolver, question: Question) -> Response | _Failure:
+        """Query one resolver, and record what the result says about its health."""
+        result = await self._exchange(resolver, question)
+        outcome = Outcome.ANSWERED if isinstance(result, Response) else result.outcome
+        resolver.outcomes[outcome] += 1
+        if outcome is Outcome.SILENT:
+            self._report_fault(resolver, outcome)
+        elif outcome is not Outcome.ANSWERED:
+            self._suspect(resolver)
+        return result
+
+    async def _exchange(self, resolver: Resolver, question: Question) -> Response | _Failure:
+        """Query one resolver, without a time limit. A final response clears its fault."""
+        query = _build_query(question, use_edns=True)
         try:
             message = await _query_udp(resolver, query)
+            if _rejects_edns(message):
+                query = _build_query(question, use_edns=False)
+                message = await _query_udp(resolver, query)
         except OSError:
-            resolver.outcomes[Outcome.SILENT] += 1
-            self._report_fault(resolver, Outcome.SILENT)
-            return "unreachable"
+            return _Failure(Outcome.SILENT, "unreachable")
         try:
             if message[FLAGS_OFFSET] & FLAG_TC or len(message) > limits.DNS_UPSTREAM_UDP_BYTES:
                 message = await self._query_tcp(resolver, query)
             response = parse_response(message)
-        except (OSError, DnsWireError) as error:
-            resolver.outcomes[Outcome.FAILED] += 1
-            return "unreachable over TCP" if isinstance(error, OSError) else str(error)
-        if _refuses_recursion(response):
-            resolver.outcomes[Outcome.REFUSED] += 1
-            self._report_fault(resolver, Outcome.REFUSED)
-            return "recursion refused"
-        resolver.set_fault(None)
+        except OSError:
+            return _Failure(Outcome.FAILED, "unreachable over TCP")
+        except DnsWireError as error:
+            return _Failure(Outcome.FAILED, str(error))
+        if response.rcode == Rcode.REFUSED or response.is_referral:
+            return _Failure(Outcome.REFUSED, "recursion refused", _info_code(response))
         if response.rcode not in _FINAL_RCODES:
-            resolver.outcomes[Outcome.FAILED] += 1
-            return _RCODE_NAMES.get(response.rcode, f"RCODE {response.rcode}")
-        resolver.outcomes[Outcome.ANSWERED] += 1
+            reason = _RCODE_NAMES.get(response.rcode, f"RCODE {response.rcode}")
+            return _Failure(Outcome.FAILED, reason, _info_code(response))
+        resolver.set_fault(None)
         return response
 
     async def _query_tcp(self, resolver: Resolver, query: bytes) -> bytes:
@@ -275,6 +318,13 @@ class Resolvers:
         return message
 
     # --- faults -------------------------------------------------------------------------------
+
+    def _suspect(self, resolver: Resolver) -> None:
+        """Find out whether a resolver that has returned an error does so for every name."""
+        now_s = time.monotonic()
+        if self._monitors_faults and resolver.fault is None and now_s >= resolver.next_verification_s:
+            resolver.next_verification_s = now_s + limits.DNS_UPSTREAM_PROBE_MS / 1_000
+            self._tasks.start(self._probe(resolver))
 
     def _report_fault(self, resolver: Resolver, fault: Outcome) -> None:
         resolver.set_fault(fault)
@@ -291,33 +341,65 @@ class Resolvers:
         while resolver.fault is not None:
             await asyncio.sleep(limits.DNS_UPSTREAM_PROBE_MS / 1_000)
             if resolver.fault is not None:
-                with suppress(TimeoutError, OSError, DnsWireError):
-                    async with asyncio.timeout(limits.DNS_UPSTREAM_NEXT_MS / 1_000):
-                        await _probe(resolver)
+                await self._probe(resolver)
         resolver.is_being_probed = False
         log.info("resolver_recovered", resolver=resolver.text)
 
+    async def _probe(self, resolver: Resolver) -> None:
+        """Set or clear a resolver's fault according to its response. Silence changes nothing."""
+        question = self._probe_question
+        with suppress(TimeoutError, OSError):
+            async with asyncio.timeout(limits.DNS_UPSTREAM_NEXT_MS / 1_000):
+                if resolver.fault is Outcome.SILENT:
+                    # Any response will do. Without RD, the probe can't enter a forwarding loop, which looks
+                    # like silence.
+                    await _query_udp(
+                        resolver, build_query(secrets.randbits(16), question.name, question.rrtype)
+                    )
+                elif isinstance(result := await self._exchange(resolver, question), _Failure):
+                    self._report_fault(resolver, result.outcome)
 
-async def _probe(resolver: Resolver) -> None:
-    """Ask a faulty resolver for the root's name servers, and clear its fault if the response allows it."""
-    if resolver.fault is Outcome.SILENT:
-        # Any response will do. Without RD, the probe can't enter a forwarding loop, which looks like silence.
-        await _query_udp(resolver, build_query(secrets.randbits(16), ROOT, NS))
-        return
-    message = await _query_udp(resolver, build_query(secrets.randbits(16), ROOT, NS, FLAG_RD))
-    if not _refuses_recursion(parse_response(message)):
-        resolver.set_fault(None)
+
+def _build_query(question: Question, *, use_edns: bool) -> bytes:
+    return build_query(
+        secrets.randbits(16),
+        question.name,
+        question.rrtype,
+        FLAG_RD,
+        dnssec_ok=question.dnssec_ok,
+        checking_disabled=question.checking_disabled,
+        use_edns=use_edns,
+    )
 
 
-def _refuses_recursion(response: Response) -> bool:
-    return response.rcode == Rcode.REFUSED or response.is_referral
+def _rejects_edns(message_untrusted: bytes) -> bool:
+    """Return True for the errors with which servers react to an OPT record that they don't understand."""
+    rcode = message_untrusted[RCODE_OFFSET] & RCODE_MASK
+    if rcode == Rcode.SERVFAIL:
+        opt_start, _, _ = find_opt(message_untrusted)
+        return not opt_start
+    return rcode in (Rcode.FORMERR, Rcode.NOTIMP)  # Some of them echo the OPT record.
+
+
+def _info_code(response: Response) -> int | None:
+    """Return the first Extended DNS Error of a response that concerns the queried name."""
+    for code, data in read_options(response.options):
+        if code == EDE_OPTION and len(data) >= _INFO_CODE_BYTES:
+            info_code = int.from_bytes(data[:_INFO_CODE_BYTES], "big")
+            if info_code not in _ERRORS_ABOUT_US:
+                return info_code
+    return None
 
 
 async def _query_udp(resolver: Resolver, query: bytes) -> bytes:
-    """Send a query from a new socket, and wait for the matching datagram. Raises `OSError`."""
+    """Send a query from a new socket until the matching datagram arrives. Raises `OSError`."""
+    message = None
     with udp_socket(resolver.server) as sock:
-        # The extra byte reveals a datagram that was cut off.
-        message = await udp_exchange(sock, query, _is_response, limits.DNS_UPSTREAM_UDP_BYTES + 1)
+        while message is None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(limits.DNS_UPSTREAM_RESEND_MS / 1_000):
+                    # The extra byte reveals a datagram that was cut off.
+                    message = await udp_exchange(sock, query, _is_response, limits.DNS_UPSTREAM_UDP_BYTES + 1)
     resolver.response_count += 1
     if resolver.fault is Outcome.SILENT:
         resolver.set_fault(None)
@@ -329,11 +411,12 @@ def _is_response(message_untrusted: bytes, query: bytes) -> bool:
 
 
 def _is_bare_error(message_untrusted: bytes, query: bytes) -> bool:
-    """Return True for an error that consists of a header, as Unbound sends to clients outside its ACL.
+    """Return True for an error without a question, as Unbound sends to clients outside its ACL.
 
-    Such a message has no question to compare. Accepting it is safe, because it only causes a failover.
+    Accepting it is safe, because it only causes another query.
     """
     message = message_untrusted
-    if len(message) != HEADER_BYTES or not is_reply(message, query):
+    if not is_reply(message, query) or message[RCODE_OFFSET] & RCODE_MASK in _FINAL_RCODES:
         return False
-    return not any(section_counts(message)) and message[RCODE_OFFSET] & RCODE_MASK not in _FINAL_RCODES
+    question_count, *_ = section_counts(message)
+    return question_count == 0 or len(message) == HEADER_BYTES

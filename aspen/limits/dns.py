@@ -173,6 +173,8 @@ DNS_FORWARD_BUFFER_BYTES: Final = 1_048_576
 DNS_UPSTREAM_RESOLVERS: Final = 8
 # The next resolver is asked if the current one has been silent for this long.
 DNS_UPSTREAM_NEXT_MS: Final = 800
+# An unanswered datagram is sent again at this interval.
+DNS_UPSTREAM_RESEND_MS: Final = 800
 # A question fails after this time, or as soon afterwards as every resolver has had its turn.
 DNS_UPSTREAM_TIMEOUT_MS: Final = 2_500
 # A resolver that is silent or refuses queries is probed at this interval.
@@ -200,6 +202,14 @@ DNS_UPSTREAM_RECORDS: Final = 1_024
 DNS_UPSTREAM_CNAME_CHAIN: Final = 32
 # A chain of aliases may leave the cluster's names this many times.
 DNS_UPSTREAM_CROSSINGS: Final = 4
+# The maximum number of forwarding rules.
+FORWARD_RULE_COUNT: Final = 256
+# The maximum number of queries that wait for the servers of all rules, besides `DNS_UPSTREAM_WAITING`.
+FORWARD_RULES_WAITING: Final = 384
+# The health check names at most this many faulty servers of rules.
+FORWARD_REPORTED_FAULTS: Final = 8
+# How often storing a rule is attempted while other nodes keep changing the rules.
+FORWARD_CHANGE_ATTEMPTS: Final = 16
 
 # --- Stale data ---
 
@@ -246,6 +256,8 @@ QUERY_LOG_FLUSH_MS: Final = 200
 QUERY_LOG_PER_S: Final = 10_000
 # Queries are counted per zone for up to this many zones. All further zones share one counter.
 QUERY_LOG_ZONES: Final = 1_000
+# The same for views, including those that have been deleted since the node started.
+QUERY_LOG_VIEWS: Final = 256
 # The maximum number of sampled replies per second from each UDP worker.
 QUERY_SAMPLES_PER_S: Final = 5_000
 
@@ -254,7 +266,8 @@ assert DNS_UDP_PLAIN_BYTES <= DNS_UDP_EDNS_BYTES <= DNS_QUERY_BYTES <= DNS_TCP_M
 assert DNS_UDP_EDNS_BYTES <= DNS_UDP_RESOLVER_BYTES < DNS_UDP_LARGE_BYTES
 assert DNS_QUERY_BYTES + 1_024 < DNS_FORWARD_BYTES
 assert DNS_UPSTREAM_LIGHT_BURST < DNS_UPSTREAM_RESERVE < DNS_UPSTREAM_BURST
-assert DNS_UPSTREAM_WAITING < DNS_FORWARDED  # A query above the limit still has room to get its SERVFAIL.
+# A query above the limits still has room to get its SERVFAIL.
+assert DNS_UPSTREAM_WAITING + FORWARD_RULES_WAITING < DNS_FORWARDED
 assert DNS_CHANGE_RING_SIZE % 4 == 0  # The status page works with halves and quarters of the ring.
 assert DNS_ZONE_LOOKUPS > ZONES  # The cache has room for every zone.
 assert DNS_COOKIE_RENEW_S < DNS_COOKIE_LIFE_S

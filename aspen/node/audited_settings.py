@@ -11,6 +11,7 @@ from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
 from aspen.state.setting_kinds import Declaration
 from aspen.state.zones.aliases import STORED_ALIASES
 from aspen.state.zones.catalog_apex import CATALOG_APEX
+from aspen.state.zones.forward_rules import FORWARD_RULES
 from aspen.state.zones.tsig_keys import STORED_TSIG_KEYS
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.zones.aliases.reader import FAILURE_REPORT
@@ -29,6 +30,7 @@ AUDITED_SETTINGS: Final[tuple[Declaration[Any], ...]] = (
     DENIED,
     FAILURE_REPORT,
     KEPT_DELEGATIONS,
+    FORWARD_RULES,
     GRANTS,
     STORED_ALIASES,
     STORED_TOKENS,

@@ -23,7 +23,7 @@ from aspen import limits
 from aspen.cluster.duties import LeaderTask
 from aspen.cluster.early_start import bind_dns_sockets, dns_settings
 from aspen.dns.answer.cluster_records import MemberRecords, PacketSource, PacketsWithMembers, PublishedNode
-from aspen.dns.answer.lookup import AnswerContext, PacketLocation, locate
+from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.response_stats import LATENCY_BOUNDS_NS, ResponseTally
 from aspen.dns.answer.settings import CookiePolicy, Staleness
 from aspen.dns.server.connection_answers import MessageAnswers, Padding
@@ -117,7 +117,7 @@ class NodeDns(Part):
         """Forwards queries to resolvers. This is None unless `forward_for` is set."""
         if self.settings.forward_for:
             self._upstream = NodeUpstream(
-                node.config.dns_server, context, self.settings, primary, self._cookies
+                node.config.dns_server, context, self.settings, primary, self._cookies, node.settings
             )
         self._doh = MessageAnswers(context, Padding.IF_REQUESTED, defer=self.defer)
         self.tcp = TcpServer(context, defer=self.defer, proxies=node.proxies)
@@ -150,6 +150,7 @@ class NodeDns(Part):
         if self._upstream is not None:
             self.resources.push_async_callback(self._upstream.close)
             upstream_datagrams = self._upstream.datagrams
+            self.run_in_background(self._upstream.retire_rules_forever(), "forwarding rules")
         self.resources.push_async_callback(self.tcp.close)
         self.address = await self.tcp.start_on(tcp_socket)
         handle_deferred = (self._dht_answers or self.primary).datagram
@@ -173,7 +174,7 @@ class NodeDns(Part):
         if self.settings.log_every:
             file = config.dns_server.query_log
             path = None if file is None else config.data_path / file
-            self._query_log = QueryLog(path, self.settings.log_every, self._zone_name)
+            self._query_log = QueryLog(path, self.settings.log_every, self.context)
             self.resources.callback(self._query_log.close)
             if self.udp.samples is not None:
                 read_end = self.udp.samples[0]
@@ -216,13 +217,6 @@ class NodeDns(Part):
 
     def liveness_checks(self) -> Iterator[Check]:
         yield check_workers(self.heartbeats, self.started, self.node.clock.monotonic_ms())
-
-    def _zone_name(self, name: bytes) -> bytes | None:
-        """Return the zone or pkarr origin that contains a lower-cased name."""
-        source = locate(self.context, name, qtype=0)
-        if source is None:
-            return None
-        return source.origin.name if isinstance(source, PacketLocation) else source.apex
 
     def on_progress(self) -> None:
         """Pick up changes to the replica, and notify secondaries."""
@@ -381,6 +375,8 @@ class NodeDns(Part):
         yield counters("aspen_dns_udp_cookies", "Queries with a DNS cookie.", "standing", cookies)
         zones = {} if self._query_log is None else dict(self._query_log.zones)
         yield counters("aspen_dns_zone_queries", "Queries per zone, estimated by sampling.", "zone", zones)
+        views = {} if self._query_log is None else dict(self._query_log.views)
+        yield counters("aspen_dns_view_queries", "Queries per view, estimated by sampling.", "view", views)
         signatures = self.context.online.signed_count
         if isinstance(self.udp, UdpWorkers):  # In-process UDP is already included in the count above.
             signatures += udp[WorkerMetric.SIGNATURES]

@@ -54,6 +54,9 @@ class Membership(Part):
             wants_vote=self._target_voters > 0,
             certificate=certificate,
             admin_https="" if http.admin_https_listen is None else format_address(http.admin_https_listen),
+            dns_address=format_address((config.dns_host, config.dns_port))
+            if config.dns_server.enable
+            else "",
         )
         """The description of this process that is published to the other members."""
 

@@ -28,6 +28,7 @@ from aspen.node.checks import NodeChecks
 from aspen.node.clock import NodeClock
 from aspen.node.discovery import Discovery, NodeLookups
 from aspen.node.dns import NodeDns
+from aspen.node.forward_rules import ForwardRules
 from aspen.node.health import NodeHealth
 from aspen.node.http import Http
 from aspen.node.identity import IdentityRotation, load_node_identity
@@ -116,6 +117,8 @@ class Node(NodeBase):
         addresses_of = self.discovery.addresses_of
         self.dns = dns = NodeDns(self, addresses_of, pkarr.dht) if config.dns_server.enable else None
         self.join_server = JoinServer(self, network)
+        forward_rules = ForwardRules(self, dns, addresses_of)
+        self.forward_admin = forward_rules.admin
         self._membership = membership = Membership(self, network, http.server, on_join)
         self._replication = Replication(self, network, membership.process)
         self.status_source = NodeStatus(
@@ -139,6 +142,7 @@ class Node(NodeBase):
             kv,
             checks,
             Zones(self, dns),
+            forward_rules,
             NodeAudit(self),
             tls,
             pkarr.dht,

@@ -2,25 +2,38 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from functools import partial
+from typing import Final
 
 from prometheus_client.core import CounterMetricFamily
 from prometheus_client.metrics_core import Metric
 
+from aspen import limits
 from aspen.config import DnsServerConfig
 from aspen.config.forwarding import forwarding_errors, parse_resolver
+from aspen.dns.answer.forward_rules import Rule
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.resolvers import Outcome, Resolver, Resolvers
 from aspen.dns.server.upstream import UpstreamAnswers, UpstreamDatagrams, UpstreamResult
+from aspen.dns.server.upstream_routes import UpstreamRoutes
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.errors import ConfigError
 from aspen.http.admin.health import Check, HealthState
 from aspen.identity import Address
+from aspen.state.settings import LmdbSettings
+from aspen.state.zones.forward_rules import FORWARD_RULES, compile_rule
 from aspen.telemetry.metrics import counter, counters, gauge, gauges, histogram
 from aspen.zones.primary.handler import PrimaryHandler
+
+_FAULTS: Final = {
+    Outcome.SILENT: "has not answered",
+    Outcome.REFUSED: "has refused recursion",
+    Outcome.FAILED: "has returned only errors",
+}
 
 
 class NodeUpstream:
@@ -33,15 +46,37 @@ class NodeUpstream:
         settings: DnsSettings,
         primary: PrimaryHandler,
         cookies: Callable[[], CookieMaker | None],
+        cluster_settings: LmdbSettings,
     ) -> None:
         """Raises `ConfigError` if a resolver's address is unusable."""
         self._config = config
         self._resolvers = Resolvers([parse_resolver(text) for text in config.resolvers])
-        self.answers = UpstreamAnswers(self._resolvers, partial(primary.answer_query, has_upstream=True))
+        self._cluster_settings = cluster_settings
+        self._routes = UpstreamRoutes(self._resolvers)
+        self.answers = UpstreamAnswers(self._routes, partial(primary.answer_query, has_upstream=True))
         self.datagrams = UpstreamDatagrams(self.answers, context, settings, cookies)
 
     async def close(self) -> None:
-        await self._resolvers.close()
+        await self._routes.close()
+
+    async def retire_rules_forever(self) -> None:
+        """Stop probing the servers of rules that have been changed or deleted."""
+        while True:
+            await asyncio.sleep(limits.DNS_UPSTREAM_PROBE_MS / 1_000)
+            if self._routes.used_rules():
+                await self._routes.keep_only(self._rule_names())
+
+    def _rule_names(self) -> dict[Rule, str]:
+        return {compile_rule(rule): name for name, rule in FORWARD_RULES.all(self._cluster_settings).items()}
+
+    def _rule_faults(self) -> list[str]:
+        """Describe the faulty servers of the current rules."""
+        used = self._routes.used_rules().items()
+        faulty = [(rule, server) for rule, servers in used for server in servers.members if server.fault]
+        names = self._rule_names() if faulty else {}
+        return [
+            f"forwarding rule {names[rule]}: {_describe(server)}" for rule, server in faulty if rule in names
+        ]
 
     def check_listen_address(self, address: Address) -> None:
         """Raise `ConfigError` if this node is one of its own resolvers.
@@ -55,24 +90,27 @@ class NodeUpstream:
     def check(self) -> Check:
         """Check the resolvers. A node without any still serves its own names, so it is only degraded."""
         resolvers = self._resolvers.members
-        if all(resolver.fault is None for resolver in resolvers):
+        reasons = self._rule_faults()[: limits.FORWARD_REPORTED_FAULTS]
+        if any(resolver.fault for resolver in resolvers):
+            reasons = [*map(_describe, resolvers), *reasons]
+        if not reasons:
             return Check("resolvers")
-        return Check("resolvers", HealthState.DEGRADED, "; ".join(map(_describe, resolvers)))
+        return Check("resolvers", HealthState.DEGRADED, "; ".join(reasons))
 
     def metrics(self, limited_in_workers: int) -> Iterator[Metric]:
         results = {result.value: self.answers.results[result] for result in UpstreamResult}
         results[UpstreamResult.LIMITED] += limited_in_workers
         yield counters("aspen_dns_upstream_queries", "Queries that needed a resolver.", "result", results)
         help_text = "Queries that shared another query's request to a resolver."
-        yield counter("aspen_dns_upstream_shared", help_text, self._resolvers.shared_count)
+        yield counter("aspen_dns_upstream_shared", help_text, self._routes.shared_count)
         yield gauge(
-            "aspen_dns_upstream_waiting", "Queries waiting for a resolver.", len(self.answers.waiting)
+            "aspen_dns_upstream_waiting", "Queries waiting for a resolver.", self._routes.waiting_count
         )
         help_text = "Time that answered queries waited for a resolver."
         yield histogram("aspen_dns_upstream_seconds", help_text, self.answers.latency)
         resolvers = self._resolvers.members
         is_up = {resolver.text: float(resolver.fault is None) for resolver in resolvers}
-        yield gauges("aspen_dns_resolver_up", "1 unless a resolver is silent or refuses.", "resolver", is_up)
+        yield gauges("aspen_dns_resolver_up", "1 unless a resolver is silent or failing.", "resolver", is_up)
         requests = CounterMetricFamily(
             "aspen_dns_resolver_requests", "Requests to each resolver.", labels=["resolver", "result"]
         )
@@ -86,5 +124,4 @@ def _describe(resolver: Resolver) -> str:
     if resolver.fault is None:
         return f"{resolver.text} is working"
     since = datetime.fromtimestamp(resolver.fault_since_s, UTC)
-    problem = "has not answered" if resolver.fault is Outcome.SILENT else "has refused recursion"
-    return f"{resolver.text} {problem} since {since:%Y-%m-%d %H:%M} UTC"
+    return f"{resolver.text} {_FAULTS[resolver.fault]} since {since:%Y-%m-%d %H:%M} UTC"

@@ -84,6 +84,8 @@ NEGATED_NETWORKS_LEVEL: Final = 8
 """From this level on, views and a zone's ACLs may have negated networks. An older member can't parse them."""
 ZONE_ONLY_LEVEL: Final = 8
 """The level of the resource `zone-only:NAME`, to which an older member would deny all access."""
+FORWARD_RULES_LEVEL: Final = 8
+"""From this level on, there may be forwarding rules. An older member would ask the general resolvers."""
 AUDIT_LEVEL: Final = LEVELS[Audited]
 """From this level on, changes are recorded in the audit log."""
 SIGNING_ALGORITHM_LEVELS: Final = {10: 7, 14: 7}

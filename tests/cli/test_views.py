@@ -62,6 +62,19 @@ def test_guide_commands_succeed(request, empty_node):
         sh(line.removeprefix("aspen "))
 
 
+def test_forwarding_guide_commands_succeed(request, empty_node):
+    (blocks,) = blocks_for(request).values()
+    for line in "".join(blocks).splitlines():
+        sh(line.removeprefix("aspen ").partition("#")[0])
+    reverse = "20.10.in-addr.arpa."
+    sh(f"forward set {reverse} --to 10.0.0.11:54 --view office", says="forward_for lists no clients")
+    assert f"{reverse}\toffice\t10.0.0.11:54" in sh("forward list")
+    sh(f"forward delete {reverse}", 1, "has rules for all clients and the view office")
+    assert "for all clients" in sh(f"forward delete {reverse} --view ''")
+    assert "for the view office" in sh(f"forward delete {reverse}")
+    sh(f"forward delete {reverse}", 3)
+
+
 def test_private_zone_guide_commands_succeed(request, empty_node):
     (blocks,) = blocks_for(request).values()
     for line in "".join(blocks).splitlines():

@@ -19,7 +19,15 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from aspen.config import HttpsConfig
 from aspen.dns.wire.message import matches_query, parse_query
-from aspen.dns.wire.splice import alias_targets, join, only_aliases, parse_response, write_reply
+from aspen.dns.wire.splice import (
+    alias_targets,
+    claimed_domains,
+    join,
+    only_aliases,
+    parse_response,
+    relevant_part,
+    write_reply,
+)
 from aspen.errors import ConfigError, DnsWireError, NoLeader
 from tests.support.dns.dns_servers import (
     KEY_NAME,
@@ -52,6 +60,7 @@ PUBLIC = "NOERROR RA 198.51.100.1"
 def patient(monkeypatch):
     """Keep a busy machine from causing a failover. Tests of timeouts shorten these limits."""
     set_limit(monkeypatch, "DNS_UPSTREAM_NEXT_MS", 60_000)
+    set_limit(monkeypatch, "DNS_UPSTREAM_RESEND_MS", 60_000)
 
 
 @pytest.fixture
@@ -293,6 +302,8 @@ def test_fuzzed_responses_are_rejected_or_rewritten():
         response.answer.append(dns.rrset.from_text("alias.public.", 60, "IN", "RRSIG", signature))
         response.answer.append(dns.rrset.from_text("public.", 60, "IN", "DNAME", "other."))
         response.authority.append(dns.rrset.from_text("public.", 60, "IN", "NSEC", "z.public. A"))
+        proof_signature = signature.replace("CNAME", "NSEC")
+        response.authority.append(dns.rrset.from_text("public.", 60, "IN", "RRSIG", proof_signature))
         samples.append((query, response.to_wire()))
     accepted = 0
     for _ in range(10_000):
@@ -309,7 +320,8 @@ def test_fuzzed_responses_are_rejected_or_rewritten():
             continue
         accepted += 1
         names = [wire("alias.public."), *alias_targets(parsed, wire("alias.public."))]
-        joined = join(only_aliases(parsed, names), parsed)
+        relevant = relevant_part(parsed, names, parse_query(query).qtype, claimed_domains(parsed, names))
+        joined = join(only_aliases(relevant, names), parsed)
         assert len(write_reply(query, parse_query(query), joined, 150)) <= 150
         rewritten = parse_response(write_reply(query, parse_query(query), parsed, 65_535))
         assert rewritten.rcode == parsed.rcode
@@ -378,10 +390,88 @@ async def test_slow_resolver_can_still_answer(server, monkeypatch):
     assert summary(await asking) == PUBLIC
 
 
-async def test_refusing_resolver_degrades_health(server):
-    server.first.rcode = dns.rcode.REFUSED
+@pytest.mark.parametrize(
+    ("rcode", "reason"), [("REFUSED", "has refused recursion since"), ("FORMERR", "has returned only errors")]
+)
+async def test_resolver_that_fails_for_every_name_degrades_health(server, rcode, reason):
+    server.first.rcode = dns.rcode.from_text(rcode)
     await server.ask("www.public.")
-    assert "has refused recursion since" in (await resolvers_check(server))["reason"]
+    await wait_for_metric(server, "aspen_dns_resolver_up", 0, resolver=server.first.address)
+    assert reason in (await resolvers_check(server))["reason"]
+
+
+@pytest.mark.parametrize(
+    ("rcode", "given", "passed_on"), [("SERVFAIL", 6, 6), ("REFUSED", 15, 15), ("REFUSED", 18, 22)]
+)
+async def test_error_for_one_name_is_explained_and_is_no_fault(server, rcode, given, passed_on):
+    probes = []
+
+    def fail(wire):
+        response = dns.message.from_wire(wire)
+        if b"absent" in wire:
+            response.use_edns(0, options=[dns.edns.EDEOption(given)])
+            response.set_rcode(dns.rcode.from_text(rcode))
+        else:
+            probes.append(response)
+        return [response.to_wire()]
+
+    server.first.tamper = server.second.tamper = fail
+    reply = await server.ask("absent.public.")
+    assert (summary(reply), extended_errors(reply)) == ("SERVFAIL RA", [passed_on])
+    await eventually(lambda: len(probes) == 2)
+    assert (await resolvers_check(server))["status"] == "healthy"
+
+
+async def test_lost_datagram_is_sent_again(server, monkeypatch):
+    set_limit(monkeypatch, "DNS_UPSTREAM_RESEND_MS", 20)
+    server.first.tamper = lambda response: [response] if len(server.first.queries) > 2 else []
+    assert summary(await server.ask("www.public.")) == PUBLIC
+    assert not server.second.queries
+
+
+EDNS_REJECTIONS = {
+    "formerr": lambda response: response[:3] + b"\x81" + response[4:],
+    "notimp": lambda response: response[:3] + b"\x84" + response[4:],
+    "header with counts": lambda response: response[:3] + b"\x81" + response[4:12],
+    "servfail without opt": lambda response: response[:3] + b"\x82" + bytes(8),
+}
+
+
+@pytest.mark.parametrize("kind", EDNS_REJECTIONS)
+async def test_query_is_repeated_without_edns(server, kind):
+    queries = server.first.queries
+    server.first.tamper = lambda response: [
+        response if queries[-1].edns < 0 else EDNS_REJECTIONS[kind](response)
+    ]
+    assert summary(await server.ask("www.public.")) == PUBLIC
+    assert [query.edns for query in queries] == [0, -1]
+    assert not server.second.queries
+
+
+async def test_unrelated_records_are_dropped(server):
+    soa = "SOA a. b. 1 1 1 1 1"
+    extras = [
+        "host.corp. A 203.0.113.6",
+        "other. A 203.0.113.6",
+        "www.public. MX 1 other.",
+        "corp. NS other.",
+    ]
+    extras += ["corp. DNAME other.", f"corp. {soa}", f"other. {soa}", "a.corp. NSEC z.corp. A"]
+    extras += ["a.corp. RRSIG NSEC 13 2 60 20300101000000 20200101000000 1 corp. AAAA"]
+
+    def pad(wire):
+        response = dns.message.from_wire(wire)
+        for owner, rrtype, data in (line.split(maxsplit=2) for line in extras):
+            for section in (response.answer, response.authority):
+                section.append(dns.rrset.from_text(owner, 60, "IN", rrtype, data))
+        return [response.to_wire()]
+
+    names = ("absent.public.", "alias.public.", "back.public.", "www.child.corp.", "absent.child.corp.")
+    clean = [await server.ask(name, id=1) for name in names]
+    assert clean[0].authority
+    server.first.tamper = pad
+    assert [await server.ask(name, id=1) for name in names] == clean
+    assert not server.second.queries
 
 
 @pytest.mark.parametrize("name", ["www.public.", "out.corp."])

@@ -49,7 +49,12 @@ def test_powerdns_zone_is_created_without_the_fields_that_need_the_level(api):
 
 
 @pytest.mark.parametrize(
-    ("method", "path", "body"), [("GET", "/v1/audit", None), ("PUT", "/v1/views/lan", {})]
+    ("method", "path", "body"),
+    [
+        ("GET", "/v1/audit", None),
+        ("PUT", "/v1/views/lan", {}),
+        ("POST", "/v1/forwards", {"suffix": "ad", "servers": ["192.0.2.1"]}),
+    ],
 )
 def test_level_error_names_the_old_member(api, method, path, body):
     error = api.send(method, path, body).json()

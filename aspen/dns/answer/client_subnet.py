@@ -122,3 +122,19 @@ def add_subnet(reply: bytes, client_subnet: ClientSubnet, scope_bits: int, limit
     if len(reply) + len(encoded) > limit:
         reply = without_records(reply)
     return add_option(reply, encoded)
+
+
+def echoed_subnet(reply: bytes) -> Subnet | None:
+    """Return the subnet that has selected the views for one of our replies, if any."""
+    if SUBNET_PATTERN not in reply:
+        return None
+    opt_start, opt_end, _ = find_opt(reply)
+    data = dict(read_options(reply[opt_start + OPT_FIXED_BYTES : opt_end])).get(SUBNET_OPTION)
+    if data is None or len(data) < _FIXED.size:
+        return None
+    family, prefix_bits, _scope_bits = _FIXED.unpack_from(data)
+    try:
+        _, subnet = _parse(_FIXED.pack(family, prefix_bits, 0) + data[_FIXED.size :])
+    except DnsWireError:  # A worker can mistake a stray response, which it has ignored, for its own reply.
+        return None
+    return subnet

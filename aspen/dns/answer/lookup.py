@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from aspen.base.z32 import KEY_CHARS, decode_key
 from aspen.dns.answer.cluster_records import MemberRecords, PacketSource
+from aspen.dns.answer.forward_rules import NO_RULES, Rule, RuleTable, hides_zone_of_same_name
 from aspen.dns.answer.kv_zone import KvSource, KvSubtree
 from aspen.dns.answer.layers import ServedZone, with_dnssec_records
 from aspen.dns.answer.online_zone import OnlineSigningStep
@@ -55,7 +56,7 @@ from aspen.dns.wire.message import (
 from aspen.dns.wire.name import HEADER_BYTES, ROOT, label_offsets, relative_to, skip_name
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.wire.writer import RECORD_OVERHEAD_BYTES, Records, to_records
-from aspen.dns.zones.audience import may_query
+from aspen.dns.zones.audience import audience, may_query
 from aspen.dns.zones.zone import (
     WILDCARD,
     Consistency,
@@ -112,8 +113,13 @@ class AnswerContext(NamedTuple):
     """The `kv.<origin>` subtrees, longest origin first. Empty unless `kv_prefix` is configured."""
     services: ServiceNames | None
     rotation: Rotation
+    base_zones: Zones
+    """The zones without their variants, also in the copy for a view."""
     view_source: ViewSource | None = None
     """Chooses the zones that each client sees. If it is None, all clients see `zones`."""
+    views: ViewNames = ()
+    """The views that this copy is for."""
+    forward_rules: RuleTable = NO_RULES
 
     @classmethod
     def build(
@@ -153,6 +159,7 @@ class AnswerContext(NamedTuple):
             kv_subtrees,
             services,
             Rotation(),
+            zones,
             view_source,
         )
 
@@ -160,7 +167,9 @@ class AnswerContext(NamedTuple):
         """Return a copy for the clients of `views`. Use it only while `view_source` holds a snapshot."""
         if self.view_source is None:
             return self
-        return self._replace(zones=self.view_source.zones_in(views), view_source=None)
+        zones = self.view_source.zones_in(views)
+        rules = self.view_source.forward_rules()
+        return self._replace(zones=zones, view_source=None, views=views, forward_rules=rules)
 
     def read_views(self) -> ViewTable:
         """Return the current views. They may be outdated by the time that a zone is read."""
@@ -278,11 +287,28 @@ def belongs_upstream(
     """
     if isinstance(source, PacketLocation):
         return False
+    if is_hidden_by_rule(context, source, name, qtype):
+        return True
     if is_root_origin(context, source) and not source.lists_services:
         # The root and empty non-terminals, such as `com.` above another origin, belong to the public DNS.
         return name == ROOT or not source.node(name)
     # `locate` would have returned the parent zone if we had it. Validators need the parent's DS RRset.
     return qtype == DS and source.apex == name
+
+
+def find_rule(context: AnswerContext, name: bytes, qtype: int) -> Rule | None:
+    """Return the forwarding rule for a lower-cased name. A DS RRset belongs to the parent's servers."""
+    return context.forward_rules.find(get_parent_name(name) if qtype == DS else name, context.views)
+
+
+def is_hidden_by_rule(context: AnswerContext, zone: ServedZone, name: bytes, qtype: int) -> bool:
+    """Return True if a forwarding rule is a closer match for a lower-cased name than its zone is."""
+    rule = find_rule(context, name, qtype)
+    if rule is None:
+        return False
+    if rule.suffix == zone.apex:
+        return zone.apex not in context.origins and hides_zone_of_same_name(rule, zone.base.settings)
+    return len(rule.suffix) > len(zone.apex)
 
 
 def is_root_origin(context: AnswerContext, zone: ServedZone) -> bool:
@@ -638,9 +664,21 @@ class _Resolver:
             return True
         if belongs_upstream(self._context, source, canonical, self._qtype):
             return False
+        result = search(source, canonical, self._qtype)
+        if result.verdict is not Verdict.REFERRAL or not self._may_forward_below(source, canonical, result):
+            return True
         # A client that asks for recursion doesn't follow referrals. The zone's settings still apply.
-        is_delegated = search(source, canonical, self._qtype).verdict is Verdict.REFERRAL
-        return not (is_delegated and self._enter_zone(source))
+        return not self._enter_zone(source)
+
+    def _may_forward_below(self, zone: ServedZone, canonical: bytes, referral: SearchResult) -> bool:
+        """Return False if a general resolver would learn a name below a private delegation."""
+        rule = find_rule(self._context, canonical, self._qtype)
+        if rule is not None and rule.suffix != ROOT:
+            return True
+        base = self._context.base_zones.get(zone.apex)
+        if base is None or not audience({}, base.settings).is_public:
+            return False
+        return search(ServedZone(base), canonical, self._qtype) == referral  # Otherwise, it is a variant's.
 
     def _is_outside(self, source: PacketLocation | ServedZone, name: bytes) -> bool:
         """Return True if an alias target is outside this server's data, although `locate` found a source.

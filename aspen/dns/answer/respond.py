@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 
 from aspen.base.networks import UNKNOWN_ADDRESS
 from aspen.dns.answer.client_subnet import ClientSubnet, add_subnet, take_subnet
+from aspen.dns.answer.forward_rules import Rule
 from aspen.dns.answer.layers import ServedZone
 from aspen.dns.answer.lookup import (
     AnswerContext,
@@ -30,6 +31,7 @@ from aspen.dns.answer.lookup import (
     Upstream,
     belongs_upstream,
     find_in_packet,
+    find_rule,
     get_answer_block,
     locate,
     resolve,
@@ -114,6 +116,8 @@ class Reply(NamedTuple):
     """True if `message` is the truncated answer for a service."""
     subnet_option: bytes = b""
     """The query's encoded Client Subnet option, if that has selected the views."""
+    upstream_rule: Rule | None = None
+    """The forwarding rule for `upstream_name`, or None if that is left for the general resolvers."""
 
 
 # Indexes into the four section counts of a header.
@@ -237,7 +241,8 @@ def _answer(
         if source is None or belongs_upstream(context, source, query.name, query.qtype):
             if has_upstream and context.status.staleness is not Staleness.NO_DATA:
                 reply = _empty_reply(message, query, Rcode.NOERROR, _nsid_option(query, context))
-                return Reply(reply, is_cacheable=False, upstream_name=query.name)
+                rule = find_rule(context, query.name, query.qtype)
+                return Reply(reply, is_cacheable=False, upstream_name=query.name, upstream_rule=rule)
             is_shared = False
     if context.status.staleness is not Staleness.FRESH:
         # Until the first sync completes, we can't tell whether we are authoritative for any name.
@@ -309,7 +314,11 @@ def _answer(
     reply = _write_reply(message, query, resolution, options, limit, is_large=is_large)
     is_cacheable = is_shared and resolution.is_cacheable
     omits_instances = resolution.service_type != 0 and reply[FLAGS_OFFSET] & FLAG_TC != 0
-    return Reply(reply, resolution.consistency, is_cacheable, resolution.upstream_name, omits_instances)
+    upstream_name = resolution.upstream_name
+    rule = find_rule(context, upstream_name, query.qtype) if upstream_name else None
+    return Reply(
+        reply, resolution.consistency, is_cacheable, upstream_name, omits_instances, upstream_rule=rule
+    )
 
 
 def servfail(query_untrusted: bytes) -> bytes | None:

@@ -54,7 +54,8 @@ Queries that fall back to the pipeline
 - In zones: aliases, delegations, wildcard matches, and types whose RDATA may contain names.
 - Queries that are subject to an ACL or need a consistent read, and all queries while the node's data may be
   stale.
-- With forwarding enabled, names under the pkarr origin `.` that aren't public keys.
+- With forwarding enabled, names under the pkarr origin `.` that aren't public keys, and the names that a
+  forwarding rule takes out of a zone.
 - Replies that exceed the client's UDP payload size.
 
 This module is compiled by mypyc, which inlines `Final` integer literals.
@@ -72,6 +73,7 @@ from aspen.dns.answer.lookup import (
     PacketLocation,
     get_parent_name,
     has_query_acl,
+    is_hidden_by_rule,
     is_root_origin,
     locate,
 )
@@ -316,7 +318,9 @@ class Templates:
     def __init__(self, context: AnswerContext) -> None:
         self._context = context
         self._configured_apexes = {*context.origins, *[subtree.apex for subtree in context.kv_subtrees]}
-        """The apexes of the zones that are built from settings."""
+        """The apexes of the zones that are built from settings, and the suffixes of forwarding rules."""
+        if context.policy.upstream_clients is not None:
+            self._configured_apexes.update(context.forward_rules.by_suffix)
 
         # `_answer_from_packet` inlines the two steps of `get_answer_block` to save a call.
         self._packet_answers = context.packets.packet_answers
@@ -651,7 +655,9 @@ class Templates:
         # wouldn't notice, so leave the fast path disabled for their names.
         if source is None or isinstance(source, PacketLocation) or source.reads_kv_store:
             return lookup
-        if self._context.policy.upstream_clients is not None and is_root_origin(self._context, source):
+        if self._context.policy.upstream_clients is not None and (
+            is_root_origin(self._context, source) or is_hidden_by_rule(self._context, source, parent, qtype=0)
+        ):
             return lookup  # Some clients get these names from a resolver.
 
         zone = source.base

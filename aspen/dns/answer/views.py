@@ -21,6 +21,7 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple, Protocol
 
 from aspen.base.networks import Entry, Networks, nested_entries, position, unmapped
+from aspen.dns.answer.forward_rules import RuleTable
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.views import ViewDefinition
 from aspen.dns.zones.zone import Zones
@@ -223,11 +224,16 @@ class ViewSource(Protocol):
     def begin(self) -> ViewTable:
         """Take a snapshot, unless one is held already, and return its views.
 
-        The result is the same object until a view changes. Call `end` before yielding to the event loop.
+        The result is the same object until a view or a forwarding rule changes. Call `end` before yielding to
+        the event loop.
         """
         ...
 
     def end(self) -> None: ...
+
+    def forward_rules(self) -> RuleTable:
+        """Return the forwarding rules of the latest snapshot."""
+        ...
 
     def zones_in(self, views: ViewNames) -> Zones:
         """Return the zones as the clients of `views` see them. Read them only between `begin` and `end`."""

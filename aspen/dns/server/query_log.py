@@ -1,4 +1,4 @@
-"""The query log, which writes sampled queries to a JSON Lines file and estimates query counts per zone.
+"""The query log, which writes sampled queries to a JSON Lines file and counts them by zone and view.
 
 Logging never delays an answer. Lines are dropped if they exceed `QUERY_LOG_PER_S` or can't be written, and
 the `omitted` field of the next line reports how many were lost.
@@ -12,7 +12,6 @@ import socket
 import stat
 import time
 from collections import Counter
-from collections.abc import Callable
 from datetime import UTC, datetime
 from ipaddress import ip_address
 from pathlib import Path
@@ -21,17 +20,20 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from aspen.dns.server.query_samples import SAMPLE_BYTES, read_sample
+from aspen.dns.answer.lookup import AnswerContext, PacketLocation, locate
+from aspen.dns.answer.views import NO_VIEWS, ViewNames
+from aspen.dns.server.query_samples import SAMPLE_BYTES, Sample, read_sample, take_sample
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import ANCOUNT_OFFSET, QDCOUNT_OFFSET, RCODE_MASK, RCODE_OFFSET, Rcode
 from aspen.dns.wire.name import HEADER_BYTES, name_to_text, read_name
 from aspen.errors import DnsWireError
-from aspen.limits import QUERY_LOG_FLUSH_MS, QUERY_LOG_PER_S, QUERY_LOG_ZONES
+from aspen.limits import QUERY_LOG_FLUSH_MS, QUERY_LOG_PER_S, QUERY_LOG_VIEWS, QUERY_LOG_ZONES
 
 log = structlog.get_logger("aspen.dns.queries")
 
 _RCODES: Final = {code.value: code.name for code in Rcode}
 OTHER_ZONES: Final = "other"
+_OTHER_VIEWS: Final = "(other)"  # A view may be called `other`.
 _NO_QUESTION: Final = bytes(2)
 # The most samples to read before yielding to the event loop: the log's budget for 10 ms.
 _SAMPLES_PER_READ: Final = QUERY_LOG_PER_S // 100
@@ -40,20 +42,17 @@ _OPEN_FLAGS: Final = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.
 
 
 class QueryLog:
-    """Logs one in `sample_interval` queries to `file`. If `file` is None, queries are only counted.
+    """Logs one in `sample_interval` queries to `file`. If `file` is None, queries are only counted."""
 
-    `zone_of` maps a lower-cased name to the name of its zone or pkarr origin.
-    """
-
-    def __init__(
-        self, file: Path | None, sample_interval: int, zone_of: Callable[[bytes], bytes | None]
-    ) -> None:
+    def __init__(self, file: Path | None, sample_interval: int, context: AnswerContext) -> None:
         self._file = file
         self._sample_interval = sample_interval
-        self._zone_of = zone_of
+        self._context = context
         self._queries_until_sample = sample_interval
         self.zones: Counter[str] = Counter()
         """The estimated number of queries for each zone."""
+        self.views: Counter[str] = Counter()
+        """The same for each view. A client in several views counts for the one that takes precedence."""
         self._lines: list[bytes] = []
         self._line_budget = QUERY_LOG_PER_S
         self._omitted = 0
@@ -83,7 +82,7 @@ class QueryLog:
         self._queries_until_sample -= 1
         if self._queries_until_sample <= 0:
             self._queries_until_sample = self._sample_interval
-            self._record(transport, client, len(reply), reply[:SAMPLE_BYTES], is_forwarded=is_forwarded)
+            self._record(transport, take_sample(client, reply), is_forwarded=is_forwarded)
 
     def _read_samples(self, samples: socket.socket) -> None:
         for _ in range(_SAMPLES_PER_READ):
@@ -91,18 +90,34 @@ class QueryLog:
                 sample = samples.recv(2 * SAMPLE_BYTES)  # Enough for the reply and the fields before it.
             except OSError:
                 return
-            self._record("udp", *read_sample(sample))
+            self._record("udp", read_sample(sample))
 
-    def _record(
-        self, transport: str, client: bytes, size: int, reply: bytes, *, is_forwarded: bool = False
-    ) -> None:
+    def _views_and_zone(self, sample: Sample, name: bytes) -> tuple[ViewNames, bytes | None]:
+        """Return a client's views, and the zone or pkarr origin in which it finds a lower-cased name."""
+        view_source = self._context.view_source
+        table = NO_VIEWS if view_source is None else view_source.begin()
+        try:
+            views = table.for_query(sample.client, sample.subnet)
+            source = locate(self._context.seen_by(views), name, qtype=0)
+        finally:
+            if view_source is not None:
+                view_source.end()
+        if source is None:
+            return views, None
+        return views, source.origin.name if isinstance(source, PacketLocation) else source.apex
+
+    def _record(self, transport: str, sample: Sample, *, is_forwarded: bool = False) -> None:
+        client, subnet, size, reply = sample
         if reply[QDCOUNT_OFFSET:ANCOUNT_OFFSET] == _NO_QUESTION:
             return
         try:
             name, name_end = read_name(reply, HEADER_BYTES)
         except DnsWireError:
             return
-        zone = self._zone_of(name.lower())
+        views, zone = self._views_and_zone(sample, name.lower())
+        if views:
+            has_room = views[0] in self.views or len(self.views) < QUERY_LOG_VIEWS
+            self.views[views[0] if has_room else _OTHER_VIEWS] += self._sample_interval
         apex = OTHER_ZONES if zone is None else name_to_text(zone)
         if apex not in self.zones and len(self.zones) >= QUERY_LOG_ZONES:
             apex = OTHER_ZONES
@@ -128,6 +143,12 @@ class QueryLog:
             "bytes": size,
             "zone": apex,
         }
+        if views:
+            line["view"] = views[0]
+        if len(views) > 1:
+            line["enclosing_views"] = views[1:]
+        if subnet is not None:
+            line["subnet"] = f"{ip_address(subnet.address or 0)}/{subnet.prefix_bits}"
         if is_forwarded:
             line["forwarded"] = True
         if self._omitted:

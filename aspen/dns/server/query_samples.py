@@ -1,15 +1,17 @@
 """Samples UDP replies in a worker and sends them to the node process for the query log.
 
-Each sample is one datagram::
-
-    address length (u8) | client address | reply size (u16) | first SAMPLE_BYTES of the reply
+Each datagram is one `Sample` in MessagePack.
 """
 
 from __future__ import annotations
 
 import socket
-from typing import Final
+from typing import Final, NamedTuple
 
+import msgspec
+
+from aspen.dns.answer.client_subnet import echoed_subnet
+from aspen.dns.answer.views import Subnet
 from aspen.dns.server.datagrams import SLOT_BYTES, Datagrams
 from aspen.dns.wire.message import FLAG_QR, FLAGS_OFFSET, QUESTION_FIXED_BYTES
 from aspen.dns.wire.name import HEADER_BYTES
@@ -17,6 +19,17 @@ from aspen.limits import DNS_NAME_BYTES, QUERY_SAMPLES_PER_S
 
 SAMPLE_BYTES: Final = HEADER_BYTES + DNS_NAME_BYTES + QUESTION_FIXED_BYTES
 """Enough bytes for the header and question of any reply."""
+
+
+class Sample(NamedTuple):
+    client: bytes
+    subnet: Subnet | None
+    """The Client Subnet option, if that has selected the views."""
+    reply_bytes: int
+    reply_start: bytes
+
+
+_DECODER: Final = msgspec.msgpack.Decoder(Sample)
 
 
 class QuerySampler:
@@ -36,14 +49,12 @@ class QuerySampler:
             slot = count - 1 + self._until_next_sample
             self._until_next_sample += self._sample_interval
             start = slot * SLOT_BYTES
-            reply = datagrams.area[start : start + SAMPLE_BYTES]
             # A slot without the QR flag still holds its query, which wasn't answered.
-            if self._budget > 0 and reply[FLAGS_OFFSET] & FLAG_QR:
+            if self._budget > 0 and datagrams.area[start + FLAGS_OFFSET] & FLAG_QR:
                 self._budget -= 1
-                client = datagrams.client(slot)
-                size = datagrams.reply_sizes[slot]
+                reply = datagrams.area[start : start + datagrams.reply_sizes[slot]]
                 try:
-                    self._socket.send(bytes((len(client),)) + client + size.to_bytes(2, "big") + reply)
+                    self._socket.send(msgspec.msgpack.encode(take_sample(datagrams.client(slot), reply)))
                 except OSError:
                     pass  # The node process is busy. Losing a sample is acceptable.
 
@@ -52,9 +63,9 @@ class QuerySampler:
         self._budget = QUERY_SAMPLES_PER_S
 
 
-def read_sample(sample: bytes) -> tuple[bytes, int, bytes]:
-    """Decode a sample into the client's packed address, the reply's size, and the start of the reply."""
-    address_end = 1 + sample[0]
-    reply_start = address_end + 2
-    size = int.from_bytes(sample[address_end:reply_start], "big")
-    return sample[1:address_end], size, sample[reply_start:]
+def take_sample(client: bytes, reply: bytes) -> Sample:
+    return Sample(client, echoed_subnet(reply), len(reply), reply[:SAMPLE_BYTES])
+
+
+def read_sample(datagram: bytes) -> Sample:
+    return _DECODER.decode(datagram)

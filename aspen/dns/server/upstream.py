@@ -8,9 +8,10 @@ else (`Reply.upstream_name`), the query comes here, to the node process, where i
 may cross the boundary in both directions, so the reply is assembled in steps:
 
 1. The pipeline contributes the aliases, if any, that lead to an outside name.
-2. A resolver answers for that name.
+2. A resolver answers for that name: a server of its forwarding rule, or else a general resolver.
 3. If the resolver's chain leads back to a name that the cluster holds, the rest of its response is discarded,
    and the process starts again with that name. The cluster's answer for its own names is always final.
+   The same goes for a name that belongs to other servers, so none can answer for another rule's names.
 
 The node process also runs Raft, so the rate and the number of waiting queries are limited. Nothing that a
 resolver returns is stored.
@@ -20,27 +21,28 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from aspen import limits
 from aspen.base.networks import packed_address, unmapped
-from aspen.base.ratelimit import ConcurrencyLimiter, client_key
+from aspen.base.ratelimit import client_key
+from aspen.dns.answer.forward_rules import Rule
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.respond import DnsTransport, Reply, size_limit
 from aspen.dns.answer.settings import DnsSettings
-from aspen.dns.resolvers import Question, Resolvers
+from aspen.dns.resolvers import Question, ResolversFailed
 from aspen.dns.server.dht_answers import mark_as_from_dht
 from aspen.dns.server.dht_fallback import answer_with_lookups, uses_external_data
 from aspen.dns.server.forward import EDE_UPSTREAM_BUSY, may_ask_upstream, upstream_rate_limiter
 from aspen.dns.server.udp_answers import UdpAnswers
+from aspen.dns.server.upstream_routes import TooManyWaiting, UpstreamRoutes
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.dns.wire.message import (
     ANY,
     CNAME,
-    EDE_NO_REACHABLE_AUTHORITY,
+    EDE_OPTION,
     EDE_OTHER,
     FLAG_CD,
     FLAG_RD,
@@ -48,15 +50,27 @@ from aspen.dns.wire.message import (
     FLAGS_OFFSET,
     ID_BYTES,
     RCODE_OFFSET,
+    SOA,
     Rcode,
     add_option,
     build_query,
     extended_error,
+    option,
     parse_query,
+    read_options,
     with_recursion_available,
 )
-from aspen.dns.wire.splice import Response, alias_targets, join, only_aliases, parse_response, write_reply
-from aspen.errors import DnsWireError, NetworkError
+from aspen.dns.wire.splice import (
+    Response,
+    alias_targets,
+    claimed_domains,
+    join,
+    only_aliases,
+    parse_response,
+    relevant_part,
+    write_reply,
+)
+from aspen.errors import DnsWireError
 from aspen.telemetry.histogram import Histogram
 
 AnswerLocally = Callable[[bytes, DnsTransport, bytes], Awaitable[Reply]]
@@ -89,17 +103,20 @@ class _Failure(Exception):
         self.options = options
 
 
+class _Client(NamedTuple):
+    address: bytes
+    peer: Any
+    subnet_option: bytes
+    """Keeps a chain that returns to the cluster in the same views. Resolvers never get it."""
+
+
 class UpstreamAnswers:
     """Answers the queries that `may_ask_upstream` accepts and that can't be answered immediately."""
 
-    def __init__(self, resolvers: Resolvers, answer_locally: AnswerLocally) -> None:
-        self.resolvers = resolvers
+    def __init__(self, routes: UpstreamRoutes, answer_locally: AnswerLocally) -> None:
+        self._routes = routes
         self._answer_locally = answer_locally
         self._rate_limiter = upstream_rate_limiter()
-        self.waiting: ConcurrencyLimiter[object] = ConcurrencyLimiter(
-            total=limits.DNS_UPSTREAM_WAITING, per_client=limits.DNS_UPSTREAM_WAITING
-        )
-        """The queries that are waiting for a resolver."""
         self.results: Counter[UpstreamResult] = Counter()
         self.latency = Histogram()
         """The time that answered queries have waited, in seconds."""
@@ -119,49 +136,33 @@ class UpstreamAnswers:
             checking_disabled=bool(query_untrusted[RCODE_OFFSET] & FLAG_CD),
         )
         started_s = time.monotonic()
+        own_options = b""
         try:
-            with self._admitted(client_key(peer)):
-                response = await self._follow(_parse_own(local), question, client, peer, local.subnet_option)
+            own = _parse_own(local)
+            own_options = own.options
+            if not self._rate_limiter.admit(client_key(peer), started_s):
+                raise _Failure(UpstreamResult.LIMITED, EDE_UPSTREAM_BUSY)
+            asker = _Client(client, peer, local.subnet_option)
+            response = await self._follow(own, question, local.upstream_rule, asker)
         except _Failure as failure:
             self.results[failure.result] += 1
-            response = Response(Rcode.SERVFAIL, options=failure.options)
+            response = Response(Rcode.SERVFAIL, options=failure.options + own_options)
         else:
             self.results[UpstreamResult.ANSWERED] += 1
             self.latency.observe(time.monotonic() - started_s)
         message = write_reply(query_untrusted, query, response, size_limit(query.edns, transport))
         return UpstreamReply(message, is_forwarded=True)
 
-    @contextmanager
-    def _admitted(self, client: str) -> Iterator[None]:
-        """Occupy a slot, or raise `_Failure`. A client can't have more slots than are still free."""
-        free_slots = limits.DNS_UPSTREAM_WAITING - len(self.waiting)
-        if self.waiting.count(client) >= free_slots or not self._rate_limiter.admit(client, time.monotonic()):
-            raise _Failure(UpstreamResult.LIMITED, EDE_UPSTREAM_BUSY)
-        slot = object()
-        self.waiting.admit(slot, client)
-        try:
-            yield
-        finally:
-            self.waiting.release(slot)
-
     async def _follow(
-        self, response: Response, question: Question, client: bytes, peer: Any, subnet_option: bytes
+        self, response: Response, question: Question, rule: Rule | None, client: _Client
     ) -> Response:
-        """Complete `response`, whose aliases, if any, lead to the name in `question`. Raises `_Failure`.
-
-        `subnet_option` keeps a chain that returns to the cluster in the same views. Resolvers never get it.
-        """
+        """Complete `response`, whose aliases, if any, lead to the name in `question`. Raises `_Failure`."""
         asked: set[bytes] = set()
         while question.name not in asked and len(asked) < limits.DNS_UPSTREAM_CROSSINGS:
             asked.add(question.name)
-            try:
-                outside = await self.resolvers.query(question, client)
-            except NetworkError as error:
-                options = extended_error(EDE_NO_REACHABLE_AUTHORITY, f"all resolvers failed: {error}")
-                raise _Failure(UpstreamResult.FAILED, options) from None
-            outside_names, local = await self._find_held_target(
-                outside, question, client, peer, subnet_option
-            )
+            outside = await self._ask(question, rule, client)
+            outside_names, local = await self._find_crossing(outside, question, rule, client)
+            outside = await self._trusted_part(outside, question, client)
             if local is None:
                 return join(response, outside)
             response = join(response, only_aliases(outside, outside_names))
@@ -169,32 +170,52 @@ class UpstreamAnswers:
             if held.rcode == Rcode.REFUSED:  # As in the pipeline, a zone's ACL just ends the chain.
                 return response
             if held.rcode == Rcode.SERVFAIL:
-                raise _Failure(UpstreamResult.FAILED, held.options)
+                raise _Failure(UpstreamResult.FAILED, _extended_errors(held))
             response = join(response, held)
             if not local.upstream_name:
                 return response
             question = question._replace(name=local.upstream_name)
+            rule = local.upstream_rule
         raise _Failure(UpstreamResult.FAILED, _EDE_CHAIN_TOO_LONG)
 
-    async def _find_held_target(
-        self, outside: Response, question: Question, client: bytes, peer: Any, subnet_option: bytes
-    ) -> tuple[list[bytes], Reply | None]:
-        """Search a resolver's chain of aliases for the first name that the cluster holds.
+    async def _ask(self, question: Question, rule: Rule | None, client: _Client) -> Response:
+        try:
+            return await self._routes.query(rule, question, client.address, client_key(client.peer))
+        except TooManyWaiting:
+            raise _Failure(UpstreamResult.LIMITED, EDE_UPSTREAM_BUSY) from None
+        except ResolversFailed as error:
+            servers = "resolvers" if rule is None else "servers of the forwarding rule"
+            options = extended_error(error.info_code, f"all {servers} failed: {error}")
+            raise _Failure(UpstreamResult.FAILED, options) from None
 
-        Return the names before it, and the cluster's reply for it. The reply is None if it holds none.
+    async def _find_crossing(
+        self, outside: Response, question: Question, rule: Rule | None, client: _Client
+    ) -> tuple[list[bytes], Reply | None]:
+        """Search a resolver's chain of aliases for the first name that isn't that resolver's to answer.
+
+        Return the names before it, and the cluster's reply for it. The reply is None if there is none.
         """
-        outside_names = [question.name]
-        if question.rrtype in (CNAME, ANY):  # For these types, the alias itself is the answer.
-            return outside_names, None
-        for target in alias_targets(outside, question.name):
-            if len(outside_names) > limits.DNS_UPSTREAM_CNAME_CHAIN:
-                raise _Failure(UpstreamResult.FAILED, _EDE_CHAIN_TOO_LONG)
-            query = build_query(0, target, question.rrtype, FLAG_RD, dnssec_ok=question.dnssec_ok)
-            local = await self._look_up(add_option(query, subnet_option), client, peer, DnsTransport.TCP)
-            if local.upstream_name != target:
-                return outside_names, local
-            outside_names.append(target)
-        return outside_names, None
+        chain = _alias_chain(outside, question)
+        for position, target in enumerate(chain[1:], 1):
+            local = await self._ask_cluster(question._replace(name=target), client)
+            if local.upstream_name != target or local.upstream_rule != rule:
+                return chain[:position], local
+        return chain, None
+
+    async def _trusted_part(self, outside: Response, question: Question, client: _Client) -> Response:
+        """Drop the records that don't belong to the answer, or that speak for one of the cluster's zones."""
+        chain = _alias_chain(outside, question)
+        domains = set()
+        for domain in claimed_domains(outside, chain)[: limits.DNS_UPSTREAM_CNAME_CHAIN]:
+            local = await self._ask_cluster(Question(domain, SOA), client)
+            if local.upstream_name == domain:
+                domains.add(domain)
+        return relevant_part(outside, chain, question.rrtype, domains)
+
+    async def _ask_cluster(self, question: Question, client: _Client) -> Reply:
+        query = build_query(0, question.name, question.rrtype, FLAG_RD, dnssec_ok=question.dnssec_ok)
+        query = add_option(query, client.subnet_option)
+        return await self._look_up(query, client.address, client.peer, DnsTransport.TCP)
 
     async def _look_up(self, query: bytes, client: bytes, peer: Any, transport: DnsTransport) -> Reply:
         """Run the pipeline, and wait for any DHT lookups that it needs."""
@@ -207,6 +228,20 @@ class UpstreamAnswers:
             return reply._replace(message=mark_as_from_dht(reply.message, limit))
 
         return await answer_with_lookups(attempt, peer)
+
+
+def _alias_chain(response: Response, question: Question) -> list[bytes]:
+    """Return the queried name and the targets of its aliases. Raises `_Failure` if there are too many."""
+    if question.rrtype in (CNAME, ANY):  # For these types, the alias itself is the answer.
+        return [question.name]
+    targets = list(alias_targets(response, question.name))
+    if len(targets) > limits.DNS_UPSTREAM_CNAME_CHAIN:
+        raise _Failure(UpstreamResult.FAILED, _EDE_CHAIN_TOO_LONG)
+    return [question.name, *targets]
+
+
+def _extended_errors(response: Response) -> bytes:
+    return b"".join(option(code, data) for code, data in read_options(response.options) if code == EDE_OPTION)
 
 
 def _parse_own(reply: Reply) -> Response:

@@ -370,10 +370,11 @@ def build_query(
     *,
     dnssec_ok: bool = False,
     checking_disabled: bool = False,
+    use_edns: bool = True,
 ) -> bytes:
-    """Build an EDNS query for a name in wire format. `flags` is the byte at `FLAGS_OFFSET`."""
-    opt = opt_record(Edns(udp_bytes=DNS_UDP_EDNS_BYTES, version=0, dnssec_ok=dnssec_ok))
-    counts = (1, 0, 0, 1)  # One question and the OPT record.
+    """Build a query for a name in wire format. `flags` is the byte at `FLAGS_OFFSET`."""
+    opt = opt_record(Edns(udp_bytes=DNS_UDP_EDNS_BYTES, version=0, dnssec_ok=dnssec_ok)) if use_edns else b""
+    counts = (1, 0, 0, 1 if use_edns else 0)  # One question and the OPT record.
     header = _HEADER.pack(message_id, flags, FLAG_CD if checking_disabled else 0, *counts)
     return header + name + _QUESTION.pack(qtype, CLASS_IN) + opt
 

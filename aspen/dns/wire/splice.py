@@ -5,7 +5,8 @@ resolver answers. Compression pointers are valid only within their own message, 
 into RRsets, and the reply is written anew. Decompression changes nothing that a signature covers.
 
 The additional section of a response is dropped. Clients that ask for recursion don't need it, and a resolver
-could use it to supply addresses for names that the cluster holds.
+could use it to supply addresses for names that the cluster holds. For the same reason, `relevant_part` drops
+the records of the other sections that don't belong to the answer (RFC 5452 §6).
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from aspen.dns.wire.message import (
+    ANY,
     CLASS_IN,
     CNAME,
     DNAME,
@@ -39,7 +41,7 @@ from aspen.dns.wire.message import (
     section_counts,
     uncompressed_rdata,
 )
-from aspen.dns.wire.name import HEADER_BYTES, relative_to
+from aspen.dns.wire.name import HEADER_BYTES, read_name, relative_to
 from aspen.dns.wire.writer import Records, ReplyWriter
 from aspen.errors import DnsWireError
 from aspen.limits import DNS_UPSTREAM_RECORDS
@@ -47,6 +49,7 @@ from aspen.limits import DNS_UPSTREAM_RECORDS
 _RRSIG: Final = 46
 _DENIAL_TYPES: Final = frozenset({47, 50})  # NSEC and NSEC3.
 _TYPE_BYTES: Final = 2
+_SIGNER_OFFSET: Final = 18  # The position of the signer's name in an RRSIG.
 _EXTENDED_RCODE_SHIFT: Final = 24  # The upper bits of the response code are the top byte of the OPT's TTL.
 
 
@@ -119,6 +122,62 @@ def alias_targets(response: Response, name: bytes) -> Iterator[bytes]:
     while name in targets:
         name = targets.pop(name)  # Removing the link ends a loop.
         yield name
+
+
+def claimed_domains(response: Response, chain: Sequence[bytes]) -> list[bytes]:
+    """Return the ancestors of a chain's names for which a response has a DNAME, an SOA or a signed proof."""
+    rrsets = (*response.answer, *response.authority)
+    domains = [records.owner.lower() for records in rrsets if records.rrtype in (DNAME, SOA)]
+    domains += _proof_signers(response).values()
+    return [domain for domain in dict.fromkeys(domains) if any(_is_within(name, domain) for name in chain)]
+
+
+def relevant_part(
+    response: Response, chain: Sequence[bytes], rrtype: int, domains: Collection[bytes]
+) -> Response:
+    """Reduce a response to the records that answer its question, with their signatures and proofs.
+
+    `chain` has the queried name and its alias targets. `domains` are the `claimed_domains` to believe.
+    """
+    *aliases, last = chain
+    signers = _proof_signers(response)
+
+    def is_answer(records: Records) -> bool:
+        owner = records.owner.lower()
+        signed_type = _signed_type(records)
+        if owner == last and rrtype in (ANY, records.rrtype, signed_type):
+            return True
+        if signed_type == DNAME:
+            return owner in domains and any(relative_to(name, owner) for name in chain)
+        return signed_type == CNAME and owner in aliases
+
+    def is_authority(records: Records) -> bool:
+        owner = records.owner.lower()
+        if _signed_type(records) == SOA:
+            return owner in domains and _is_within(last, owner)
+        # The owner of a proof is just a neighbor, and may be one of our names. Its zone is what counts.
+        return _signed_type(records) in _DENIAL_TYPES and signers.get(owner) in domains
+
+    answer = list(filter(is_answer, response.answer))
+    return response._replace(answer=answer, authority=list(filter(is_authority, response.authority)))
+
+
+def _proof_signers(response: Response) -> dict[bytes, bytes]:
+    """Return the zone that has signed each NSEC or NSEC3 record, by owner. Both are in lower case."""
+    signers = {}
+    for records in response.authority:
+        if records.rrtype == _RRSIG and _signed_type(records) in _DENIAL_TYPES:
+            try:
+                signer, _ = read_name(records.rdatas[0], _SIGNER_OFFSET)
+            except DnsWireError:
+                continue  # A malformed signature proves nothing.
+            if _is_within(records.owner.lower(), signer.lower()):
+                signers[records.owner.lower()] = signer.lower()
+    return signers
+
+
+def _is_within(name: bytes, domain: bytes) -> bool:
+    return relative_to(name, domain) is not None
 
 
 def only_aliases(response: Response, names: Collection[bytes]) -> Response:

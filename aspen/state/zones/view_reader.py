@@ -9,17 +9,20 @@ from __future__ import annotations
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
+from aspen.dns.answer.forward_rules import NO_RULES, RuleTable
 from aspen.dns.answer.views import NO_VIEWS, ViewNames, ViewTable
 from aspen.errors import invariant
 from aspen.state.store.environment import Txn, pairs_under
 from aspen.state.zones.catalog_apex import CATALOG_APEX
 from aspen.state.zones.catalog_copy import CatalogCopy
+from aspen.state.zones.forward_rules import FORWARD_RULES, compile_rule
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_index import VariantIndexes
 from aspen.state.zones.variant_reader import VariantZone, first_variant
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 
 _PREFIX: Final = VIEW_DEFINITIONS.prefix.encode()
+_RULE_PREFIX: Final = FORWARD_RULES.prefix.encode()
 _CATALOG_SETTING: Final = CATALOG_APEX.name.encode()
 
 
@@ -41,6 +44,8 @@ class ViewReader:
         self._table = NO_VIEWS
         self._settings: list[tuple[bytes, bytes]] = []
         """The settings from which `_table` was built."""
+        self._rules = NO_RULES
+        self._rule_settings: list[tuple[bytes, bytes]] = []
         self._environment: object = None
         self._txn_id = 0
         """Together with `_environment`, this identifies the snapshot in which `_settings` were last read."""
@@ -61,6 +66,9 @@ class ViewReader:
         self._txn = None
         while self._readers:
             self._readers.pop().clear()
+
+    def forward_rules(self) -> RuleTable:
+        return self._rules
 
     def zones_in(self, views: ViewNames) -> ClientZones:
         return ClientZones(self, views)
@@ -95,10 +103,14 @@ class ViewReader:
         if txn_id == self._txn_id and store.environment is self._environment:
             return
         settings = list(pairs_under(txn, store.tables["settings"], _PREFIX))
-        if settings != self._settings:
+        rule_settings = list(pairs_under(txn, store.tables["settings"], _RULE_PREFIX))
+        if settings != self._settings or rule_settings != self._rule_settings:
             stored = [(name.decode(), value) for name, value in settings]
             self._table = ViewTable(VIEW_DEFINITIONS.decode_all(stored))
             self._settings = settings
+            rules = [FORWARD_RULES.codec.decode(value) for _, value in rule_settings]
+            self._rules = RuleTable([compile_rule(rule) for rule in rules])
+            self._rule_settings = rule_settings
         self.catalog = txn.get(_CATALOG_SETTING, b"", store.tables["settings"])
         self._environment = store.environment
         self._txn_id = txn_id

@@ -24,6 +24,7 @@ import { naturalKey, SortOrder } from "../sorting.js";
 import { replaceAddress } from "./bulk.js";
 import { asciiName, isReverseZone, zonePage, zoneRoute } from "./hosts.js";
 import { NetworkFilter } from "./networks.js";
+import * as forwarding from "./forwarding.js";
 import * as newZone from "./new.js";
 import { sortKey, toUnicode } from "./records/names.js";
 import * as registrar from "./registrar.js";
@@ -44,6 +45,7 @@ export function mount(root, context) {
   if (!name) return mountList(root, context);
   if (name === "new") return newZone.mount(root, { ...context, zones: () => allZones(context.signal) });
   if (name === "views") return views.mount(root, context);
+  if (name === "forwarding") return forwarding.mount(root, context);
   if (part === "registrar") return registrar.mount(root, decodeURIComponent(name), context);
   return zone.mount(root, context);
 }
@@ -125,10 +127,11 @@ async function mountList(root, { signal, query, go }) {
   const mayCreate = mayWrite("zone", "*");
   const create = mayCreate && h("a", { class: "button primary", href: "#/zones/new" }, "New zone");
   const viewsLink = mayRead("zone", "*") && h("a", { class: "button", href: VIEWS_PAGE }, "Views");
+  const rulesLink = mayRead("zone", "*") && h("a", { class: "button", href: forwarding.PAGE }, "Forwarding");
   const restriction = !mayCreate && "Creating a zone requires write permission for all zones.";
   const mayEditAnyZone = identity.admin || identity.write.some((resource) => resource.startsWith("zone"));
   const replace = mayEditAnyZone && button("Replace address…", () => replaceAddress(() => go(location.hash)));
-  const top = [heading("Zones", restriction, replace, viewsLink, create)];
+  const top = [heading("Zones", restriction, replace, viewsLink, rulesLink, create)];
   show(root, top, loadingState());
   const zones = await allZones(signal).catch((error) => error);
   if (zones instanceof Error)

@@ -19,6 +19,7 @@ from aspen.state.level import LEVELS, NEGATED_NETWORKS_LEVEL
 from aspen.state.ports import Consistency, Proposer, propose_setting
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import ZoneLayers
+from aspen.state.zones.forward_rules import FORWARD_RULES
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tsig_keys import TsigKeys, stored_key_name
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
@@ -154,6 +155,11 @@ class ViewAdmin:
             if apexes := self.private_zones(name):
                 zone = name_to_text(apexes[0])
                 raise ViewError.InUse(f"the view {name} is in use: first delete {zone} or change its views")
+            for rule in FORWARD_RULES.all(self._settings).values():
+                if rule.view == name:
+                    raise ViewError.InUse(
+                        f"the view {name} is in use: first delete its forwarding rule for {rule.suffix}"
+                    )
             await propose_setting(self._proposer, VIEW_DEFINITIONS.delete(name))
             log.info("view_deleted", view=name)
 

@@ -54,10 +54,10 @@ def _read(text: str) -> list[Any]:
 
 
 class ScriptedResolver(asyncio.DatagramProtocol):
-    """Resolves `PUBLIC_RECORDS` over UDP and TCP, and records the queries. Tests change its attributes."""
+    """Resolves some records over UDP and TCP, and records the queries. Tests change its attributes."""
 
-    def __init__(self) -> None:
-        self.records = {(rrset.name, rrset.rdtype): rrset for rrset in _read(PUBLIC_RECORDS)}
+    def __init__(self, records: str = PUBLIC_RECORDS) -> None:
+        self.records = {(rrset.name, rrset.rdtype): rrset for rrset in _read(records)}
         self.queries: list[dns.message.Message] = []
         """The queries received, apart from probes for the root's name servers."""
         self.ports: list[int] = []

@@ -1,0 +1,43 @@
+"""Declares the operations on forwarding rules. `zones/forwarding/routes.py` serves them."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from aspen import limits
+from aspen.operations import CONSISTENCY, Body, Operation, Parameter, Permission
+
+_TYPES: Final = "aspen.zones.forwarding.routes:"
+
+_forwards: Final = partial(Operation, tag="zones", right=Permission.ALL_ZONES)
+
+FORWARDS: Final = _forwards(
+    "GET /v1/forwards",
+    "List the forwarding rules",
+    "The rules, sorted by domain and view.",
+    answer=_TYPES + "ForwardList",
+    parameters=(CONSISTENCY,),
+    response_bytes=limits.RESPONSE_CHUNK_BYTES,
+)
+SET_FORWARD: Final = _forwards(
+    "POST /v1/forwards",
+    "Create or replace a forwarding rule",
+    "The rule was stored.",
+    description="A domain can have one rule for each view, and one for all clients.",
+    answer=_TYPES + "ForwardDetails",
+    errors={409: "Other clients keep changing the rules."},
+    body=Body(_TYPES + "ForwardInput"),
+    repeatable=True,
+)
+DELETE_FORWARD: Final = _forwards(
+    "DELETE /v1/forwards",
+    "Delete a forwarding rule",
+    "The rule that was deleted.",
+    answer=_TYPES + "ForwardRule",
+    errors={404: "There is no such rule.", 409: "The domain has several rules, and `view` is missing."},
+    parameters=(
+        Parameter("suffix", "The rule's domain.", required=True),
+        Parameter("view", "The rule's view, or empty for all clients. Optional if the domain has one rule."),
+    ),
+)

@@ -1,0 +1,44 @@
+"""The cluster settings that hold the forwarding rules (see `aspen.dns.answer.forward_rules`)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from aspen.base.addresses import split_host_port
+from aspen.dns.answer.forward_rules import Rule
+from aspen.dns.wire.name import name_from_text
+from aspen.state.setting_kinds import Description, Properties, SettingKind, json_codec
+
+DNS_PORT: Final = 53
+
+
+class ForwardRule(msgspec.Struct, frozen=True):
+    """Sends the queries for a domain to certain servers."""
+
+    suffix: str
+    """The domain, as an absolute name in lower case."""
+    view: str
+    """The view whose clients have the rule, or empty if all clients do."""
+    servers: tuple[str, ...]
+    """IP addresses with optional ports, in the order in which they are asked."""
+
+
+def rule_key(rule: ForwardRule) -> str:
+    """Return the name of a rule in the settings and in messages. A view is appended as for a variant."""
+    return f"{rule.suffix}.{rule.view}" if rule.view else rule.suffix
+
+
+def compile_rule(rule: ForwardRule) -> Rule:
+    servers = (split_host_port(text, DNS_PORT) for text in rule.servers)
+    return Rule(name_from_text(rule.suffix), rule.view, tuple(filter(None, servers)))
+
+
+def _describe_rule(rule: ForwardRule) -> Properties:
+    return {"servers": ", ".join(rule.servers)}  # One line, so that a change of the order shows.
+
+
+FORWARD_RULES: Final = SettingKind(
+    "forward/", json_codec(ForwardRule), audit=Description("forward_rule", _describe_rule)
+)

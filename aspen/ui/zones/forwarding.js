@@ -1,0 +1,115 @@
+// The Forwarding page, which lists, creates, changes and deletes forwarding rules.
+
+import { json, send } from "../api.js";
+import { button, notify } from "../changes.js";
+import { dialog } from "../dialog.js";
+import { breadcrumbs, emptyState, h, heading, loadingState, show, table } from "../dom.js";
+import { field, fieldError, input, select } from "../form.js";
+import { stripDot, toSentence } from "../format.js";
+import { mayWrite } from "../rights.js";
+import { splitList } from "./hosts.js";
+
+/** @typedef {{suffix: string, view: string, servers: string[], warnings: string[]}} Rule */
+
+export const PAGE = "#/zones/forwarding";
+
+const ROUTE = "/v1/forwards";
+const ALL_CLIENTS = "all clients";
+const PURPOSE = "A rule sends the queries for a domain to its own servers. The longest suffix wins.";
+const COLUMNS = [
+  ["Domain", "strong"],
+  ["View", ""],
+  ["Servers", "wrap"],
+  ["Actions", "act"],
+];
+
+/** @param {string} suffix */
+const domainOf = (suffix) => stripDot(suffix) || ".";
+/** @param {Rule} rule */
+const nameOf = ({ suffix, view }) => `${domainOf(suffix)} (${view || ALL_CLIENTS})`;
+/** @param {Omit<Rule, "warnings">} rule */
+const store = ({ suffix, view, servers }) => send("POST", ROUTE, { suffix, view, servers }, { repeatable: true });
+
+/**
+ * @param {HTMLElement} root
+ * @param {{signal: AbortSignal}} context
+ */
+export async function mount(root, { signal }) {
+  const mayChange = mayWrite("zone", "*");
+  const list = h("div", null, loadingState());
+  const create = mayChange && button("New rule…", () => edit(), { class: "primary" });
+  show(root, breadcrumbs(["Zones", "#/zones"]), heading("Forwarding", PURPOSE, create), list);
+
+  /** @returns {Promise<Rule[]>} */
+  const fetchRules = async () => (await json(ROUTE, { signal })).rules;
+
+  async function load() {
+    const rows = (await fetchRules()).map(cells);
+    const advice = "Create one to reach a domain on other servers, such as Active Directory.";
+    show(list, rows.length ? table("Forwarding rules", COLUMNS, rows) : emptyState("No rules yet", advice));
+  }
+
+  /** @param {Rule} rule */
+  function cells(rule) {
+    /** @type {(verb: string, work: (rule: Rule) => unknown) => HTMLElement} */
+    const action = (verb, work) =>
+      button(`${verb}…`, () => work(rule), { class: "small", "aria-label": `${verb} ${nameOf(rule)}` });
+    const warnings = rule.warnings.map((text) => h("p", { class: "note problem" }, toSentence(text)));
+    const servers = h("div", null, h("p", { class: "mono" }, rule.servers.join(", ")), warnings);
+    const actions = mayChange && [action("Edit", edit), " ", action("Delete", remove)];
+    return [domainOf(rule.suffix), rule.view || ALL_CLIENTS, servers, actions];
+  }
+
+  /**
+   * @param {string} text
+   * @param {object} [options]
+   */
+  async function finish(text, options) {
+    await load();
+    create.focus();
+    notify(text, options);
+  }
+
+  /** @param {Rule} [rule] The rule to change. Without it, one is created. */
+  async function edit(rule) {
+    /** @type {{name: string}[]} */
+    const views = rule ? [] : (await json("/v1/views", { signal })).views;
+    const domain = input({ placeholder: "ad.corp.example" });
+    const clients = select([ALL_CLIENTS, ...views.map((view) => view.name)]);
+    const servers = h("textarea", { class: "mono", rows: 3, spellcheck: "false" }, rule?.servers.join("\n"));
+    const newRule = async () => {
+      const suffix = domain.value.trim().toLowerCase();
+      const view = clients.value === ALL_CLIENTS ? "" : clients.value;
+      if (!suffix) throw fieldError(domain, "Enter a domain");
+      if ((await fetchRules()).some((old) => old.view === view && domainOf(old.suffix) === domainOf(suffix)))
+        throw fieldError(domain, "This domain already has a rule for these clients");
+      return { suffix, view };
+    };
+    const run = async () => store({ ...(rule ?? (await newRule())), servers: splitList(servers.value) });
+    const content = [
+      !rule && field("Domain", domain, "The rule also covers all names under it."),
+      !rule && field("View", clients, "Clients must also be in the nodes’ forward_for setting."),
+      field("Servers", servers, "IP addresses with optional ports, in order of preference."),
+    ];
+    const title = rule ? `Edit the rule for ${nameOf(rule)}` : "New forwarding rule";
+    const saved = await dialog(title, content, { action: rule ? "Save" : "Create", run, signal });
+    if (!saved) return;
+    const sentences = [`Saved the rule for ${nameOf(saved)}.`, ...saved.warnings.map(toSentence)];
+    await finish(sentences.join(" "), { kind: saved.warnings.length ? "warn" : "well" });
+  }
+
+  /** @param {Rule} rule */
+  async function remove(rule) {
+    const title = `Delete the rule for ${nameOf(rule)}?`;
+    const run = () => send("DELETE", `${ROUTE}?${new URLSearchParams({ suffix: rule.suffix, view: rule.view })}`);
+    const effect = h("p", null, "Its names then go to the next closest zone or rule, or to the resolvers.");
+    if (!(await dialog(title, effect, { action: "Delete rule", danger: true, run, signal }))) return;
+    const undo = async () => {
+      await store(rule);
+      await finish(`Restored the rule for ${nameOf(rule)}.`);
+    };
+    await finish(`Deleted the rule for ${nameOf(rule)}.`, { undo });
+  }
+
+  await load();
+}

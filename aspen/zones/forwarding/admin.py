@@ -1,0 +1,176 @@
+"""Validates, stores and deletes forwarding rules (see `aspen.dns.answer.forward_rules`)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from ipaddress import ip_address
+
+import msgspec
+import structlog
+
+from aspen import limits
+from aspen.base.addresses import split_host_port
+from aspen.base.networks import networks
+from aspen.config import DnsServerConfig
+from aspen.config.values import short_repr
+from aspen.dns.answer.forward_rules import hides_zone_of_same_name
+from aspen.dns.wire.name import ROOT, name_from_text, name_to_text
+from aspen.dns.zones.record_input import zone_name_from_text
+from aspen.dns.zones.variant_name import check_view_name
+from aspen.dns.zones.views import parse_address
+from aspen.errors import ForwardError, InputError, ZoneError, with_advice
+from aspen.identity import Address, format_address
+from aspen.state.level import FORWARD_RULES_LEVEL
+from aspen.state.ports import Consistency, Proposer, propose_setting
+from aspen.state.settings import LmdbSettings
+from aspen.state.zones.forward_rules import DNS_PORT, FORWARD_RULES, ForwardRule, compile_rule, rule_key
+from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
+
+log = structlog.get_logger("aspen.zones.forwarding")
+
+
+class ForwardDetails(ForwardRule, frozen=True):
+    """A rule, and what is wrong with it."""
+
+    warnings: tuple[str, ...]
+    """Why the rule has no effect, or which zone it hides."""
+
+
+class ForwardAdmin:
+    """Its methods raise `InputError`, `ForwardError` and the errors of `Proposer.propose`."""
+
+    def __init__(
+        self,
+        proposer: Proposer,
+        zones: LmdbZones,
+        config: DnsServerConfig,
+        is_member: Callable[[Address], bool],
+    ) -> None:
+        """`is_member` tells whether a member of the cluster answers DNS queries at an address."""
+        self.proposer = proposer
+        self._zones = zones
+        self._settings = LmdbSettings(zones.store)
+        self._config = config
+        self._is_member = is_member
+        self._lock = asyncio.Lock()
+        """Queues the requests to this node, so that they don't make each other start over."""
+
+    def all(self) -> list[ForwardDetails]:
+        return [self._details(rule) for rule in FORWARD_RULES.all(self._settings).values()]
+
+    async def put(self, suffix: str, servers: Sequence[str], view: str) -> ForwardDetails:
+        """Create or replace the rule for a suffix and a view, which is empty for all clients."""
+        if not 1 <= len(servers) <= limits.DNS_UPSTREAM_RESOLVERS:
+            raise InputError(f"a forwarding rule needs 1 to {limits.DNS_UPSTREAM_RESOLVERS} servers")
+        addresses = tuple(dict.fromkeys(map(self._parse_server, servers)))
+        rule = ForwardRule(_parse_suffix(suffix), view and check_view_name(view), addresses)
+        if len(FORWARD_RULES.name(rule_key(rule))) > limits.SETTING_NAME_BYTES:
+            raise InputError("the domain has too many characters that must be escaped")
+        async with self._lock:
+            for _ in range(limits.FORWARD_CHANGE_ATTEMPTS):
+                if await self._try_to_store(rule):
+                    log.info("forward_rule_configured", suffix=rule.suffix, view=rule.view)
+                    return self._details(rule)
+        raise ForwardError.Conflict("other clients keep changing the forwarding rules: try again")
+
+    async def _try_to_store(self, rule: ForwardRule) -> bool:
+        """Return False if another node has changed the rules since they were counted."""
+        await self.proposer.barrier(Consistency.CONSISTENT)
+        await self.proposer.require_level(FORWARD_RULES_LEVEL, "has forwarding rules")
+        if rule.view and not VIEW_DEFINITIONS.exists(self._settings, rule.view):
+            raise InputError(
+                with_advice(f"there is no view {rule.view}: create it first", " with `aspen view set`")
+            )
+        key = rule_key(rule)
+        stored = self._settings.under(FORWARD_RULES.prefix)
+        if FORWARD_RULES.name(key) not in stored and len(stored) >= limits.FORWARD_RULE_COUNT:
+            raise InputError(f"a cluster can have at most {limits.FORWARD_RULE_COUNT} forwarding rules")
+        return await propose_setting(self.proposer, FORWARD_RULES.swap(stored, {key: rule}))
+
+    async def delete(self, suffix: str, view: str | None) -> ForwardRule:
+        """Delete a rule and return it. `view` may be None if the suffix has only one."""
+        suffix = _parse_suffix(suffix)
+        view = view and check_view_name(view)
+        await self.proposer.barrier(Consistency.CONSISTENT)
+        rules = FORWARD_RULES.all(self._settings).values()
+        matches = [rule for rule in rules if rule.suffix == suffix and view in (None, rule.view)]
+        if not matches:
+            clients = "" if view is None else f" for {_clients(view)}"
+            raise ForwardError.NotFound(f"{suffix} has no forwarding rule{clients}")
+        if len(matches) > 1:
+            advice = "name the view, or '' for all clients"
+            reason = (
+                f"{suffix} has rules for {' and '.join(_clients(rule.view) for rule in matches)}: {advice}"
+            )
+            raise ForwardError.Conflict(reason)
+        (rule,) = matches
+        await propose_setting(self.proposer, FORWARD_RULES.delete(rule_key(rule)))
+        log.info("forward_rule_deleted", suffix=rule.suffix, view=rule.view)
+        return rule
+
+    def _parse_server(self, text_untrusted: str) -> str:
+        parts = split_host_port(text_untrusted, DNS_PORT)
+        if parts is None:
+            raise InputError(f"{short_repr(text_untrusted)} is not an IP address with an optional port")
+        host_untrusted, port = parts
+        host = parse_address(host_untrusted)
+        text = host if port == DNS_PORT else format_address((host, port))
+        if ip_address(host).is_unspecified or ip_address(host).is_multicast:
+            raise InputError(f"{text} is not the address of a single host")
+        if self._is_member((host, port)):
+            raise InputError(f"{text} is a DNS address of this cluster, so forwarded queries would loop")
+        return text
+
+    def _details(self, rule: ForwardRule) -> ForwardDetails:
+        warnings = (*self._client_warnings(rule), *self._zone_warnings(rule))
+        return ForwardDetails(**msgspec.structs.asdict(rule), warnings=warnings)
+
+    def _client_warnings(self, rule: ForwardRule) -> Iterator[str]:
+        served = networks(tuple(self._config.forward_for))
+        if not served:
+            yield "the rule has no effect on this node, because dns_server.forward_for lists no clients"
+        if not rule.view:
+            return
+        view = VIEW_DEFINITIONS.get(self._settings, rule.view)
+        if view is None or not view.networks:
+            yield f"the rule has no effect, because the view {rule.view} has no networks"
+            return
+        # A trusted resolver can select any view with its Client Subnet option.
+        clients = networks(view.networks).union(networks(tuple(self._config.subnet_from)))
+        if served and not served.overlaps(clients):
+            yield (
+                f"the rule has no effect on this node, because no client of the view {rule.view} is in "
+                "dns_server.forward_for"
+            )
+
+    def _zone_warnings(self, rule: ForwardRule) -> Iterator[str]:
+        compiled = compile_rule(rule)
+        origins = {name_from_text(origin).lower() for origin in self._config.all_origins} - {ROOT}
+        zone = self._zones.find(compiled.suffix, (rule.view,) if rule.view else ())
+        if compiled.suffix in origins:
+            yield f"the rule has no effect, because the cluster serves {rule.suffix} as a pkarr origin"
+        elif zone is not None and zone.apex == compiled.suffix:
+            if hides_zone_of_same_name(compiled, zone.settings):
+                yield f"the rule hides the zone {rule.suffix} from {_clients(rule.view)}"
+            else:
+                yield f"the rule has no effect, except below delegations, because {rule.suffix} is a zone"
+
+
+def _parse_suffix(text_untrusted: str) -> str:
+    if not text_untrusted.strip():
+        raise InputError("the domain is missing")
+    if text_untrusted.startswith("*"):
+        raise InputError("a rule covers all names under its domain, so leave out the wildcard")
+    try:
+        name = zone_name_from_text(text_untrusted)
+    except ZoneError as error:
+        raise InputError(error.message) from None
+    if name.view:
+        raise InputError(with_advice("give the view separately from the domain", f", as --view {name.view}"))
+    return name_to_text(name.apex)
+
+
+def _clients(view: str) -> str:
+    return f"the view {view}" if view else "all clients"
