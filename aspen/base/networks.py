@@ -89,6 +89,10 @@ class Networks:
     def admits_everybody(self) -> bool:
         return self._edges == [0, _END]
 
+    def ranges(self) -> list[tuple[int, int]]:
+        """Return the half-open ranges of the number line that the list admits."""
+        return [(self._edges[index], self._edges[index + 1]) for index in range(0, len(self._edges), 2)]
+
     def address_count(self) -> int:
         return sum(self._edges[1::2]) - sum(self._edges[::2])
 

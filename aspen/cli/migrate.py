@@ -22,7 +22,7 @@ from aspen.limits import MIGRATE_ZONE_LIST_BYTES, TSIG_FILE_BYTES
 
 if TYPE_CHECKING:
     from aspen.client import NodeClient
-    from aspen.migrate import MigrationReport, ServerDescription, ViewReport, ZoneReport
+    from aspen.migrate import ForwardReport, MigrationReport, ServerDescription, ViewReport, ZoneReport
     from aspen.migrate.core.description import Progress
 
 app = Group("Move a whole BIND, PowerDNS, Knot or NSD server into the cluster.")
@@ -211,12 +211,15 @@ def _print_report(report: MigrationReport) -> None:
     if report.dry_run:
         _print_list("Settings:", [line for zone in report.zones for line in _setting_lines(zone)])
     _print_list("Views:", [_view_line(view) for view in report.views])
+    rules = [f"{_rule_name(rule)} ({rule.result}): {', '.join(rule.servers)}" for rule in report.forwards]
+    _print_list("Forwarding rules:", rules)
     key_counts = Counter(key.result for key in report.keys)
     print(f"TSIG keys: {', '.join(f'{count} {result}' for result, count in key_counts.items()) or 'none'}.")
     problems = [
         *report.problems,
         *(f"key {key.name}: {problem}" for key in report.keys for problem in key.problems),
         *(f"view {view.name}: {problem}" for view in report.views for problem in view.problems),
+        *(f"{_rule_name(rule)}: {problem}" for rule in report.forwards for problem in rule.problems),
         *(f"{zone.name}: {problem}" for zone in report.zones for problem in zone.problems),
     ]
     _print_list("Not carried over, or to be checked:", problems)
@@ -225,6 +228,10 @@ def _print_report(report: MigrationReport) -> None:
         print("Dry run: nothing was changed.")
     else:
         print(*_comparison_lines(report), sep="\n")
+
+
+def _rule_name(rule: ForwardReport) -> str:
+    return f"{rule.suffix} in view {rule.view}" if rule.view else rule.suffix
 
 
 def _view_line(view: ViewReport) -> str:

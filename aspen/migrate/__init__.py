@@ -12,12 +12,20 @@ from aspen.migrate.apply import migrate
 from aspen.migrate.axfr import read_axfr
 from aspen.migrate.bind import read_bind
 from aspen.migrate.comparison import Comparison, compare_zone
-from aspen.migrate.core.description import KeyDescription, ServerDescription, ViewDescription, ZoneDescription
+from aspen.migrate.core.description import (
+    ForwardDescription,
+    KeyDescription,
+    ServerDescription,
+    ViewDescription,
+    ZoneDescription,
+)
 from aspen.migrate.powerdns import read_powerdns
-from aspen.migrate.report import KeyReport, MigrationReport, ViewReport, ZoneReport
+from aspen.migrate.report import ForwardReport, KeyReport, MigrationReport, ViewReport, ZoneReport
 
 __all__ = [
     "Comparison",
+    "ForwardDescription",
+    "ForwardReport",
     "KeyDescription",
     "KeyReport",
     "MigrationReport",

@@ -11,13 +11,15 @@ from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.dns.answer.transfer import may_be_newer
 from aspen.dns.wire.name import label_offsets, name_from_text
-from aspen.errors import AspenError, ClientOutcomeUnknown, ClientUnavailable, InputError
+from aspen.errors import AspenError, ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.limits import MIGRATE_SHOWN_DIFFERENCES
 from aspen.migrate.comparison import compare_with
 from aspen.migrate.core.access import loopback_problems
 from aspen.migrate.core.content import external_aliases
 from aspen.migrate.core.delegations import check_delegations, children_by_parent
 from aspen.migrate.core.description import Progress, ServerDescription, ZoneDescription, ignore_progress
+from aspen.migrate.core.older_cluster import for_level_7, needs_level_8
+from aspen.migrate.forwards import move_forwards
 from aspen.migrate.remote import RemoteServer
 from aspen.migrate.report import MigrationReport, ZoneReport
 from aspen.migrate.tsig import KeyMover
@@ -39,7 +41,9 @@ async def migrate(
     or a key is recorded in the report. Raises `ClientError` if the cluster becomes unavailable, or
     `InputError` if the server has no zones.
     """
-    if not server.zones:
+    if needs_level_8(server) and not await _has_level_8(client):
+        server = for_level_7(server)
+    if not server.zones and not server.forwards:
         raise InputError("; ".join(("the old server has no zones that can be moved", *server.problems)))
     existing = {zone["name"]: zone for zone in await NodeZones(client).list_all()}
     keys = KeyMover(client, server, dry_run=dry_run)
@@ -64,9 +68,9 @@ async def migrate(
         progress(f"{'checking' if dry_run else 'moving'} {zone.name}", position, len(ordered))
         restricted = keys.restrict(zone)
         check_delegations(restricted, children[zone.apex])
-        for variant in zone.variants:
-            if variant.view in failed_views:  # Its clients would get the records of another view.
-                restricted.error = f"the view {variant.view} was not moved"
+        for view in (*zone.settings.views, *(variant.view for variant in zone.variants)):
+            if view in failed_views:  # Its clients would get the records of another view.
+                restricted.error = f"the view {view} was not moved"
         mover = ZoneMover(migration, restricted, existing.get(zone.name))
         report = await mover.run()
         if not report.error:
@@ -79,6 +83,8 @@ async def migrate(
             await _compare(migration, zone, report)
     reports = [report for _, report in moved]
     has_failures = bool(failed_views) or any(key.result == "failed" for key in key_reports)
+    forward_reports = await move_forwards(client, server, failed_views, dry_run=dry_run)
+    has_failures |= any(rule.result == "failed" for rule in forward_reports)
     return MigrationReport(
         str(migration.old_server),
         dry_run,
@@ -87,7 +93,18 @@ async def migrate(
         [*server.problems, *loopback_problems(ordered)],
         ok=all(report.ok for report in reports) and not has_failures,
         views=view_reports,
+        forwards=forward_reports,
     )
+
+
+async def _has_level_8(client: NodeClient) -> bool:
+    try:
+        await NodeZones(client).forwards()
+    except ClientError as error:
+        if error.code in ("level_too_low", "no_forwards"):
+            return False
+        raise
+    return True
 
 
 async def _compare(migration: Migration, zone: ZoneDescription, report: ZoneReport) -> None:

@@ -72,13 +72,16 @@ async def read_bind(
     named_conf = await asyncio.to_thread(named_conf.resolve, strict=True)
     configuration = await _read_configuration(named_conf)
     views = await asyncio.to_thread(_translate, configuration, await _version(), server, view)
-    selected = select_zones([zone.name for each in views for zone in each.server.zones], zones)
+    names = [zone.name for each in views for zone in each.server.zones]
+    names += [rule.suffix for each in views for rule in each.server.forwards]
+    selected = select_zones(names, zones)
     other_keys = await asyncio.to_thread(read_key_directory, key_directory)
     for translation in views:
         await _read_view(translation, selected, named_conf.parent, other_keys, progress)
     description = (
         views[0].server if len(views) == 1 else await asyncio.to_thread(merge_views, views, selected)
     )
+    description.forwards = [rule for rule in description.forwards if rule.suffix in selected]
     if zones:
         description.drop_unused_keys()
     return description

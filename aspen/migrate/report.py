@@ -31,6 +31,16 @@ class ViewReport(msgspec.Struct):
     problems: list[str] = []
 
 
+class ForwardReport(msgspec.Struct):
+    """What happened to a forwarding rule, or what would happen in a dry run."""
+
+    suffix: str
+    view: str
+    servers: tuple[str, ...]
+    result: Result
+    problems: list[str] = []
+
+
 class ZoneReport(msgspec.Struct):
     """What happened to a zone or a variant, or what would happen in a dry run."""
 
@@ -72,3 +82,4 @@ class MigrationReport(msgspec.Struct):
     ok: bool
     """True if everything was moved and, unless this is a dry run, every zone and variant matches."""
     views: list[ViewReport] = []
+    forwards: list[ForwardReport] = []

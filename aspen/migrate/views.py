@@ -6,11 +6,12 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
+from aspen.base.networks import has_only_negations, is_negated
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.migrate.core.description import ServerDescription
-from aspen.migrate.report import ViewReport
+from aspen.migrate.report import ForwardReport, ViewReport
 
 if TYPE_CHECKING:
     from aspen.client import responses
@@ -36,7 +37,7 @@ async def move_views(
         ViewReport(view.name, "created", view.networks, view.keys, view.secondaries) for view in server.views
     ]
     for report in reports:
-        with _recording_failure(report):
+        with recording_failure(report):
             if missing := [key for key in report.keys if key not in moved_keys]:
                 raise InputError(f"its key {missing[0]} was not moved")
             if report.name in existing:
@@ -48,17 +49,20 @@ async def move_views(
         if report.result == "updated":
             old = existing[report.name]
             kept = {name: [entry for entry in getattr(report, name) if entry in old[name]] for name in _LISTS}
-            with _recording_failure(report):
+            # Without all exceptions of both lists, the view would grow in between.
+            networks = [*kept["networks"], *filter(is_negated, (*old["networks"], *report.networks))]
+            kept["networks"] = [] if has_only_negations(networks) else list(dict.fromkeys(networks))
+            with recording_failure(report):
                 await zones.set_view(report.name, **kept)
     for report in reports:
         if report.result in ("created", "updated"):
-            with _recording_failure(report):
+            with recording_failure(report):
                 await zones.set_view(report.name, **{name: getattr(report, name) for name in _LISTS})
     return reports
 
 
 @contextmanager
-def _recording_failure(report: ViewReport) -> Iterator[None]:
+def recording_failure(report: ViewReport | ForwardReport) -> Iterator[None]:
     try:
         yield
     except (ClientUnavailable, ClientOutcomeUnknown):
@@ -75,10 +79,11 @@ def _plan_update(
     old = {entry for name in _LISTS for entry in existing[name]}
     new = {entry for name in _LISTS for entry in getattr(report, name)}
     report.result = "unchanged" if old == new else "updated"
-    other_zones = [zone for zone in existing["zones"] if zone not in migrated]
+    dependent = (*existing["zones"], *existing.get("private_zones", ()))
+    other_zones = [zone for zone in dependent if zone not in migrated]
     if old != new and other_zones and not may_replace:
         raise InputError(
-            f"the cluster has other clients in this view, and {other_zones[0]} has a variant for it: "
+            f"the cluster has other clients in this view, and {other_zones[0]} depends on it: "
             "add --replace to overwrite them"
         )
     if removed := sorted(old - new):

@@ -155,11 +155,15 @@ class ZoneMover:
             if details is None and not any(key_of(entry) in self._migration.new_keys for entry in primaries):
                 await DryRunZones(self._migration.client, {}).make_secondary(self._name, primaries)
             return
-        if details is None and self._settings["query_acl"]:
+        # A cluster that has zones in views also takes a new secondary zone's settings, but older ones don't.
+        settings = self._settings if details is None and self._settings["views"] else None
+        if details is None and settings is None and self._settings["query_acl"]:
             await self._zones.import_zone(self._name, _chunks([_PLACEHOLDER]), replace=False, disabled=True)
             self._details = await self._zones.show(self._name)
         async with self._narrowed_access():
-            self._details = await self._zones.make_secondary(self._name, primaries, replace=True)
+            self._details = await self._zones.make_secondary(
+                self._name, primaries, replace=True, settings=settings
+            )
         self._report.serial = self._details["serial"]
 
     async def _is_placeholder(self) -> bool:
@@ -237,7 +241,7 @@ class ZoneMover:
             self._require_replace("it was edited in the cluster, and differs from the old server's")
         if 3 * preview["lost"] > preview["records"]:  # This is the limit of `aspen zone import`.
             self._require_replace(f"it would lose {preview['lost']} of its {preview['records']} records")
-        if self._old_settings["enabled"] and self._old_settings["query_acl"] != self._settings["query_acl"]:
+        if self._old_settings["enabled"] and self._audience_changes():
             self._require_replace("the cluster serves other records to other clients, as for another view")
         return True
 
@@ -247,7 +251,7 @@ class ZoneMover:
         return not any(change["kind"] in ("created", "imported") for change in history["changes"])
 
     async def _create_primary(self, serial: int) -> None:
-        await self._import(self._zones, serial, replace=False, disabled=True)
+        await self._import(self._zones, serial, replace=False, disabled=True, views=self._settings["views"])
         self._details = await self._zones.show(self._name)
         if self._zone.signing_keys:
             await self._sign()
@@ -332,16 +336,31 @@ class ZoneMover:
             settings["transfer_acl"] = [NO_CLIENT]  # An empty list would inherit the catalog's.
         return {name: value for name, value in settings.items() if name not in _KEPT_SETTINGS}
 
+    def _audience_changes(self) -> bool:
+        return any(
+            set(self._old_settings[name]) != set(self._settings[name]) for name in ("query_acl", "views")
+        )
+
+    def _shared_audience(self) -> dict[str, Any]:
+        """Return the settings for the clients that both the old and the new settings admit."""
+        old = self._old_settings
+        new = self._settings
+        views = old["views"] or new["views"]
+        shared_views = [view for view in views if view in (new["views"] or views)]
+        if views and not shared_views:
+            return {"query_acl": [NO_CLIENT]}
+        return {
+            "views": shared_views,
+            "query_acl": list(shared_query_acl(old["query_acl"], new["query_acl"])),
+        }
+
     @asynccontextmanager
     async def _narrowed_access(self) -> AsyncIterator[None]:
         """While the records change, admit only the clients that may see both the old and the new ones."""
-        old_acl = self._old_settings["query_acl"]
-        new_acl = self._settings["query_acl"]
-        if not self._existed or old_acl == new_acl:
+        if not self._existed or not self._audience_changes():
             yield
             return
-        shared_acl = list(shared_query_acl(old_acl, new_acl))
-        await self._configure({"query_acl": shared_acl, "transfer_acl": [NO_CLIENT], "transfer_keys": []})
+        await self._configure(self._shared_audience() | {"transfer_acl": [NO_CLIENT], "transfer_keys": []})
         try:
             yield
         except ClientError as error:

@@ -101,8 +101,7 @@ def test_transfer_acl_is_inherited(zones):
 
 def test_negated_network_is_left_out(zones):
     acl = zones["0/25.2.0.192.in-addr.arpa"].settings.query_acl
-    assert "10.8.0.0/16" in acl
-    assert "10.0.0.0/8" not in acl
+    assert acl == ("10.0.0.0/8", "!10.9.0.0/16", "192.0.2.2/32", "2001:db8::2/128")
 
 
 def test_secondaries_are_explicit(zones):

@@ -1,7 +1,5 @@
 """The translation of BIND's views into views and variants, and what it reports."""
 
-from ipaddress import ip_address, ip_network
-
 import pytest
 
 from aspen.migrate import ServerDescription
@@ -9,6 +7,7 @@ from aspen.migrate.core import content
 from aspen.migrate.core.bind import BindHost, translate_views
 from aspen.migrate.core.bind_views import merge_views
 from aspen.migrate.core.named_conf import parse_configuration
+from tests.support.dns.acl_model import admits
 
 SECRET = 'algorithm hmac-sha256; secret "c2VjcmV0";'
 PREAMBLE = (
@@ -38,10 +37,6 @@ def merge(*views: str) -> ServerDescription:
     return merge_views(translations, {each.description.name for each in zones})
 
 
-def holds(networks, address: str) -> bool:
-    return any(ip_address(address) in ip_network(network) for network in networks)
-
-
 def reports(problems, text: str) -> bool:
     return any(text in problem for problem in problems)
 
@@ -56,8 +51,8 @@ def test_first_match_beats_a_longer_network():
 
 def test_negated_address_falls_through():
     (inside,) = merge(view("in", f"!10.0.0.5; {INSIDE}"), view("out")).views
-    assert holds(inside.networks, "10.0.0.4")
-    assert not holds(inside.networks, "10.0.0.5")
+    assert admits(inside.networks, "10.0.0.4")
+    assert not admits(inside.networks, "10.0.0.5")
 
 
 def test_widest_view_is_the_zone_wherever_it_stands():
@@ -154,7 +149,7 @@ def test_secondary_zone_gets_no_variant():
     secondary = 'zone "example.com" { type secondary; primaries { 192.0.2.1; }; };'
     (merged,) = merge(view("in", INSIDE), view("out", body=secondary)).zones
     assert "a secondary zone can't have variants" in merged.variants[0].error
-    assert not holds(merged.settings.query_acl, "10.0.0.1")
+    assert not admits(merged.settings.query_acl, "10.0.0.1")
 
 
 def test_different_soa_is_reported():
@@ -162,8 +157,21 @@ def test_different_soa_is_reported():
     assert merged.variants[0].problems == ["it gets the SOA record of view out"]
 
 
-def test_private_child_zone_is_reported():
+def test_private_child_zone_exists_only_in_its_view():
     _, child = merge(view("in", INSIDE, zone("in") + zone("in", name="corp.example.com")), view("out")).zones
+    assert (child.settings.views, child.settings.query_acl, child.problems) == (("in",), (), [])
+
+
+def test_key_behind_an_earlier_view_gains_no_private_zone():
+    guest = view("guest", "172.16.0.0/12;", body="")
+    (merged,) = merge(guest, view("in", f"key a; {INSIDE}"), view("out", body="")).zones
+    assert (merged.settings.views, merged.settings.query_acl) == (("in",), ("10.0.0.0/8",))
+
+
+def test_private_zone_keeps_updates_that_select_no_view():
+    dynamic = zone("in", "allow-update { key a; };", "corp.example.com")
+    _, child = merge(view("in", INSIDE, zone("in") + dynamic), view("out")).zones
+    assert (child.settings.views, child.settings.update_acl) == ((), ("10.0.0.0/8#a.",))
     assert child.settings.query_acl == ("10.0.0.0/8",)
     assert reports(child.problems, "BIND answers them from a parent zone")
 

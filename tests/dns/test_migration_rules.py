@@ -1,5 +1,6 @@
 """The translation of BIND's and PowerDNS's settings, and the choice of serials."""
 
+import random
 from ipaddress import ip_address, ip_network
 
 import pytest
@@ -20,6 +21,8 @@ from aspen.migrate.core.powerdns import (
     ZoneTranslation,
     read_zone,
 )
+from tests.support.dns.acl_model import admits
+from tests.support.tiers import scaled, seeded
 
 APEX = name_from_text("example.com")
 KEYS = "".join(f'key "{name}" {{ algorithm hmac-sha256; secret "c2VjcmV0"; }};' for name in ("a", "b"))
@@ -37,13 +40,6 @@ def zone_clause(options: str = "", name: str = "example.com") -> str:
 
 def bind_zone(options: str, before: str = ""):
     return translate(before + zone_clause(options)).server.zones[0]
-
-
-def admits(acl: tuple[str, ...], address: str, key: str = "") -> bool:
-    entries = (entry.partition("#") for entry in acl)
-    return any(
-        ip_address(address) in ip_network(network) and name in ("", key) for network, _, name in entries
-    )
 
 
 @pytest.mark.parametrize(
@@ -64,6 +60,54 @@ def test_first_match_decides(elements, allowed, denied):
     acl = bind_zone(f"allow-transfer {{ {elements} }};").settings.transfer_acl
     assert admits(acl, allowed)
     assert not admits(acl, denied)
+
+
+def test_random_lists_keep_their_meaning_and_never_grow():
+    rng = random.Random(seeded(5))
+    for _ in range(scaled(60, nightly=2_000)):
+        networks = [
+            ip_network((f"10.0.0.{rng.randrange(32)}", rng.randint(27, 32)), strict=False) for _ in range(6)
+        ]
+        elements = [(rng.choice(("", "!")), network) for network in networks]
+        text = "".join(f"{sign}{network};" for sign, network in elements)
+        acl = bind_zone(f"allow-query {{ {text} }};").settings.query_acl
+        assert len(acl) <= len(elements)
+        for host in (f"10.0.0.{number}" for number in range(33)):
+            first = next((sign for sign, network in elements if ip_address(host) in network), "!")
+            assert admits(acl, host) == (first == ""), text
+
+
+def test_exception_for_unsigned_requests_spares_a_key():
+    acl = bind_zone(
+        "allow-transfer { { !{ !10.0.0.5; any; }; key a; }; !10.0.0.5; 10.0.0.0/8; };"
+    ).settings.transfer_acl
+    assert admits(acl, "10.0.0.5", "a.")
+    assert not admits(acl, "10.0.0.5")
+
+
+@pytest.mark.parametrize("count", [20, 70])
+def test_blackhole_refuses_no_bystanders(count):
+    hosts = [f"{3 * number + 1}.1.2.3" for number in range(count)]
+    zone = bind_zone("", f"options {{ blackhole {{ {';'.join(hosts)}; }}; }};")
+    assert not any(admits(zone.settings.transfer_acl, host) for host in hosts)
+    if count == 20:
+        assert zone.settings.query_acl == ("0.0.0.0/0", "::/0", *(f"!{host}/32" for host in hosts))
+    assert ("would refuse ordinary clients" in zone.error) == (count == 70)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "type forward; forwarders { };",
+        "type forward; forwarders { 192.0.2.1 tls strict; };",
+        'type static-stub; server-names { "ns.example"; };',
+        "type static-stub; server-addresses { 192.0.2.1; }; allow-query { 10.0.0.1; };",
+    ],
+)
+def test_forward_zone_without_an_equivalent_is_reported(options):
+    server = translate(f'zone "ad" {{ {options} }};').server
+    assert not server.forwards
+    assert server.problems[0].startswith("ad. was not moved")
 
 
 def test_address_and_key():

@@ -223,7 +223,7 @@ def test_implicit_secondary_becomes_explicit(bind):
 
 
 def test_report_names_what_was_left_behind(bind):
-    assert "forward.test. was not moved" in bind.first.stdout
+    assert "forward.test.: Aspen asks nobody else" in bind.first.stdout
     assert "split.test.: Aspen signs with NSEC instead of NSEC3" in bind.first.stdout
     assert "Compared 10 of 10 zones" in bind.first.stdout
 

@@ -1,17 +1,21 @@
 """Sets of IP addresses, and who has access from them.
 
-Aspen's ACLs only list networks that are allowed. Other servers also have negated entries, whose effect
-depends on their order. Evaluating such a list as a set of addresses gives an equivalent list of networks.
+In other servers' lists, the effect of a negated entry depends on the order. In Aspen's, the longest prefix
+decides. A list is therefore evaluated as a set of addresses, which is then written as a list of Aspen's.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_network, summarize_address_range
 from typing import Final
 
+from aspen.base.networks import NEGATION, Networks, is_negated
 from aspen.dns.wire.notification import parse_target
+from aspen.limits import ZONE_ACLS_CACHED, ZONE_SETTING_ENTRIES
 from aspen.migrate.core.description import ZoneDescription, bounded
 
 _IPV6_START: Final = 1 << 32
@@ -24,6 +28,8 @@ _NETWORKS_IN_SUMMARY: Final = 3
 
 _Range = tuple[int, int]
 _Network = IPv4Network | IPv6Network
+_Entry = tuple[str, int, int]
+"""`NEGATION` or nothing, the position of a network's first address, and its number of host bits."""
 
 
 @dataclass(frozen=True)
@@ -43,6 +49,11 @@ class Addresses:
     @staticmethod
     def parse_all(texts: Iterable[str]) -> Addresses:
         return Addresses.union(map(Addresses.parse, texts))
+
+    @staticmethod
+    def parse_list(entries: Iterable[str]) -> Addresses:
+        """Parse one of Aspen's address lists, which may have negated entries. Raises `ConfigError`."""
+        return Addresses(tuple(Networks(entries).ranges()))
 
     @staticmethod
     def union(sets: Iterable[Addresses]) -> Addresses:
@@ -83,6 +94,10 @@ class Addresses:
         """Whether the set has more than half of all IPv4 addresses."""
         return 2 * (self & Addresses(((0, _IPV6_START),))).size > _IPV6_START
 
+    @property
+    def has_real_clients(self) -> bool:
+        return not all(map(_is_unused, self._networks()))
+
     def split(self) -> list[Addresses]:
         """Return the contiguous parts of the set."""
         return [Addresses((span,)) for span in self.ranges]
@@ -98,6 +113,10 @@ class Addresses:
         """Return the set in CIDR notation. The networks that matter least come last, for `bounded`."""
         return [str(network) for network in sorted(self._networks(), key=_importance)]
 
+    def entries(self) -> list[str]:
+        """Return the shortest address list for the set. It may have negated entries, so never cut it."""
+        return list(_shortest_list(self))
+
     def _networks(self) -> Iterator[_Network]:
         for start, end in self.ranges:
             if start < _IPV6_START:
@@ -108,9 +127,44 @@ class Addresses:
                 yield from summarize_address_range(first_ipv6, IPv6Address(end - 1 - _IPV6_START))
 
 
-def _importance(network: _Network) -> tuple[bool, int]:
+def _is_unused(network: _Network) -> bool:
     # Excluding `::1` alone leaves 128 networks, nearly all of them in reserved space that no client uses.
-    return network.is_reserved and not network.is_loopback, network.prefixlen
+    return network.is_reserved and not network.is_loopback
+
+
+def _importance(network: _Network) -> tuple[bool, int]:
+    return _is_unused(network), network.prefixlen
+
+
+@lru_cache(maxsize=ZONE_ACLS_CACHED)  # Most zones inherit the same few lists.
+def _shortest_list(addresses: Addresses) -> tuple[str, ...]:
+    edges = [edge for span in addresses.ranges for edge in span]
+    ipv4, _ = _shortest_within(edges, 0, host_bits=32)
+    ipv6, _ = _shortest_within(edges, _IPV6_START, host_bits=128)
+    entries: list[tuple[_Network, str]] = [
+        (IPv4Network((first, 32 - bits)), sign) for sign, first, bits in ipv4
+    ]
+    entries += [(IPv6Network((first - _IPV6_START, 128 - bits)), sign) for sign, first, bits in ipv6]
+    entries.sort(key=lambda entry: entry[0].prefixlen)
+    return tuple(f"{sign}{network}" for network, sign in entries)
+
+
+def _shortest_within(edges: list[int], first: int, host_bits: int) -> tuple[list[_Entry], list[_Entry]]:
+    """Return the fewest entries for one network: if the entries around it deny, and if they admit.
+
+    Either the network's two halves inherit that verdict, or an entry for the whole network reverses it.
+    """
+    admit = ("", first, host_bits)
+    deny = (NEGATION, first, host_bits)
+    passed = bisect_right(edges, first)
+    if passed == bisect_left(edges, first + (1 << host_bits)):  # All its addresses have the same verdict.
+        return ([admit], []) if passed % 2 else ([], [deny])
+    half_bits = host_bits - 1
+    lower_denied, lower_admitted = _shortest_within(edges, first, half_bits)
+    upper_denied, upper_admitted = _shortest_within(edges, first + (1 << half_bits), half_bits)
+    if_denied = lower_denied + upper_denied
+    if_admitted = lower_admitted + upper_admitted
+    return min(if_denied, [admit, *if_admitted], key=len), min(if_admitted, [deny, *if_denied], key=len)
 
 
 NOWHERE: Final = Addresses()
@@ -124,6 +178,21 @@ class Access:
     unsigned: Addresses = NOWHERE
     by_key: Mapping[str, Addresses] = field(default_factory=dict)
     """The addresses for requests that are signed with a key. Other keys count as no key."""
+
+    @staticmethod
+    def parse_acl(acl: Iterable[str]) -> Access:
+        """Return what a result of `to_acl` allows. The entries without a key apply to every key too."""
+        by_key: dict[str, list[str]] = {}
+        for entry in acl:
+            network, _, key = entry.partition("#")
+            by_key.setdefault(key, []).append(network)
+        keyless = by_key.pop("", [])
+        signed = {key: Addresses.parse_list(keyless + networks) for key, networks in by_key.items()}
+        return Access(Addresses.parse_list(keyless), signed)
+
+    def to_acl(self, spell: Callable[[Addresses], list[str]]) -> list[str]:
+        keyed = [f"{entry}#{key}" for key in self.by_key for entry in spell(self.by_key[key])]
+        return spell(self.unsigned) + keyed
 
     def addresses(self, key: str | None) -> Addresses:
         return self.unsigned if key is None else self.by_key.get(key, self.unsigned)
@@ -166,13 +235,16 @@ class Access:
         Aspen can't deny a key where unsigned requests are allowed. That gives the key's holder nothing new,
         because they could send the same request unsigned.
         """
-        acl = self.unsigned.networks()
-        unrestricted_keys = []
-        for key in self.keys():
-            if self.by_key[key] == EVERYWHERE:
-                unrestricted_keys.append(key)
-            else:
-                acl += [f"{network}#{key}" for network in self.by_key[key].networks()]
+        keys = self.keys()
+        unrestricted_keys = [key for key in keys if self.by_key[key] == EVERYWHERE]
+        listed = Access(
+            self.unsigned, {key: self.by_key[key] for key in keys if key not in unrestricted_keys}
+        )
+        acl = listed.to_acl(Addresses.entries)
+        # Only a list without negations can be cut safely. An exception for unsigned requests may also lock
+        # out a key that is allowed there.
+        if len(acl) > ZONE_SETTING_ENTRIES or listed - Access.parse_acl(acl):
+            acl = listed.to_acl(Addresses.networks)
         return bounded(acl, what, problems), bounded(unrestricted_keys, what, problems)
 
     def to_query_acl(self, what: str, problems: list[str]) -> tuple[str, ...]:
@@ -181,7 +253,20 @@ class Access:
             return ()
         if keys := self.keys():
             problems.append(f"Aspen allows queries by address only, so the key {keys[0]} gives no access")
-        return bounded(self.unsigned.networks(), what, problems) or (NO_CLIENT,)
+        entries = self.unsigned.entries()
+        if len(entries) > ZONE_SETTING_ENTRIES:
+            entries = self.unsigned.networks()
+        return bounded(entries, what, problems) or (NO_CLIENT,)
+
+    def query_acl_error(self) -> str:
+        """Return the reason, if any, why `to_query_acl` would lock ordinary clients out of a public zone."""
+        count = len(self.unsigned.entries())
+        if count <= ZONE_SETTING_ENTRIES or not self.unsigned.is_most_of_internet:
+            return ""
+        return (
+            f"its query ACL needs {count} entries, but the limit is {ZONE_SETTING_ENTRIES}, and a shorter "
+            "one would refuse ordinary clients: move the exceptions to a firewall"
+        )
 
 
 EVERYONE: Final = Access(EVERYWHERE)
@@ -189,11 +274,13 @@ NOBODY: Final = Access(NOWHERE)
 LOOPBACK: Final = Addresses.parse_all(("127.0.0.0/8", "::1"))
 
 
-def shared_query_acl(first: Collection[str], second: Collection[str]) -> tuple[str, ...]:
+def shared_query_acl(first: Sequence[str], second: Sequence[str]) -> tuple[str, ...]:
     """Return a `query_acl` for the clients that two others both allow."""
     shared = EVERYWHERE
     for acl in filter(None, (first, second)):
-        shared &= Addresses.parse_all(acl)
+        shared &= Addresses.parse_list(acl)
+    if (first or second) and not any(map(is_negated, (*first, *second))):  # The cluster may be at level 7.
+        return bounded(shared.networks(), "query_acl", problems=[]) or (NO_CLIENT,)
     return Access(shared).to_query_acl("query_acl", problems=[])
 
 
@@ -210,5 +297,7 @@ def loopback_problems(zones: Iterable[ZoneDescription]) -> Iterator[str]:
 
 def _relies_on_loopback(zone: ZoneDescription) -> bool:
     servers = [parse_target(entry).host for entry in (*zone.settings.notify, *zone.primaries)]
-    unsigned_updates = [entry for entry in zone.settings.update_acl if "#" not in entry]
+    unsigned_updates = [
+        entry for entry in zone.settings.update_acl if "#" not in entry and not is_negated(entry)
+    ]
     return any(not Addresses.parse(text) - LOOPBACK for text in (*servers, *unsigned_updates))

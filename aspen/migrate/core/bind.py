@@ -20,6 +20,7 @@ from aspen.limits import MIGRATE_NESTING_DEPTH
 from aspen.migrate.core import content
 from aspen.migrate.core.access import EVERYONE, EVERYWHERE, NOBODY, NOWHERE, Access, Addresses
 from aspen.migrate.core.bind_acl import AclEvaluator
+from aspen.migrate.core.bind_forwards import FORWARDING_TYPES, server_addresses, translate_forward
 from aspen.migrate.core.bind_options import ignored_options, server_problems
 from aspen.migrate.core.description import (
     ServerDescription,
@@ -242,9 +243,7 @@ class BindTranslation:
 
     def forwarders(self) -> list[str]:
         """Return the resolvers to which the view forwards queries, as `ADDRESS:PORT`."""
-        option = self._scope.find("forwarders") or Statement()
-        port = option.argument("port") or self._port
-        return [format_target(entry.words[0], int(entry.argument("port") or port)) for entry in option.block]
+        return server_addresses(self._scope.find("forwarders") or Statement(), self._port)
 
     # --- access -------------------------------------------------------------------------------
 
@@ -328,6 +327,9 @@ class BindTranslation:
             zone_type = scope.choice("type")
             if zone_type == "hint" or name in _RESOLVER_ZONES:
                 continue
+            if zone_type in FORWARDING_TYPES and _is_class_in(statement):
+                self._translate_forward(name, scope.blocks[0])
+                continue
             if zone_type not in (*_PRIMARY, *_SECONDARY) or not _is_class_in(statement):
                 kind = " ".join((*statement.words[2:], zone_type))
                 self.server.problems.append(f"{name} was not moved, because Aspen has no {kind} zones")
@@ -351,6 +353,19 @@ class BindTranslation:
             # Merging replaces these lists, and reports what the merged ones can't express.
             problems = [] if self._will_be_merged else bind_zone.description.problems
             bind_zone.access.apply_to(bind_zone.description, problems)
+            if not self._will_be_merged and not bind_zone.description.error:
+                bind_zone.description.error = bind_zone.access.queries.query_acl_error()
+
+    def _translate_forward(self, name: str, zone: Statement) -> None:
+        try:
+            if self.has_views and not self._will_be_merged:
+                raise InputError("with --view, its forwarding rule would apply to the other views too")
+            if self.has_views and not self._scope.is_true("recursion", default=True):
+                raise InputError("BIND doesn't use it without recursion")
+            clients = self.recursion_clients() or self.clients.unsigned
+            self.server.forwards.append(translate_forward(name, zone, self._port, self._acls, clients))
+        except InputError as error:
+            self.server.problems.append(f"{name} was not moved, because {error}")
 
     def _zone_scope(self, statement: Statement) -> Scope:
         in_view = statement.find("in-view")
@@ -376,6 +391,8 @@ class BindTranslation:
                 zone.problems.append(f"{keyword}: {reason}")
 
     def _translate_other_options(self, zone: ZoneDescription, scope: Scope) -> None:
+        if (scope.blocks[0].find("forwarders") or Statement()).block:
+            zone.problems.append("forwarders: give each delegated subdomain a rule with `aspen forward set`")
         order = scope.find("rrset-order")
         is_fixed = order is not None and all(
             rule.words[-1].lower() in ("none", "fixed") for rule in order.block

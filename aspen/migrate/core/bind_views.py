@@ -4,10 +4,10 @@
 one zone and its variants:
 
 - The default view's copy becomes the zone. Each other copy becomes a variant, unless it is the same.
-- If the default view lacks the zone, and the copies differ, the zone has only what they have in common. No
-  view's own records can then reach a client of another view.
+- If the default view lacks the zone, it exists only in the views that have it. If their copies differ, the
+  zone has only what they have in common. No view's own records can then reach a client of another view.
 - A zone and its variants share their ACLs. These allow what BIND allows in any view, provided that Aspen
-  serves the request from the right copy. The clients of a view that lacks the zone are refused.
+  serves the request from the right copy. The clients of a view that lacks a public zone are refused.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from aspen.dns.wire.message import NS, SOA
 from aspen.dns.wire.name import label_offsets
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.migrate.core import content
-from aspen.migrate.core.access import NOBODY, Access
+from aspen.migrate.core.access import EVERYONE, EVERYWHERE, NOBODY, Access
 from aspen.migrate.core.bind import BindTranslation, BindZone, ZoneAccess
 from aspen.migrate.core.description import (
     KeyDescription,
@@ -70,7 +70,14 @@ def merge_views(views: Sequence[BindTranslation], selected: Collection[str]) -> 
         description.keys = tuple(key for key in description.keys if key in server.keys)
     default = default_view(views)
     server.views = [
-        described[view.name] for view in views if view is not default or described[view.name].keys
+        described[view.name]
+        for view in views
+        if view is not default or described[view.name].keys or view.server.forwards
+    ]
+    server.forwards = [
+        dataclasses.replace(rule, view=described[view.name].name)
+        for view in views
+        for rule in view.server.forwards
     ]
     copies: dict[str, list[_Copy]] = {}
     for view in views:
@@ -100,7 +107,7 @@ def _forwarding_problems(views: Sequence[BindTranslation]) -> Iterator[str]:
         resolvers = ", ".join(view.forwarders()) or "your resolvers"
         yield (
             f"view {view.name}: to keep resolving other names for its clients, add "
-            f"{', '.join(clients.networks())} to each node's `forward_for`, with {resolvers} in `resolvers`"
+            f"{', '.join(clients.entries())} to each node's `forward_for`, with {resolvers} in `resolvers`"
         )
     if len({tuple(view.forwarders()) for view in recursive}) > 1:
         names = ", ".join(view.name for view in recursive)
@@ -151,6 +158,7 @@ class _ZoneMerger:
         self._has_common_part = bool(self._separate) and self._main.view is not self._default
         if self._has_common_part:
             self._separate = self._copies
+        self._is_view_only = self._may_be_view_only()
 
     def merge(self) -> ZoneDescription:
         main = self._main.description
@@ -170,7 +178,8 @@ class _ZoneMerger:
         zone.announced_serials = tuple(serial for serial in serials if serial is not None)
         zone.is_exact_copy &= not self._separate
         self._merge_settings(zone)
-        self._problems += self._absence_problems()
+        if not self._is_view_only:
+            self._problems += self._absence_problems()
         self._problems += self._update_problems()
         return zone
 
@@ -243,12 +252,52 @@ class _ZoneMerger:
 
     # --- access -------------------------------------------------------------------------------
 
+    def _routed_to(self, copies: Sequence[_Copy]) -> Access:
+        """Return the transfers and updates for which Aspen chooses the view of one of these copies."""
+        views = (self._described[copy.view.name] for copy in copies)
+        return reduce(or_, (routed_requests(view, self._described) for view in views), NOBODY)
+
+    def _may_be_view_only(self) -> bool:
+        """Return True if the zone should exist only in its views. Report it if that would break a client."""
+        if self._main.view is self._default or len(self._all_copies) == len(self._views):
+            return False
+        if self._separate:
+            return True  # Requests must select a view in any case.
+        routed = self._routed_to(self._copies)
+        for copy in self._copies:
+            _, transfers, updates = copy.zone.access
+            # Unsigned transfers don't count, because BIND used to allow them to everybody by default.
+            keys = transfers.keys()
+            signed_transfers = Access(by_key={key: transfers.addresses(key) for key in keys})
+            if lost := (updates | signed_transfers) - routed:
+                self._problems.append(
+                    f"it has a query ACL instead of views, because updates or transfers {lost.summary()} "
+                    "select no view: add their key to `match-clients`, and migrate again"
+                )
+                return False
+        return True
+
+    def _admits_whole_view(self, copy: _Copy) -> bool:
+        """Return True if BIND answers every query for which Aspen chooses the copy's view."""
+        queries = copy.zone.access.queries
+        keys = self._described[copy.view.name].keys
+        return queries.unsigned == copy.view.clients.unsigned and all(
+            queries.addresses(key) == EVERYWHERE for key in keys
+        )
+
     def _merge_settings(self, zone: ZoneDescription) -> None:
         queries = reduce(or_, (copy.zone.access.queries for copy in self._copies), NOBODY)
         transfers = self._routable("transfers", lambda copy: copy.zone.access.transfers)
         updates = self._routable("updates", self._updates)
         access = ZoneAccess(queries, transfers, updates)
-        access.apply_to(zone, self._problems)
+        needs_no_acl = (
+            self._is_view_only and not self._errors and all(map(self._admits_whole_view, self._copies))
+        )
+        (access._replace(queries=EVERYONE) if needs_no_acl else access).apply_to(zone, self._problems)
+        zone.error = zone.error or queries.query_acl_error()
+        if self._is_view_only:
+            views = sorted(self._described[copy.view.name].name for copy in self._all_copies)
+            zone.settings = replace(zone.settings, views=tuple(views))
         for copy in self._separate:
             self._problems += self._key_problems(copy, access)
         notify = [target for copy in self._copies for target in copy.description.settings.notify]
@@ -277,6 +326,8 @@ class _ZoneMerger:
             for copy in self._separate
         }
         to_zone = ~reduce(or_, to_variant.values(), NOBODY)
+        if self._is_view_only:
+            to_zone &= self._routed_to(self._copies)
         routable = NOBODY
         for copy in self._copies:
             allowed = allowed_in(copy)
@@ -309,7 +360,8 @@ class _ZoneMerger:
         ancestors = {apex[offset:] for offset in label_offsets(apex) if offset}
         present = {copy.view.name for copy in self._all_copies}
         for view in self._views:
-            if view.name in present or not view.clients:
+            is_forwarded = any(rule.suffix == self._main.description.name for rule in view.server.forwards)
+            if view.name in present or is_forwarded or not view.clients:
                 continue
             refused = f"view {view.name} lacks it, so its clients are refused"
             if any(zone.description.apex in ancestors for zone in view.zones):

@@ -30,6 +30,8 @@ def check_delegations(zone: ZoneDescription, children: Collection[ZoneDescriptio
     cuts = {record.owner for record in zone.records if record.rrtype == NS} - {zone.apex}
     secure_cuts = {record.owner for record in zone.records if record.rrtype == DS}
     for child in children:
+        if child.settings.views and not zone.settings.views:
+            continue  # Its delegation belongs in the variants, and not in the public zone.
         if cuts.isdisjoint((child.apex, *_ancestors(child.apex))):
             zone.error = (
                 f"it is signed but doesn't delegate {child.name}, whose answers validators therefore reject: "

@@ -65,6 +65,17 @@ class ViewDescription:
 
 
 @dataclass
+class ForwardDescription:
+    """A forwarding rule."""
+
+    suffix: str
+    servers: tuple[str, ...]
+    view: str = ""
+    problems: list[str] = field(default_factory=list)
+    """How the rule differs from what the old server does."""
+
+
+@dataclass
 class ZoneDescription:
     """A zone with its content and settings, or all that one view shows of a zone."""
 
@@ -135,6 +146,7 @@ class ServerDescription:
     problems: list[str] = field(default_factory=list)
     """What can't be carried over, apart from the problems of the zones that are moved."""
     views: list[ViewDescription] = field(default_factory=list)
+    forwards: list[ForwardDescription] = field(default_factory=list)
 
     def drop_unused_keys(self) -> None:
         """Leave out the keys that none of the zones and views needs."""

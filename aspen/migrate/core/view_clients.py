@@ -2,8 +2,8 @@
 
 BIND takes the first view that matches, and Aspen the longest network. Each view therefore gets exactly the
 addresses that reach it in BIND, after negations and earlier views. These sets don't overlap, so the two rules
-agree. The view that has most of the internet is the *default view*. It needs no networks, because its version
-of a zone becomes the zone itself.
+agree. The view that has most of the internet is the *default view*. Its version of a zone becomes the zone
+itself, so it needs networks only if it has forwarding rules.
 
 BIND also chooses the view of a transfer or an update by its address, but Aspen only by a key or a listed
 secondary. `routed_requests` tells which of these requests reach a view, so that the others can be refused.
@@ -17,6 +17,7 @@ from ipaddress import ip_network
 from itertools import count
 from typing import Final
 
+from aspen.base.networks import is_negated
 from aspen.dns.wire.notification import parse_target
 from aspen.limits import DNS_LABEL_BYTES, MIGRATE_SECONDARY_NETWORK_ADDRESSES
 from aspen.migrate.core.access import EVERYWHERE, NOWHERE, Access, Addresses
@@ -40,14 +41,22 @@ def describe_views(views: Sequence[BindTranslation], problems: list[str]) -> dic
     for view in views:
         name = _unique_name(view.name, {other.name for other in described.values()})
         description = ViewDescription(name, keys=tuple(keys[view.name]))
+        if view is not default or view.server.forwards:
+            description.networks = _networks(view.clients.unsigned, described.values())
         if view is not default:
-            description.networks = tuple(view.clients.unsigned.networks())
             candidates = dict.fromkeys(_secondaries(view, description.keys))
             description.secondaries = tuple(host for host in candidates if _always_gets(host, view, keys))
         if name != view.name.lower():
             problems.append(f"view {view.name} is called {name} in Aspen")
         described[view.name] = description
     return described
+
+
+def _networks(clients: Addresses, others: Collection[ViewDescription]) -> tuple[str, ...]:
+    """Return a view's networks. Two views can't list the same one, even if their exceptions differ."""
+    taken = {entry for other in others for entry in other.networks if not is_negated(entry)}
+    entries = clients.entries()
+    return tuple(entries if taken.isdisjoint(entries) else clients.networks())
 
 
 def _unique_name(text: str, taken: Collection[str]) -> str:

@@ -28,7 +28,8 @@ const domainOf = (suffix) => stripDot(suffix) || ".";
 /** @param {Rule} rule */
 const nameOf = ({ suffix, view }) => `${domainOf(suffix)} (${view || ALL_CLIENTS})`;
 /** @param {Omit<Rule, "warnings">} rule */
-const store = ({ suffix, view, servers }) => send("POST", ROUTE, { suffix, view, servers }, { repeatable: true });
+const store = ({ suffix, view, servers }) =>
+  send("POST", ROUTE, { suffix, view, servers }, { repeatable: true });
 
 /**
  * @param {HTMLElement} root
@@ -101,7 +102,8 @@ export async function mount(root, { signal }) {
   /** @param {Rule} rule */
   async function remove(rule) {
     const title = `Delete the rule for ${nameOf(rule)}?`;
-    const run = () => send("DELETE", `${ROUTE}?${new URLSearchParams({ suffix: rule.suffix, view: rule.view })}`);
+    const run = () =>
+      send("DELETE", `${ROUTE}?${new URLSearchParams({ suffix: rule.suffix, view: rule.view })}`);
     const effect = h("p", null, "Its names then go to the next closest zone or rule, or to the resolvers.");
     if (!(await dialog(title, effect, { action: "Delete rule", danger: true, run, signal }))) return;
     const undo = async () => {

@@ -57,6 +57,9 @@ class ForwardAdmin:
         self._lock = asyncio.Lock()
         """Queues the requests to this node, so that they don't make each other start over."""
 
+    async def require_level(self) -> None:
+        await self.proposer.require_level(FORWARD_RULES_LEVEL, "has forwarding rules")
+
     def all(self) -> list[ForwardDetails]:
         return [self._details(rule) for rule in FORWARD_RULES.all(self._settings).values()]
 
@@ -78,7 +81,7 @@ class ForwardAdmin:
     async def _try_to_store(self, rule: ForwardRule) -> bool:
         """Return False if another node has changed the rules since they were counted."""
         await self.proposer.barrier(Consistency.CONSISTENT)
-        await self.proposer.require_level(FORWARD_RULES_LEVEL, "has forwarding rules")
+        await self.require_level()
         if rule.view and not VIEW_DEFINITIONS.exists(self._settings, rule.view):
             raise InputError(
                 with_advice(f"there is no view {rule.view}: create it first", " with `aspen view set`")

@@ -1,0 +1,67 @@
+"""Rewrites a `ServerDescription` for a cluster at feature level 7.
+
+Such a cluster has no negated networks, no zones in views, and no forwarding rules.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from aspen.base.networks import is_negated
+from aspen.limits import ZONE_SETTING_ENTRIES
+from aspen.migrate.core.access import EVERYWHERE, NO_CLIENT, Access, Addresses
+from aspen.migrate.core.description import ServerDescription, ZoneDescription, bounded
+
+
+def needs_level_8(server: ServerDescription) -> bool:
+    entries = [entry for view in server.views for entry in view.networks]
+    for zone in server.zones:
+        entries += (*zone.settings.query_acl, *zone.settings.transfer_acl, *zone.settings.update_acl)
+    has_private_zones = any(zone.settings.views for zone in server.zones)
+    return bool(server.forwards) or has_private_zones or any(map(is_negated, entries))
+
+
+def for_level_7(server: ServerDescription) -> ServerDescription:
+    clients = {view.name: Addresses.parse_list(view.networks) for view in server.views}
+    suffixes = dict.fromkeys(rule.suffix for rule in server.forwards)
+    problems = [
+        "the cluster is below feature level 8, so exceptions in address lists are spelled out, and a zone "
+        "that only some views have refuses all other clients: upgrade all members, and migrate again",
+        *(f"{suffix} was not moved, because forwarding rules need feature level 8" for suffix in suffixes),
+    ]
+    return dataclasses.replace(
+        server,
+        zones=[_rewrite_zone(zone, clients) for zone in server.zones],
+        views=[
+            dataclasses.replace(view, networks=tuple(clients[view.name].networks())) for view in server.views
+        ],
+        forwards=[],
+        problems=[*server.problems, *problems],
+    )
+
+
+def _rewrite_zone(zone: ZoneDescription, clients: Mapping[str, Addresses]) -> ZoneDescription:
+    settings = zone.settings
+    problems = list(zone.problems)
+    admitted = Addresses.parse_list(settings.query_acl) if settings.query_acl else EVERYWHERE
+    if settings.views:
+        admitted &= Addresses.union(clients[view] for view in settings.views)
+    query_acl = [] if admitted == EVERYWHERE else admitted.networks() or [NO_CLIENT]
+    error = zone.error
+    if Addresses.parse_all(query_acl[ZONE_SETTING_ENTRIES:]).has_real_clients:
+        error = error or "its query ACL is too long without negated networks, which need feature level 8"
+    settings = replace(
+        settings,
+        views=(),
+        query_acl=bounded(query_acl, "query_acl", problems),
+        transfer_acl=bounded(_without_negations(settings.transfer_acl), "transfer_acl", problems),
+        update_acl=bounded(_without_negations(settings.update_acl), "update_acl", problems),
+    )
+    return dataclasses.replace(zone, settings=settings, problems=problems, error=error)
+
+
+def _without_negations(acl: tuple[str, ...]) -> list[str]:
+    return Access.parse_acl(acl).to_acl(Addresses.networks) if any(map(is_negated, acl)) else list(acl)

@@ -1,0 +1,47 @@
+"""Moves the forwarding rules of a server."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from aspen.base.addresses import split_host_port
+from aspen.client import NodeClient
+from aspen.client.zones import NodeZones
+from aspen.errors import InputError
+from aspen.migrate.core.description import ServerDescription
+from aspen.migrate.report import ForwardReport
+from aspen.migrate.views import recording_failure
+from aspen.state.zones.forward_rules import DNS_PORT
+
+
+async def move_forwards(
+    client: NodeClient, server: ServerDescription, failed_views: Collection[str], *, dry_run: bool
+) -> list[ForwardReport]:
+    """Create or update the server's rules. Raises `ClientError` if the cluster is unavailable."""
+    if not server.forwards:
+        return []  # The cluster may be too old to have rules.
+    zones = NodeZones(client)
+    existing = {(rule["suffix"], rule["view"]): rule for rule in await zones.forwards()}
+    reports = []
+    for rule in server.forwards:
+        report = ForwardReport(rule.suffix, rule.view, rule.servers, "created", list(rule.problems))
+        reports.append(report)
+        old = existing.get((rule.suffix, rule.view))
+        with recording_failure(report):
+            if rule.view in failed_views:  # Other clients than BIND's would get the rule.
+                raise InputError(f"the view {rule.view} was not moved")
+            if old is not None and _endpoints(old["servers"]) == _endpoints(rule.servers):
+                report.result = "unchanged"
+                report.problems += old["warnings"]
+                continue
+            if old is not None:
+                report.result = "updated"
+                report.problems.append(f"its servers were {', '.join(old['servers'])}")
+            if not dry_run:
+                stored = await zones.set_forward(rule.suffix, rule.servers, view=rule.view)
+                report.problems += stored["warnings"]
+    return reports
+
+
+def _endpoints(servers: Iterable[str]) -> list[tuple[str, int] | None]:
+    return [split_host_port(server, DNS_PORT) for server in servers]
