@@ -67,6 +67,13 @@ async def udp_exchange(
 ) -> bytes:
     """Send a message once, and return the first datagram for which `is_response(datagram, message)` holds."""
     sock.send(message)
+    return await udp_response(sock, message, is_response, max_bytes)
+
+
+async def udp_response(
+    sock: socket.socket, message: bytes, is_response: Callable[[bytes, bytes], bool], max_bytes: int
+) -> bytes:
+    """Like `udp_exchange`, for a message that has already been sent."""
     while True:
         await readable(sock)
         with suppress(BlockingIOError):

@@ -24,7 +24,7 @@ import secrets
 import socket
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
@@ -38,7 +38,7 @@ from aspen.base.networks import UNKNOWN_ADDRESS, packed_address, unmapped
 from aspen.base.ratelimit import keep_latest
 from aspen.base.tasks import Tasks
 from aspen.dns.client import query_tcp
-from aspen.dns.exchange import Server, udp_exchange, udp_socket
+from aspen.dns.exchange import Server, udp_response, udp_socket
 from aspen.dns.wire.message import (
     EDE_NO_REACHABLE_AUTHORITY,
     EDE_NOT_AUTHORITATIVE,
@@ -148,6 +148,8 @@ class Resolver:
 class _SharedQuery:
     task: asyncio.Task[Response]
     waiter_count: int = 0
+    has_returned: bool = False
+    """True if a resolver has asked us the same. Sending the query again would then only feed a loop."""
 
 
 class Resolvers:
@@ -201,6 +203,7 @@ class Resolvers:
         variants = [question, *(Question(*key, *flags) for flags in product((False, True), repeat=2))]
         pending = next((variant for variant in variants if variant in self._queries), None)
         if pending is not None:
+            self._queries[pending].has_returned = True
             try:
                 response = await self._share(pending)
             except NetworkError as error:
@@ -286,12 +289,17 @@ class Resolvers:
 
     async def _exchange(self, resolver: Resolver, question: Question) -> Response | _Failure:
         """Query one resolver, without a time limit. A final response clears its fault."""
+
+        def may_be_lost() -> bool:
+            shared = self._queries.get(question)
+            return shared is None or not shared.has_returned
+
         query = _build_query(question, use_edns=True)
         try:
-            message = await _query_udp(resolver, query)
+            message = await _query_udp(resolver, query, may_be_lost)
             if _rejects_edns(message):
                 query = _build_query(question, use_edns=False)
-                message = await _query_udp(resolver, query)
+                message = await _query_udp(resolver, query, may_be_lost)
         except OSError:
             return _Failure(Outcome.SILENT, "unreachable")
         try:
@@ -391,15 +399,21 @@ def _info_code(response: Response) -> int | None:
     return None
 
 
-async def _query_udp(resolver: Resolver, query: bytes) -> bytes:
+async def _query_udp(
+    resolver: Resolver, query: bytes, may_be_lost: Callable[[], bool] = lambda: True
+) -> bytes:
     """Send a query from a new socket until the matching datagram arrives. Raises `OSError`."""
+    max_bytes = limits.DNS_UPSTREAM_UDP_BYTES + 1  # The extra byte reveals a datagram that was cut off.
     message = None
     with udp_socket(resolver.server) as sock:
+        sock.send(query)
         while message is None:
-            with suppress(TimeoutError):
+            try:
                 async with asyncio.timeout(limits.DNS_UPSTREAM_RESEND_MS / 1_000):
-                    # The extra byte reveals a datagram that was cut off.
-                    message = await udp_exchange(sock, query, _is_response, limits.DNS_UPSTREAM_UDP_BYTES + 1)
+                    message = await udp_response(sock, query, _is_response, max_bytes)
+            except TimeoutError:
+                if may_be_lost():
+                    sock.send(query)
     resolver.response_count += 1
     if resolver.fault is Outcome.SILENT:
         resolver.set_fault(None)

@@ -151,3 +151,14 @@ def test_the_command_line_publishes_and_dns_answers(cluster, tmp_path):
     name = f"_iroh.{Identity.load_or_create(tmp_path / 'alice.key').z32}.aspen.local."
     aspen(cluster.nodes[1], "pkarr", "publish", "--key", str(tmp_path / "alice.key"), f"_iroh TXT {RELAY}")
     cluster.wait_each(lambda node: texts(node.dig(name)) == [RELAY], f"answers {name}")
+
+
+def test_forwarding_rule_cannot_name_another_member(cluster):
+    first, second, _ = cluster.nodes
+    # The level is raised only after every member has published its addresses.
+    wait_until(lambda: first.request("GET", "/v1/forwards").status == 200, "the level is raised")
+    answer = first.request(
+        "POST", "/v1/forwards", {"suffix": "ad", "servers": [f"{second.host}:{second.dns_port}"]}
+    )
+    assert answer.status == 400
+    assert b"would loop" in answer.body

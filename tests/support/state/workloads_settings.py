@@ -2,6 +2,7 @@
 
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.state.zones import commands as zones
+from aspen.state.zones.forward_rules import FORWARD_RULES, ForwardRule, rule_key
 from tests.support.state.golden_log import Log, golden
 from tests.support.state.zone_world import ZONE, basics, n
 
@@ -33,3 +34,10 @@ def private_zones(log: Log) -> None:
     log.apply(zones.ZoneAttributed(zones.ZoneDelete(n(ZONE)), author))
     log.apply(zones.ZoneRestore(n(ZONE), 1))
     log.apply(zones.ZoneReconfigure(n(ZONE), negated, expected=private))
+
+
+@golden
+def forwarding_rules(log: Log) -> None:
+    rules = [ForwardRule("ad.example.", view, ("10.0.0.10", "[fd00::1]:54")) for view in ("", "internal")]
+    log.apply(FORWARD_RULES.swap({}, {rule_key(rule): rule for rule in rules}))
+    log.apply(FORWARD_RULES.delete(rule_key(rules[0])))
