@@ -214,6 +214,7 @@ class NodeDns(Part):
     def checks(self) -> Iterator[Check]:
         if self._upstream is not None:
             yield self._upstream.check()
+            yield self._upstream.check_rules()
 
     def liveness_checks(self) -> Iterator[Check]:
         yield check_workers(self.heartbeats, self.started, self.node.clock.monotonic_ms())

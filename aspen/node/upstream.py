@@ -23,6 +23,7 @@ from aspen.dns.server.upstream_routes import UpstreamRoutes
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.errors import ConfigError
 from aspen.http.admin.health import Check, HealthState
+from aspen.http.permissions import ALL_ZONES
 from aspen.identity import Address
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.forward_rules import FORWARD_RULES, compile_rule
@@ -69,14 +70,18 @@ class NodeUpstream:
     def _rule_names(self) -> dict[Rule, str]:
         return {compile_rule(rule): name for name, rule in FORWARD_RULES.all(self._cluster_settings).items()}
 
-    def _rule_faults(self) -> list[str]:
-        """Describe the faulty servers of the current rules."""
+    def check_rules(self) -> Check:
+        """Check the servers of the forwarding rules. Only those who may list the rules get the reason."""
         used = self._routes.used_rules().items()
         faulty = [(rule, server) for rule, servers in used for server in servers.members if server.fault]
         names = self._rule_names() if faulty else {}
-        return [
+        reasons = [
             f"forwarding rule {names[rule]}: {_describe(server)}" for rule, server in faulty if rule in names
         ]
+        if not reasons:
+            return Check("forward_rules")
+        reason = "; ".join(reasons[: limits.FORWARD_REPORTED_FAULTS])
+        return Check("forward_rules", HealthState.DEGRADED, reason, resource=ALL_ZONES)
 
     def check_listen_address(self, address: Address) -> None:
         """Raise `ConfigError` if this node is one of its own resolvers.
@@ -90,12 +95,9 @@ class NodeUpstream:
     def check(self) -> Check:
         """Check the resolvers. A node without any still serves its own names, so it is only degraded."""
         resolvers = self._resolvers.members
-        reasons = self._rule_faults()[: limits.FORWARD_REPORTED_FAULTS]
-        if any(resolver.fault for resolver in resolvers):
-            reasons = [*map(_describe, resolvers), *reasons]
-        if not reasons:
+        if all(resolver.fault is None for resolver in resolvers):
             return Check("resolvers")
-        return Check("resolvers", HealthState.DEGRADED, "; ".join(reasons))
+        return Check("resolvers", HealthState.DEGRADED, "; ".join(map(_describe, resolvers)))
 
     def metrics(self, limited_in_workers: int) -> Iterator[Metric]:
         results = {result.value: self.answers.results[result] for result in UpstreamResult}

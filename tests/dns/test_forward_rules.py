@@ -57,7 +57,7 @@ async def forward(site, suffix, view="internal"):
 
 
 async def add_record(site, zone, name, rrtype, data):
-    changes = [{"op": "add", "name": name, "type": rrtype, "data": [data]}]
+    changes = [{"op": "set", "name": name, "type": rrtype, "data": [data]}]
     assert (await site.http.send("POST", f"/v1/zones/{zone}/records", {"changes": changes})).status == 200
 
 
@@ -139,6 +139,16 @@ async def test_names_below_a_private_delegation_need_a_rule(site, settings, laye
     assert not site.first.queries
 
 
+async def test_alias_below_a_private_delegation_says_why_it_fails(site):
+    await site.create_zone("lan.", "sub NS dc.ad.corp.", views=("internal",))
+    await add_record(site, "lan.", "web", "ALIAS", "www.sub.lan.")
+    await eventually(
+        lambda: site.http.get_json("/v1/zones/lan./check"),
+        "the ALIAS fails",
+        until=lambda check: "private delegation" in str(check),
+    )
+
+
 async def test_silent_servers_leave_room_for_everybody_else(tmp_path, monkeypatch):
     set_limit(monkeypatch, "DNS_UPSTREAM_WAITING", 2)
     set_limit(monkeypatch, "FORWARD_RULES_WAITING", 4)
@@ -156,15 +166,17 @@ async def test_silent_servers_leave_room_for_everybody_else(tmp_path, monkeypatc
 
 
 async def test_dead_server_degrades_health_until_its_rule_is_deleted(site):
-    async def check():
-        checks = (await site.http.get_json("/health"))["checks"]
-        return next(check for check in checks if check["name"] == "resolvers")
+    async def check(**headers):
+        checks = (await site.http.send("GET", "/health", **headers)).json["checks"]
+        return next(check for check in checks if check["name"] == "forward_rules")
 
     await forward(site, "ad.corp")
     site.directory.transport.close()
     assert summary(await site.ask("dc.ad.corp.")) == "SERVFAIL RA"
     assert not site.first.queries
     assert f"ad.corp..internal: {site.directory.address} has not answered" in (await check())["reason"]
+    token = (await site.http.send("PUT", "/v1/tokens/monitor", {"read": ["cluster"]})).json["token"]
+    assert "corp" not in (await check(Authorization=f"Bearer {token}"))["reason"]
     await site.rules.delete_forward("ad.corp")
     assert (await check())["status"] == "healthy"
 

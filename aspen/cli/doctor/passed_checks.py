@@ -22,7 +22,8 @@ PASSED_CHECKS: Final = {
     "aliases": "no ALIAS is failing to update",
     "catalogs": "the consumed catalog zones have no errors",
     "address_checks": "enough voters can probe each checked address",
-    "resolvers": "no upstream resolver is silent or refuses recursion",
+    "resolvers": "no upstream resolver is silent or returns only errors",
+    "forward_rules": "no server of a forwarding rule is silent or returns only errors",
     "dht": "packets are republished before they expire from the DHT",
     "clock": "this node's clock agrees with the cluster's",
 }

@@ -384,7 +384,7 @@ class _ZoneMerger:
                 only_variant = f"view {name}: updates with its keys or from its secondaries go to its variant"
                 if sharing:
                     yield f"{only_variant}, so unlike in BIND, they don't show in view {', '.join(sharing)}"
-                elif name not in separate and copy.zone.access.transfers - routed:
+                elif name not in separate and not self._is_view_only and copy.zone.access.transfers - routed:
                     yield f"{only_variant}, so all other secondaries miss them"
             if inheriting and name not in separate:
                 yield f"view {name}: updates will also show in view {', '.join(inheriting)}, unlike in BIND"

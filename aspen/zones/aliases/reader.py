@@ -26,7 +26,7 @@ from aspen.dns.answer.lookup import AnswerContext, Resolution, Upstream, Verdict
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.client import DnsClient
 from aspen.dns.server.dht_fallback import UnknownKey
-from aspen.dns.wire.message import AAAA, CNAME, A
+from aspen.dns.wire.message import AAAA, CNAME, NS, A
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneReader
@@ -110,6 +110,8 @@ def resolve_locally(context: AnswerContext, name: bytes, rrtype: int) -> Resolut
                 continue
             if sources.is_private(zone.base) and not sources.is_approved(zone.base):
                 raise InputError(PRIVATE)
+    if any(records.rrtype == NS for records in resolution.authority):
+        raise InputError("the target is below a private delegation, whose names no resolver is asked for")
     return resolution
 
 
