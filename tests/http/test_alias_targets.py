@@ -590,3 +590,16 @@ async def test_override_in_a_view_does_not_capture_a_public_alias(alias_node):
     await alias(alias_node)
     await follow_aliases(alias_node)
     assert await served(alias_node) == [ONE]
+
+
+@each_kind
+async def test_alias_follows_a_service_under_a_private_origin(tmp_path, settings):
+    async with quiet_node(tmp_path, dns={"origins": ["aspen.test"]}) as node:
+        await load(node)
+        registered = await node.send("PUT", "/v1/services/web/one", {"addresses": [TWO]})
+        assert registered.status == 200, registered.json
+        await change_records(node, op("set", "app", "ALIAS", "web.service.aspen.test."))
+        await create_private(node, settings, "aspen.test")
+        await follow_aliases(node)
+        assert await served(node) == [TWO]
+        assert "ALIAS" not in await warnings(node)
