@@ -1,16 +1,22 @@
 """All zone features together, through every interface, against a model of the manual."""
 
+import asyncio
+from contextlib import AsyncExitStack
+
 import dns.asyncquery
 import dns.message
 import dns.rcode
+import dns.rrset
 import msgspec
 import pytest
 
 from aspen.api.zones import RecordChange
 from aspen.errors import InputError, ZoneError
+from tests.support.dns.forwarding import ScriptedResolver
 from tests.support.node_handle import quiet_node
 from tests.support.state.zone_helpers import HEAD, change_records, follow_aliases, op
 from tests.support.tiers import scaled, seeds
+from tests.support.zone_model.access import FROM_RESOLVER, FROM_RULE, PROBED_NAME
 from tests.support.zone_model.walk import Walk
 
 ZONE = "example.com"
@@ -19,9 +25,18 @@ ALIAS = op("set", "www", "ALIAS", "lb.example.com.")
 
 
 @pytest.mark.parametrize("seed", seeds(2, nightly=8))
-def test_zones_behave_like_the_model(tmp_path, seed):
-    with Walk(tmp_path, seed) as walk:
-        walk.run(rounds=scaled(1, nightly=6), starts_signed=seed % 2 == 1)
+async def test_zones_behave_like_the_model(tmp_path, seed):
+    async def start_resolver(answer):
+        resolver = ScriptedResolver()
+        records = dns.rrset.from_text(f"{PROBED_NAME}.", 0, "IN", "A", answer)
+        resolver.records[records.name, records.rdtype] = records
+        await resolver.start(stack)
+        return resolver.address
+
+    async with AsyncExitStack() as stack:
+        servers = [await start_resolver(answer) for answer in (FROM_RESOLVER, FROM_RULE)]
+        with Walk(tmp_path, seed, *servers) as walk:
+            await asyncio.to_thread(walk.run, rounds=scaled(1, nightly=6), starts_signed=seed % 2 == 1)
     assert set(walk.performed) == {"CommandLine", "Http", "Embedded", "PowerDns", "DynamicUpdates"}
 
 

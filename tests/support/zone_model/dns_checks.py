@@ -10,6 +10,7 @@ import dns.rcode
 import dns.rrset
 import dns.xfr
 import dns.zone
+import pytest
 from dns.rdatatype import DNSKEY, NS, NSEC, RRSIG
 
 from tests.support.zone_model.formats import absolute, relative
@@ -34,6 +35,13 @@ def expected_answer(served: Records, zone: str, name: str, rrtype: str) -> tuple
         rcode, answer = expected_answer(served, zone, relative(target, zone), rrtype)
         return rcode, {(name, "CNAME"): cname, **answer}
     return "NOERROR", {}
+
+
+def address_for(server: tuple[str, int], name: str, client: str) -> str:
+    """Return the address that an unsigned query gets, or the response code."""
+    host, port = server
+    response = dns.query.udp(dns.message.make_query(name, "A"), host, TIMEOUT_S, port, client)
+    return str(response.answer[0][0]) if response.answer else dns.rcode.to_text(response.rcode())
 
 
 class DnsObserver:
@@ -61,6 +69,10 @@ class DnsObserver:
             for each in rrsets
             if each.rdtype.name not in _NOT_MODELLED
         }
+
+    def check_absence(self) -> None:
+        with pytest.raises(dns.xfr.TransferError, match="NOTAUTH"):
+            self._transfer(self._empty_zone())
 
     def check_transfers(self, served: Records, optional: Records, *, is_signed: bool) -> Records:
         """Return `served`, with those of the `optional` records that the zone has."""

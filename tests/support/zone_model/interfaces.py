@@ -88,6 +88,9 @@ class Http:
     def undo(self, target: Target, number: int, since: bool) -> Any:
         return self.send("POST", f"{target}/undo", {"number": number, "since": since}).json
 
+    def restrict(self, target: Target, views: tuple[str, ...], query_acl: tuple[str, ...]) -> None:
+        self.send("PATCH", str(target), {"settings": {"views": views, "query_acl": query_acl}})
+
     def sign(self, target: Target) -> None:
         self.send("POST", f"{target}/dnssec", {})
 
@@ -99,6 +102,9 @@ class Http:
 
     def export(self, target: Target) -> str:
         return self.send("GET", f"{target}/export").body.decode()
+
+    def variants(self, target: Target) -> list[str]:
+        return self.send("GET", target.zone).json.get("variants", [])
 
     def latest_change(self, target: Target) -> int:
         changes = self.send("GET", f"{target}/history?limit=1").json["changes"]
@@ -127,6 +133,9 @@ class Embedded:
 
     def delete(self, target: Target) -> None:
         self._run(self._zones.delete(str(target)))
+
+    def restrict(self, target: Target, views: tuple[str, ...], query_acl: tuple[str, ...]) -> None:
+        self._run(self._zones.configure(str(target), views=views, query_acl=query_acl))
 
     def rrsets(self, target: Target) -> list[dict[str, Any]]:
         return json.loads(msgspec.json.encode(self._run(self._zones.records(str(target), inactive=True))))
@@ -171,6 +180,11 @@ class CommandLine:
 
     def undo(self, target: Target, number: int, since: bool) -> None:
         self.run("zone", "undo", target, "--number", number, *(["--since"] if since else []))
+
+    def restrict(self, target: Target, views: tuple[str, ...], query_acl: tuple[str, ...]) -> None:
+        options = [f"--view={view}" for view in views or [""]]
+        options += [f"--query-acl={network}" for network in query_acl or [""]]
+        self.run("zone", "configure", target, *options)
 
     def sign(self, target: Target) -> None:
         self.run("zone", "secure", target)
@@ -218,10 +232,12 @@ class PowerDns:
 
 class DynamicUpdates:
     def __init__(self, handle: NodeHandle) -> None:
+        self.view = ""
+        """The view whose key signs the updates."""
         self._host, self._port = handle.dns_address
 
     def change(self, target: Target, changes: list[Change]) -> None:
-        message = dns.update.UpdateMessage(target.zone, keyring=tsig_key(target.view))
+        message = dns.update.UpdateMessage(target.zone, keyring=tsig_key(self.view))
         for change in changes:
             if change.op == "delete":
                 message.delete(change.name, *filter(None, [change.type]), *change.data)

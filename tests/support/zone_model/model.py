@@ -183,6 +183,8 @@ class Zone:
     """The zone's own content, under the empty string, and what each variant stores."""
     history: dict[str, list[Entry]] = field(default_factory=lambda: {view: [] for view in ("", *VIEWS)})
     is_signed: bool = False
+    views: tuple[str, ...] = ()
+    query_acl: tuple[str, ...] = ()
     took_delegation: bool = False
     """True if the zone's deletion has removed its delegation, which an undo then restores."""
 
@@ -191,6 +193,9 @@ class Zone:
         return replace(
             self, layers={view: layer.copy() for view, layer in self.layers.items()}, history=history
         )
+
+    def exists_in(self, view: str) -> bool:
+        return not self.views or view in self.views
 
     def shown(self, view: str) -> Content:
         base = self.layers[""]

@@ -1,4 +1,4 @@
-"""A random walk over the operations on a parent zone, its child zone, and two variants of each.
+"""A random walk over the operations on a parent zone, its child, a private zone, and two variants of each.
 
 A step applies an operation to the model, asks the node for a dry run, and then performs the operation through
 one of the interfaces. All three must agree. The leader's ALIAS task runs next, and then everything that users
@@ -9,6 +9,7 @@ import random
 from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack
+from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,9 @@ from tests.support.cli.runner import aspen
 from tests.support.node_handle import quiet_handle
 from tests.support.real_node import node_in_thread
 from tests.support.state.zone_helpers import add_tsig_key, follow_aliases
-from tests.support.zone_model.dns_checks import DnsObserver
+from tests.support.zone_model import access
+from tests.support.zone_model.access import OFFICE, Access
+from tests.support.zone_model.dns_checks import DnsObserver, address_for
 from tests.support.zone_model.formats import read_export, read_rrsets, write_file
 from tests.support.zone_model.generator import NAMES, TYPES, Generator, name_server
 from tests.support.zone_model.interfaces import (
@@ -52,8 +55,11 @@ _QUESTIONS_PER_CHECK = 3
 
 
 class Walk(ExitStack):
-    def __init__(self, folder: Path, seed: int) -> None:
+    def __init__(self, folder: Path, seed: int, resolver: str, rule_server: str) -> None:
         super().__init__()
+        self._resolver = resolver
+        self._rule_server = rule_server
+        self._access = Access()
         self.performed = Counter[str]()
         """The number of successful operations of each interface."""
         self._folder = folder
@@ -62,7 +68,7 @@ class Walk(ExitStack):
         self._zones: dict[str, Zone] = {}
         self._deleted: dict[str, Zone] = {}
         self._exports: dict[Target, list[str]] = {}
-        self._backup: tuple[dict[str, Zone], dict[str, Zone]] | None = None
+        self._backup: tuple[dict[str, Zone], dict[str, Zone], Access] | None = None
         self._step = 0
 
     def run(self, rounds: int, *, starts_signed: bool) -> None:
@@ -77,7 +83,9 @@ class Walk(ExitStack):
         self._check(PARENT)
         for _ in range(rounds):
             for operation in self._shuffled_operations():
-                zone = self._rng.choice((PARENT, PARENT, CHILD))
+                zone = self._rng.choice((PARENT, PARENT, CHILD, OFFICE))
+                if operation in (self._restrict, self._change_access):
+                    zone = OFFICE
                 (view,) = self._rng.choices(("", *VIEWS), weights=(2, 2, 1))
                 if zone not in self._zones:
                     self._take_step(self._bring_back, Target(zone))
@@ -87,29 +95,32 @@ class Walk(ExitStack):
         self._step += 1
         operation(target)
         if operation in (self._bring_back, self._delete, self._toggle_signing, self._back_up_or_restore):
-            self._check(PARENT, CHILD)
+            self._check(PARENT, CHILD, OFFICE)
         else:
             self._check(target.zone)
 
     def _shuffled_operations(self) -> list[Callable[[Target], None]]:
         """Return the operations of one round, which has every kind."""
         counts = {
-            self._change: 14,
-            self._patch: 5,
-            self._update: 5,
+            self._change: 18,
+            self._patch: 6,
+            self._update: 7,
             self._change_many: 1,
             self._reset: 2,
-            self._import: 4,
+            self._import: 5,
             self._import_export: 2,
-            self._undo: 7,
+            self._undo: 9,
             self._delete: 3,
             self._toggle_signing: 2,
+            self._restrict: 3,
+            self._change_access: 3,
             self._back_up_or_restore: 2,
         }
         return self._rng.sample(list(counts), counts=counts.values(), k=sum(counts.values()))
 
     def _start_node(self, folder: Path, **settings: Any) -> None:
-        running = self.enter_context(node_in_thread(folder, **settings))
+        forwarding = {"forward_for": list(access.CLIENTS), "resolvers": [self._resolver]}
+        running = self.enter_context(node_in_thread(folder, dns=forwarding, **settings))
         self._handle = handle = running.run(quiet_handle(running.node))
         self._http = Http(handle)
         self._dry_run = Http(handle, dry_run=True)
@@ -167,6 +178,12 @@ class Walk(ExitStack):
                 return False  # This hides only the addresses, which is one of the known faults.
             return change.type != "ALIAS" and change.comment is None
 
+        views = self._zones[target.zone].views
+        if views:
+            target = target._replace(view=self._rng.choice(views))
+        self._updates.view = target.view
+        if views == (target.view,) and target.view not in self._http.variants(target):
+            target = Target(target.zone)  # The zone's only view needs no variant.
         changes = self._batch(target, self._rng.randint(1, 3), is_update)
         self._perform(
             lambda zone: zone.update(target.view, changes), self._updates, "change", target, changes
@@ -226,7 +243,7 @@ class Walk(ExitStack):
         self._deleted[target.zone] = zone = self._zones[target.zone]
         self._replace_zone(None, interface, "delete", Target(target.zone))
         self._observers = {key: each for key, each in self._observers.items() if key.zone != target.zone}
-        zone.took_delegation = PARENT in self._zones and self._zones[PARENT].is_signed
+        zone.took_delegation = zone.name == CHILD and PARENT in self._zones and self._zones[PARENT].is_signed
         if zone.took_delegation:
             for key in DELEGATION:
                 self._zones[PARENT].layers[""].remove(*key)
@@ -246,7 +263,7 @@ class Walk(ExitStack):
     def _needs_new_delegation(self, deleted: Zone) -> bool:
         """After an undo, a periodic leader task would add such a delegation, but it is stopped here."""
         zones = self._zones | {deleted.name: deleted}
-        if zones.keys() != {PARENT, CHILD} or deleted.took_delegation:
+        if not zones.keys() >= {PARENT, CHILD} or deleted.took_delegation:
             return False
         return zones[PARENT].is_signed and not _delegation_in(zones[PARENT].layers[""])
 
@@ -255,9 +272,39 @@ class Walk(ExitStack):
         file.records |= name_server(target.zone).records
         zone = Zone(target.zone)
         zone.load("", file)
+        self._forget_private_exports()
         interface = self._interface(self._embedded, self._powerdns)
         self._replace_zone(zone, interface, "create", target, write_file(file))
         self._http.send("PATCH", target.zone, {"settings": {"transfer_keys": _KEYS, "update_keys": _KEYS}})
+
+    def _restrict(self, target: Target) -> None:
+        zone = self._zones[target.zone]
+        zone.views = tuple(self._rng.sample(VIEWS, self._rng.choice((0, 1, 1, 2))))
+        zone.query_acl = self._rng.choice(access.QUERY_ACLS)
+        self._call(self._interface(self._embedded), "restrict", Target(zone.name), zone.views, zone.query_acl)
+        self._forget_private_exports()
+
+    def _forget_private_exports(self) -> None:
+        """They can't be imported once the zone has another audience."""
+        self._exports = {target: texts for target, texts in self._exports.items() if target.zone != OFFICE}
+
+    def _change_access(self, target: Target) -> None:
+        """Give each view new networks, and add or delete a forwarding rule."""
+        for view, (widest, *others) in access.NETWORKS.items():
+            networks = (widest, *self._rng.sample(others, self._rng.randint(0, len(others))))
+            self._access.networks[view] = networks
+            request(self._handle, "PATCH", f"/v1/views/{view}", {"networks": networks})
+        suffix, view = self._rng.choice(
+            [(self._rng.choice(access.SUFFIXES), target.view), *sorted(self._access.rules)]
+        )
+        if (suffix, view) in self._access.rules:
+            request(self._handle, "DELETE", f"/v1/forwards?suffix={suffix}&view={view}")
+        else:
+            self._cli.run(
+                "forward", "set", suffix, "--to", self._rule_server, *(["--view", view] if view else [])
+            )
+        self._access.rules ^= {(suffix, view)}
+        print(self._step, self._access)
 
     def _toggle_signing(self, target: Target) -> None:
         zone = self._zones[target.zone]
@@ -269,7 +316,7 @@ class Walk(ExitStack):
         self._delegate()
 
     def _delegate(self) -> None:
-        if self._zones.keys() == {PARENT, CHILD} and self._zones[PARENT].is_signed:
+        if self._zones.keys() >= {PARENT, CHILD} and self._zones[PARENT].is_signed:
             self._zones[PARENT].layers[""].records |= DELEGATION
 
     def _back_up_or_restore(self, _: Target) -> None:
@@ -278,14 +325,15 @@ class Walk(ExitStack):
         print(self._step, "back up" if self._backup is None else "restore")
         if self._backup is None:
             self._cli.run("cluster", "backup", file)
-            self._backup = (_copies(self._zones), _copies(self._deleted))
+            self._backup = (_copies(self._zones), _copies(self._deleted), deepcopy(self._access))
             return
         self.close()
         folder = self._folder / f"restored-{self._step}"
         aspen("cluster", "restore", file, "--data-dir", folder, "--node-id", 1)
         file.unlink()
         self._start_node(folder, init=False)
-        self._zones, self._deleted = self._backup
+        self._zones, self._deleted, self._access = self._backup
+        self._forget_private_exports()
         self._backup = None
 
     # --- comparisons --------------------------------------------------------------------------
@@ -357,6 +405,9 @@ class Walk(ExitStack):
                 target = Target(zone.name, view)
                 self._check_listings(target, zone.shown(view))
                 self._check_dns(target, zone)
+        for client in access.CLIENTS if OFFICE in zone_names else ():
+            answer = address_for(self._handle.dns_address, access.PROBED_NAME, client)
+            assert answer == self._access.answer(self._zones.get(OFFICE), client), client
 
     def _check_listings(self, target: Target, shown: Content) -> None:
         rrsets = self._http.rrsets(target)
@@ -370,6 +421,9 @@ class Walk(ExitStack):
 
     def _check_dns(self, target: Target, zone: Zone) -> None:
         observer = self._observers.setdefault(target, DnsObserver(self._handle.dns_address, target))
+        if not zone.exists_in(target.view):
+            observer.check_absence()
+            return
         served = zone.shown(target.view).served()
         served = observer.check_transfers(
             served, zone.spare_placeholders(target.view), is_signed=zone.is_signed
