@@ -7,6 +7,7 @@ import dns.asyncquery
 import dns.message
 import dns.rcode
 import dns.rrset
+import dns.update
 import msgspec
 import pytest
 
@@ -14,7 +15,7 @@ from aspen.api.zones import RecordChange
 from aspen.errors import InputError, ZoneError
 from tests.support.dns.forwarding import ScriptedResolver
 from tests.support.node_handle import quiet_node
-from tests.support.state.zone_helpers import HEAD, change_records, follow_aliases, op
+from tests.support.state.zone_helpers import HEAD, OPEN, change_records, follow_aliases, op, primary_reply
 from tests.support.tiers import scaled, seeds
 from tests.support.zone_model.access import FROM_RESOLVER, FROM_RULE, PROBED_NAME
 from tests.support.zone_model.walk import Walk
@@ -170,3 +171,30 @@ async def test_embedded_api_counts_a_single_alias_as_http_does(node):
     over_http = await change_records(node, op("delete", "www", "ALIAS"), zone=f"/v1/zones/{ZONE}")
     embedded = await node.zones.change(ZONE, [RecordChange("delete", "app", "ALIAS")])
     assert embedded.changed == over_http.json["changed"] == 1
+
+
+async def update_www(node, *added):
+    """Send a dynamic update that deletes the name, and then adds a record."""
+    await node.zones.configure(ZONE, **OPEN)
+    update = dns.update.UpdateMessage(ZONE)
+    update.delete("www")
+    if added:
+        update.add("www", 60, *added)
+    assert dns.message.from_wire(await primary_reply(node, update.to_wire())).rcode() == dns.rcode.NOERROR
+    await follow_aliases(node)
+
+
+async def test_undo_restores_an_alias_that_a_dynamic_update_has_replaced(node):
+    await change(node, ZONE, ALIAS, op("set", "lb", "A", "192.0.2.1"))
+    await update_www(node, "CNAME", "ns1")
+    assert await types_at(node, ZONE) == ["CNAME"]
+    await node.send("POST", f"/v1/zones/{ZONE}/undo", {})
+    assert await types_at(node, ZONE) == ["ALIAS", "A"]
+
+
+async def test_dynamic_update_hides_the_whole_name_of_an_inherited_alias(node):
+    await node.send("PATCH", "/v1/views/internal", {"secondaries": ["127.0.0.1"]})
+    await change(node, ZONE, ALIAS, op("set", "lb", "A", "192.0.2.1"))
+    await update_www(node)
+    await change(node, ZONE, op("set", "www", "TXT", "later"))
+    assert await types_at(node, VARIANT) == []

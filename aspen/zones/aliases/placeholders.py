@@ -90,12 +90,12 @@ def placeholder_updates(
             node = zone.node(owner) or {}
             if has_placeholder(node):
                 found.removals.append(remove_placeholder(owner))
-            if has_alias and may_add and needs_placeholder(apex, owner, _apply(node, own_updates)):
+            if has_alias and may_add and needs_placeholder(apex, owner, node_after(node, own_updates)):
                 found.additions.append(add_placeholder(owner))
     return found
 
 
-def _apply(node: Node, updates: Iterable[RecordUpdate]) -> Node:
+def node_after(node: Node, updates: Iterable[RecordUpdate]) -> Node:
     """Return the records that a name has after some updates, disregarding TTLs and the rules of zones."""
     rdatas = {rrtype: set(rrset.rdatas) for rrtype, rrset in node.items()}
     for update in updates:

@@ -6,10 +6,11 @@ a deleted ALIAS takes its addresses with it, and an ALIAS without addresses gets
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from aspen.dns.wire.message import CNAME
-from aspen.dns.zones.placeholder import ADDRESS_TYPES
+from aspen.dns.zones.placeholder import ADDRESS_TYPES, without_placeholder
+from aspen.dns.zones.zone import Node
 from aspen.errors import ZoneError
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import STORED_ALIASES, variant_aliases_prefix
@@ -18,7 +19,7 @@ from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneDelete
 from aspen.state.zones.history import Entry
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.aliases.edit import AliasEdit, current_aliases, deletes_alias
-from aspen.zones.aliases.placeholders import placeholder_updates
+from aspen.zones.aliases.placeholders import node_after, placeholder_updates
 from aspen.zones.transaction.downgrade import require_atomic_changes
 from aspen.zones.transaction.draft import AliasEntry, DraftEntry, RecordEntry, ZoneDraft
 from aspen.zones.transaction.proposing import check_editable
@@ -31,9 +32,10 @@ async def derive_alias_changes(draft: ZoneDraft) -> None:
     if not draft.entries:
         return
     cleanup: list[RecordUpdate] = []
-    # A dynamic update never changes an ALIAS. If it adds a CNAME, the leader deletes the ALIAS afterwards.
-    if draft.is_edit and any(map(_affects_alias, draft.entries)):
-        aliases = await _edit_aliases(draft)
+    aliases = None
+    if any(map(_affects_alias, draft.entries)):
+        aliases = await (_edit_aliases(draft) if draft.is_edit else _update_aliases(draft))
+    if aliases is not None:
         deleted = sorted(aliases.before.keys() - aliases.after.keys())
         if draft.check_permissions is not None:  # Adding a CNAME deletes an ALIAS implicitly.
             draft.check_permissions(draft.apex, ((owner, "ALIAS") for owner in deleted), draft.name.view)
@@ -69,6 +71,42 @@ async def _edit_aliases(draft: ZoneDraft) -> AliasEdit:
     if alias_entries and len(draft.entries) > 1:
         await require_atomic_changes(draft.proposer)
     return aliases
+
+
+async def _update_aliases(draft: ZoneDraft) -> AliasEdit | None:
+    """Like `_edit_aliases`, for a dynamic update. Return None if it deletes no ALIAS."""
+    if not current_aliases(draft.zones, draft.apex):
+        return None
+    await draft.catch_up()
+    aliases = AliasEdit(draft.zones, draft.apex)
+    with draft.read() as zone:
+        for owner in _deleted_by_update(zone, draft.to_edit().changes):
+            aliases.after.pop(owner, None)
+    draft.aliases = aliases.changes()
+    return aliases if draft.aliases else None
+
+
+def _deleted_by_update(zone: LmdbZone, updates: Iterable[RecordUpdate]) -> Iterator[bytes]:
+    """Yield the names whose ALIAS a dynamic update deletes.
+
+    Its sender can't see an ALIAS, so deleting the name keeps it. The exception is one that a variant
+    inherits, which is hidden with its addresses. A CNAME replaces an ALIAS, unless other records at the name
+    make the update ignore the CNAME (RFC 2136 §3.4.2.2).
+    """
+    aliases = zone.aliases()
+    nodes: dict[bytes, Node] = {}
+    for update in updates:
+        owner = update.owner
+        if owner not in aliases:
+            continue
+        node = nodes.setdefault(owner, without_placeholder(zone.node(owner) or {}))
+        if update.kind is ChangeKind.ADD and update.rrtype == CNAME:
+            if not node:
+                yield owner
+            continue
+        if update.kind is ChangeKind.DELETE_NAME and aliases[owner].view != zone.view:
+            yield owner
+        nodes[owner] = node_after(node, [update])
 
 
 def _check_cnames(zone: LmdbZone, updates: Iterable[RecordUpdate], aliased: Iterable[bytes]) -> None:

@@ -43,6 +43,7 @@ NEW_FIELDS = {
 }
 """The fields that 714f7384 doesn't send, by a field that identifies the objects that have them."""
 CORRECTIONS = (
+    "aspen.zones.aliases.stage._deleted_by_update",
     "aspen.zones.variants.stage.apply_alias_rules",
     "aspen.zones.aliases.updater._is_cname_inherited",
     "aspen.zones.annotations.importing.ImportedAnnotations.note_deleted_aliases",

@@ -233,6 +233,9 @@ class Zone:
         wanted = self.shown(view)
         for change in changes:
             wanted.update(change)
+            hides_inherited = change.type is None and change.name not in self.layers[view].aliased()
+            if hides_inherited or "CNAME" in wanted.types(change.name):
+                wanted.remove(change.name, "ALIAS")
         self._store_edit(view, wanted, changes, aliases=set())
 
     def _store_edit(self, view: str, wanted: Content, changes: list[Change], aliases: set[str]) -> None:

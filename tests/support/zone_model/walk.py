@@ -171,11 +171,6 @@ class Walk(ExitStack):
 
     def _update(self, target: Target) -> None:
         def is_update(change: Change) -> bool:
-            if change.type == "CNAME" and change.name in self._shown(target).aliased():
-                return False  # The history doesn't record the loss of the ALIAS.
-            inherited = self._shown(target).aliased() - self._zones[target.zone].layers[target.view].aliased()
-            if change.type is None and change.name in inherited:
-                return False  # This hides only the addresses, which is one of the known faults.
             return change.type != "ALIAS" and change.comment is None
 
         views = self._zones[target.zone].views
