@@ -269,7 +269,9 @@ ZONE_SEARCH_MS: Final = 10_000
 ZONE_SEARCH_RESULTS: Final = 10_000
 ZONE_SEARCH_CHARS: Final = 255
 
-# The maximum size of the results of a search in the PowerDNS API.
+# The results of a search in the PowerDNS API may have this share of the available memory, or at least this
+# size. Building the response takes several times as much.
+ZONE_SEARCH_MEMORY_SHARE: Final = 1 / 16
 ZONE_SEARCH_BYTES: Final = 8 * 1_048_576
 
 # /v1/search returns up to this many hits each for zones, key-value entries and pkarr packets.

@@ -331,6 +331,7 @@ UNDO: Final = _zone_or_variant(
         422: "The zone is read-only, or the restored records would violate a zone rule.",
     },
     body=Body(_HISTORY + "Undo"),
+    response_bytes=limits.RESPONSE_PAGE_BYTES,  # It decodes the same entries as a read of the history.
 )
 DNSSEC: Final = _zone(
     "GET /v1/zones/{zone}/dnssec",
@@ -422,6 +423,7 @@ def dry_run_of(operation: Operation) -> Operation:
         response_description="The diff that the request would apply. Nothing was changed.",
         answer=_TYPES + "DryRun",
         status=200,
+        response_bytes=operation.response_bytes or limits.RESPONSE_LISTING_BYTES,
         description="",
         parameters=(_CHECK_RESULT,) if operation is CHANGE else operation.parameters,
     )

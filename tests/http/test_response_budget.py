@@ -79,7 +79,7 @@ async def test_budget_follows_the_available_memory(nodes, monkeypatch, available
     assert await metric(await nodes.start(), "response_budget_bytes") == budget_mib * MIB
 
 
-async def test_every_operation_that_declares_a_size_waits_for_it(start_node):
+async def test_every_read_that_declares_a_size_waits_for_it(start_node):
     node = await start_node()
     await node.post("/v1/zones", {"name": "example.org", "nameservers": ["ns.example.net"]})
     queries = {"search": "?q=a", "search-data": "?q=a", "preview": "?prefix=s", "folders/export": "?prefix=s"}
@@ -87,7 +87,7 @@ async def test_every_operation_that_declares_a_size_waits_for_it(start_node):
         operation.path.format(zone="example.org.")
         + "".join(query for end, query in queries.items() if operation.path.endswith(end))
         for operation in node.node.http.router.handlers
-        if operation.response_bytes > 0 and "{view}" not in operation.path
+        if operation.response_bytes > 0 and operation.method == "GET" and "{view}" not in operation.path
     ]
     assert {"/v1/audit", "/v1/zones/example.org./history", "/api/v1/servers/localhost/zones"} < {*targets}
     holder = await hold(node)
@@ -97,6 +97,18 @@ async def test_every_operation_that_declares_a_size_waits_for_it(start_node):
     for target, conn in waiters.items():
         assert (await conn.response()).status == 200, target
     await wait_until_unused(node)
+
+
+async def test_dry_run_and_undo_wait_for_the_budget(start_node):
+    node = await start_node()
+    await node.post("/v1/zones", {"name": "example.org", "nameservers": ["ns.example.net"]})
+    for path in ("/v1/dry-run/zones/example.org/undo", f"{ZONE}/undo"):
+        holder = await hold(node)
+        waiter = asyncio.create_task(node.post(path, {}))
+        await eventually(lambda: budget_of(node).waiting, f"{path} waits")
+        await holder.response()
+        assert (await waiter).status == 200
+        await wait_until_unused(node)
 
 
 async def test_large_values_wait_and_small_ones_do_not(start_node):
@@ -317,7 +329,7 @@ async def test_export_sends_long_lines_in_short_batches(nodes):
 
 
 async def test_powerdns_search_says_how_many_results_fit(nodes):
-    node = await nodes.start(ZONE_SEARCH_BYTES=4_000)
+    node = await nodes.start(ZONE_SEARCH_BYTES=4_000, ZONE_SEARCH_MEMORY_SHARE=0)
     await import_texts(node)
     search = "/api/v1/servers/localhost/search-data?q=*001*"
     answer = await node.get(search)

@@ -26,6 +26,7 @@ from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.routing import Call, Handler, Router
 from aspen.operations import JSON, Operation
 from aspen.state.settings import LmdbSettings
+from aspen.state.store.available_memory import available_bytes
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
 from aspen.state.zones.tsig_keys import TsigKeys
 from aspen.state.zones.variant_reader import in_view
@@ -169,11 +170,12 @@ class PowerDnsRoutes:
         await call.wait_for_consistency(self._proposer)
         limit = min(call.query["max"], limits.ZONE_SEARCH_RESULTS)
         object_type = call.query["object_type"]
+        max_bytes = max(limits.ZONE_SEARCH_BYTES, int(available_bytes() * limits.ZONE_SEARCH_MEMORY_SHARE))
         results = await self.zone_search.find(
             call.caller,
             call.query.get("q", ""),
             limit,
-            max_bytes=limits.ZONE_SEARCH_BYTES,
+            max_bytes=max_bytes,
             zones=object_type in ("all", "zone"),
             records=object_type in ("all", "record"),
             comments=object_type in ("all", "comment"),
@@ -182,7 +184,7 @@ class PowerDnsRoutes:
             raise HttpError(503, "timeout", f"the search took over {limits.ZONE_SEARCH_MS // 1_000} seconds")
         if results.too_large:
             raise InputError(
-                f"the results exceed {limits.ZONE_SEARCH_BYTES >> 20} MiB: "
+                f"the results exceed the {max_bytes >> 20} MiB that this node has memory for: "
                 f"narrow the search, or set max to {len(results.hits)}"
             )
         return [representations.search_result(hit.zone, hit.record) for hit in results.hits]

@@ -105,7 +105,8 @@ class ZoneSearch:
         results = SearchResults(limit, max_bytes)
         pace = Pace()
         try:
-            async with asyncio.timeout(limits.ZONE_SEARCH_MS / 1_000), self.lock:
+            # The response budget limits how many searches wait for the lock.
+            async with self.lock, asyncio.timeout(limits.ZONE_SEARCH_MS / 1_000):
                 names: list[ZoneName] = []
                 async for batch in pace.batches(await all_zones(self._zones), limits.ZONE_SLICE):
                     names += [name for summary in batch for name in readable_names(summary, caller)]
