@@ -82,7 +82,7 @@ def iroh_available() -> bool:
 
 @contextmanager
 def iroh_dns_server(
-    folder: Path, origin: str, certificate: Certificate | None = None
+    folder: Path, origin: str, certificate: Certificate | None = None, more_config: str = ""
 ) -> Iterator[IrohDnsServer]:
     """Run iroh-dns-server with its defaults, but without rate limits, metrics or the BitTorrent DHT.
 
@@ -110,6 +110,7 @@ origins = ["{origin}.", "."]
 default_soa = "ns1.{origin} hostmaster.{origin} 0 10800 3600 604800 3600"
 default_ttl = 900
 {https}
+{more_config}
 """
     )
     environment = os.environ | {"IROH_DNS_DATA_DIR": str(folder / "iroh"), "RUST_LOG": "error"}

@@ -14,6 +14,7 @@ from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, print_table, printable, read_stdin
 from aspen.cli.dry_run import DryRun
 from aspen.cli.failures import Exit
+from aspen.cli.migrate_iroh import iroh_dns_server
 from aspen.cli.names import zone_argument
 from aspen.cli.zone.compare import KeyFile, difference_lines
 from aspen.cli.zone.options import ZoneSettings
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from aspen.migrate import ForwardReport, MigrationReport, ServerDescription, ViewReport, ZoneReport
     from aspen.migrate.core.description import Progress
 
-app = Group("Move a whole BIND, PowerDNS, Knot or NSD server into the cluster.")
+app = Group("Move a whole BIND, PowerDNS, Knot, NSD or iroh-dns-server into the cluster.")
 
 _API_KEY_VARIABLE: Final = "PDNS_API_KEY"
 _ZONE_NAME: Final = re.compile(r"[\w./\\-]+")
@@ -147,6 +148,9 @@ def axfr(
         )
 
     _run(nodes, read, replace=replace, dry_run=dry_run)
+
+
+app.command("iroh-dns-server")(iroh_dns_server)
 
 
 def _read_zone_list(file: Path) -> Iterator[str]:

@@ -69,7 +69,7 @@ FOREIGN_SETTING_HINTS: Final = {
     **dict.fromkeys(("dependencies", "dev-dependencies", "features", "package", "workspace"), _CARGO_HINT),
     "http": 'write http_addr = "host:port"',
     "https": 'write [dns_server.https_config], with host = "::" for all addresses',
-    "dns": "write [dns_server] with dns_port, host and origins",
+    "dns": "write [dns_server] with dns_port, host and origins, or run `aspen migrate iroh-dns-server`",
     "metrics": "/metrics is one of the admin routes; write admin_addr and admin_token",
     "metrics_addr": "/metrics is one of the admin routes; write admin_addr and admin_token",
     "mainline": "write [dns_server] with enable_dht_fallback and dht_bootstrap_nodes",

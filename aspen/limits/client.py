@@ -88,6 +88,20 @@ MIGRATE_ZONE_LIST_BYTES: Final = 16 << 20
 # A report lists this many differences for each zone, and counts the rest.
 MIGRATE_SHOWN_DIFFERENCES: Final = 20
 
+# The store of iroh-dns-server is read into memory. It is read again if the server commits meanwhile.
+MIGRATE_STORE_BYTES: Final = 8 << 30
+MIGRATE_STORE_READS: Final = 10
+
+# This many packets are copied concurrently, so that they share log entries.
+MIGRATE_PACKET_BATCH: Final = 64
+
+# A request for a packet is retried for this long, which lets a whole batch pass the default rate limit.
+MIGRATE_PACKET_MS: Final = 60_000
+MIGRATE_PACKET_RETRY_MS: Final = 500
+
+# The interval between progress messages while packets are copied.
+MIGRATE_PROGRESS_MS: Final = 2_000
+
 # --- commands that `aspen kv` runs ----------------------------------------------------------------
 
 # This is the default TTL of the lease of `aspen kv lock`.

@@ -10,8 +10,10 @@ import pytest
 
 from tests.support import SUPPORT
 from tests.support.cli.documented import ROOT, blocks, blocks_for, fill_placeholders
+from tests.support.iroh.old_store import CURRENT, RECORDING
 from tests.support.lab.machines import Machine, Running, on_one_lan
 from tests.support.programs import needs
+from tests.support.waiting import wait_until
 
 CLUSTER_SECRET = "of this machine alone, which nobody guesses"
 OTHER_SERVERS = shlex.join([sys.executable, str(SUPPORT / "lab/other_servers.py")])
@@ -126,21 +128,26 @@ def test_iroh_dns_server_is_replaced(request, tmp_path):
     """Another host publishes over HTTPS and queries DNS. Unlike in the guide, the certificate is
     self-signed.
     """
-    settings, zone = blocks_for(request)["how-to/migrate.md"]
-    settings = re.sub("^(letsencrypt|acme).*\n", "", settings, flags=re.MULTILINE)
+    translate, migrate = blocks_for(request)["how-to/migrate.md"]
+    config = (SUPPORT / "iroh/config.toml").read_text().replace("lets_encrypt", "self_signed")
     with on_one_lan(tmp_path, 2) as (one, client):
-        one.write("/etc/aspen/aspen.toml", settings.replace("lets_encrypt", "self_signed"))
+        one.write("config.toml", config)
+        one.run(f"mkdir /var/lib/iroh-dns && xzcat {RECORDING} >/var/lib/iroh-dns/{RECORDING.stem}")
+        one.run(translate)
         run = "aspen node run --config /etc/aspen/aspen.toml --data-dir /var/lib/aspen"
-        one.start(run, "node_started", ASPEN_COOKIE=CLUSTER_SECRET)
-        one.run(zone)
+        # The store has a packet from the future.
+        one.start(run, "node_started", ASPEN_COOKIE=CLUSTER_SECRET, ASPEN_PKARR_FUTURE_SECS=str(2**33))
+        wait_until(lambda: one.succeeds("curl --fail 127.0.0.1:8080/readyz"), "the node is ready", 60, 0.2)
+        assert "Read back 71 of 71 packets." in one.run(migrate)
         one.run("aspen pkarr publish --key a.key --out packet '_iroh TXT relay=https://relay.example./'")
         key = one.run("aspen pkarr show a.key").strip()
         curl = "curl --insecure --fail https://192.0.2.1"
         dig = "dig @192.0.2.1 +short"
         client.run(f"{curl}/pkarr/{key} --request PUT --data-binary @{one.home}/packet")
-        for name in (f"_iroh.{key}.irohdns.example.org", f"_iroh.{key}"):
+        for name in (f"_iroh.{key}.dns.example", f"_iroh.{key}"):
             assert "relay=https" in client.run(f"{dig} {name} TXT")
-        assert "203.0.113.10" in client.run(f"{dig} irohdns.example.org A")
+        assert "203.0.113.10" in client.run(f"{dig} dns.example A")
+        assert "192.0.2.7:7842" in client.run(f"{dig} _iroh.{CURRENT[7].z32}.dns.example TXT")
         client.run(f"{curl}/healthz && {curl}/readyz?for=dns")
 
 

@@ -3,6 +3,7 @@
 import os
 import re
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from bench import peers
 from tests.support.e2e.clients import dns_query, http_request, sign
 from tests.support.e2e.cluster import running
 from tests.support.programs import needs
+from tests.support.waiting import wait_until
 
 PAGE = Path(__file__).parents[2] / "docs" / "how-to/migrate.md"
 ORIGIN = "dns.example"
@@ -33,3 +35,34 @@ def test_packets_and_answers_are_the_same(tmp_path, tmp_path_factory):
                 answer = dns_query(port, packet.name(ORIGIN), "TXT").answer
                 found = {f"{rrset.name} {item}" for rrset in answer for item in rrset}
                 assert found == {f"{packet.name(ORIGIN)} {text}" for text in packet.texts}
+
+
+@pytest.mark.nightly
+@needs("iroh-dns-server")
+def test_running_server_is_migrated(tmp_path, tmp_path_factory):
+    """There are enough packets for a B-tree of three levels, and more arrive during the migration."""
+    folder = tmp_path_factory.mktemp("iroh")
+    packets = [sign(f"user-data={number}") for number in range(3_000)]
+    origins = {"ASPEN_DNS_SERVER_ORIGINS": f"{ORIGIN},."}
+    with peers.iroh_dns_server(folder, ORIGIN) as other, running(tmp_path, 3, settings=origins) as cluster:
+
+        def publish(packet):
+            assert http_request(other.http_port, "PUT", packet.path, packet.payload).status == 204
+
+        for packet in packets:
+            publish(packet)
+        node = cluster.followers()[0]
+        command = ("migrate", "iroh-dns-server", f"{folder}/iroh.toml", "--data-dir", f"{folder}/iroh")
+        wait_until(
+            lambda: node.cli_json(*command, "--dry-run")["packets"]["total"] == 3_000, "the commit", 60
+        )
+        with ThreadPoolExecutor(1) as pool:
+            migration = pool.submit(node.cli_json, *command)
+            while not migration.done():
+                publish(sign("user-data=late"))
+        report = migration.result()["packets"]
+        assert report["verified"] == report["total"] >= 3_000
+        for packet in packets:
+            assert node.stored(packet)
+        for name, rrtype in ((packets[0].name(ORIGIN), "TXT"), (ORIGIN, "SOA")):
+            assert node.dig(name, rrtype).answer == dns_query(other.dns_port, name, rrtype).answer

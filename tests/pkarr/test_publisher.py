@@ -162,6 +162,19 @@ async def test_invalid_or_oversized_relay_response_is_rejected(relay):
             await relay.find(KEY)
 
 
+async def test_packet_that_arrives_in_two_pieces_is_found():
+    async def handle(request: web.BaseRequest) -> web.StreamResponse:
+        response = web.StreamResponse(headers={"Content-Length": str(len(NEW.payload))})
+        await response.prepare(request)
+        await response.write(NEW.payload[:-10])
+        await asyncio.sleep(0.05)  # The client reads the first piece meanwhile.
+        await response.write(NEW.payload[-10:])
+        return response
+
+    async with RawTestServer(handle) as server, PkarrRelayClient(str(server.make_url("/pkarr"))) as client:
+        assert await client.find(KEY) == NEW
+
+
 async def test_down_or_unresponsive_relay_is_unreachable():
     with socket.socket() as away, socket.create_server(("127.0.0.1", 0)) as silent:
         away.bind(("127.0.0.1", 0))

@@ -1,0 +1,5 @@
+"""Moves an iroh-dns-server into a cluster.
+
+`config` parses the server's configuration, and `settings` translates it into a node's. `store` reads the
+stored packets. `apply` then creates a zone for each origin (`zones`), and copies the packets (`packets`).
+"""

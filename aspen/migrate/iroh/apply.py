@@ -1,0 +1,62 @@
+"""Moves the zones and packets of iroh-dns-server into a cluster. Repeating this changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+
+from aspen.client import NodeClient
+from aspen.client.zones import NodeZones
+from aspen.migrate.core.description import Progress, absolute_name
+from aspen.migrate.iroh.config import IrohServer
+from aspen.migrate.iroh.packets import PacketMover, PacketReport
+from aspen.migrate.iroh.settings import translate
+from aspen.migrate.iroh.zones import OriginReport, move_origin
+
+
+class IrohReport(msgspec.Struct):
+    """The JSON output of `aspen migrate iroh-dns-server`."""
+
+    dry_run: bool
+    config: str
+    """The equivalent `aspen.toml`."""
+    problems: list[str]
+    """The settings that aren't carried over, or have to be checked."""
+    unserved_origins: list[str]
+    """The old server's origins that the node isn't configured with."""
+    zones: list[OriginReport]
+    packets: PacketReport
+    ok: bool
+
+
+async def migrate_iroh(
+    client: NodeClient,
+    server: IrohServer,
+    payloads_untrusted: Mapping[bytes, bytes],
+    *,
+    dry_run: bool,
+    progress: Progress,
+) -> IrohReport:
+    """Raises `ClientError` if the cluster is unavailable. Other errors are in the report."""
+    dns = server.config.dns
+    node_dns = (await client.status()).get("dns")
+    served = set(map(absolute_name, node_dns["origins"])) if node_dns else set()
+    unserved = [origin for origin in dns.origins if origin not in served]
+
+    zones = NodeZones(client)
+    existing = {zone["name"] for zone in await zones.list_all()}
+    # A root zone would make the cluster authoritative for every name.
+    zone_reports = [
+        await move_origin(zones, dns, origin, exists=origin in existing, dry_run=dry_run)
+        for origin in dns.origins
+        if origin != "."
+    ]
+
+    eviction_s = server.config.zone_store.eviction_s
+    mover = PacketMover(client, payloads_untrusted, eviction_s=eviction_s, dry_run=dry_run, progress=progress)
+    packets = await mover.run()
+    translation = translate(server)
+    has_failed_zone = any(report.result == "failed" for report in zone_reports)
+    ok = not (unserved or has_failed_zone or packets.failures)
+    return IrohReport(dry_run, translation.config, translation.problems, unserved, zone_reports, packets, ok)

@@ -1,0 +1,177 @@
+"""Copies packets into a cluster, and reads them back.
+
+Packets are published like any client's, so the cluster's policy applies, and a newer packet always stays.
+They are read back only after all have been copied, because a later one may have caused an eviction.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TypeVar
+
+import msgspec
+
+from aspen import limits
+from aspen.base.z32 import encode_key
+from aspen.client import NodeClient
+from aspen.client.calls import build_path
+from aspen.errors import (
+    ClientError,
+    ClientNotFound,
+    ClientOlder,
+    ClientOutcomeUnknown,
+    ClientUnavailable,
+    PacketError,
+)
+from aspen.migrate.core.description import Progress
+from aspen.operations import pkarr
+from aspen.pkarr.core.packet import SignedPacket, order
+from aspen.pkarr.relay.routes import GetPolicy
+from aspen.state.packets.table import unpublishes
+
+T = TypeVar("T")
+
+
+class PacketFailure(msgspec.Struct):
+    key: str
+    error: str
+    """`invalid`, `missing`, or the code with which the cluster rejected the packet."""
+    reason: str
+
+
+class PacketReport(msgspec.Struct):
+    """What happened to the packets, or what would happen in a dry run."""
+
+    total: int
+    copied: int = 0
+    unchanged: int = 0
+    """The cluster already had these packets."""
+    superseded: int = 0
+    """The cluster has newer packets for these keys, or has deleted them."""
+    unpublished: int = 0
+    """These packets have no records. The cluster remembers them, but doesn't serve them."""
+    expired: int = 0
+    """These packets were left out, because the old server would evict them."""
+    verified: int = 0
+    """The copied and unchanged packets that the cluster served at the end, unless it had a newer one."""
+    failures: list[PacketFailure] = []
+
+
+class PacketMover:
+    def __init__(
+        self,
+        client: NodeClient,
+        payloads_untrusted: Mapping[bytes, bytes],
+        *,
+        eviction_s: int,
+        dry_run: bool,
+        progress: Progress,
+    ) -> None:
+        self._client = client
+        self._payloads = payloads_untrusted
+        self._oldest_us = (time.time() - eviction_s) * 1e6
+        self._dry_run = dry_run
+        self._progress = progress
+        self._report = PacketReport(len(payloads_untrusted))
+        self._stored_keys: list[bytes] = []
+        self._is_rate_limited = False
+
+    async def run(self) -> PacketReport:
+        """Raises `ClientError` if the cluster stays unavailable. Other errors are in the report."""
+        keys = sorted(self._payloads)
+        if self._dry_run:
+            await self._for_each(keys, self._copy, "checking packets")
+        else:
+            await self._for_each(keys, self._copy, "copying packets")
+            await self._for_each(self._stored_keys, self._verify, "verifying packets")
+        self._report.failures.sort(key=lambda failure: (failure.error, failure.key))
+        return self._report
+
+    async def _for_each(
+        self, keys: Sequence[bytes], action: Callable[[bytes], Awaitable[None]], step: str
+    ) -> None:
+        next_report_s = 0.0
+        for start in range(0, len(keys), limits.MIGRATE_PACKET_BATCH):
+            batch = keys[start : start + limits.MIGRATE_PACKET_BATCH]
+            for outcome in await asyncio.gather(*map(action, batch), return_exceptions=True):
+                if outcome is not None:
+                    raise outcome
+            done = start + len(batch)
+            if done == len(keys) or time.monotonic() >= next_report_s:
+                advice = " (rate-limited: a node's loopback address is faster)"
+                self._progress(step + advice if self._is_rate_limited else step, done, len(keys))
+                next_report_s = time.monotonic() + limits.MIGRATE_PROGRESS_MS / 1_000
+
+    async def _copy(self, key: bytes) -> None:
+        try:
+            packet = SignedPacket.parse(key, self._payloads[key])
+        except PacketError as error:
+            self._fail(key, "invalid", f"the stored packet is damaged or invalid: {error}")
+            return
+        if packet.timestamp_us < self._oldest_us:
+            self._report.expired += 1
+            return
+        stored = await self._fetch(key)
+        if stored == packet.payload:
+            self._report.unchanged += 1
+            self._stored_keys.append(key)
+        elif stored is not None and order(stored) > order(packet.payload):
+            self._report.superseded += 1
+        else:
+            await self._publish(packet)
+
+    async def _publish(self, packet: SignedPacket) -> None:
+        try:
+            if not self._dry_run:
+                await self._with_retries(lambda: self._client.pkarr_put(packet.z32, packet.payload))
+        except ClientOlder:
+            self._report.superseded += 1
+        except ClientError as error:
+            if _is_transient(error):
+                raise
+            self._fail(packet.public_key, error.code, str(error))
+        else:
+            if unpublishes(packet.payload):
+                self._report.unpublished += 1
+            else:
+                self._report.copied += 1
+                self._stored_keys.append(packet.public_key)
+
+    async def _verify(self, key: bytes) -> None:
+        stored = await self._fetch(key)
+        payload = self._payloads[key]
+        if stored is not None and (stored == payload or order(stored) > order(payload)):
+            self._report.verified += 1
+        else:
+            self._fail(key, "missing", "accepted, but not served: check pkarr.max_packets and pkarr.max_mib")
+
+    async def _fetch(self, key: bytes) -> bytes | None:
+        """Return the node's own packet. One that it finds in the DHT would prove nothing."""
+        path = build_path(pkarr.GET, encode_key(key))
+        query = {"policy": GetPolicy.CACHE_ONLY.value}
+        try:
+            response = await self._with_retries(lambda: self._client.request("GET", path, query))
+        except ClientNotFound:
+            return None
+        return response.body
+
+    async def _with_retries(self, request: Callable[[], Awaitable[T]]) -> T:
+        """Wait for an election or a rate limit. It is safe to send a packet twice."""
+        deadline_s = time.monotonic() + limits.MIGRATE_PACKET_MS / 1_000
+        while True:
+            try:
+                return await request()
+            except ClientError as error:
+                if not _is_transient(error) or time.monotonic() >= deadline_s:
+                    raise
+                self._is_rate_limited |= error.code == "rate_limited"
+            await asyncio.sleep(limits.MIGRATE_PACKET_RETRY_MS / 1_000)
+
+    def _fail(self, key: bytes, code: str, reason: str) -> None:
+        self._report.failures.append(PacketFailure(encode_key(key), code, reason))
+
+
+def _is_transient(error: ClientError) -> bool:
+    return isinstance(error, ClientUnavailable | ClientOutcomeUnknown) and error.code != "full"

@@ -1,0 +1,77 @@
+"""Turns the records that iroh-dns-server serves at an origin into a zone."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+from typing import Final
+
+import msgspec
+
+from aspen.client.zones import NodeZones
+from aspen.dns.wire.message import SOA
+from aspen.dns.wire.name import name_from_text
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.zone_file import record_text
+from aspen.errors import AspenError, ClientOutcomeUnknown, ClientUnavailable
+from aspen.migrate.core.content import read_zone_file
+from aspen.migrate.core.description import is_within
+from aspen.migrate.iroh.config import Dns
+from aspen.migrate.report import Result
+
+# iroh-dns-server uses these TTLs whatever its configuration says.
+_SOA_TTL_S: Final = 14 * 86_400
+_NS_TTL_S: Final = 12 * 3_600
+_ADDRESS_TTL_S: Final = 3_600
+
+
+class OriginReport(msgspec.Struct):
+    """What happened to the zone of an origin, or what would happen in a dry run."""
+
+    name: str
+    result: Result
+    problems: list[str] = []
+
+
+async def move_origin(
+    zones: NodeZones, dns: Dns, origin: str, *, exists: bool, dry_run: bool
+) -> OriginReport:
+    """Create the zone. One that exists is only compared, because it may already lead to the new nodes."""
+    apex = name_from_text(origin)
+    report = OriginReport(origin, "unchanged" if exists else "created")
+    zone_file = "".join(_zone_file_lines(dns, apex)).encode()
+
+    async def chunks() -> AsyncIterator[bytes]:
+        yield zone_file
+
+    try:
+        wanted = read_zone_file(apex, zone_file)
+        if exists:
+            present = read_zone_file(apex, await zones.export(origin))
+            report.problems += (f"the existing zone lacks {record}" for record in _missing(wanted, present))
+        elif not dry_run:
+            await zones.import_zone(origin, chunks(), replace=False)
+    except (ClientUnavailable, ClientOutcomeUnknown):
+        raise
+    except AspenError as error:
+        return OriginReport(origin, "failed", [str(error)])
+    return report
+
+
+def _zone_file_lines(dns: Dns, apex: bytes) -> Iterator[str]:
+    """Unlike iroh-dns-server, a zone always has an NS record, and an address for a name server inside it."""
+    name_server = dns.rr_ns or dns.default_soa.split()[0]
+    yield f"@ {_SOA_TTL_S} SOA {dns.default_soa}\n"
+    yield f"@ {_NS_TTL_S} NS {name_server}\n"
+    owners = ["@"]
+    if name_from_text(name_server) != apex and is_within(name_from_text(name_server), apex):
+        owners.append(name_server)
+    for rrtype, address in (("A", dns.rr_a), ("AAAA", dns.rr_aaaa)):
+        if address is not None:
+            yield from (f"{owner} {_ADDRESS_TTL_S} {rrtype} {address}\n" for owner in owners)
+
+
+def _missing(wanted: list[ZoneRecord], present: list[ZoneRecord]) -> Iterator[str]:
+    known = {(record.owner, record.rrtype, record.rdata) for record in present}
+    for record in wanted:
+        if record.rrtype != SOA and (record.owner, record.rrtype, record.rdata) not in known:
+            yield " ".join(record_text(record).split())

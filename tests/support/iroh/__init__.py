@@ -1,0 +1,1 @@
+"""Real iroh programs, and what they wrote."""
