@@ -351,11 +351,13 @@ def pin(pid: int, core: int) -> None:
 
 def cpu_s(pids: Sequence[int]) -> float:
     """Return the user and system CPU time that the processes and their descendants have used."""
-    ticks = 0
-    for process in (member for pid in pids for member in process_tree(pid)):
-        fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
-        ticks += int(fields[11]) + int(fields[12])  # utime and stime in proc(5)
-    return ticks / os.sysconf("SC_CLK_TCK")
+    return sum(process_cpu_s(process) for pid in pids for process in process_tree(pid))
+
+
+def process_cpu_s(pid: int) -> float:
+    """Return the user and system CPU time of all threads of a process, without its descendants."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")  # utime and stime in proc(5)
 
 
 def major_faults(pids: Sequence[int]) -> int:

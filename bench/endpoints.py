@@ -1,4 +1,4 @@
-"""Simulated iroh endpoints publish to three nodes over TLS, while the leader is killed and restarted.
+"""Simulated iroh endpoints publish to three nodes over TLS, while a worker and the leader are killed.
 
 Each endpoint behaves like iroh's publisher. Every five minutes, it signs its packet again and sends it over a
 new connection to any available node. It then leaves that connection idle for 90 seconds. After n consecutive
@@ -9,25 +9,31 @@ back from every node. The exit code is 1 if any packet is missing.
 from __future__ import annotations
 
 import argparse
+import math
+import os
+import signal
 import tempfile
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from bench.dns_servers import cpu_s, own_memory_mib
+from bench.dns_servers import own_memory_mib, process_cpu_s, process_tree
 from bench.load import report
 from bench.nodes import Cluster, NodeProcess
 from bench.traffic import (
     Certificate,
     Generator,
+    Installation,
     Run,
     Summary,
-    add_aspen_option,
+    add_installation_options,
     current_term,
     describe,
     https_cluster,
     https_port,
 )
+from bench.workers import PROCESS_GONE, front_end_workers
 
 IDLE_SHARE: Final = 90 / 300
 """The fraction of the publication period for which an endpoint keeps its connection open."""
@@ -42,22 +48,41 @@ class Usage:
     """The resources that a node and its workers have used, across a restart."""
 
     node: NodeProcess
-    counted_s: float
-    """The CPU time that the current processes had used at the last sample."""
+    counted_s: dict[int, float] = field(default_factory=dict)
+    """The CPU time that each process had used at the last sample."""
     cpu_s: float = 0.0
+    node_cpu_s: float = 0.0
     memory_mib: float = 0.0
     peak_memory_mib: float = 0.0
 
+    def __post_init__(self) -> None:
+        self.counted_s = self._totals_s()
+
+    def _totals_s(self) -> dict[int, float]:
+        return {pid: process_cpu_s(pid) for pid in process_tree(self.node.pid)}
+
     def sample(self) -> None:
         if not self.node.alive:
-            self.counted_s = 0.0
             self.memory_mib = 0.0
             return
-        total_s = cpu_s([self.node.pid])
-        self.cpu_s += total_s - self.counted_s
-        self.counted_s = total_s
-        self.memory_mib = own_memory_mib([self.node.pid])
+        with suppress(*PROCESS_GONE):  # The killed worker may vanish during a sample.
+            totals_s = self._totals_s()
+            used_s = {pid: total_s - self.counted_s.get(pid, 0.0) for pid, total_s in totals_s.items()}
+            self.counted_s = totals_s
+            self.cpu_s += sum(used_s.values())
+            self.node_cpu_s += used_s[self.node.pid]
+            self.memory_mib = own_memory_mib([self.node.pid])
         self.peak_memory_mib = max(self.peak_memory_mib, self.memory_mib)
+
+
+def kill_worker(cluster: Cluster) -> str:
+    """Kills a front-end worker of the leader, and returns what happened."""
+    node = cluster.leader()
+    workers = front_end_workers(node.pid)
+    if not workers:
+        return f"{node} has no front-end worker to kill"
+    os.kill(workers[0], signal.SIGKILL)
+    return f"killed a front-end worker of {node}"
 
 
 def kill_time_s(seconds: float, period_s: float) -> float:
@@ -66,9 +91,10 @@ def kill_time_s(seconds: float, period_s: float) -> float:
 
 
 def supervise(run: Run, cluster: Cluster, usages: list[Usage], seconds: float, period_s: float) -> Summary:
-    """Samples the nodes at each of the generator's reports, and kills and restarts the leader on time."""
+    """Samples the nodes at each of the generator's reports, and kills the leader and a worker on time."""
     kill_at_s = kill_time_s(seconds, period_s)
     restart_at_s = kill_at_s + OUTAGE_SHARE * min(period_s, seconds)
+    kill_worker_at_s = (restart_at_s + seconds) / 2
     victim: NodeProcess | None = None
     restarted = False
     samples = 0
@@ -89,6 +115,9 @@ def supervise(run: Run, cluster: Cluster, usages: list[Usage], seconds: float, p
             victim.start()
             restarted = True
             print(f"# {summary.seconds:4.0f} s: restarted {victim}", flush=True)
+        elif restarted and summary.seconds >= kill_worker_at_s:
+            kill_worker_at_s = math.inf
+            print(f"# {summary.seconds:4.0f} s: {kill_worker(cluster)}", flush=True)
 
 
 def print_progress(summary: Summary, usages: list[Usage]) -> None:
@@ -116,6 +145,7 @@ def report_load(summary: Summary, usages: list[Usage]) -> None:
     report("endpoints_max_ms", summary.max_ms)
     report("endpoints_peak_connections", max(summary.peak_connections))
     report("endpoints_cpu_percent", 100 * sum(usage.cpu_s for usage in usages) / summary.seconds)
+    report("endpoints_node_cpu_percent", 100 * sum(usage.node_cpu_s for usage in usages) / summary.seconds)
     report("endpoints_memory_mib", max(usage.peak_memory_mib for usage in usages))
 
 
@@ -132,7 +162,7 @@ def simulate(cluster: Cluster, generator: Generator, endpoints: int, seconds: fl
     with generator.prepared([https_port(node) for node in cluster], endpoints, **flags) as run:
         term = current_term(cluster)
         index = cluster.wait_caught_up()
-        usages = [Usage(node, cpu_s([node.pid])) for node in cluster]
+        usages = [Usage(node) for node in cluster]
         run.proceed()
         summary = supervise(run, cluster, usages, seconds, period_s)
         report("endpoints_count", endpoints)
@@ -157,13 +187,15 @@ def main() -> int:
     parser.add_argument(
         "--period", type=float, default=300, help="seconds between publications; the idle time scales with it"
     )
-    add_aspen_option(parser)
+    add_installation_options(parser)
     options = parser.parse_args()
+    installation = Installation.of(options.aspen, options.workers)
     with tempfile.TemporaryDirectory(prefix="aspen-bench-") as name:
         folder = Path(name)
         generator = Generator(folder)
-        with https_cluster(folder, 3, options.aspen, Certificate.create(folder)) as cluster:
+        with https_cluster(folder, 3, installation, Certificate.create(folder)) as cluster:
             lost = simulate(cluster, generator, options.endpoints, options.seconds, options.period)
+            installation.wait_for_workers(cluster)  # The killed one must have been replaced.
     return 1 if lost else 0
 
 

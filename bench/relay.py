@@ -23,21 +23,25 @@ from statistics import median
 from typing import Final
 
 from bench import dns_load, load, peers, proxies
-from bench.dns_servers import ORIGIN, Server, cpu_s, own_memory_mib, pin
-from bench.nodes import Published, http_request, sign
+from bench.dns_servers import ORIGIN, Server, cpu_s, own_memory_mib, pin, process_cpu_s, process_tree
+from bench.nodes import NodeProcess, Published, http_request, sign
 from bench.traffic import (
+    ASPEN,
+    BASELINE,
+    IROH,
+    UTLS,
     Certificate,
     Generator,
-    add_aspen_option,
-    aspen_program,
+    Installation,
+    add_comparison_options,
+    compared_installations,
     describe,
     https_cluster,
     https_port,
 )
+from bench.workers import extrapolated_rps, front_end_workers
 
-ASPEN: Final = "aspen"
-BASELINE: Final = "baseline"
-IROH: Final = "iroh-dns-server"
+LINE_STARTS: Final = {ASPEN: "bench: ", UTLS: "bench: utls_", BASELINE: "# baseline: "}
 
 CLIENTS: Final = 64
 RENEWAL_CLIENTS: Final = 1_024
@@ -48,6 +52,7 @@ SETTLE_S: Final = 0.2
 """Time for a server to close connections and write packets after its last response, which also costs CPU."""
 IDLE_CONNECTIONS: Final = 5_000
 DNS_NAMES: Final = 2_000
+EXTRAPOLATED_CORES: Final = (4, 8, 16)
 
 
 @dataclass(frozen=True)
@@ -76,6 +81,7 @@ WORKLOADS: Final = {
     "plain": Workload("relay_plain", tls=False),
     "kept": Workload("relay_put", tls=False, connection="reuse"),
     "lone": Workload("relay_put_lone", tls=False, connection="reuse", clients=1, figures=["p50_ms"]),
+    "lone-tls": Workload("relay_tls_lone", tls=True, clients=1, figures=["p50_ms"]),
 }
 PARTS: Final = (*WORKLOADS, "proxies", "idle", "dns")
 
@@ -92,9 +98,20 @@ class Relay:
     proxy_pid: int | None = None
     """The process ID of the proxy that listens on `https_port`, if there is one."""
 
-    def cpu_s(self) -> tuple[float, float]:
-        """Returns the CPU time that the server and its proxy have used so far."""
-        return cpu_s([self.pid]), cpu_s([self.proxy_pid] if self.proxy_pid else [])
+    @classmethod
+    def of_node(cls, name: str, node: NodeProcess) -> Relay:
+        return cls(name, node.pid, node.http_port, https_port(node), node.dns_port)
+
+    @classmethod
+    def of_iroh(cls, iroh: peers.IrohDnsServer) -> Relay:
+        assert iroh.https_port is not None
+        return cls(IROH, iroh.pid, iroh.http_port, iroh.https_port, iroh.dns_port)
+
+    def cpu_s(self) -> tuple[float, float, float]:
+        """Returns the CPU time that the server's own process, its children and its proxy have used so far."""
+        _, *children = process_tree(self.pid)
+        proxy = [self.proxy_pid] if self.proxy_pid else []
+        return process_cpu_s(self.pid), sum(map(process_cpu_s, children)), cpu_s(proxy)
 
 
 Figures = dict[str, float]
@@ -103,9 +120,11 @@ Figures = dict[str, float]
 class Bench:
     """Starts the servers, and measures them in interleaved rounds."""
 
-    def __init__(self, folder: Path, programs: Mapping[str, Path], *, seconds: float, rounds: int) -> None:
+    def __init__(
+        self, folder: Path, installations: Mapping[str, Installation], *, seconds: float, rounds: int
+    ) -> None:
         self.folder = folder
-        self.programs = programs
+        self.installations = installations
         self.seconds = seconds
         self.rounds = rounds
         self.generator = Generator(folder)
@@ -117,14 +136,13 @@ class Bench:
         folder = Path(tempfile.mkdtemp(dir=self.folder))
         relays = []
         with ExitStack() as stack:
-            for name, program in self.programs.items():
-                cluster = https_cluster(folder / name, 1, program, self.certificate, settings)
+            for name, installation in self.installations.items():
+                cluster = https_cluster(folder / name, 1, installation, self.certificate, settings)
                 [node] = stack.enter_context(cluster)
-                relays.append(Relay(name, node.pid, node.http_port, https_port(node), node.dns_port))
+                relays.append(Relay.of_node(name, node))
             if peers.iroh_available():
                 iroh = stack.enter_context(peers.iroh_dns_server(folder, ORIGIN, self.certificate))
-                assert iroh.https_port is not None
-                relays.append(Relay(IROH, iroh.pid, iroh.http_port, iroh.https_port, iroh.dns_port))
+                relays.append(Relay.of_iroh(iroh))
             yield relays
 
     def run(self, relay: Relay, workload: Workload, count: int) -> Figures:
@@ -138,21 +156,24 @@ class Bench:
             renew=workload.renew,
             clients=workload.clients,
         ) as run:
-            server_before_s, proxy_before_s = relay.cpu_s()
+            before_s = relay.cpu_s()
             run.proceed()
             summary = run.summary()
             time.sleep(SETTLE_S)
-            server_after_s, proxy_after_s = relay.cpu_s()
+            after_s = relay.cpu_s()
         if summary.failed:
             raise RuntimeError(
                 f"{workload.prefix}: PUTs to {relay.name} failed: {describe(summary.failures)}"
             )
-        server_us = (server_after_s - server_before_s) / count * 1e6
-        proxy_us = (proxy_after_s - proxy_before_s) / count * 1e6
+        node_us, workers_us, proxy_us = (
+            (after - before) / count * 1e6 for before, after in zip(before_s, after_s, strict=True)
+        )
         return {
             "rps": summary.rps,
-            "cpu_us": server_us + proxy_us,
-            "aspen_cpu_us": server_us,
+            "cpu_us": node_us + workers_us + proxy_us,
+            "aspen_cpu_us": node_us + workers_us,
+            "node_cpu_us": node_us,
+            "workers_cpu_us": workers_us,
             "proxy_cpu_us": proxy_us,
             "p50_ms": summary.p50_ms,
             "p99_ms": summary.p99_ms,
@@ -173,14 +194,16 @@ class Bench:
         return {relay: _medians(runs) for relay, runs in results.items()}
 
     def puts(self, relays: Sequence[Relay], workload: Workload) -> None:
-        medians = self.medians(relays, workload)
+        medians = self.medians([relay for relay in relays if workload.tls or relay.name != UTLS], workload)
         for figure in workload.figures:
-            report(f"{workload.prefix}_{figure}", {relay.name: medians[relay][figure] for relay in relays})
+            report(f"{workload.prefix}_{figure}", {relay.name: medians[relay][figure] for relay in medians})
+        if "cpu_us" in workload.figures:
+            report_scaling(workload, {relay.name: medians[relay] for relay in medians if relay.name != IROH})
 
     def behind_proxies(self) -> None:
         """Measures Aspen behind each proxy, in the same rounds as iroh-dns-server without one."""
         with self.relays(proxies.NODE_SETTINGS) as relays, ExitStack() as stack:
-            nodes = [relay for relay in relays if relay.name != IROH]
+            nodes = [relay for relay in relays if relay.name in (ASPEN, BASELINE)]
             peer = [relay for relay in relays if relay.name == IROH]
             proxied = {}
             for proxy in proxies.COMMANDS:
@@ -221,8 +244,11 @@ class Bench:
         return grown_mib * 1_024 / held
 
     def idle(self) -> None:
-        """Measures memory per idle connection in new processes. Older ones would reuse freed memory."""
+        """Measures memory per worker and per idle connection. Older processes would reuse freed memory."""
         with self.relays() as relays:
+            workers = {relay.name: front_end_workers(relay.pid) for relay in relays}
+            memory_mib = {name: own_memory_mib(pids) / len(pids) for name, pids in workers.items() if pids}
+            report("relay_worker_memory_mib", memory_mib)
             report("relay_idle_kib", {relay.name: self.idle_connection_kib(relay) for relay in relays})
 
     def dns(self, relays: Sequence[Relay]) -> None:
@@ -255,9 +281,22 @@ def _put(relay: Relay, packet: Published) -> None:
 
 def report(name: str, values: Mapping[str, float]) -> None:
     """Prints Aspen's result. The baseline's result is printed as a comment, which `--json` ignores."""
-    for side, label in ((ASPEN, "bench:"), (BASELINE, "# baseline:")):
+    for side, label in LINE_STARTS.items():
         if side in values:
-            print(label, load.figure_text(name, values[side], values.get(IROH), IROH), flush=True)
+            print(label + load.figure_text(name, values[side], values.get(IROH), IROH), flush=True)
+
+
+def report_scaling(workload: Workload, sides: Mapping[str, Figures]) -> None:
+    """Prints how the node and its workers share the CPU time, and what that means for larger machines."""
+    for figure in ("node_cpu_us", "workers_cpu_us"):
+        report(f"{workload.prefix}_{figure}", {side: figures[figure] for side, figures in sides.items()})
+    if workload.tls:
+        for cores in EXTRAPOLATED_CORES:
+            rates = {
+                side: extrapolated_rps(cores, figures["node_cpu_us"], figures["workers_cpu_us"])
+                for side, figures in sides.items()
+            }
+            report(f"{workload.prefix}_extrapolated_{cores}_cores_rps", rates)
 
 
 def _parts(text: str) -> list[str]:
@@ -272,27 +311,19 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=1.5, help="approximate length of each run")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--only", type=_parts, default=PARTS, help=f"a subset of {','.join(PARTS)}")
-    add_aspen_option(parser)
-    parser.add_argument(
-        "--baseline",
-        type=aspen_program,
-        metavar="VENV",
-        help="another installation to measure in the same rounds",
-    )
+    add_comparison_options(parser)
     options = parser.parse_args()
-    programs = {ASPEN: options.aspen}
-    if options.baseline is not None:
-        programs[BASELINE] = options.baseline
+    installations = compared_installations(options)
     if not peers.iroh_available():
         print(f"# no comparison: {IROH} is not on the PATH (cargo install {IROH} --locked)")
     with tempfile.TemporaryDirectory(prefix="aspen-bench-") as folder:
-        bench = Bench(Path(folder), programs, seconds=options.seconds, rounds=options.rounds)
+        bench = Bench(Path(folder), installations, seconds=options.seconds, rounds=options.rounds)
         with bench.relays() as relays:
             for name, workload in WORKLOADS.items():
                 if name in options.only:
                     bench.puts(relays, workload)
             if "dns" in options.only:
-                bench.dns(relays)
+                bench.dns([relay for relay in relays if relay.name != UTLS])
         if "proxies" in options.only:
             bench.behind_proxies()
         if "idle" in options.only:

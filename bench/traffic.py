@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Final
@@ -25,6 +26,11 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from bench.nodes import HOST, Cluster, NodeProcess, end_with_parent, free_port, started
+
+ASPEN: Final = "aspen"
+UTLS: Final = "utls"
+BASELINE: Final = "baseline"
+IROH: Final = "iroh-dns-server"
 
 SOURCE: Final = Path(__file__).with_name("publisher")
 SERVER_NAME: Final = "localhost"
@@ -150,6 +156,38 @@ class Certificate:
         return files
 
 
+@dataclass(frozen=True)
+class Installation:
+    """An `aspen` command, and the front end that it is measured with."""
+
+    program: Path
+    workers: int | None
+    """The number of front-end workers, or None for a version that has none."""
+    utls: bool = False
+
+    @classmethod
+    def of(cls, program: Path, workers: int) -> Installation:
+        list_settings = "from aspen.config import setting_types; print(*setting_types())"
+        python = program.resolve().with_name("python")
+        known = subprocess.check_output([python, "-P", "-c", list_settings], text=True).split()
+        if "http_workers" not in known:
+            print(f"# {program} has no front-end workers")
+            return cls(program, None)
+        return cls(program, workers)
+
+    @property
+    def settings(self) -> dict[str, str]:
+        settings = {} if self.workers is None else {"ASPEN_HTTP_WORKERS": str(self.workers)}
+        if self.utls:
+            settings[f"{HTTPS}TLS_LIBRARY"] = "utls"
+        return settings
+
+    def wait_for_workers(self, cluster: Cluster) -> None:
+        if self.workers:
+            sample = f"\naspen_http_workers {float(self.workers)}\n".encode()
+            cluster.wait_each(lambda node: sample in node.probe("/metrics").body, "has all its workers")
+
+
 class InstalledNode(NodeProcess):
     """A node that is run by the `aspen` command of a given installation."""
 
@@ -172,7 +210,7 @@ def https_port(node: NodeProcess) -> int:
 def https_cluster(
     folder: Path,
     size: int,
-    program: Path,
+    installation: Installation,
     certificate: Certificate,
     settings: Mapping[str, str] | None = None,
 ) -> Iterator[Cluster]:
@@ -181,7 +219,8 @@ def https_cluster(
     for node in cluster:
         node.__class__ = InstalledNode
         assert isinstance(node, InstalledNode)
-        node.program = program
+        node.program = installation.program
+        node.settings |= installation.settings
         node.settings |= {
             f"{HTTPS}HOST": HOST,
             f"{HTTPS}PORT": str(free_port()),
@@ -192,6 +231,7 @@ def https_cluster(
             f"{HTTPS}KEY_FILE": str(certificate.key_file),
         }
     with started(cluster):
+        installation.wait_for_workers(cluster)
         yield cluster
 
 
@@ -218,3 +258,30 @@ def add_aspen_option(parser: argparse.ArgumentParser) -> None:
         metavar="VENV",
         help="the installation to measure (default: the one that runs this benchmark)",
     )
+
+
+def add_installation_options(parser: argparse.ArgumentParser) -> None:
+    add_aspen_option(parser)
+    parser.add_argument(
+        "--workers",
+        type=int,
+        default=len(os.sched_getaffinity(0)),
+        help="front-end workers of each node (default: one per core)",
+    )
+
+
+def add_comparison_options(parser: argparse.ArgumentParser) -> None:
+    add_installation_options(parser)
+    parser.add_argument("--utls", action="store_true", help="also measure with utls, which must be installed")
+    parser.add_argument(
+        "--baseline", type=aspen_program, metavar="VENV", help="also measure this installation"
+    )
+
+
+def compared_installations(options: argparse.Namespace) -> dict[str, Installation]:
+    installations = {ASPEN: Installation.of(options.aspen, options.workers)}
+    if options.utls:
+        installations[UTLS] = replace(installations[ASPEN], utls=True)
+    if options.baseline is not None:
+        installations[BASELINE] = Installation.of(options.baseline, options.workers)
+    return installations

@@ -71,7 +71,7 @@ INTRODUCTIONS: Final = {
     "relay": "Aspen runs as a single node, and acknowledges a PUT only after syncing it to disk. "
     "iroh-dns-server doesn't wait for the disk, and runs without a proxy in every row.",
     "renewals": "A renewal republishes a packet's records with a new timestamp and signature.",
-    "storm": "Clients open TLS connections to a three-node cluster at three times the rate that it can "
+    "storm": "Clients open TLS connections at a multiple of the rate that the relay can "
     "serve. Meanwhile, probes measure the effect on other clients. A probe fails if it takes more than two "
     "seconds, and the latencies exclude failed probes.",
     "endpoints": "The endpoints publish to a three-node cluster. The leader is killed once during the run.",
@@ -100,6 +100,17 @@ METRICS: Final = {
 
 def _put_rows(prefix: str, workload: str) -> dict[str, str]:
     return {f"{prefix}_{suffix}": f"{workload}: {metric}" for suffix, metric in METRICS.items()}
+
+
+def _scaling_rows(prefix: str, workload: str) -> dict[str, str]:
+    rows = {
+        f"{prefix}_node_cpu_us": f"{workload}: CPU time in the node's own process (µs)",
+        f"{prefix}_workers_cpu_us": f"{workload}: CPU time in the workers (µs)",
+    }
+    for cores in (4, 8, 16):
+        label = f"{workload}: PUTs per second on {cores} cores, extrapolated"
+        rows[f"{prefix}_extrapolated_{cores}_cores_rps"] = label
+    return rows
 
 
 def _cluster_rows(prefix: str, workload: str) -> dict[str, str]:
@@ -157,11 +168,21 @@ RENEWAL_LABELS: Final = {
     "merge": "{rate} renewals per second: bytes written when the renewal journal is merged",
 }
 
-STORM_TARGETS: Final = {"leader": "Storm on the leader", "all": "Storm on all nodes"}
+STORM_TARGETS: Final = {"single": "One node", "leader": "Leader of three", "all": "All three nodes"}
+STORM_FIGURE: Final = re.compile(r"(?P<utls>utls_)?storm_(?P<target>[a-z]+)_(?P<overload>\d+)x_(?P<row>.+)")
 STORM_LABELS: Final = {
     "capacity_rps": "Capacity before the storm (PUTs per second)",
     "offered_rps": "New TLS connections per second during the storm",
     "goodput_rps": "Successful PUTs per second during the storm",
+    "goodput_percent": "The same, relative to the capacity (%)",
+    "overall_rps": "Successful PUTs per second, including the time for the backlog",
+    "overall_percent": "The same, relative to the capacity (%)",
+    "length_s": "Duration, including the time for the backlog (s)",
+    "served_percent": "Endpoints served in that time (%)",
+    "retries": "Failed attempts",
+    "capacity_cpu_us": "CPU time per PUT before the storm (µs)",
+    "cpu_us": "CPU time per successful PUT during the storm (µs)",
+    "generator_cpu_percent": "CPU use of the load generator during the storm (% of a core)",
     "p50_ms": "Median latency of successful PUTs (ms)",
     "p99_ms": "p99 latency of successful PUTs (ms)",
     "elections": "Elections",
@@ -179,15 +200,21 @@ LABELS: Final = {
     **_learner_rows(4),
     **_learner_rows(13),
     **_put_rows("relay_tls", "New TLS connections"),
+    **_scaling_rows("relay_tls", "New TLS connections"),
     "relay_renewal_rps": "Renewals with TLS session tickets: PUTs per second",
     "relay_renewal_cpu_us": "Renewals with TLS session tickets: CPU time per PUT (µs)",
+    **_scaling_rows("relay_renewal", "Renewals with TLS session tickets"),
     "relay_renewal_resumed_percent": "Renewals with TLS session tickets: resumed sessions (%)",
     **_put_rows("relay_plain", "New connections without TLS"),
+    **_scaling_rows("relay_plain", "New connections without TLS"),
     **_put_rows("relay_put", "64 persistent connections"),
+    **_scaling_rows("relay_put", "64 persistent connections"),
     "relay_put_lone_p50_ms": "One persistent connection: median latency (ms)",
+    "relay_tls_lone_p50_ms": "One client with new TLS connections: median latency (ms)",
     **_proxy_rows("relay_nginx", "nginx"),
     **_proxy_rows("relay_haproxy", "HAProxy"),
     "relay_idle_kib": "Memory per idle TLS connection (KiB)",
+    "relay_worker_memory_mib": "Memory per front-end worker without connections (MiB)",
     **_dns_rows("relay_dns", "DNS with 2,000 pkarr names"),
     "endpoints_count": "Endpoints",
     "endpoints_duration_s": "Duration (s)",
@@ -201,6 +228,7 @@ LABELS: Final = {
     "endpoints_elections": "Elections",
     "endpoints_entries_s": "Log entries per second",
     "endpoints_cpu_percent": "Total CPU use of all nodes (% of a core)",
+    "endpoints_node_cpu_percent": "The same without their workers (% of a core)",
     "endpoints_peak_connections": "Peak connections on one node",
     "endpoints_memory_mib": "Peak memory of one node (MiB)",
     **_dns_rows("dns_hot", "10,000 pkarr names"),
@@ -304,7 +332,7 @@ RIGHT: Final = 90
 
 def compared(results: dict[str, Any]) -> list[dict[str, Any]]:
     """Returns the figures that have a ratio to another program's, in the order of the page."""
-    figures = [figure for name in SECTIONS for figure in section(results, name)]
+    figures = [figure for name in SECTIONS if name != "storm" for figure in section(results, name)]
     return [figure for figure in figures if figure.get("peer_name") in PEERS and has_ratio(figure)]
 
 
@@ -312,6 +340,8 @@ def get_label(name: str) -> str:
     """Returns the label of a figure's row. Raises `KeyError` if it has none."""
     if renewal := RENEWAL_FIGURE.fullmatch(name):
         return RENEWAL_LABELS[renewal["part"]].format(rate=renewal["rate"])
+    if name.startswith("utls_"):
+        return f"{LABELS[name.removeprefix('utls_')]}, with utls"
     return LABELS[name]
 
 
@@ -322,7 +352,7 @@ def has_ratio(figure: dict[str, Any]) -> bool:
 def section(results: dict[str, Any], name: str) -> list[dict[str, Any]]:
     positions = {figure: number for number, figure in enumerate(LABELS)}
     figures = [figure for figure in results["figures"] if figure["bench"] == name]
-    return sorted(figures, key=lambda figure: positions.get(figure["name"], 0))
+    return sorted(figures, key=lambda figure: positions.get(figure["name"].removeprefix("utls_"), 0))
 
 
 def factor(figure: dict[str, Any]) -> float:
@@ -386,12 +416,21 @@ def section_table(name: str, figures: list[dict[str, Any]]) -> list[str]:
 
 
 def storm_table(figures: list[dict[str, Any]]) -> list[str]:
-    """Returns a column for each target. A cell is empty if there was nothing to measure."""
-    values = {figure["name"]: _figure(figure["aspen"]) for figure in figures}
-    rows = [f"| Measurement | {' | '.join(STORM_TARGETS.values())} |", "|---|---|---|"]
-    for name, label in STORM_LABELS.items():
-        cells = [values.get(f"storm_{target}_{name}", "") for target in STORM_TARGETS]
-        rows.append(f"| {label} | {' | '.join(cells)} |")
+    """Returns a column for each storm and server. A cell is empty if there was nothing to measure."""
+    columns: dict[str, dict[str, str]] = {}
+    for figure in figures:
+        name = STORM_FIGURE.fullmatch(figure["name"])
+        assert name is not None, figure["name"]
+        servers = {STORM_TARGETS[name["target"]] + (" with utls" if name["utls"] else ""): figure["aspen"]}
+        if "peer" in figure:
+            servers[figure["peer_name"]] = figure["peer"]
+        for server, value in servers.items():
+            columns.setdefault(f"{server}, {name['overload']} times", {})[name["row"]] = _figure(value)
+    rows = [f"| Measurement | {' | '.join(columns)} |", "|---" * (1 + len(columns)) + "|"]
+    for row, label in STORM_LABELS.items():
+        cells = [column.get(row, "") for column in columns.values()]
+        if any(cells):
+            rows.append(f"| {label} | {' | '.join(cells)} |")
     return rows
 
 

@@ -81,7 +81,7 @@ func (e *endpoint) connect(candidates []*relay, deadline time.Time) (err error) 
 		connecting <- struct{}{}
 		defer func() { <-connecting }()
 	}
-	dialer := net.Dialer{Deadline: deadline, LocalAddr: &net.TCPAddr{IP: e.address}}
+	dialer := net.Dialer{Deadline: deadline, LocalAddr: &net.TCPAddr{IP: e.address}, Control: deferPortChoice}
 	start := rand.Intn(len(candidates))
 	for i := range candidates {
 		to := candidates[(start+i)%len(candidates)]
@@ -95,6 +95,17 @@ func (e *endpoint) connect(candidates []*relay, deadline time.Time) (err error) 
 		if errors.Is(err, syscall.EMFILE) {
 			log.Fatal("out of file descriptors: raise the hard limit (ulimit -Hn), or use fewer endpoints")
 		}
+	}
+	return err
+}
+
+// deferPortChoice lets connect choose the local port. bind's search slows down as a storm opens more sockets.
+func deferPortChoice(_, _ string, socket syscall.RawConn) (err error) {
+	const ipBindAddressNoPort = 24 // ip(7)
+	if failure := socket.Control(func(descriptor uintptr) {
+		err = syscall.SetsockoptInt(int(descriptor), syscall.IPPROTO_IP, ipBindAddressNoPort, 1)
+	}); failure != nil {
+		return failure
 	}
 	return err
 }

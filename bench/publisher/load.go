@@ -6,6 +6,9 @@ import (
 	"time"
 )
 
+// Endpoints arrive in groups, because waking up for each one would take CPU time from the relays.
+const arrivalTick = 10 * time.Millisecond
+
 // closedLoop publishes once for each endpoint, with a fixed number of requests in flight.
 func closedLoop(endpoints []*endpoint) {
 	if *connection != "close" && *connection != "reuse" && *connection != "hold" {
@@ -78,9 +81,10 @@ func spawn(group *sync.WaitGroup, work func()) {
 	}()
 }
 
-// openLoop starts the endpoints evenly over -duration, regardless of how fast the relays respond. Each publishes
-// once and holds its connection. Latency counts from the scheduled arrival, to avoid coordinated omission.
-// There is one report after the last arrival, and another when every request has ended.
+// openLoop starts the endpoints evenly over -duration, regardless of how fast the relays respond. Each retries
+// until its packet is acknowledged, and then holds its connection. Latency counts from the scheduled arrival, to
+// avoid coordinated omission. There is one report after the last arrival, and another when all endpoints have
+// been served or -drain has passed.
 func openLoop(endpoints []*endpoint) {
 	signAll(endpoints)
 	results := newTally(ready())
@@ -88,10 +92,22 @@ func openLoop(endpoints []*endpoint) {
 	for i := range endpoints {
 		each := endpoints[i]
 		arrival := results.began.Add(*duration / time.Duration(len(endpoints)) * time.Duration(i))
-		time.Sleep(time.Until(arrival))
-		spawn(&requests, func() { each.publish(results, arrival) })
+		time.Sleep(time.Until(arrival.Truncate(arrivalTick).Add(arrivalTick)))
+		spawn(&requests, func() {
+			for failures := 1; !each.publish(results, arrival); failures++ {
+				each.idleUntil(retryTime(failures))
+			}
+		})
 	}
 	results.report(false)
-	requests.Wait()
+	served := make(chan struct{})
+	go func() {
+		requests.Wait()
+		close(served)
+	}()
+	select {
+	case <-served:
+	case <-time.After(time.Until(results.began.Add(*duration + *drain))):
+	}
 	results.report(true)
 }

@@ -37,8 +37,9 @@ var (
 	renew      = flag.Bool("renew", false, "closed-loop: measure each endpoint's second PUT, with its session ticket")
 
 	duration = flag.Duration("duration", 10*time.Second, "open-loop and endpoints: length of the run")
+	drain    = flag.Duration("drain", 10*time.Second, "open-loop: time limit after the last arrival")
 	period   = flag.Duration("period", 300*time.Second, "endpoints: time between an endpoint's publications")
-	idle     = flag.Duration("idle", 90*time.Second, "endpoints: time until an idle connection is closed")
+	idle     = flag.Duration("idle", 90*time.Second, "open-loop and endpoints: time until an idle connection is closed")
 	progress = flag.Duration("progress", time.Second, "endpoints: time between progress reports")
 
 	relays []*relay
@@ -66,9 +67,7 @@ func main() {
 	}
 	run(endpoints)
 	awaitCaller()
-	for _, each := range endpoints {
-		each.disconnect()
-	}
+	runtime.KeepAlive(endpoints) // The garbage collector would close their connections.
 }
 
 func addRelays(ports string) error {

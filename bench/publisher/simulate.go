@@ -45,10 +45,15 @@ func (e *endpoint) run(next, end time.Time, results *tally) {
 			next = time.Now().Add(*period)
 		} else {
 			failures++
-			next = time.Now().Add(time.Duration(failures) * time.Second)
+			next = retryTime(failures)
 		}
 	}
 	e.idleUntil(end)
+}
+
+// retryTime follows iroh, which has no jitter and no maximum delay, and ignores Retry-After.
+func retryTime(failures int) time.Time {
+	return time.Now().Add(time.Duration(failures) * time.Second)
 }
 
 // idleUntil follows reqwest's connection pool: the connection stays open for -idle, unless the relay closes it.

@@ -93,9 +93,26 @@ def test_zero_has_no_ratio():
 
 
 def test_storm_table_has_a_column_per_target():
-    lines = ["bench: storm_leader_recovery_s aspen=failed", "bench: storm_all_recovery_s aspen=0.40"]
+    lines = ["bench: storm_leader_3x_recovery_s aspen=failed", "bench: storm_all_3x_recovery_s aspen=0.40"]
     rows = plots.storm_table([figure(line) for line in lines])
     assert "| Recovery time after the storm (s) | failed | 0.40 |" in rows
+
+
+def test_utls_and_the_peer_appear_beside_aspen():
+    peer = "peer=70 (iroh-dns-server) ratio=1"
+    figures = [
+        {"bench": "storm", **figure(f"bench: storm_single_10x_retries aspen=80 {peer}")},
+        {"bench": "storm", **figure(f"bench: utls_storm_single_10x_retries aspen=90 {peer}")},
+        {"bench": "relay", **figure(f"bench: utls_relay_tls_rps aspen=35 {peer}")},
+    ]
+    report = {"machine": "two", "figures": figures}
+    assert "| Failed attempts | 80 | 70 | 90 |" in plots.table(report)
+    assert "PUTs per second, with utls | 35 | 70 (iroh-dns-server) | 0.50 |" in plots.table(report)
+    assert plots.compared(report) == figures[2:]
+
+
+def test_extrapolated_rate_is_limited_by_the_node():
+    assert [relay.extrapolated_rps(cores, 100, 700) for cores in (4, 8, 16)] == [5_000, 10_000, 10_000]
 
 
 def test_recovery_needs_a_streak_of_fast_probes():

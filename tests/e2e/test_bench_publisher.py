@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from bench.traffic import Certificate, Generator, aspen_program, https_cluster, https_port
+from bench.traffic import Certificate, Generator, Installation, aspen_program, https_cluster, https_port
 from tests.support.programs import needs
 
 pytestmark = [
@@ -23,10 +23,10 @@ def ports(tmp_path_factory):
     """The HTTPS ports of two nodes that don't replicate to each other."""
     folder = tmp_path_factory.mktemp("relays")
     certificate = Certificate.create(folder)
-    program = aspen_program(sys.prefix)
+    installation = Installation(aspen_program(sys.prefix), workers=None)
     with (
-        https_cluster(folder / "first", 1, program, certificate) as first,
-        https_cluster(folder / "second", 1, program, certificate) as second,
+        https_cluster(folder / "first", 1, installation, certificate) as first,
+        https_cluster(folder / "second", 1, installation, certificate) as second,
     ):
         yield [https_port(node) for node in (*first, *second)]
 
