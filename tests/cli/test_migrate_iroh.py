@@ -6,6 +6,7 @@ from contextlib import suppress
 from random import Random
 
 import pytest
+from structlog.testing import capture_logs
 
 from aspen.config.sections import PkarrConfig
 from aspen.config.sources import NODE_DEFAULTS, load_config
@@ -50,6 +51,13 @@ class OldServer:
         file.write_text(self.translate(*options, says=says).stdout)
         environment = {"ASPEN_CLUSTER_SECRET": COOKIE}
         return load_config(config_file=file, environment=environment, flags={}, defaults=NODE_DEFAULTS).config
+
+
+@pytest.fixture(autouse=True)
+def silent_nodes():
+    """The nodes run in this process, so their logs would end up in the command's output."""
+    with capture_logs():
+        yield
 
 
 @pytest.fixture

@@ -28,7 +28,6 @@ from aspen.errors import (
 from aspen.migrate.core.description import Progress
 from aspen.operations import pkarr
 from aspen.pkarr.core.packet import SignedPacket, order
-from aspen.pkarr.relay.routes import GetPolicy
 from aspen.state.packets.table import unpublishes
 
 T = TypeVar("T")
@@ -150,7 +149,7 @@ class PacketMover:
     async def _fetch(self, key: bytes) -> bytes | None:
         """Return the node's own packet. One that it finds in the DHT would prove nothing."""
         path = build_path(pkarr.GET, encode_key(key))
-        query = {"policy": GetPolicy.CACHE_ONLY.value}
+        query = {"policy": "CacheOnly"}
         try:
             response = await self._with_retries(lambda: self._client.request("GET", path, query))
         except ClientNotFound:
