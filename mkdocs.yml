@@ -86,7 +86,7 @@ nav:
           - Forward other names: how-to/forwarding.md
       - Build applications:
           - Publish pkarr records: how-to/pkarr.md
-          - Serve iroh endpoints: how-to/iroh.md
+          - Run a public relay for iroh: how-to/iroh.md
           - Register services: how-to/services.md
           - Use the key-value store: how-to/kv.md
   - Reference:

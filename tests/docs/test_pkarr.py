@@ -3,6 +3,7 @@
 import asyncio
 import re
 import tomllib
+from collections.abc import Iterator
 
 import pytest
 
@@ -30,11 +31,18 @@ def test_documented_commands_work(request, single_node, tmp_path):
     assert single_node.request("GET", f"/pkarr/{key}").status == 404
 
 
+def setting_names(table: dict, prefix: str = "") -> Iterator[str]:
+    for name, value in table.items():
+        if isinstance(value, dict):
+            yield from setting_names(value, f"{prefix}{name}.")
+        else:
+            yield prefix + name
+
+
 def test_settings_on_the_pages_exist():
     types = setting_types()
     for block in blocks("toml"):
-        for section, values in tomllib.loads(block).items():
-            assert {f"{section}.{name}" for name in values} <= types.keys()
+        assert set(setting_names(tomllib.loads(block))) <= types.keys()
 
 
 def test_python_example_fetches_a_packet(single_node, tmp_path):

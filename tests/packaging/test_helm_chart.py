@@ -23,6 +23,7 @@ LOAD_BALANCER = {
     "clusterIP": "10.96.0.53",
     "loadBalancerSourceRanges": ["192.0.2.0/24"],
 }
+PUBLIC = {"publicService": {"enabled": True}, "adminAccess": "http"}
 EVERYTHING = {
     "image": {"digest": "sha256:" + "0" * 64, "pullPolicy": "IfNotPresent"},
     "imagePullSecrets": [{"name": "registry"}],
@@ -79,7 +80,7 @@ def test_manifest_is_current():
 
 def test_all_options_yield_valid_objects(tmp_path):
     manifest = tmp_path / "everything.yaml"
-    manifest.write_text(yaml.safe_dump_all(render(**EVERYTHING).values()))
+    manifest.write_text(yaml.safe_dump_all([*render(**EVERYTHING).values(), *render(**PUBLIC).values()]))
     subprocess.run([BIN / "kubernetes-validate", "--strict", manifest], check=True, timeout=120)
 
 
@@ -146,6 +147,29 @@ def test_dns_service_publishes_only_dns():
     assert {port["port"] for port in service["ports"]} == {53}
 
 
+def test_public_relay_keeps_backups_and_metrics_on_the_admin_port():
+    objects = render(**PUBLIC, backup={"enabled": True}, serviceMonitor={"enabled": True})
+
+    def ports(service: str) -> dict[str, int]:
+        return {port["name"]: port["port"] for port in objects["Service", service]["spec"]["ports"]}
+
+    assert ports("aspen-public") == {"dns": 53, "dns-tcp": 53, "https": 443}
+    (endpoint,) = objects["ServiceMonitor", "aspen"]["spec"]["endpoints"]
+    assert ports("aspen-peers")[endpoint["port"]] == ports("aspen")["admin"] == 8081
+    backup = objects["CronJob", "aspen-backup"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+    assert pod_container(backup, objects).variables["ASPEN_ADDR"] == "http://aspen.default.svc:8081"
+
+
+def test_public_relay_works_with_local_access():
+    config = node_config(**PUBLIC | {"adminAccess": "local"})
+    assert (config.admin_listen, config.dns_server.https_config.port) == (("127.0.0.1", 8081), 8443)
+
+
+def test_public_relay_mounts_an_existing_certificate():
+    pod = render(**PUBLIC, tls={"existingSecret": "my-tls"})["StatefulSet", "aspen"]["spec"]["template"]
+    assert {"name": "tls", "secret": {"secretName": "my-tls"}} in pod["spec"]["volumes"]
+
+
 def test_prometheus_rule_has_the_shipped_alerts():
     rule = render(prometheusRule={"rules": ALERTS.read_text()})["PrometheusRule", "aspen"]
     assert rule["spec"] == yaml.safe_load(ALERTS.read_text())
@@ -156,6 +180,12 @@ def test_prometheus_rule_has_the_shipped_alerts():
     [
         ({"replicaCount": 3}, "replicaCount"),
         ({"image": {"tag": 1.10}}, "tag"),
+        (PUBLIC | {"adminAccess": "https"}, "would publish the admin routes"),
+        (PUBLIC | {"settings": {"admin_addr": ""}}, "would publish the admin routes"),
+        (
+            PUBLIC | {"extraEnv": [{"name": "ASPEN_ADMIN_ADDR", "value": ""}]},
+            "would publish the admin routes",
+        ),
         ({"replicas": 0}, "replicas"),
         ({"persistence": {"size": "10"}}, "size"),
         *(({"settings": {name: "plain"}}, "as plain text") for name in sorted(SECRET_SETTINGS)),

@@ -86,6 +86,17 @@ dnsService:
   externalTrafficPolicy: Local
   loadBalancerSourceRanges: []
 
+# A Service for a public pkarr relay (docs/how-to/iroh.md). It publishes DNS on port 53 and HTTPS on port 443, without
+# the admin routes. Those move to port 8081 inside the cluster, which has no TLS, so adminAccess must be http or local.
+# The certificate comes from tls.existingSecret, or as settings.dns_server.https_config says.
+publicService:
+  enabled: false
+  type: LoadBalancer
+  annotations: {}
+  clusterIP: ""
+  externalTrafficPolicy: Local
+  loadBalancerSourceRanges: []
+
 # A CronJob that writes backups to a volume of its own. The volume is kept when you uninstall the chart.
 backup:
   enabled: false

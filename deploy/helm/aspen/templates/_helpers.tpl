@@ -49,10 +49,22 @@ imagePullPolicy: {{ . }}
 {{ .Values.tls.serverName | default (include "aspen.serviceHost" .) }}
 {{- end }}
 
+{{/* Not empty if the public Service exists. `helm upgrade --reuse-values` may omit its values. */}}
+{{- define "aspen.isPublic" -}}
+{{ if (.Values.publicService).enabled }}true{{ end }}
+{{- end }}
+
+{{/* Not empty if other pods reach the admin routes on a port of their own. */}}
+{{- define "aspen.hasAdminPort" -}}
+{{ if eq .Values.adminAccess "http" }}{{ include "aspen.isPublic" . }}{{ end }}
+{{- end }}
+
 {{/* The URL at which other pods reach the admin routes. */}}
 {{- define "aspen.url" -}}
 {{- if eq .Values.adminAccess "https" -}}
 https://{{ include "aspen.serverName" . }}:8443
+{{- else if include "aspen.hasAdminPort" . -}}
+http://{{ include "aspen.serviceHost" . }}:8081
 {{- else -}}
 http://{{ include "aspen.serviceHost" . }}
 {{- end }}

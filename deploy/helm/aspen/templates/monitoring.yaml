@@ -15,7 +15,7 @@ spec:
       {{- include "aspen.selector" . | nindent 6 }}
       app.kubernetes.io/component: peers
   endpoints:
-    - port: {{ .Values.adminAccess }}
+    - port: {{ if include "aspen.hasAdminPort" . }}admin{{ else }}{{ .Values.adminAccess }}{{ end }}
       scheme: {{ .Values.adminAccess }}
       interval: {{ .Values.serviceMonitor.interval }}
       authorization:

@@ -1,6 +1,13 @@
 {{- $name := include "aspen.name" . }}
 {{- $hasToken := ne .Values.adminAccess "local" }}
-{{- $hasTls := eq .Values.adminAccess "https" }}
+{{- $isPublic := include "aspen.isPublic" . }}
+{{- $hasAdminPort := include "aspen.hasAdminPort" . }}
+{{- $hasAdminTls := eq .Values.adminAccess "https" }}
+{{- $hasTls := or $hasAdminTls $isPublic }}
+{{- $hasTlsSecret := or $hasAdminTls (and $isPublic .Values.tls.existingSecret) }}
+{{- if and $isPublic $hasAdminTls }}
+  {{- fail "publicService would publish the admin routes, because a node has only one HTTPS port: set adminAccess to http or local" }}
+{{- end }}
 {{- /* `helm upgrade --reuse-values` omits the values that the installed chart didn't have. */}}
 {{- $quorumWaitSeconds := .Values.quorumWaitSeconds | default 300 | int }}
 
@@ -9,14 +16,18 @@
 {{- $_ := set $variables "ASPEN_AUTO_CLUSTER" (toString .Values.replicas) }}
 {{- $_ := set $variables "ASPEN_IROH_BOOTSTRAP_NODES" (printf "%s-peers:7300" $name) }}
 {{- $_ := set $variables "ASPEN_IROH_ENABLE_MDNS" "false" }}
-{{- if $hasToken }}
+{{- if $hasAdminPort }}
+  {{- $_ := set $variables "ASPEN_ADMIN_ADDR" "0.0.0.0:8081" }}
+{{- else if $hasToken }}
   {{- /* Turn off the image's loopback listener, which would be the only one to serve the admin routes. */}}
   {{- $_ := set $variables "ASPEN_ADMIN_ADDR" "" }}
   {{- $_ := set $variables "ASPEN_ADDR" "http://127.0.0.1:8080" }}
 {{- end }}
-{{- if $hasTls }}
+{{- if $hasTlsSecret }}
   {{- $_ := set $variables "ASPEN_DNS_SERVER_HTTPS_CONFIG_CERT_FILE" "/etc/aspen/tls/tls.crt" }}
   {{- $_ := set $variables "ASPEN_DNS_SERVER_HTTPS_CONFIG_KEY_FILE" "/etc/aspen/tls/tls.key" }}
+{{- end }}
+{{- if $hasTls }}
   {{- $_ := set $variables "ASPEN_DNS_SERVER_HTTPS_CONFIG_ENABLE_DOT" "false" }}
   {{- $_ := set $variables "ASPEN_DNS_SERVER_HTTPS_CONFIG_ENABLE_DOQ" "false" }}
 {{- end }}
@@ -34,6 +45,9 @@
 {{- end }}
 {{- range .Values.extraEnv }}
   {{- $_ := unset $variables .name }}
+{{- end }}
+{{- if and $hasAdminPort (not $variables.ASPEN_ADMIN_ADDR) }}
+  {{- fail "publicService would publish the admin routes without admin_addr: remove it from settings and extraEnv" }}
 {{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -117,6 +131,9 @@ spec:
             {{- if $hasTls }}
             - {name: https, containerPort: 8443, protocol: TCP}
             {{- end }}
+            {{- if $hasAdminPort }}
+            - {name: admin, containerPort: 8081, protocol: TCP}
+            {{- end }}
           lifecycle:
             preStop:
               exec:
@@ -150,7 +167,7 @@ spec:
           volumeMounts:
             - {name: state, mountPath: /var/lib/aspen}
             - {name: tmp, mountPath: /tmp}
-            {{- if $hasTls }}
+            {{- if $hasTlsSecret }}
             - {name: tls, mountPath: /etc/aspen/tls, readOnly: true}
             {{- end }}
             {{- with .Values.extraVolumeMounts }}
@@ -158,7 +175,7 @@ spec:
             {{- end }}
       volumes:
         - {name: tmp, emptyDir: {medium: Memory, sizeLimit: 64Mi}}
-        {{- if $hasTls }}
+        {{- if $hasTlsSecret }}
         - {name: tls, secret: {secretName: {{ include "aspen.tlsSecretName" . }}}}
         {{- end }}
         {{- with .Values.extraVolumes }}
