@@ -21,6 +21,7 @@ from aspen.errors import InputError, ZoneError
 from aspen.limits import CLIENT_IMPORT_BYTES
 from aspen.state.audit.actor import THIS_PROCESS, acting_as
 from aspen.state.ports import Consistency
+from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.commands import Author, ChangeChannel, ZoneResult
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
 from aspen.state.zones.variant_reader import in_view
@@ -125,9 +126,11 @@ class ZoneClient:
     async def delete(self, name: str) -> ChangeResult:
         """Delete a zone with its records and variants, or only one variant."""
         zone = zone_name_from_text(name)
+        await self._node.proposer.barrier(Consistency.CONSISTENT)
+        in_variants = sum(self._review.variant_records(zone).values())
         async with self._review.of_zone(zone) as findings:
             result = await self._editor.delete(zone)
-        return _with_warnings(result, findings)
+        return _with_warnings(msgspec.structs.replace(result, changed=result.changed + in_variants), findings)
 
     async def change(self, name: str, changes: Iterable[RecordChange]) -> ChangeResult:
         """Apply a list of record changes atomically."""
@@ -138,32 +141,41 @@ class ZoneClient:
         return _with_warnings(result, findings)
 
     async def change_with_ptr(
-        self, name: str, changes: Iterable[RecordChange]
+        self, name: str, changes: Iterable[RecordChange], *, publish: bool = False
     ) -> tuple[ChangeResult, list[PtrOffer]]:
         """Like `change`, but then change the PTR records of the addresses to match.
 
         The list says what became of each PTR record that wasn't right already. Those of other names are kept.
+        `publish` lets a reverse zone show the names of a private zone to a wider audience.
         """
         apex = apex_from_text(name)
         changes = tuple(changes)
         await self._node.proposer.barrier(Consistency.CONSISTENT)
-        ptr_records = PtrRecords(self._node.zones)
+        ptr_records = PtrRecords(self._node.zones, publish=publish)
         return await ptr_records.along_with(self._editor, apex, changes, lambda: self.change(name, changes))
 
     async def paste(
-        self, name: str, text: str | bytes, *, replace: bool = False, dry_run: bool = False
+        self,
+        name: str,
+        text: str | bytes,
+        *,
+        replace: bool = False,
+        dry_run: bool = False,
+        publish: bool = False,
     ) -> Paste:
         """Add the records in a text to a zone atomically, and return the `changes` that this takes.
 
         With `replace`, they replace the records that have the same name and type. With `dry_run`, the text is
-        only parsed.
+        only parsed. For `publish`, see `import_zone`.
         """
         apex, view = zone_name_from_text(name)
         data = text.encode() if isinstance(text, str) else text
         await self._node.proposer.barrier(Consistency.CONSISTENT)
         require_view(self._node.zones, apex, view)
         with self._node.zones.existing(apex) as zone:
-            paste = await read_paste(in_view(zone, view), data, replace=replace)
+            paste = await read_paste(
+                in_view(zone, view), Audiences(self._node.zones), data, replace=replace, publish=publish
+            )
         if dry_run:
             return paste
         result = await self.change(name, paste.changes)
@@ -182,14 +194,22 @@ class ZoneClient:
         return msgspec.structs.replace(result, warnings=result.warnings + as_remarks(findings, apex))
 
     async def replace_address(
-        self, old: str, new: str, *, zones: Iterable[str] = (), ptr: bool = False, dry_run: bool = False
+        self,
+        old: str,
+        new: str,
+        *,
+        zones: Iterable[str] = (),
+        ptr: bool = False,
+        dry_run: bool = False,
+        publish: bool = False,
     ) -> AddressReplaced:
         """Replace an address in the A or AAAA records of the given zones, or of all zones.
 
         Each zone changes independently, so check `complete` in the result. `ptr` changes PTR records too.
         """
-        request = AddressChange(old, new, tuple(zones), ptr=ptr)
-        replacement = AddressReplacement(self._node.zones, request, PtrRecords(self._node.zones), Access())
+        request = AddressChange(old, new, tuple(zones), ptr=ptr, publish=publish)
+        ptr_records = PtrRecords(self._node.zones, publish=publish)
+        replacement = AddressReplacement(self._node.zones, request, ptr_records, Access())
         await self._node.proposer.barrier(Consistency.CONSISTENT)
         return await replacement.dry_run() if dry_run else await replacement.run(self._editor)
 
@@ -244,11 +264,13 @@ class ZoneClient:
         drop_dnssec: bool = False,
         presigned: bool = False,
         views: Sequence[str] = (),
+        publish: bool = False,
     ) -> ImportResult:
         """Atomically replace a zone's contents with a zone file, given as bytes or as a stream of chunks.
 
         For a signed zone file, set `drop_dnssec` to discard its signatures, or `presigned` to verify and
-        serve them. With `views`, the zone exists only in those views.
+        serve them. With `views`, the zone exists only in those views. `publish` lets it show a private
+        export to a wider audience.
         """
         chunks = _split_into_chunks(master_file) if isinstance(master_file, bytes) else master_file
         zone = zone_name_from_text(name)
@@ -260,6 +282,7 @@ class ZoneClient:
                 drop_dnssec=drop_dnssec,
                 presigned=presigned,
                 views=views,
+                publish=publish,
             )
         return msgspec.structs.replace(result, warnings=result.warnings + as_remarks(findings, zone.apex))
 

@@ -9,6 +9,7 @@ is replicated and backed up like all other state. Key-value and pkarr commands a
 |---|---|
 | `auditor` | wraps commands |
 | `settings`, `signing_keys` | describe changes to settings and DNSSEC keys, without their secrets |
+| `zone_notes` | describes the purpose of a zone's change, and the variants that go with the zone |
 | `membership` | records membership changes, which aren't commands |
 | `retention` | keeps the log within its size limit |
 | `reader`, `presentation` | filter the entries, check the reader's permissions, and convert them to text |

@@ -8,6 +8,7 @@ from typing import Any, Final, get_args
 from aspen import limits
 from aspen.audit.settings import SettingNotes
 from aspen.audit.signing_keys import SIGNING_PREFIXES, SigningKeyNotes
+from aspen.audit.zone_notes import zone_notes
 from aspen.state.audit.actor import AUTOMATIC, current_actor
 from aspen.state.audit.commands import Actor, Audited, Note
 from aspen.state.commands import Command
@@ -102,6 +103,7 @@ class Auditor:
         if isinstance(inner, zones.ZoneSignedDiff | zones.ZoneSign) and inner.keys:
             notes += self._signing_keys.for_zone(inner.apex, inner.zone_id, inner.keys)
         with self._store.read() as txn:
+            notes = [*zone_notes(self._store, txn, change), *notes]
             tables = ZoneTables(self._store, txn)
             apexes = dict.fromkeys(filter(None, (apex_of(tables, inner), apex_of(tables, change.requested))))
         return Audited(command, actor, tuple(apexes), tuple(notes))

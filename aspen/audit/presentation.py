@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import filterfalse
 from typing import Final, NamedTuple
 
@@ -10,19 +10,23 @@ import msgspec
 
 from aspen.audit.notes import diff_lines, property_lines
 from aspen.audit.settings import OTHER_TOPIC
+from aspen.audit.zone_notes import VARIANT, as_variant_entry, variant_record_count
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.placeholder import is_placeholder
+from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import ABSENT, WHOLE_NAME, hidden_type
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.http.permissions import ALL_ZONES
+from aspen.http.permissions import ALL_ZONES, zone_resource
+from aspen.http.server.routing import Caller
 from aspen.operations.audit import AuditEntry, AuditKind
 from aspen.state.audit.commands import DNSSEC, MEMBER, RECORDS, ZONE, ZONE_SETTINGS
-from aspen.state.audit.table import Entry, ZoneConfig, ZoneEffect
+from aspen.state.audit.purpose import COPY, PURPOSE, UNDO
+from aspen.state.audit.table import Entry, EntryHeader, ZoneConfig, ZoneEffect
 from aspen.state.zones.aliases import read_aliases
 from aspen.zones.user_zone import annotation_rrset
 
@@ -48,6 +52,7 @@ _TOPICS: Final = {
     "ticket": Topic("access", "signed ticket"),
     "tsig_key": Topic("settings", "TSIG key"),
     "health_check": Topic("settings", "health check"),
+    "instance": Topic("settings", "service instance"),
     "view": Topic("settings", "view", ALL_ZONES),
     "forward_rule": Topic("settings", "forwarding rule", ALL_ZONES),
     "catalog": Topic("settings", "catalog", ALL_ZONES),
@@ -75,7 +80,19 @@ def find_topic(name: str) -> Topic:
     return _TOPICS.get(name) or Topic("settings", name)
 
 
-def present(entry: Entry) -> AuditEntry:
+def present(entry: Entry, notes: Sequence[EntryHeader], caller: Caller) -> AuditEntry:
+    """`notes` are the result of `find_notes`."""
+    if entry.action == "created" and any(note.action == UNDO for note in notes):
+        # The state machine can't tell a restored variant from a new one.
+        entry = msgspec.structs.replace(entry, action="restored")
+    variants = {
+        view: variant_record_count(note)
+        for note in notes
+        if (view := as_variant_entry(note).view) and caller.may_read(zone_resource(entry.apex, view))
+    }
+    purposes = [_describe_purpose(note, caller) for note in notes if note.topic == PURPOSE]
+    summary = " ".join([_summary(entry, variants), *purposes])
+    entry = as_variant_entry(entry)
     removed = list(entry.removed)
     added = list(entry.added)
     effect = entry.zone_effect
@@ -91,7 +108,7 @@ def present(entry: Entry) -> AuditEntry:
         action=entry.action,
         name=entry.name,
         zone=str(ZoneName(entry.apex, entry.view)) if entry.apex else "",
-        summary=_summary(entry),
+        summary=summary,
         removed=tuple(removed),
         added=tuple(added),
         omitted=entry.omitted,
@@ -99,14 +116,28 @@ def present(entry: Entry) -> AuditEntry:
     )
 
 
-def _summary(entry: Entry) -> str:
+def _describe_purpose(note: EntryHeader, caller: Caller) -> str:
+    if note.action == COPY:
+        may_read = caller.may_read(zone_resource(*zone_name_from_text(note.name)))
+        return f"as a copy of {note.name if may_read else 'another zone'}"
+    return f"to undo {note.name}" if note.action == UNDO else f"({note.action})"
+
+
+def _count_records(count: int) -> str:
+    return f"{count:,} {'record' if count == 1 else 'records'}"
+
+
+def _summary(entry: Entry, variant_records: dict[str, int]) -> str:
+    if entry.topic == VARIANT:
+        return f"variant {entry.action} with its zone ({_count_records(variant_record_count(entry))})"
     if (template := _SUMMARIES.get((entry.topic, entry.action))) is not None:
         return template.format(name=entry.name)
     label = "variant" if entry.topic == ZONE and entry.view else find_topic(entry.topic).label
     summary = " ".join(filter(None, (label, entry.name, entry.action.replace("_", " "))))
     if entry.zone_effect is not None and (entry.topic == ZONE or entry.action == "imported"):
-        count = entry.zone_effect.records
-        summary += f" ({count:,} {'record' if count == 1 else 'records'})"
+        total = _count_records(entry.zone_effect.records + sum(variant_records.values()))
+        shares = [f"{count:,} in the variant {view}" for view, count in variant_records.items()]
+        summary += f" ({', '.join([total, *shares])})"
     return summary
 
 

@@ -13,8 +13,11 @@ from functools import cache
 from itertools import islice
 from typing import get_args
 
+from msgspec.structs import replace
+
 from aspen import limits
 from aspen.audit.presentation import ITS_ZONE, find_topic, present
+from aspen.audit.zone_notes import VARIANT, as_variant_entry, find_notes
 from aspen.base.tasks import Pace
 from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.errors import InputError, ZoneError
@@ -22,6 +25,7 @@ from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Call, Caller
 from aspen.http.text_query import compile_text_query
 from aspen.operations.audit import AuditEntry, AuditKind, AuditPage, AuditSource
+from aspen.state.audit.purpose import PURPOSE
 from aspen.state.audit.table import AuditTable, EntryHeader, decode_entry, decode_header
 from aspen.state.level import AUDIT_LEVEL
 from aspen.state.ports import Proposer
@@ -118,13 +122,21 @@ class AuditReader:
                 return not caller.is_scoped
             return caller.may_read(resource)
 
+        def is_listed(header: EntryHeader) -> bool:
+            if header.topic == VARIANT:  # The zone's own entry already counts its variants.
+                variant = as_variant_entry(header)
+                return is_listed(variant) and not is_listed(replace(variant, view=""))
+            if header.topic == PURPOSE:
+                return False
+            return selection.matches_header(header) and may_read(header.topic, header.apex, header.view)
+
         entries: list[AuditEntry] = []
         line_count = 0
         deadline_s = time.monotonic() + limits.AUDIT_SCAN_MS / 1_000
         async for [value] in Pace().batches(self._newest_first(before), 1):
             header = decode_header(value)
-            if selection.matches_header(header) and may_read(header.topic, header.apex, header.view):
-                entry = present(decode_entry(value))
+            if is_listed(header):
+                entry = present(decode_entry(value), find_notes(self._store, header), caller)
                 if selection.matches_text(entry):
                     if len(entries) == limit or line_count >= limits.AUDIT_PAGE_LINES:
                         return AuditPage(tuple(entries), next_before=header.number + 1)

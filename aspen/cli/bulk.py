@@ -13,7 +13,7 @@ from aspen.cli.dry_run import DryRunNodes
 from aspen.cli.failures import Exit
 from aspen.cli.findings import finding_as_warning, format_diagnostic, mistakes_of, print_warnings
 from aspen.cli.names import zone_argument
-from aspen.cli.ptr import Ptr, exit_if_ptr_failed, print_ptr_results
+from aspen.cli.ptr import Ptr, Publish, exit_if_ptr_failed, print_ptr_results
 from aspen.cli.table import pluralize
 from aspen.errors import ClientError, InputError
 from aspen.limits import PASTE_BYTES
@@ -31,6 +31,7 @@ def paste(
         bool, option("--replace", "Replace the records that have the same name and type.")
     ] = False,
     ptr: Ptr = False,
+    publish: Publish = False,
 ) -> None:
     """Add many records to an existing zone, atomically.
 
@@ -39,7 +40,9 @@ def paste(
     text = _read_text(file)
     file_name = "standard input" if str(file) == "-" else str(file)
     try:
-        result = nodes.call_zones(lambda zones: zones.paste(zone, text, replace=replace, ptr=ptr))
+        result = nodes.call_zones(
+            lambda zones: zones.paste(zone, text, replace=replace, ptr=ptr, publish=publish)
+        )
     except ClientError as error:
         if nodes.as_json or not error.mistakes:
             raise
@@ -90,6 +93,7 @@ def replace_address(
         list[str] | None, option("--zone ZONE", "Search only this zone. Repeatable.", parser=zone_argument)
     ] = None,
     ptr: Ptr = False,
+    publish: Publish = False,
     yes: Annotated[bool, option("--yes", "Don't show the diff and ask first.")] = False,
 ) -> None:
     """Replace an address in the A or AAAA records of all zones.
@@ -101,7 +105,7 @@ def replace_address(
     def send(*, dry_run: bool, expected: dict[str, str] | None = None) -> responses.AddressReplaced:
         async def action(zones: NodeZones) -> responses.AddressReplaced:
             return await zones.replace_address(
-                old, new, zones=zone or (), expected=expected, ptr=ptr, dry_run=dry_run
+                old, new, zones=zone or (), expected=expected, ptr=ptr, publish=publish, dry_run=dry_run
             )
 
         return nodes.call_zones(action)

@@ -57,12 +57,18 @@ class DryRunNodes(Nodes):
             print_warnings(map(finding_as_warning, self.diff.get("warnings", findings)))
 
 
-def _diff_lines(diff: responses.DryRun) -> Iterator[str]:
-    for rrset in diff["rrsets"]:
+def _rrset_lines(rrsets: Iterable[responses.RRsetDifference], place: str = "") -> Iterator[str]:
+    for rrset in rrsets:
         old = set(record_lines([rrset["before"]] if rrset["before"] else []))
         new = set(record_lines([rrset["after"]] if rrset["after"] else []))
-        yield from (f"-{line}" for line in sorted(old - new))
-        yield from (f"+{line}" for line in sorted(new - old))
+        yield from (f"-{line}{place}" for line in sorted(old - new))
+        yield from (f"+{line}{place}" for line in sorted(new - old))
+
+
+def _diff_lines(diff: responses.DryRun) -> Iterator[str]:
+    yield from _rrset_lines(diff["rrsets"])
+    for view, rrsets in diff.get("variant_rrsets", {}).items():
+        yield from _rrset_lines(rrsets, f" ; in the variant {view}")
     is_truncated = diff["more"]
     if is_truncated:
         yield "… and more"

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 Ptr = Annotated[
     bool, option("--ptr", "Also change the PTR records of the addresses, except those of other names.")
 ]
+Publish = Annotated[bool, option("--publish", "Allow showing private names or records to a wider audience.")]
 
 
 def check_ptr_applies(rrtype: str | None) -> None:
@@ -32,8 +33,12 @@ def print_ptr_results(offers: Iterable[responses.PtrOffer], *, dry_run: bool) ->
             reason = f"the PTR record of {offer['address']} was not changed: {offer['reason']}"
             if offer["status"] == "taken":
                 reason += f"; to replace it, run `aspen record set {offer['name']} PTR {offer['host']}`"
+            elif offer["status"] == "private":
+                reason += "; to allow that, add --publish"
             print(f"warning: {reason}", file=sys.stderr)
             continue
+        if "warning" in offer:
+            print(f"warning: {offer['warning']}", file=sys.stderr)
         print(f"{offer['zone']} {'would change' if dry_run else 'changed'}:")
         before, after = offer["before"], offer["after"]
         for sign, hosts, others in (("-", before, after), ("+", after, before)):
@@ -43,7 +48,7 @@ def print_ptr_results(offers: Iterable[responses.PtrOffer], *, dry_run: bool) ->
 
 
 def exit_if_ptr_failed(offers: Iterable[responses.PtrOffer]) -> None:
-    if any(offer["status"] == "failed" for offer in offers):
+    if any(offer["status"] in ("failed", "private") for offer in offers):
         raise SystemExit(Exit.FAILED)
 
 

@@ -26,7 +26,14 @@ from aspen.cli.names import (
     without_trivial_notes,
     zone_argument,
 )
-from aspen.cli.ptr import Ptr, check_ptr_applies, exit_if_ptr_failed, find_classless_owner, print_ptr_results
+from aspen.cli.ptr import (
+    Ptr,
+    Publish,
+    check_ptr_applies,
+    exit_if_ptr_failed,
+    find_classless_owner,
+    print_ptr_results,
+)
 from aspen.dns.zones.variant_name import split_view
 from aspen.errors import ClientNotFound, ConfigError
 
@@ -89,6 +96,7 @@ def set_records(
         bool, option("--disabled", "Store the records without serving them. Implies --add.")
     ] = False,
     ptr: Ptr = False,
+    publish: Publish = False,
     zone: Zone = None,
 ) -> None:
     """Replace the records of NAME and TYPE with DATA. Returns once a quorum has stored them.
@@ -112,7 +120,7 @@ def set_records(
         change["disabled" if disabled else "data"] = qualified
         if comments:
             change["comments"] = _comment_objects(comments)
-        result = await zones.change(zone_name, [change], ptr=ptr)
+        result = await zones.change(zone_name, [change], ptr=ptr, publish=publish)
         warnings = [] if nodes.as_json else await lint_after_change(zones, zone_name, owner, rrtype)
         return result, warnings
 
@@ -192,10 +200,16 @@ def disable(
 
 @app.command(context_settings=_ALLOW_LEADING_DASH)
 def enable(
-    nodes: DryRunNodes, name: Owner, rrtype: Type, data: OnlyData = None, ptr: Ptr = False, zone: Zone = None
+    nodes: DryRunNodes,
+    name: Owner,
+    rrtype: Type,
+    data: OnlyData = None,
+    ptr: Ptr = False,
+    publish: Publish = False,
+    zone: Zone = None,
 ) -> None:
     """Serve the disabled records of NAME and TYPE again."""
-    _switch_records("enable", nodes, name, [rrtype, *(data or ())], zone, ptr=ptr)
+    _switch_records("enable", nodes, name, [rrtype, *(data or ())], zone, ptr=ptr, publish=publish)
 
 
 def _switch_records(
@@ -206,6 +220,7 @@ def _switch_records(
     zone: str | None,
     *,
     ptr: bool,
+    publish: bool = False,
 ) -> None:
     _, rrtype, data = _parse_record_arguments(words, nodes)
     if ptr:
@@ -215,7 +230,7 @@ def _switch_records(
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         qualified = await _qualify_stored_data(nodes, zones, zone_name, owner, rrtype, data)
         change: requests.Change = {"op": op, "name": owner, "type": rrtype, "data": qualified}
-        return await zones.change(zone_name, [change], ptr=ptr)
+        return await zones.change(zone_name, [change], ptr=ptr, publish=publish)
 
     _print_changed(nodes.call_zones(action), nodes)
 

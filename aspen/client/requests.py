@@ -73,6 +73,7 @@ class Change(TypedDict):
 class RecordChanges(TypedDict):
     changes: Sequence[Change]
     ptr: NotRequired[bool]
+    publish: NotRequired[bool]
 
 
 class Primaries(TypedDict):
@@ -137,6 +138,7 @@ class AddressChange(TypedDict):
     zones: NotRequired[Sequence[str]]
     expected: NotRequired[Mapping[str, str] | None]
     ptr: NotRequired[bool]
+    publish: NotRequired[bool]
 
 
 class NewReverseZones(TypedDict):

@@ -105,6 +105,7 @@ class ZoneDeleted(TypedDict):
     serial: int
     changed: int
     warnings: NotRequired[list[ZoneFinding]]
+    variants: NotRequired[dict[str, int]]
 
 
 class Comment(TypedDict):
@@ -148,7 +149,16 @@ class PtrOffer(TypedDict):
     address: str
     host: str
     status: Literal[
-        "delegated", "done", "failed", "forbidden", "no-zone", "read-only", "ready", "taken", "wildcard"
+        "delegated",
+        "done",
+        "failed",
+        "forbidden",
+        "no-zone",
+        "private",
+        "read-only",
+        "ready",
+        "taken",
+        "wildcard",
     ]
     reason: str
     zone: str
@@ -156,6 +166,7 @@ class PtrOffer(TypedDict):
     ttl: int
     before: list[str]
     after: list[str]
+    warning: NotRequired[str]
 
 
 class RecordsChanged(TypedDict):
@@ -231,6 +242,7 @@ class Undone(TypedDict):
     changed: int
     undone: ChangeDetails
     warnings: NotRequired[list[ZoneFinding]]
+    variants: NotRequired[dict[str, int]]
 
 
 class KeyStatus(TypedDict):
@@ -474,3 +486,4 @@ class DryRun(TypedDict):
     more_warnings: bool
     ptr: list[PtrOffer]
     more_ptr: bool
+    variant_rrsets: NotRequired[dict[str, list[RRsetDifference]]]

@@ -202,17 +202,19 @@ class NodeZones:
         return [rrset async for page in pages for rrset in page]
 
     async def change(
-        self, zone: str, changes: Iterable[Mapping[str, Any]], *, ptr: bool = False
+        self, zone: str, changes: Iterable[Mapping[str, Any]], *, ptr: bool = False, publish: bool = False
     ) -> responses.RecordsChanged:
         """Apply a list of record changes atomically. See `POST /v1/zones/{zone}/records` for their format.
 
         With `ptr`, the PTR records of the addresses are changed afterwards. The result's field `ptr` says
-        what became of each.
+        what became of each. `publish` lets a reverse zone show a private name to a wider audience.
         """
         renamed = [_with_old_field_name(change) for change in changes]
         body: requests.RecordChanges = {"changes": cast("list[requests.Change]", renamed)}
         if ptr:
             body["ptr"] = True
+        if publish:
+            body["publish"] = True
         return await self._call(zones.CHANGE, zone, body=body)
 
     async def reverse_zones(self, network: str, consistency: str = "consistent") -> responses.ReverseZones:
@@ -227,15 +229,17 @@ class NodeZones:
         return await self._call(reverse.CREATE_REVERSE_ZONES, body={**body, **fields})
 
     async def paste(
-        self, zone: str, text: str | bytes, *, replace: bool = False, ptr: bool = False
+        self, zone: str, text: str | bytes, *, replace: bool = False, ptr: bool = False, publish: bool = False
     ) -> responses.Pasted:
         """Add the records in a text to a zone atomically. `ClientError.mistakes` lists any invalid lines.
 
         With `replace`, they replace the records that have the same name and type. With `ptr`, the PTR records
-        of their addresses are changed too.
+        of their addresses are changed too. For `publish`, see `change` and `import_zone`.
         """
         body = text.encode() if isinstance(text, str) else text
-        return await self._call_signing(bulk.PASTE, zone, body=body, replace=replace, ptr=ptr)
+        return await self._call_signing(
+            bulk.PASTE, zone, body=body, replace=replace, ptr=ptr, publish=publish or None
+        )
 
     async def copy(self, source: str, zone: str, *, keep_targets: bool = False) -> responses.ZoneImported:
         """Create `zone` with the records of `source`.
@@ -254,6 +258,7 @@ class NodeZones:
         expected: Mapping[str, str] | None = None,
         ptr: bool = False,
         dry_run: bool = False,
+        publish: bool = False,
     ) -> responses.AddressReplaced:
         """Replace an address in the A or AAAA records of the given zones, or of all zones.
 
@@ -268,6 +273,8 @@ class NodeZones:
             "expected": expected,
             "ptr": ptr,
         }
+        if publish:
+            body["publish"] = True
         timeout_ms = REPLACE_ADDRESS_MS + CLIENT_REQUEST_MS
         response = await self._client.perform(operation, Json, body=body, timeout_ms=timeout_ms)
         return cast("responses.AddressReplaced", response)
@@ -282,11 +289,12 @@ class NodeZones:
         presigned: bool = False,
         disabled: bool = False,
         views: Sequence[str] = (),
+        publish: bool = False,
     ) -> responses.ZoneImported:
         """Import a zone file, which `pieces` yields in chunks.
 
         With `disabled` and `replace=False`, the new zone isn't served until `configure` enables it. With
-        `views`, the zone exists only in those views.
+        `views`, the zone exists only in those views. `publish` lets it show a private export to others.
 
         There is no overall timeout. Instead, this raises `ClientOutcomeUnknown` if the import stalls, meaning
         that no more bytes are uploaded and no more records are stored. If `pieces` raises an exception, the
@@ -311,6 +319,7 @@ class NodeZones:
             drop_dnssec=drop_dnssec,
             presigned=presigned,
             disabled=disabled,
+            publish=publish or None,
             views=",".join(views) or None,
         )
         try:

@@ -22,6 +22,7 @@ from aspen import limits
 from aspen.base.ratelimit import keep_latest
 from aspen.base.tasks import Pace
 from aspen.errors import HttpError, InputError, KeyValueStoreError, with_advice
+from aspen.http.audit_notes import record_note
 from aspen.http.server.connection import streaming
 from aspen.http.server.request import bad_query
 from aspen.http.server.routing import Call, Router
@@ -35,11 +36,14 @@ from aspen.operations import services as operations
 from aspen.operations.checks import CHECK_OWNER
 from aspen.operations.kv_types import KvEntry
 from aspen.operations.registry import ListedInstance, TargetGroup, service_key
+from aspen.state.audit.actor import acting_as
+from aspen.state.audit.commands import Actor, Note
 from aspen.state.kv import commands
 from aspen.state.kv.commands import build_precondition
 from aspen.state.kv.leases import KvLease, LmdbLeases
 from aspen.state.kv.reader import LmdbKv, prefix_range
 from aspen.state.ports import Consistency, Proposer, propose_kv
+from aspen.state.zones.commands import ChangeChannel
 
 
 class _Registration(NamedTuple):
@@ -316,6 +320,10 @@ class ServiceRoutes:
         if not written.changed:
             reason = f"has no instance {instance_id}" if body.drained else f"{instance_id} isn't drained"
             raise HttpError(404, "not_found", f"{service} {reason}")
+        action = "drained" if body.drained else "undrained"
+        # Unlike other routes, those of the key-value store have no actor.
+        with acting_as(Actor(call.caller.author_name, ChangeChannel.HTTP.value)):
+            await record_note(self._proposer, Note("instance", action, f"{service}/{instance_id}"))
         return registry.ServiceDrained(service, instance_id, written.revision, body.drained)
 
     async def remove(self, call: Call, instance: tuple[str, str, bytes]) -> registry.ServiceRemoved:

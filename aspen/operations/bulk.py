@@ -25,6 +25,7 @@ PASTE: Final = Operation(
     parameters=(
         Parameter("replace", "Replace the records that have the same name and type.", bool, default=False),
         Parameter("ptr", "Change the PTR records of the addresses too.", bool, default=False),
+        zones.PUBLISH,
     ),
     body=Body({zones.ZONE_FILE_MEDIA_TYPE: TEXT}, max_bytes=limits.PASTE_BYTES),
     in_path=zones.CHANGE.in_path,

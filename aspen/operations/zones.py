@@ -174,6 +174,9 @@ IMPORTS: Final = _zone_or_variant(
     "The progress of each import.",
     answer=_TYPES + "ImportList",
 )
+PUBLISH: Final = Parameter(
+    "publish", "Allow showing private records to a wider audience.", bool, default=False
+)
 IMPORT: Final = _zone_or_variant(
     "POST /v1/zones/{zone}/import",
     "Import a zone from a zone file or from another server",
@@ -202,6 +205,7 @@ IMPORT: Final = _zone_or_variant(
             "optionally followed by `#KEY` to sign the request with a TSIG key.",
             right=Permission.ALL_ZONES,
         ),
+        PUBLISH,
     ),
     body=Body({ZONE_FILE_MEDIA_TYPE: TEXT}, max_bytes=READ_BY_HANDLER, required=False),
     description="The body is streamed. The import is atomic: no record is visible until all are stored. "

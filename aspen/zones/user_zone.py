@@ -17,6 +17,7 @@ from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import ANNOTATION, Comment, annotated_type, read_annotation, record_id
+from aspen.dns.zones.export_marker import export_marker
 from aspen.dns.zones.placeholder import without_derived_records, without_placeholder
 from aspen.dns.zones.record_input import read_type
 from aspen.dns.zones.variants import RRsetState, skip_below_dnames
@@ -155,7 +156,7 @@ def export_zone(reader: LmdbZone, *, differences: bool = False) -> Iterator[str]
     zone = UserZone(reader, alias_addresses=True)
     aliases = [(alias.owner, alias.ttl, alias.target) for alias in zone.aliases.values()]
     nodes = skip_below_dnames(reader.apex, zone.nodes()) if differences else zone.nodes()
-    return write_zone_file(reader.apex, nodes, aliases, reader.view)
+    return write_zone_file(reader.apex, nodes, aliases, export_marker(reader.settings, reader.view))
 
 
 def read_user_type(text: str) -> int:

@@ -5,6 +5,7 @@ import shlex
 from pathlib import Path
 
 import pytest
+import requests
 from structlog.testing import capture_logs
 
 from aspen.api.views import ViewClient
@@ -180,3 +181,150 @@ def test_python_api_returns_the_findings(running):
     assert [finding.rule for finding in findings] == ["public-updates"]
     change = running.run(ViewClient(running.node).set_view("internal", networks=["0.0.0.0/0", "::/0"]))
     assert change.warnings == (f"in {VARIANT}: the private records are now visible to everyone",)
+
+
+def test_findings_are_limited_to_what_the_caller_may_read():
+    public = document("token create public --write zone-only:example.com --write zone:own.test")["token"]
+    assert warnings(f"zone copy example.com own.test --token {public}") == ""
+    for option in ("--dry-run", ""):
+        assert warnings(f"record set www.example.com AAAA 2001:db8::1 --token {public} {option}") == ""
+    sh("zone configure example.com --update-acl 10.1.0.0/16")
+    assert sh(f"zone check example.com --token {public}") == "0 problems, 0 warnings\n"
+    sh(f"record set pc.lab.{VARIANT} A 10.0.0.9")
+    Path("new.zone").write_text(SOA)
+    child = document("token create child --write zone:lab.example.com")["token"]
+    assert warnings(f"zone import lab.example.com new.zone --view internal --token {child}") == ""
+    parent = document("token create parent --read zone:example.com")["token"]
+    assert "below-child-zone" not in sh(f"zone check example.com --token {parent}")
+    assert "below-child-zone" in sh("zone check example.com")
+
+
+# --- copies of private data ---------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "command", ["record set gw.office.lan A 192.0.2.44", "record paste office.lan gw.txt"]
+)
+def test_ptr_of_a_private_name_needs_publish(command):
+    Path("gw.txt").write_text("gw A 192.0.2.44\n")
+    sh(f"zone create office.lan {NS} --view internal")
+    sh(f"zone create 192.0.2.0/24 {NS}")
+    for option in ("--dry-run", ""):
+        sh(f"{command} --ptr {option}", code=1, says="--publish")
+    sh("record get gw.office.lan", code=3)
+    assert "PTR gw.office.lan." in sh(f"{command} --ptr --publish")
+    sh("record replace-address 192.0.2.44 192.0.2.45 --ptr --yes", code=1, says="--publish")
+    sh("record get 192.0.2.45 PTR", code=3)
+    assert "PTR gw.office.lan." in sh("record replace-address 192.0.2.44 192.0.2.45 --ptr --publish --yes")
+
+
+def test_ptr_of_a_name_behind_a_query_acl_warns():
+    sh(f"zone create office.lan {NS} --query-acl 10.0.0.0/8")
+    sh(f"zone create 192.0.2.0/24 {NS}")
+    assert_warns_once("record set gw.office.lan A 192.0.2.44 --ptr", "gw.office.lan. is private")
+
+
+def test_ptr_goes_into_the_reverse_zone_that_the_audience_sees():
+    sh(f"zone create office.lan {NS} --view internal")
+    sh(f"zone create 192.0.0.0/16 {NS}")
+    sh(f"zone create 192.0.2.0/24 {NS} --view internal")
+    for name, zone in (("office.lan", "2.0.192.in-addr.arpa."), ("example.com", "0.192.in-addr.arpa.")):
+        (offer,) = document(f"record set gw.{name} A 192.0.2.44 --ptr")["ptr"]
+        assert (offer["zone"], offer["status"]) == (zone, "done")
+
+
+def test_copy_stays_private_or_warns():
+    assert_warns_once(f"zone copy {VARIANT} public.test", "shows the private records")
+    sh("view set lab --network 192.168.0.0/16")
+    sh("zone configure example.com --view internal --view lab")
+    sh("zone copy example.com both.test")
+    sh(f"zone copy {VARIANT} one.test")
+    assert document("zone show both.test")["settings"]["views"] == ["internal", "lab"]
+    assert document("zone show one.test")["settings"]["views"] == ["internal"]
+
+
+def test_private_export_stays_private():
+    sh("view set lab --network 192.168.0.0/16")
+    sh(f"zone export {VARIANT} variant.zone")
+    assert_warns_once("zone import example.com..lab variant.zone", "exported from a variant")
+    assert_warns_once("record paste example.com..lab variant.zone", "exported from a variant")
+    sh("zone configure example.com --view internal")
+    sh("zone export example.com private.zone")
+    sh("zone import example.com private.zone")
+    sh("zone delete example.com")
+    for options in ("", "--dry-run", "--view internal --view lab"):
+        sh(f"zone import example.com private.zone {options}", code=1, says="--publish")
+    sh("zone import example.com private.zone --publish")
+    sh("record paste example.com private.zone", code=1, says="--publish")
+    sh("record paste example.com private.zone --publish")
+
+
+# --- results and the audit log ------------------------------------------------------------------
+
+
+def summaries(options: str) -> list[str]:
+    return [entry["summary"] for entry in document(f"audit {options}")["entries"]]
+
+
+@pytest.mark.parametrize("is_signed", [False, True])
+def test_variants_are_counted_when_their_zone_is_deleted_or_restored(is_signed):
+    if is_signed:
+        sh(f"zone create com {NS}")
+        sh("zone secure com")
+        sh("zone secure example.com")
+    sh(f"record delete mail.{VARIANT}")
+    for command, action, count in (
+        ("zone delete example.com", "deleted", "6 to remove"),
+        ("zone undo example.com --yes", "restored", "6 to add"),
+        ("zone undo example.com --yes", "deleted", "6 to remove"),
+    ):
+        preview = sh(f"{command} --dry-run")
+        assert "A 10.0.0.5 ; in the variant internal" in preview
+        assert count in preview
+        assert "6 records (2 in the variant internal)" in sh(command)
+        assert summaries(f"--zone {VARIANT} --limit 1") == [f"variant {action} with its zone (2 records)"]
+        (summary,) = summaries("--kind zone --zone example.com --limit 1")
+        assert summary.startswith(f"zone {action} (6 records, 2 in the variant internal)")
+
+
+@pytest.mark.parametrize("is_signed", [False, True])
+def test_audit_log_explains_an_undo(is_signed):
+    if is_signed:
+        sh("zone secure example.com")
+    sh("record delete mail.example.com")
+    number = document("zone undo example.com --yes")["undone"]["number"]
+    assert summaries("--kind records --limit 2") == [
+        f"records changed to undo change {number}",
+        "records changed",
+    ]
+    sh(f"zone delete {VARIANT}")
+    sh(f"zone undo {VARIANT} --yes")
+    assert summaries("--source http --limit 1") == ["variant restored (1 record) to undo change 2"]
+
+
+def test_audit_log_names_the_source_of_a_copy_to_its_readers():
+    sh(f"zone copy {VARIANT} copy.test")
+    assert summaries("--limit 1") == [f"zone created (4 records) as a copy of {VARIANT}"]
+    token = document("token create copy --read zone:copy.test")["token"]
+    assert summaries(f"--token {token}") == ["zone created (4 records) as a copy of another zone"]
+
+
+def test_audit_log_says_who_has_drained_an_instance(running):
+    instance = {"addresses": ["192.0.2.1"], "port": 80}
+    url = f"{url_of(running.node)}/v1/services/web/one?ttl_ms=600000"
+    requests.put(url, json=instance, timeout=60).raise_for_status()
+    token = document("token create operator --write keys:")["token"]
+    for verb in ("drain", "undrain"):
+        sh(f"service {verb} web one --token {token}")
+        (entry,) = document("audit --limit 1")["entries"]
+        assert (entry["by"], entry["summary"]) == ("token operator", f"service instance web/one {verb}ed")
+
+
+def test_replace_address_tells_the_writer_of_a_variant_what_it_inherits():
+    token = document(f"token create inside --write zone:{VARIANT}")["token"]
+    sh(f"record set smtp.{VARIANT} A 192.0.2.25")
+    report = json.loads(
+        sh(f"record replace-address 192.0.2.25 192.0.2.26 --yes --json --token {token}", code=1)
+    )
+    assert not report["complete"]
+    assert [(each["name"], each["inherited"]) for each in report["mentions"]] == [("mail.example.com.", True)]

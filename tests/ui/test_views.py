@@ -102,4 +102,6 @@ def test_private_zone_is_created_and_made_public(page, ui_node):
     page.get_by_label("Exists only in these views").fill("")
     look(page, "private-settings")
     save(page, "1 change")
+    shows(page, "The private records are now visible to everyone.")
+    look(page, "private-published")
     assert ui_node.dig(name, "SOA").answer

@@ -290,7 +290,7 @@ def delete(nodes: DryRunNodes, name: Name) -> None:
     With ZONE..VIEW, only that variant is deleted, so the view's clients see the zone again.
     """
     result = nodes.call_zones(lambda zones: zones.delete(name))
-    nodes.show(result, f"deleted {result['zone']} and its {result['changed']} records")
+    nodes.show(result, f"deleted {result['zone']} and its {variants.describe_records(result)}")
     nodes.print_findings(result.get("warnings", ()))
 
 

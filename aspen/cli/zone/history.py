@@ -20,6 +20,7 @@ from aspen.cli.common import Consistency, Nodes, printable
 from aspen.cli.dry_run import DryRunNodes, is_comment, print_record_lines, record_lines
 from aspen.cli.table import truncate_on_terminal
 from aspen.cli.zone.options import Name
+from aspen.cli.zone.variants import describe_records
 from aspen.errors import AspenError, ClientNotFound, ConfigError
 from aspen.limits import HISTORY_PAGE, HISTORY_ROW_CHARS
 
@@ -105,9 +106,9 @@ def undo(
     change = result["undone"]
     zone = result["zone"]
     if change["kind"] == "deleted":
-        lines = [f"restored {zone} and its {result['changed']} records, serial {result['serial']}"]
+        lines = [f"restored {zone} and its {describe_records(result)}, serial {result['serial']}"]
     elif change["kind"] in ("created", "restored"):
-        lines = [f"deleted {zone} and its {result['changed']} records"]
+        lines = [f"deleted {zone} and its {describe_records(result)}"]
     else:
         lines = []
         if change["complete"] and not since:  # The undo's diff is the reverse of the original change.

@@ -24,6 +24,7 @@ from aspen.cli.findings import (
     print_warnings,
     without_repeats,
 )
+from aspen.cli.ptr import Publish
 from aspen.cli.table import pluralize
 from aspen.cli.zone.includes import IncludeExpander
 from aspen.cli.zone.options import Name, OnlyInViews
@@ -81,6 +82,7 @@ def import_zone(
         option("--presigned", "Verify the existing signatures and serve the zone with them."),
     ] = False,
     views: OnlyInViews = None,
+    publish: Publish = False,
 ) -> None:
     """Import a zone from a zone file or by zone transfer. The import is atomic.
 
@@ -96,6 +98,8 @@ def import_zone(
         "presigned": presigned,
         "views": views or (),
     }
+    if publish and source is not None:
+        raise InputError("--publish applies only to a zone file")
     if source is not None and file is None:
         with reporting_rejection(nodes):
             result = _import_with_confirmation(
@@ -120,7 +124,7 @@ def import_zone(
                 nodes,
                 name,
                 replace,
-                lambda zones: zones.import_zone(name, read_chunks(), **options),
+                lambda zones: zones.import_zone(name, read_chunks(), publish=publish, **options),
                 line_count,
             )
     _show_import(nodes, result, upload)

@@ -70,6 +70,12 @@ def _comments_text(comments: Iterable[responses.Comment]) -> str:
     return "".join(f" ; {comment['content']}" for comment in comments)
 
 
+def describe_records(result: responses.ZoneDeleted | responses.Undone) -> str:
+    """Say how many records were deleted or restored with a zone, and how many of them are in its variants."""
+    counts = [f"{count} in the variant {view}" for view, count in result.get("variants", {}).items()]
+    return f"{result['changed']} records" + (f" ({', '.join(counts)})" if counts else "")
+
+
 def describe_checked_view(report: responses.ZoneChecked, address: str | None) -> str:
     """Say which view a zone check has examined. Return "" for an ordinary check of the zone itself."""
     if "view" not in report:

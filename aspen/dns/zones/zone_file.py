@@ -14,7 +14,7 @@ literal dollar sign.
 
 A comment on the lines of a record is a comment on its RRset. Disabled records, and comments that have no
 record, are written on lines that start with `;aspen-disabled` and `;aspen-comment`. The export
-of a variant has an `;aspen-view` line, so that its private records aren't imported into a zone by mistake.
+of private records has an `;aspen-view` line (see `export_marker`).
 
 Several providers' forms of an ALIAS are accepted: ALIAS and ANAME records, the `AWS ALIAS` records in cli53's
 exports from Route 53, and the CNAME at the apex in Cloudflare's exports.
@@ -45,13 +45,12 @@ from aspen.dns.zones.annotation import (
     record_id,
 )
 from aspen.dns.zones.encoding import ZoneFileDecoder, has_invalid_utf8, read_as_windows_1252
+from aspen.dns.zones.export_marker import MARKER_PREFIX, Destination
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import Node
 from aspen.errors import InputError, MasterFileError, Message, ZoneRuleError, with_advice
 from aspen.limits import ALIAS_TTL_S, ZONE_FILE_ENTRY_BYTES, ZONE_FILE_GENERATED_RECORDS
-from aspen.limits.format import DNS_LABEL_BYTES
 
 _NEEDS_TOKENIZER: Final = re.compile(r'["();\\]|[^\x20-\x7e\t\r]')
 """Characters that need the full tokenizer. Other lines are simply split at whitespace."""
@@ -68,7 +67,6 @@ _CLOUDFLARE_SERVERS: Final = ".ns.cloudflare.com."
 _CLOUDFLARE_AUTOMATIC_TTL: Final = 1
 _DISABLED_MARKER: Final = ";aspen-disabled"
 _COMMENT_MARKER: Final = ";aspen-comment"
-_VIEW_PREFIX: Final = ";aspen-view "
 _ANNOTATION_LINE: Final = re.compile(rf"[ \t]*({_DISABLED_MARKER}|{_COMMENT_MARKER})[ \t]+(.*)", re.DOTALL)
 _TINYDNS: Final = re.compile(r"[.&=+@'^CZ-][\w.*-]+:", re.ASCII)
 """Matches the start of a line in a tinydns data file."""
@@ -146,8 +144,10 @@ class ZoneFileReader:
         self.on_warning: Callable[[int, str], None] | None = None
         """Set this to accept the nonstandard syntax of some exports. It is called with the line number and a
         description of each correction."""
-        self.rejects_variants = False
-        """Set this if the records are for a zone itself. The export of a variant is then an error."""
+        self.destination: Destination | None = None
+        """Set this to check that the records of a private export stay private."""
+        self.marker_warning = ""
+        """Says so if they are accepted, although they get a wider audience."""
 
     def feed(self, data_untrusted: bytes) -> Iterator[ZoneFileRecord]:
         """Parse the next chunk. Raises `MasterFileError` if parsing can't continue."""
@@ -191,8 +191,8 @@ class ZoneFileReader:
                 )
             if line.startswith(_CLOUDFLARE_HEADER) or _CLOUDFLARE_COMMENT in line:
                 self._is_from_cloudflare = True
-            if line.startswith(_VIEW_PREFIX) and self.rejects_variants:
-                self._reject_variant(line.removeprefix(_VIEW_PREFIX).strip())
+            if line.startswith(MARKER_PREFIX) and self.destination is not None:
+                self._check_marker(self.destination, line)
             if line.startswith(_ALIAS_PREFIX) and self.aliases is not None:
                 return self._parse_line(line.removeprefix(_ALIAS_PREFIX))
             if self.annotations is not None and (match := _ANNOTATION_LINE.match(line)):
@@ -220,13 +220,11 @@ class ZoneFileReader:
             entry, self._entry_line, self._entry_omits_owner, tuple(self._entry_comments)
         )
 
-    def _reject_variant(self, view_untrusted: str) -> None:
-        variant = ZoneName(self._apex, view_untrusted[:DNS_LABEL_BYTES])
-        reason = (
-            f"these records were exported from a variant, and the zone would show them to everyone: use "
-            f"{variant}, or remove this line to publish them"
-        )
-        self._on_error(MasterFileError(self._line_number, reason, "variants"))
+    def _check_marker(self, destination: Destination, line: str) -> None:
+        try:
+            self.marker_warning = destination.check_marker(line)
+        except ZoneRuleError as error:
+            self._on_error(MasterFileError(self._line_number, error.message, error.rule))
 
     def _collect(self, annotation: ZoneFileAnnotation) -> None:
         # The comments in an SOA record of several lines only label its fields: "; serial", "; refresh".
@@ -526,25 +524,20 @@ def _format_counter(modifier: str, number: int) -> str:
 # --- writing ------------------------------------------------------------------------------------
 
 
-def view_marker(view: str) -> str:
-    """Return the line that marks a zone file as the export of a variant."""
-    return f"{_VIEW_PREFIX}{view}\n"
-
-
 def write_zone_file(
     apex: bytes,
     nodes: Iterable[tuple[bytes, Node]],
     aliases: Iterable[tuple[bytes, int, str]] = (),
-    view: str = "",
+    marker: str = "",
 ) -> Iterator[str]:
     """Yield the lines of a zone file, including their newlines.
 
     `nodes` must be in canonical order, and may include annotations. The SOA record is written first, as
-    parsers expect. `aliases` are `(owner, TTL, target)` tuples. `view` marks the file as a variant's.
+    parsers expect. `aliases` are `(owner, TTL, target)` tuples. `marker` comes from `export_marker`.
     """
     yield f"$ORIGIN {name_to_text(apex)}\n"
-    if view:
-        yield view_marker(view)
+    if marker:
+        yield marker
     for owner, node in nodes:
         name = owner_text(owner, apex)
         for rrtype in sorted(set(map(annotated_type, node)), key=lambda rrtype: (rrtype != SOA, rrtype)):

@@ -18,7 +18,7 @@ from aspen import errors, limits
 from aspen.base.addresses import split_peer_address
 from aspen.base.aliases import DEPRECATED, fill_old_fields
 from aspen.dns.dnssec.rollover import format_utc_time
-from aspen.http.disclosures import record_disclosure
+from aspen.http.audit_notes import record_note
 from aspen.http.server.admin_access import request_host
 from aspen.http.server.connection import get_exchange, streaming
 from aspen.http.server.request import bad_query
@@ -454,7 +454,7 @@ def add_peers(router: Router, source: PeerSource, proposer: Proposer) -> None:
         except errors.TicketError as error:
             raise errors.HttpError(409, "no_cluster", str(error)) from None
         expiry = f"expires: {format_utc_time(expires_at_s)}"
-        await record_disclosure(proposer, Note("ticket", "created", added=(expiry,)))
+        await record_note(proposer, Note("ticket", "created", added=(expiry,)))
         return TicketResponse(text, expires_at_s)
 
     async def peers(call: Call) -> PeersStatus:

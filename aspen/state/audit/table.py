@@ -114,6 +114,10 @@ class AuditTable:
         self._txn.put(_entry_key(number), value, db=self._table)
         self._put_totals(Totals(number, totals.entries + 1, totals.size + stored_size(value)))
 
+    def header(self, number: int) -> EntryHeader | None:
+        value = self._txn.get(_entry_key(number), db=self._table)
+        return None if value is None else decode_header(value)
+
     def remove(self, number: int) -> bool:
         """Remove an entry, and return True if it existed."""
         value = self._txn.get(_entry_key(number), db=self._table)

@@ -14,7 +14,7 @@ import { toUnicode } from "./records/names.js";
 import { ImportPreview, readZoneFile } from "./review.js";
 import { updateSettings } from "./secondaries.js";
 import { displayFullName, fullName } from "./views/names.js";
-import { callout, delegationTitle, wordedFor, zoneLabel } from "./wording.js";
+import { callout, delegationTitle, withFindings, wordedFor, zoneLabel } from "./wording.js";
 
 // History stores a diff only up to this many records, old and new together. Half as many if signed.
 const MAX_HISTORY_DIFF_RECORDS = 5_000;
@@ -29,9 +29,10 @@ export function zoneMenu(zone, { go, reload }) {
   const name = zoneLabel(zone.name);
   const mayChange = mayWriteIn(zone, "zone");
   const enable = async (enabled) => {
-    await updateSettings(zone, { enabled }).then(reload);
+    const saved = await updateSettings(zone, { enabled });
+    await reload();
     const text = enabled ? `Enabled ${name}.` : `Disabled ${name}. It is no longer served.`;
-    notify(text, { undo: () => enable(!enabled) });
+    notify(...withFindings(text, saved, { undo: () => enable(!enabled) }));
   };
   const label = "Actions";
   const access = `#/access?zone=${encodeURIComponent(stripDot(zone.name))}`;
@@ -87,9 +88,9 @@ async function deleteVariant(zone, reload) {
 }
 
 async function restoreZone(zone, deletion, open) {
-  await undo(zone, deletion);
+  const restored = await undo(zone, deletion);
   await open();
-  notify(`Restored ${displayFullName(zone)}.`);
+  notify(...withFindings(`Restored ${displayFullName(zone)}.`, restored));
 }
 
 /**
@@ -208,5 +209,5 @@ async function deleteZone(zone, go) {
   go("#/zones");
   const undoAction = () => restoreZone(zone, outcome, () => (location.hash = zonePage(zone.name)));
   const mayUndo = mayWrite("zone", "*") || !(zone.secondary || zone.settings.notify.length);
-  notify(`Deleted ${name}.`, { undo: mayUndo && undoAction });
+  notify(...withFindings(`Deleted ${name}.`, outcome, { undo: mayUndo && undoAction }));
 }

@@ -14,6 +14,7 @@ import { findingText, warningList } from "./records/findings.js";
 import { relativeName, toUnicode } from "./records/names.js";
 import { sign as signZone } from "./signing.js";
 import { viewsField } from "./views/private.js";
+import { findingSentence, furtherWarnings } from "./wording.js";
 
 const TTL_S = 3_600;
 const COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"]];
@@ -127,7 +128,9 @@ function newZone({ zones: [{ name }], records, views }) {
 async function findings(plan, signal) {
   const options = { signal, repeatable: true };
   const result = await send("POST", "/v1/dry-run/zones", newZone(plan), options).catch(() => null);
-  return (result?.check.findings ?? []).map((finding) => findingText(plan.zones[0], finding));
+  if (!result) return [];
+  const inZone = result.check.findings.map((finding) => findingText(plan.zones[0], finding));
+  return [...inZone, ...furtherWarnings(result).map(findingSentence)];
 }
 
 function previewOf({ zones, records, views, warnings }, isNamed, hasMail) {

@@ -8,7 +8,7 @@ import { zoneRoute } from "./hosts.js";
 import { relativeName } from "./records/names.js";
 import { displayComments } from "./records/values.js";
 import { splitView } from "./views/names.js";
-import { callout, findingSentence } from "./wording.js";
+import { callout, findingSentence, furtherWarnings } from "./wording.js";
 
 const IMPORT_TIMEOUT_MS = 1_800_000;
 const INITIAL_FINDINGS = 4;
@@ -100,7 +100,7 @@ export class ImportPreview {
     const { removed, added, rrsets, answer, check } = result;
     const removals = removed ? `${pluralize(removed, "record")} to remove, ` : "";
     const summary = `${removals}${pluralize(added, "record")} to add.`;
-    const warnings = (answer.warnings ?? []).filter(({ rule }) => rule !== "signed");
+    const warnings = furtherWarnings(result).filter(({ rule }) => rule !== "signed");
     return [
       h("p", null, rrsets.length ? summary : "The zone already has these records."),
       SIGNATURE_OPTIONS.map(([name, , explanation]) => name in source.query && callout("warn", explanation)),

@@ -9,6 +9,7 @@ import { stripDot } from "../format.js";
 import { live } from "../live.js";
 import { mayWrite } from "../rights.js";
 import { addressType, memberAddresses, withoutPort, zoneFileName, zoneRoute } from "./hosts.js";
+import { withFindings } from "./wording.js";
 
 const COLUMNS = [["Address"], ["TSIG key", "wrap"], ["Actions", "act"]];
 const NEW_KEY = "Generate a new key";
@@ -107,6 +108,7 @@ async function setSecondary(zone, target, isEnabled) {
 
 async function add(zone, reload) {
   const known = (await listTsigKeys()).map(({ name }) => name);
+  let saved;
   const names = new Set([...zone.settings.transfer_keys, ...known].map(stripDot));
   const address = input({ class: "mono", required: true });
   const key = select([...(mayWrite("admin") ? [NEW_KEY] : []), ...names, NO_KEY]);
@@ -123,7 +125,7 @@ async function add(zone, reload) {
     }
     const target = name ? `${server}#${name}` : server;
     // Do this first, so that a rejected change leaves no unused key behind.
-    await setSecondary(zone, target, true);
+    saved = await setSecondary(zone, target, true);
     if (key.value === NEW_KEY)
       ({ secret } = await send("PUT", `/v1/tsig-keys/${encodeURIComponent(name)}`, {}));
     return { target, secret };
@@ -140,7 +142,7 @@ async function add(zone, reload) {
   if (!added) return;
   await showConfiguration(zone, added.target, added.secret);
   await reload();
-  notify("Added the secondary. Add an NS record for it so that resolvers query it.");
+  notify(...withFindings("Added the secondary. Add an NS record for it so that resolvers query it.", saved));
 }
 
 export function secondariesSection(zone, reload) {

@@ -11,7 +11,7 @@ import { splitList, zoneRoute } from "./hosts.js";
 import { loadFormDraft, saveFormDraft } from "./kept.js";
 import { secondariesSection, updateSettings } from "./secondaries.js";
 import { VIEWS_HINT, VIEWS_LABEL } from "./views/private.js";
-import { callout, findingSentence, formatRelativeTime } from "./wording.js";
+import { callout, findingSentence, formatRelativeTime, withFindings } from "./wording.js";
 
 const ROTATION_HINT = "Varies the order of a name’s A and AAAA records, to spread clients over them.";
 /** The options of the settings that are drop-down lists. */
@@ -137,7 +137,7 @@ function editor(zone, reload) {
         throw new Error("Could not undo: these settings have changed again.");
       await updateSettings(zone, previous).then(reload);
     };
-    notify(`Saved ${pluralize(names.length, "change")}.`, { undo });
+    notify(...withFindings(`Saved ${pluralize(names.length, "change")}.`, saved, { undo }));
   };
   const saveBar = new SaveBar({
     save,

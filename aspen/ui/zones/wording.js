@@ -5,6 +5,8 @@ import { stripDot, summaryOf, toSentence } from "../format.js";
 import { isReverseZone } from "./hosts.js";
 import { toUnicode } from "./records/names.js";
 
+const NOTIFIED_FINDINGS = 3;
+
 export const delegationTitle = (zoneName) => (isReverseZone(zoneName) ? "Delegation" : "Registrar setup");
 
 /** Adapt advice to a zone. A reverse zone has no registrar, but a provider that assigned its addresses. */
@@ -21,6 +23,26 @@ export function zoneLabel(name) {
 /** Render the xn-- form of an internationalized name, to follow its Unicode form. Other names need none. */
 export function asciiAside(name) {
   return toUnicode(name) !== name && aside(stripDot(name));
+}
+
+/**
+ * Return the arguments of `notify` that confirm a change, together with the first findings in its response.
+ * A warning about a setting is left out, because the Settings tab always shows it.
+ */
+export function withFindings(text, { warnings = [] }, options = {}) {
+  const findings = warnings.filter(({ setting }) => !setting);
+  const more = findings.length > NOTIFIED_FINDINGS ? ["“Check zone” may list more."] : [];
+  const sentences = [text, ...findings.slice(0, NOTIFIED_FINDINGS).map(findingSentence), ...more];
+  return [sentences.join(" "), { ...options, kind: findings.length ? "warn" : "well" }];
+}
+
+/** Return the warnings in the answer of a dry run, except those that its zone check lists too. */
+export function furtherWarnings({ answer, check }) {
+  const listed = (check?.findings ?? []).flatMap(({ name, type, reason }) => [
+    reason,
+    `${name}${type && ` ${type}`}: ${reason}`,
+  ]);
+  return (answer.warnings ?? []).filter(({ line, reason }) => line || !listed.includes(reason));
 }
 
 /** Return the text of a finding or remark as a sentence, after the record data that it concerns, if any. */

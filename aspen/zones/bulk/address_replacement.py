@@ -30,9 +30,10 @@ from aspen.dns.zones.record_input import RecordChange, zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import Node
 from aspen.errors import HttpError, InputError, OutcomeUnknown, Overloaded, ProposalError, ZoneError
+from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import VariantZone, in_view
-from aspen.zones.bulk.ptr import Addresses, PtrOffer, PtrRecords
+from aspen.zones.bulk.ptr import Addresses, Apexes, PtrOffer, PtrRecords
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.record_changes import add_changes
 from aspen.zones.transaction.draft import ZoneDraft
@@ -58,6 +59,12 @@ class AddressChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The `digest` of each zone from a dry run. If given, a zone changes only if its digest is the same."""
     ptr: bool = False
     """If true, the PTR records of both addresses are changed to match afterwards."""
+    publish: bool = False
+    """If true, `ptr` may show a private name in a reverse zone that has a wider audience."""
+
+    def __post_init__(self) -> None:
+        if self.publish and not self.ptr:
+            raise ValueError("publish applies only together with ptr")
 
 
 class AddressRecord(msgspec.Struct, frozen=True):
@@ -109,7 +116,8 @@ class AddressReplaced(msgspec.Struct):
     zones: list[ZoneReplacement] = []
     """The zones and variants that have the old address."""
     complete: bool = True
-    """True if all of `zones` are `ready` or `done`."""
+    """True if all of `zones` are `ready` or `done`. It is also false if a view inherits the address from a
+    zone that the caller may not read, unless the request has named that variant."""
     mentions: list[AddressMention] = []
     more_mentions: bool = False
     ptr: list[PtrOffer] = []
@@ -138,6 +146,7 @@ class AddressReplacement:
         self._zones = zones
         self._request = request
         self._ptr = ptr
+        self._audiences = Audiences(zones)
         self._access = access
         self._old = _read_address(request.old)
         self._new = _read_address(request.new)
@@ -160,6 +169,7 @@ class AddressReplacement:
                 replacement.warnings = tuple(await preview(name, changes) if changes else ())
 
         await self._scan()
+        await self._refuse_private_ptr()
         await self._for_each_zone(try_out)
         self._report.ptr, _ = await self._ptr.offers(*await self._moved_addresses())
         return self._report
@@ -174,12 +184,13 @@ class AddressReplacement:
             replacement.serial = result.serial
 
         await self._scan()
+        await self._refuse_private_ptr()
         await self._for_each_zone(change)
-        removed, added = await self._moved_addresses()
+        moved = await self._moved_addresses()
         if self._request.ptr:
-            self._report.ptr = await self._ptr.make(editor, removed, added)
+            self._report.ptr = await self._ptr.make(editor, *moved)
         else:
-            self._report.ptr, _ = await self._ptr.offers(removed, added)
+            self._report.ptr, _ = await self._ptr.offers(*moved)
         return self._report
 
     # --- finding the address --------------------------------------------------------------------
@@ -215,6 +226,9 @@ class AddressReplacement:
     async def _scan_zone(self, apex: bytes, only_view: str) -> None:
         with self._zones.reading(apex) as zone:
             views = [] if zone is None else ["", *(variant.view for variant in zone.variants)]
+            may_read_zone = self._access.may_read(ZoneName(apex))
+            if zone is not None and not may_read_zone:  # A variant inherits even before its first change.
+                views = sorted({*views, *self._audiences.views})
             names = [ZoneName(apex, view) for view in views if only_view in ("", view)]
             readable = list(filter(self._access.may_read, names))
             if zone is None or not readable:
@@ -227,10 +241,14 @@ class AddressReplacement:
             for name in readable:
                 if records := await self._find_records(name, _stored_in(zone, name.view)):
                     self._add_zone(name, zone, records)
-            if only_view:
-                await self._mention_inherited(VariantZone(zone, only_view))
+                if only_view or not may_read_zone:
+                    inherits = await self._mention_inherited(VariantZone(zone, name.view))
+                    if inherits and not only_view:
+                        self._report.complete = False
 
-    async def _mention_inherited(self, variant: VariantZone) -> None:
+    async def _mention_inherited(self, variant: VariantZone) -> bool:
+        """Return True if the variant inherits an A or AAAA record with the old address."""
+        inherits = False
         zone_name = str(ZoneName(variant.apex, variant.view))
         own = variant.own
         async for batch in Pace().batches(variant.walk_annotated(), limits.ZONE_SLICE):
@@ -239,11 +257,13 @@ class AddressReplacement:
                 if not found:
                     continue
                 for rrtype, data in sorted(found - self._occurrences(owner, own.annotated_node(owner))):
+                    inherits |= rrtype == self._rrtype
                     self._add_mention(
                         AddressMention(
                             zone_name, name_to_text(owner), type_name(rrtype), data, inherited=True
                         )
                     )
+        return inherits
 
     def _occurrences(self, owner: bytes, node: Node) -> set[tuple[int, str]]:
         """Return the type and data of each record in a node that has or mentions the old address."""
@@ -339,7 +359,7 @@ class AddressReplacement:
                 replacement.status = "unknown" if isinstance(error, OutcomeUnknown) else "failed"
                 replacement.reason, replacement.summary = error.message
         changed = [zone.zone for zone in self._report.zones if zone.status in ("ready", "done")]
-        self._report.complete = len(changed) == len(self._report.zones)
+        self._report.complete &= len(changed) == len(self._report.zones)
         self._report.variants_without_ptr = [name for name in changed if zone_name_from_text(name).view]
 
     async def _build(self, draft: ZoneDraft, replacement: ZoneReplacement) -> None:
@@ -374,13 +394,18 @@ class AddressReplacement:
         replaced = (self._new.packed if rdata == self._old.packed else rdata for rdata in rdatas)
         return tuple(format_rdata(self._rrtype, rdata) for rdata in dict.fromkeys(replaced))
 
-    async def _moved_addresses(self) -> tuple[Addresses, Addresses]:
+    async def _refuse_private_ptr(self) -> None:
+        if self._request.ptr:
+            _, added, apexes = await self._moved_addresses()
+            await self._ptr.refuse_private(added, apexes)
+
+    async def _moved_addresses(self) -> tuple[Addresses, Addresses, Apexes]:
         """Return the served records that the replacement removes and adds, for the PTR offers.
 
         Variants are left out, because their names must not appear in a public reverse zone.
         """
         owners = {
-            name_from_text(record.name)
+            name_from_text(record.name): name_from_text(zone.zone)
             for zone in self._report.zones
             if zone.status in ("ready", "done") and not zone_name_from_text(zone.zone).view
             for record in zone.records
@@ -388,9 +413,9 @@ class AddressReplacement:
         }
         removed = {(owner, self._old) for owner in owners}
         # Many names may share the address. The new PTR record gets the one that the old PTR record has.
-        removals, _ = await self._ptr.offers(removed, added=set())
+        removals, _ = await self._ptr.offers(removed, added=set(), apexes=owners)
         old_hosts = {name_from_text(host).lower() for offer in removals for host in offer.before}
-        return removed, {(owner, self._new) for owner in owners & old_hosts or owners}
+        return removed, {(owner, self._new) for owner in owners.keys() & old_hosts or owners}, owners
 
 
 def _stored_in(zone: LmdbZone, view: str) -> LmdbZone:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing
 from itertools import islice
 from typing import Final
@@ -21,7 +21,9 @@ from aspen.dns.zones.import_checks import ImportRemark
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, WILDCARD, Node, ZoneSettings
 from aspen.dns.zones.zone_file import write_zone_file
-from aspen.errors import ZoneError
+from aspen.errors import ZoneError, with_advice
+from aspen.state.audit.purpose import copy_of
+from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import in_view
 from aspen.zones.edit.editor import ZoneEditor
@@ -29,7 +31,7 @@ from aspen.zones.edit.importing import ImportResult
 from aspen.zones.user_zone import UserZone
 from aspen.zones.variants.stage import require_view
 
-_COPIED_SETTINGS: Final = ("default_ttl_s", "consistency", "rotate_addresses", "query_acl")
+_COPIED_SETTINGS: Final = ("default_ttl_s", "consistency", "rotate_addresses", "query_acl", "views")
 """The settings that affect answers. Those that let others transfer or update the zone aren't copied."""
 _KEY_TYPES: Final = DNSSEC_TYPES | {ZONEMD, type_number("CDS"), type_number("CDNSKEY")}
 """Types that are valid only for the source's name and keys."""
@@ -37,7 +39,14 @@ _TEXT_TYPES: Final = frozenset(map(type_number, ("TXT", "SPF", "CAA")))
 _FIRST_SERIAL: Final = (1).to_bytes(4, "big")
 
 
-async def copy_zone(editor: ZoneEditor, name: ZoneName, apex: bytes, *, keep_targets: bool) -> ImportResult:
+async def copy_zone(
+    editor: ZoneEditor,
+    name: ZoneName,
+    apex: bytes,
+    *,
+    keep_targets: bool,
+    may_read: Callable[[ZoneName], bool] = lambda _name: True,
+) -> ImportResult:
     """Create the zone `apex` from the zone or variant `name`. Raises `ZoneError` or `ProposalError`.
 
     A record that points to a name of the source points to that name's copy, unless `keep_targets` is set.
@@ -47,12 +56,40 @@ async def copy_zone(editor: ZoneEditor, name: ZoneName, apex: bytes, *, keep_tar
         if zone.secondary_status is not None and zone.secondary_status.awaits_first_transfer:
             raise ZoneError.RuleBroken(f"{name} hasn't been transferred yet", rule="secondary")
         copy = _ZoneCopy(in_view(zone, name.view), apex, keep_targets=keep_targets)
-        settings = ZoneSettings(**{field: getattr(zone.settings, field) for field in _COPIED_SETTINGS})
+        settings, published = _copy_settings(Audiences(editor.zones), name, zone.settings)
+        if not name.view and any(may_read(ZoneName(name.apex, each.view)) for each in zone.variants):
+            reason = f"the variants of {str(name).removesuffix('.')} for views were not copied"
+            copy.warnings.append(ImportRemark(0, reason))
+        editor = editor.for_purpose(copy_of(name, apex))
         async with aclosing(copy.chunks()) as chunks:
             result = await editor.import_zone(ZoneName(apex), chunks, replace=False, settings=settings)
     # The user has no file to which line numbers could refer.
     warnings = [msgspec.structs.replace(warning, line=0) for warning in result.warnings]
-    return msgspec.structs.replace(result, warnings=(*copy.warnings, *warnings))
+    return msgspec.structs.replace(result, warnings=(*published, *copy.warnings, *warnings))
+
+
+def _copy_settings(
+    audiences: Audiences, source: ZoneName, original: ZoneSettings
+) -> tuple[ZoneSettings, list[ImportRemark]]:
+    """Return the settings of the copy, and a warning if they give it a wider audience than its source."""
+    settings = ZoneSettings(**{field: getattr(original, field) for field in _COPIED_SETTINGS})
+    candidates = [settings]
+    if original.views and source.view:
+        candidates.insert(0, msgspec.structs.replace(settings, views=(source.view,)))
+    for candidate in candidates:
+        if audiences.of(source).includes(audiences.with_settings(candidate)):
+            return candidate, []
+    if original.views:
+        summary = f"no view has exactly the clients of {source}, so a copy would show its records to others"
+        advice = ": export it, and import the file with --view or --publish"
+        raise ZoneError.RuleBroken(with_advice(summary, advice), rule="private")
+    return settings, list(_published_variant(source))
+
+
+def _published_variant(source: ZoneName) -> Iterator[ImportRemark]:
+    summary = f"the copy shows the private records of {source} to clients outside that view"
+    advice = f": to prevent that, configure the copy with --view {source.view}"
+    yield ImportRemark.of(0, with_advice(summary, advice), "wider-audience")
 
 
 class _ZoneCopy:
@@ -65,8 +102,6 @@ class _ZoneCopy:
         self._user_zone = UserZone(source)
         self._source_text = name_to_text(source.apex).removesuffix(".")
         self.warnings: list[ImportRemark] = []
-        if source.variants and not source.view:
-            self._warn(f"the variants of {self._source_text} for views were not copied")
 
     async def chunks(self) -> AsyncGenerator[bytes, None]:
         aliases = [

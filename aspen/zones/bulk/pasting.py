@@ -14,12 +14,15 @@ from aspen.dns.wire.message import ALIAS, SOA
 from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
 from aspen.dns.zones.annotation import Comment, read_annotation
 from aspen.dns.zones.entry_checks import DNSSEC_TYPES, check_placement
+from aspen.dns.zones.export_marker import Destination
 from aspen.dns.zones.import_checks import ImportRemark
 from aspen.dns.zones.pasted_text import NO_TTL, PastedTextReader, pasted_lines
 from aspen.dns.zones.record_input import SYNTAX, RecordChange
 from aspen.dns.zones.rules import ZoneRecord, check_record
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileRecord
 from aspen.errors import InputError, MasterFileError, ZoneError, ZoneRuleError
+from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone
 
 _WHOLE_TEXT: Final = 0
@@ -42,14 +45,18 @@ class _PastedRRset:
     comments: list[Comment] = field(default_factory=list)
 
 
-async def read_paste(zone: LmdbZone, text_untrusted: bytes, *, replace: bool) -> Paste:
+async def read_paste(
+    zone: LmdbZone, audiences: Audiences, text_untrusted: bytes, *, replace: bool, publish: bool
+) -> Paste:
     """Parse pasted text. Raises `ZoneError`, whose `mistakes` lists the invalid lines.
 
     With `replace`, the pasted records replace those with the same name and type. Otherwise they join them.
+    Without `publish`, a private export must stay private.
     """
     if len(text_untrusted) > limits.PASTE_BYTES:
         raise ZoneError.Limit(f"the text is longer than {limits.PASTE_BYTES} bytes: import it as a zone file")
-    parser = _PasteParser(zone)
+    destination = Destination(ZoneName(zone.apex, zone.view), zone.settings, audiences.views)
+    parser = _PasteParser(zone, None if publish else destination)
     async for _ in Pace().batches(parser.parse(text_untrusted), limits.ZONE_FILE_BATCH_RECORDS):
         pass
     parser.raise_errors()
@@ -92,8 +99,9 @@ def _to_change(
 class _PasteParser:
     """Groups the records of a text into RRsets, and collects its errors and warnings."""
 
-    def __init__(self, zone: LmdbZone) -> None:
+    def __init__(self, zone: LmdbZone, destination: Destination | None) -> None:
         self._zone = zone
+        self._destination = destination
         self._errors: list[ImportRemark] = []
         self._record_count = 0
         self._pasted_names: set[str] = set()
@@ -107,7 +115,7 @@ class _PasteParser:
         qualifier = NameQualifier(name_to_text(apex), self._exists, self._note)
         reader = PastedTextReader(apex, qualifier, self._add_parse_error)
         reader.on_warning = self._warn
-        reader.rejects_variants = not self._zone.view
+        reader.destination = self._destination
         aliases = reader.aliases = []
         annotations = reader.annotations = []
         try:
@@ -135,6 +143,8 @@ class _PasteParser:
                 self._add_record(entry)
         except MasterFileError as error:  # The rest of the text can't be parsed.
             self._add_parse_error(error)
+        if reader.marker_warning:
+            self._warn(_WHOLE_TEXT, reader.marker_warning)
 
     def _exists(self, name: str) -> bool:
         if name.lower() in self._pasted_names:

@@ -6,12 +6,15 @@ are ready. An offer that is ready never removes the PTR record of another name.
 
 The PTR record of an address is wherever a resolver would find it, which may be behind a CNAME (RFC 2317).
 Zones change independently, so the PTR records follow in a separate change for each reverse zone.
+
+A PTR record shows a name to the audience of the reverse zone. If the name's own zone exists only in some
+views, a wider audience needs `publish`. If it has a query ACL, the offer has a warning.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Literal, NamedTuple, TypeVar
@@ -32,12 +35,14 @@ from aspen.dns.text.reverse import (
 )
 from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.dns.zones.audience import Audience
 from aspen.dns.zones.entry_checks import PTR
 from aspen.dns.zones.record_input import RecordChange, owner_from_text
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import WILDCARD
-from aspen.errors import InputError, OutcomeUnknown, ProposalError, ZoneError
-from aspen.state.zones.reader import LmdbZones
+from aspen.dns.zones.zone import WILDCARD, ZoneSettings
+from aspen.errors import InputError, OutcomeUnknown, ProposalError, ZoneError, with_advice
+from aspen.state.zones.audiences import Audiences
+from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.aliases.edit import AliasEdit
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.record_changes import add_changes
@@ -45,10 +50,21 @@ from aspen.zones.transaction.draft import ZoneDraft
 
 _T = TypeVar("_T")
 Status = Literal[
-    "ready", "taken", "no-zone", "delegated", "read-only", "forbidden", "wildcard", "done", "failed"
+    "ready",
+    "taken",
+    "no-zone",
+    "delegated",
+    "read-only",
+    "forbidden",
+    "wildcard",
+    "private",
+    "done",
+    "failed",
 ]
 Addresses = set[tuple[bytes, Address]]
 """A and AAAA records, as pairs of an owner name and an address."""
+Apexes = Mapping[bytes, bytes]
+"""The zone of each owner name."""
 
 
 class PtrOffer(msgspec.Struct, frozen=True):
@@ -59,7 +75,8 @@ class PtrOffer(msgspec.Struct, frozen=True):
     """The name that gains the address or, if none does, the name that loses it."""
     status: Status
     """`ready` can be made, and is `done` or `failed` afterwards. `taken` would replace the PTR record of
-    another name, which `ptr` never does. With any other status, no change is possible."""
+    another name, which `ptr` never does. `private` would show a private name to other clients, and needs
+    `publish`. With any other status, no change is possible."""
     reason: str = ""
     """Why the change isn't made, unless it is `ready` or `done`."""
     zone: str = ""
@@ -70,6 +87,8 @@ class PtrOffer(msgspec.Struct, frozen=True):
     """The hosts that the PTR records of the address point to."""
     after: tuple[str, ...] = ()
     """The hosts that they point to after the change."""
+    warning: str | msgspec.UnsetType = msgspec.UNSET
+    """Present if the change shows a private name to other clients."""
 
 
 class _Move(NamedTuple):
@@ -78,6 +97,7 @@ class _Move(NamedTuple):
     address: Address
     lost_by: list[bytes]
     gained_by: list[bytes]
+    apexes: Apexes
 
 
 class _NoPtrPossible(Exception):
@@ -107,17 +127,24 @@ class PtrRecords:
         zones: LmdbZones,
         may_read: Callable[[bytes], bool] = lambda _apex: True,
         may_change: Callable[[bytes, bytes], bool] = lambda _apex, _owner: True,
+        *,
+        publish: bool = False,
     ) -> None:
+        self._publishes = publish
+        self._audiences = Audiences(zones)
+        self._views_by_zone: dict[bytes, tuple[str, ...]] = {}
         self._zones = zones
         self._may_read = may_read
         self._may_change = may_change
 
-    async def offers(self, removed: Addresses, added: Addresses) -> tuple[list[PtrOffer], bool]:
+    async def offers(
+        self, removed: Addresses, added: Addresses, apexes: Apexes
+    ) -> tuple[list[PtrOffer], bool]:
         """Return the offers for a change of addresses, and whether there were too many to consider all.
 
         An address whose PTR record is already right has no offer.
         """
-        moves = _moves(removed, added)
+        moves = _moves(removed, added, apexes)
         return list((await self._plan(moves[: limits.PTR_OFFERS])).values()), len(moves) > limits.PTR_OFFERS
 
     async def along_with(
@@ -138,15 +165,30 @@ class PtrRecords:
             raise ZoneError.Limit(
                 f"a change with PTR records may involve {limits.PTR_OFFERS} addresses at most"
             )
+        apexes = dict.fromkeys(owners, apex)
+        if self._settings(apex).views:
+            _, new = _mentioned_addresses(
+                apex, (each for each in changes if each.op in ("set", "add", "enable"))
+            )
+            await self.refuse_private(new, apexes)
         result = await change_records()
         after = served_addresses(self._zones, apex, owners)
         removed = (before | mentioned) - after
         added = (after - before) | (after & mentioned)
-        return result, await self.make(editor, removed, added)
+        return result, await self.make(editor, removed, added, apexes)
 
-    async def make(self, editor: ZoneEditor, removed: Addresses, added: Addresses) -> list[PtrOffer]:
+    async def refuse_private(self, added: Addresses, apexes: Apexes) -> None:
+        """Raise `ZoneError.RuleBroken` if a PTR record for these addresses needs `publish`."""
+        for offer in (await self._plan(_moves(set(), added, apexes))).values():
+            if offer.status == "private":
+                advice = ": set the PTR record in a private reverse zone or a variant, or add --publish"
+                raise ZoneError.RuleBroken(with_advice(offer.reason, advice), rule="private")
+
+    async def make(
+        self, editor: ZoneEditor, removed: Addresses, added: Addresses, apexes: Apexes
+    ) -> list[PtrOffer]:
         """Make the PTR changes that are ready for a change of addresses, and return what became of each."""
-        moves = _moves(removed, added)
+        moves = _moves(removed, added, apexes)
         offers = await self._plan(moves)
         moves_by_zone: dict[str, list[_Move]] = defaultdict(list)
         for move in moves:
@@ -206,9 +248,11 @@ class PtrRecords:
     def _offer(self, move: _Move) -> PtrOffer | None:
         address = str(move.address)
         hosts = [owner for owner in move.gained_by if not owner.startswith(WILDCARD)]
-        host = name_to_text([*hosts, *move.gained_by, *move.lost_by][0])
+        first = [*hosts, *move.gained_by, *move.lost_by][0]
+        host = name_to_text(first)
+        source = move.apexes[first]
         try:
-            apex, owner = self._locate(move.address)
+            apex, owner = self._locate(move.address, source)
         except _NoPtrPossible as error:
             # An address that is merely removed leaves nothing behind if the cluster has no zone for it.
             return PtrOffer(address, host, error.status, error.reason) if move.gained_by else None
@@ -231,11 +275,16 @@ class PtrRecords:
             return PtrOffer(address, host, "read-only", f"{name_to_text(apex)} is {kind}")
         if not self._may_change(apex, owner):
             return forbidden
+        warning = ""
+        if lacks_host and not (self._publishes or self._audience(source).includes(self._audience(apex))):
+            warning = f"{host} is private, but {name_to_text(apex)} shows its PTR record to other clients"
+            if self._settings(source).views:
+                return PtrOffer(address, host, "private", warning)
         is_taken = bool(before) and kept == before
+        old_hosts = tuple(map(name_to_text, before))
         after = [] if is_taken else kept
         if lacks_host:
             after = [*after, hosts[0]]
-        old_hosts = tuple(map(name_to_text, before))
         return PtrOffer(
             address,
             host,
@@ -246,23 +295,56 @@ class PtrRecords:
             ttl=ttl,
             before=old_hosts,
             after=tuple(map(name_to_text, after)),
+            warning=warning or msgspec.UNSET,
         )
 
-    def _locate(self, address: Address) -> tuple[bytes, bytes]:
+    def _settings(self, apex: bytes) -> ZoneSettings:
+        return self._zones.existing(apex).settings
+
+    def _audience(self, apex: bytes) -> Audience:
+        return self._audiences.of(ZoneName(apex))
+
+    def _views_of_clients(self, apex: bytes) -> tuple[str, ...]:
+        """Return the views whose reverse zones the audience of a zone sees."""
+        if apex not in self._views_by_zone:
+            clients = self._audience(apex)
+            enclosing = (
+                view
+                for view in self._audiences.views
+                if self._audiences.with_settings(ZoneSettings(), view).addresses.includes(clients.addresses)
+            )
+            self._views_by_zone[apex] = (
+                *self._settings(apex).views,
+                *(enclosing if clients.addresses else ()),
+            )
+        return self._views_by_zone[apex]
+
+    def _find_zone(self, name: bytes, source: bytes) -> LmdbZone | None:
+        """Return the zone in which the audience of `source` finds a name, or else only a part of it does."""
+        zone = self._zones.find(name, self._views_of_clients(source))
+        if zone is not None:
+            return zone
+        zone = self._zones.find(name)
+        if zone is None or not self._may_read(zone.apex):
+            return None
+        return zone if self._audience(source).includes(self._audience(zone.apex)) else None
+
+    def _locate(self, address: Address, source: bytes) -> tuple[bytes, bytes]:
         """Return the zone and the owner of the PTR record of an address. Raises `_NoPtrPossible`."""
         try:
-            return self._follow(name_from_text(reverse_name(address)))
+            return self._follow(name_from_text(reverse_name(address)), source)
         except _NoPtrPossible:
             # Usually the provider hosts the CNAME records, and this cluster has only the classless zone.
             name = self._classless_name(address)
-            if name is None:
+            zone = None if name is None else self._find_zone(name, source)
+            if name is None or zone is None or zone.apex != name[1 + name[0] :]:
                 raise
-            return self._follow(name)
+            return self._follow(name, source)
 
-    def _follow(self, name: bytes) -> tuple[bytes, bytes]:
+    def _follow(self, name: bytes, source: bytes) -> tuple[bytes, bytes]:
         """Follow CNAME and DNAME records through the cluster's zones, as a resolver would."""
         for redirects in range(limits.PTR_REDIRECTS + 1):
-            zone = self._zones.find(name)
+            zone = self._find_zone(name, source)
             if zone is None and not redirects:
                 raise _NoPtrPossible("no-zone", "this cluster has no reverse zone for the address")
             if zone is None:
@@ -304,10 +386,10 @@ def _mentioned_addresses(apex: bytes, changes: Iterable[RecordChange]) -> tuple[
     return owners, addresses
 
 
-def _moves(removed: Addresses, added: Addresses) -> list[_Move]:
+def _moves(removed: Addresses, added: Addresses, apexes: Apexes) -> list[_Move]:
     moves: dict[Address, _Move] = {}
     for owner, address in sorted(removed | added, key=lambda pair: (pair[1].version, int(pair[1]), pair[0])):
-        move = moves.setdefault(address, _Move(address, [], []))
+        move = moves.setdefault(address, _Move(address, [], [], apexes))
         (move.gained_by if (owner, address) in added else move.lost_by).append(owner)
     return list(moves.values())
 

@@ -12,6 +12,7 @@ import structlog
 from aspen.dns.text.lenient import is_network
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.acl import stored_acl
+from aspen.dns.zones.export_marker import Destination
 from aspen.dns.zones.import_checks import ImportValidator
 from aspen.dns.zones.record_input import (
     NewZone,
@@ -25,7 +26,10 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneError
+from aspen.state.audit.commands import Note
+from aspen.state.audit.purpose import with_purpose
 from aspen.state.ports import Consistency
+from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.commands import (
     Author,
     ZoneCreate,
@@ -67,6 +71,10 @@ class ZoneEditor:
 
     def on_behalf_of(self, author: Author) -> ZoneEditor:
         return ZoneEditor(self._changes, author)
+
+    def for_purpose(self, purpose: Note) -> ZoneEditor:
+        """Return an editor whose changes have a purpose in the audit log."""
+        return self if self._author is None else self.on_behalf_of(with_purpose(self._author, purpose))
 
     async def commit(self, name: ZoneName, build: Build) -> ZoneResult:
         return await self._changes.commit(name, build, self._author)
@@ -152,13 +160,14 @@ class ZoneEditor:
         presigned: bool = False,
         settings: ZoneSettings | None = None,
         views: Sequence[str] = (),
+        publish: bool = False,
         check_aliases: Callable[[Sequence[RecordChange]], None] | None = None,
         annotate: Sequence[RecordChange] | None = None,
     ) -> ImportResult:
         """Import a zone file that arrives in `chunks`, creating the zone or replacing its records.
 
         With `presigned`, the signatures in the file are served too. If `views` are given, the zone exists
-        only in those from now on.
+        only in those from now on. Without `publish`, a private export must stay private.
 
         If `check_aliases` is given, it is called with the file's ALIAS records and may reject them. Passing
         it also makes the import strict: it fails instead of skipping an alias, and the zone keeps none of its
@@ -173,7 +182,7 @@ class ZoneEditor:
         )
         settings = await self._with_views(name, settings, views)
         async with await self._start_import(name, replace, validator, settings) as zone_import:
-            await zone_import.read(chunks)
+            await zone_import.read(chunks, None if publish else self._destination(name, settings))
             if annotate is not None:
                 await asyncio.to_thread(zone_import.annotations.add_changes, annotate)
             await self._proposer.barrier(Consistency.CONSISTENT)
@@ -211,6 +220,11 @@ class ZoneEditor:
         existing = self.zones.info(name.apex)
         settings = settings or (ZoneSettings() if existing is None else existing.settings)
         return apply_setting_changes(settings, {"views": views})
+
+    def _destination(self, name: ZoneName, settings: ZoneSettings | None) -> Destination:
+        existing = self.zones.info(name.apex)
+        settings = settings or (ZoneSettings() if existing is None else existing.settings)
+        return Destination(name, settings, Audiences(self.zones).views)
 
     async def _start_import(
         self, name: ZoneName, replace: bool, validator: ImportValidator, settings: ZoneSettings | None

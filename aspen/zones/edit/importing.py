@@ -17,6 +17,7 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.records import NSEC3PARAM, RRSIG, ZonePart, expiration, zone_part
 from aspen.dns.text.presentation import check_rdata
+from aspen.dns.zones.export_marker import Destination
 from aspen.dns.zones.import_checks import ImportRemark, ImportValidator
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
@@ -60,7 +61,6 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         self._parsed_annotations: list[ZoneFileAnnotation] = []
         self._reader.annotations = self._parsed_annotations
         self._reader.on_warning = validator.add_parse_warning
-        self._reader.rejects_variants = not validator.is_variant
         self._pace = Pace()
         self._stages = {part: Stage(proposer, apex, self._pace, validator=validator) for part in ZonePart}
         self.record_stage = self._stages[ZonePart.RECORDS]
@@ -72,8 +72,12 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         self._nsec3param = b""
         self._expires_s = _MAX_TIMESTAMP_S  # The earliest RRSIG expiration so far.
 
-    async def read(self, chunks: AsyncIterable[bytes]) -> None:
-        """Parse and stage a zone file. Raises `ZoneError` if it has errors, or `ProposalError`."""
+    async def read(self, chunks: AsyncIterable[bytes], destination: Destination | None = None) -> None:
+        """Parse and stage a zone file. Raises `ZoneError` if it has errors, or `ProposalError`.
+
+        If the file is a private export, it must stay private in `destination`.
+        """
+        self._reader.destination = destination
         try:
             async for chunk in chunks:
                 for start in range(0, len(chunk), limits.ZONE_FILE_BATCH_BYTES):
@@ -146,6 +150,8 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
             zones, name.apex, stage.staged.stage_id, self.aliases, exact_aliases
         )
         warnings += alias_warnings
+        if self._reader.marker_warning:
+            warnings.append(ImportRemark(0, self._reader.marker_warning, "wider-audience"))
         alias_records: list[ZoneRecord] = []
         if self.staged.signatures is None:  # A presigned zone can't take additional records.
             alias_records = await stage_alias_records(zones, name.apex, stage, aliases, keeps_addresses=True)

@@ -19,6 +19,7 @@ from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import OutcomeUnknown, ProposalError, ZoneError, with_advice
+from aspen.state.audit.purpose import undo_of
 from aspen.state.zones.apply import Refused
 from aspen.state.zones.catalog_copy import has_access_marks
 from aspen.state.zones.commands import AnnotationChanges, ZoneResult
@@ -50,6 +51,7 @@ async def undo(editor: ZoneEditor, name: ZoneName, entry: Entry, *, since: bool)
 
     Raises `ZoneError` or `ProposalError`.
     """
+    editor = editor.for_purpose(undo_of(name.apex, entry.number, since=since))
     if name.view:
         return await editor.commit(name, partial(undo_in_variant, entry=entry, since=since))
     if entry.kind is Kind.DELETED:

@@ -19,7 +19,6 @@ from aspen.dns.wire.tsig import TsigKey
 from aspen.dns.zones import powerdns_metadata as metadata
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.dns.zones.zone_file import view_marker
 from aspen.http.server.request import unquote
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
 from aspen.zones.routes.types import zone_name_from_path
@@ -197,17 +196,17 @@ def zone_json(
     yield "]}"
 
 
-def export(rrsets: Iterable[UserRRset], view: str, *, as_json: bool) -> Iterator[str]:
+def export(rrsets: Iterable[UserRRset], marker: str, *, as_json: bool) -> Iterator[str]:
     """Yield a zone export in chunks, as plain text or as a string inside a JSON object."""
     yield '{"zone": "' if as_json else ""
-    for line in _export_lines(rrsets, view):
+    for line in _export_lines(rrsets, marker):
         yield to_json(line)[1:-1] if as_json else line  # The slice removes the quotes around the string.
     yield '"}' if as_json else ""
 
 
-def _export_lines(rrsets: Iterable[UserRRset], view: str) -> Iterator[str]:
-    if view:
-        yield view_marker(view)
+def _export_lines(rrsets: Iterable[UserRRset], marker: str) -> Iterator[str]:
+    if marker:
+        yield marker
     for rrset in rrsets:
         for data in rrset.data:
             yield f"{rrset.name}\t{rrset.ttl}\tIN\t{rrset.type}\t{record_content(rrset.type, data)}\n"

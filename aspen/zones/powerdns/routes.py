@@ -18,6 +18,7 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
+from aspen.dns.zones.export_marker import export_marker
 from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import HttpError, InputError, ZoneError
@@ -248,7 +249,8 @@ class PowerDnsRoutes:
         apex = name.apex
         as_json = JSON in call.request.headers.get("Accept", "")
         with self._zones.existing(apex) as zone:
-            lines = representations.export(self._rrsets(in_view(zone, name.view)), name.view, as_json=as_json)
+            marker = export_marker(zone.settings, name.view)
+            lines = representations.export(self._rrsets(in_view(zone, name.view)), marker, as_json=as_json)
             return await send_zone(call, apex, JSON if as_json else "text/plain; charset=us-ascii", lines)
 
     def _rrsets(self, zone: LmdbZone, only_owner: bytes | None = None) -> Iterable[UserRRset]:

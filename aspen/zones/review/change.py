@@ -104,6 +104,15 @@ class Review:
             None, [_Scope(ZoneName(apex), SETTINGS_CHECKS) for apex in apexes], self._comparisons(apexes)
         )
 
+    def variant_records(self, name: ZoneName) -> dict[str, int]:
+        """Return the number of records in each variant that would be deleted with a zone, by view."""
+        with self._zones.reading(name.apex) as zone:
+            variants = () if name.view else self._variants(zone)
+            return {variant.view: variant.stored_records for variant in variants}
+
+    def _variants(self, zone: LmdbZone | None, only_view: str = "") -> list[VariantZone]:
+        return [each for each in self._layers(zone, only_view) if isinstance(each, VariantZone)]
+
     def _of_zone(self, name: ZoneName, records: _Scope) -> PendingFindings:
         apex = name.apex
         parents = filter(self._zones.has, (apex[offset:] for offset in label_offsets(apex)[1:]))
@@ -149,7 +158,7 @@ class Review:
             return scope
         names = set(scope.names)
         with self._zones.reading(scope.name.apex) as zone:
-            variants = [each for each in self._layers(zone, scope.name.view) if isinstance(each, VariantZone)]
+            variants = self._variants(zone, scope.name.view)
             # Editing the zone can break what a variant stores. Editing a variant can break all it shows.
             sources = (variant if scope.name.view else variant.own for variant in variants)
             scanned = (name for source in sources for name in dependent_names(source, scope.names))

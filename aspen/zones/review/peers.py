@@ -6,13 +6,12 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from aspen.base.networks import EVERY_ADDRESS, Networks, networks
-from aspen.dns.text.tokens import parse_name
-from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.zones.acl import stored_acl
 from aspen.dns.zones.audience import Audience
 from aspen.dns.zones.views import ViewDefinition
 from aspen.dns.zones.zone import ZoneSettings
+from aspen.errors import ConfigError
 
 Views = Mapping[str, ViewDefinition]
 
@@ -46,7 +45,7 @@ class Peer(NamedTuple):
 
 
 def key_holder(key: str, addresses: Networks = EVERY_ADDRESS) -> Peer:
-    name = name_to_text(parse_name(key, ROOT).lower())
+    name = key.lower().rstrip(".") + "."
     return Peer(f"the key {name.removesuffix('.')}", addresses, name)
 
 
@@ -62,6 +61,9 @@ def allowed_peers(entries: tuple[str, ...], keys: tuple[str, ...]) -> Iterator[P
 
 def notified_peers(settings: ZoneSettings) -> Iterator[Peer]:
     for text in settings.notify:
-        target = parse_target(text)
+        try:
+            target = parse_target(text)
+        except ConfigError:  # An earlier version may have stored an invalid target, which gets no NOTIFY.
+            continue
         key = "" if target.key is None else key_holder(target.key).key
         yield Peer(text, networks((target.host,)), key)

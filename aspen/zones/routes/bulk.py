@@ -21,6 +21,7 @@ from aspen.http.server.routing import Call, Caller, Router
 from aspen.operations import bulk as operations
 from aspen.operations.zones import CHANGE, DRY_RUNS
 from aspen.state.ports import Consistency, Proposer
+from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import in_view
@@ -63,19 +64,29 @@ class BulkRoutes:
     async def paste(self, call: Call, name: ZoneName, text_untrusted: bytes) -> Pasted:
         paste = await self._read_paste(call, name, text_untrusted)
         findings = await self._new_findings(call, name, paste.changes)
-        changed = await self._change(call, name, _request(paste.changes, ptr=call.query["ptr"]))
+        changed = await self._change(
+            call, name, _request(paste.changes, ptr=call.query["ptr"], publish=call.query["publish"])
+        )
         return _paste_response(paste, cast(RecordsChanged, changed), findings)
 
     async def dry_run_paste(self, call: Call, name: ZoneName, text_untrusted: bytes) -> DryRun:
         paste = await self._read_paste(call, name, text_untrusted)
-        report = await self._dry_run(call, name, _request(paste.changes, ptr=call.query["ptr"]))
+        report = await self._dry_run(
+            call, name, _request(paste.changes, ptr=call.query["ptr"], publish=call.query["publish"])
+        )
         report.answer = _paste_response(paste, report.answer, report.warnings)
         return report
 
     async def _read_paste(self, call: Call, name: ZoneName, text_untrusted: bytes) -> Paste:
         await self._proposer.barrier(Consistency.CONSISTENT)
         with self._zones.existing(name.apex) as zone:
-            return await read_paste(in_view(zone, name.view), text_untrusted, replace=call.query["replace"])
+            return await read_paste(
+                in_view(zone, name.view),
+                Audiences(self._zones),
+                text_untrusted,
+                replace=call.query["replace"],
+                publish=call.query["publish"],
+            )
 
     async def replace_address(self, call: Call, request: AddressChange) -> AddressReplaced:
         replacement = await self._start_replacement(call.caller, request)
@@ -95,7 +106,7 @@ class BulkRoutes:
                 caller.require_access(ALL_ZONES, write=True)
             caller.require_record_access(name.apex, changed, view=name.view)
 
-        ptr = ptr_records(self._zones, caller)
+        ptr = ptr_records(self._zones, caller, publish=request.publish)
         replacement = AddressReplacement(self._zones, request, ptr, Access(may_read, require_change))
         await self._proposer.barrier(Consistency.CONSISTENT)
         return replacement
@@ -111,8 +122,8 @@ class BulkRoutes:
         return cast(DryRun, await self._dry_run_change(inner_call, name, request))
 
 
-def _request(changes: Sequence[RecordChange], *, ptr: bool) -> RecordChanges:
-    return RecordChanges(tuple(Change(**asdict(change)) for change in changes), ptr)
+def _request(changes: Sequence[RecordChange], *, ptr: bool, publish: bool = False) -> RecordChanges:
+    return RecordChanges(tuple(Change(**asdict(change)) for change in changes), ptr, publish and ptr)
 
 
 def _paste_response(paste: Paste, changed: RecordsChanged, findings: Sequence[ZoneFinding]) -> Pasted:

@@ -26,6 +26,7 @@ from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.diff import compare
 from aspen.dns.zones.record_input import apex_from_text, owner_from_text
 from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.zones.variants import RRsetState
 from aspen.dns.zones.zone import Node, canonical_order
 from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Call, Router
@@ -41,7 +42,7 @@ from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.change import Wrapper, unwrap
 from aspen.state.zones.commands import StagedContent, ZoneAbandon, ZoneChunk, ZoneStage
 from aspen.state.zones.reader import LmdbZone, LmdbZones
-from aspen.state.zones.variant_reader import read_in_view, zones_in_view
+from aspen.state.zones.variant_reader import VariantZone, read_in_view, zones_in_view
 from aspen.zones.aliases.reader import TYPE as ALIAS
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.bulk.ptr import Addresses, served_addresses
@@ -50,6 +51,7 @@ from aspen.zones.review.variants import check_layers
 from aspen.zones.routes.reverse import ptr_records
 from aspen.zones.routes.review import reader_for
 from aspen.zones.routes.types import DryRun, RRsetDifference
+from aspen.zones.routes.variants import stored_rrsets
 from aspen.zones.transaction.staging import Stage
 from aspen.zones.user_zone import UserRRset, UserZone, annotation_rrset, record_sets
 
@@ -131,6 +133,9 @@ async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Cal
         changes = args[1].changes if operation is operations.CHANGE else ()
         names = [owner_from_text(change.name, apex) for change in changes]
         await _report_differences(report, proposer, zone_name, names)
+        if operation in (operations.DELETE, operations.UNDO):
+            for variant in report.answer.variants:
+                await _report_variant(report, proposer, ZoneName(apex, variant))
         new_zones = zones_in_view(LmdbZones(proposer.store), view)
         zone = new_zones.get(apex)
         old_zones = zones_in_view(LmdbZones(proposer.original_store()), view)
@@ -146,7 +151,9 @@ async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Cal
             if not (has_made_ptr_changes or view):
                 old = await _served_addresses(old_zones, apex, changed)
                 new = await _served_addresses(new_zones, apex, changed)
-                offers = ptr_records(new_zones, call.caller).offers(removed=old - new, added=new - old)
+                offers = ptr_records(new_zones, call.caller).offers(
+                    old - new, new - old, dict.fromkeys(changed, apex)
+                )
                 report.ptr, report.more_ptr = await offers
         if operation in (operations.CHANGE, operations.UNDO, operations.DELETE):
             report.warnings += _further_warnings(report)
@@ -193,6 +200,21 @@ async def _report_differences(
             _add_difference(report, _user_rrset(owner, rrtype, before), _user_rrset(owner, rrtype, after))
         for stage in proposer.stages.values():
             await stage.keep_alive()  # This also counts as progress for a client that polls the import.
+
+
+async def _report_variant(report: DryRun, proposer: DryRunProposer, name: ZoneName) -> None:
+    """Add what a variant stores to the report, because it is deleted or restored with its zone."""
+    deleted = read_in_view(proposer.original_store(), *name)
+    variant = deleted or read_in_view(proposer.store, *name)
+    if not isinstance(variant, VariantZone):  # Somebody else has deleted the zone meanwhile.
+        return
+    async for batch in Pace().batches(stored_rrsets(variant), limits.ZONE_SLICE):
+        for rrset in batch:
+            if deleted is None:
+                _add_difference(report, None, rrset, name.view)
+            else:
+                report.records += len(_counted_items(rrset))
+                _add_difference(report, rrset, None, name.view)
 
 
 async def _report_warnings(report: DryRun, before: LmdbZone, subject: Subject, aliases: Aliases) -> None:
@@ -256,19 +278,32 @@ def _user_rrset(owner: bytes, rrtype: int, rrset: RRset | None) -> UserRRset | N
     return next(iter(record_sets(owner, {rrtype: rrset})))
 
 
-def _add_difference(report: DryRun, before: UserRRset | None, after: UserRRset | None) -> None:
+def _add_difference(
+    report: DryRun, before: UserRRset | None, after: UserRRset | None, view: str = ""
+) -> None:
     """Add the difference between two versions of an RRset to the report."""
-    old = {(before.ttl, data) for data in before.data} if before else set()
-    new = {(after.ttl, data) for data in after.data} if after else set()
+    old = _counted_items(before)
+    new = _counted_items(after)
     report.removed += len(old - new)
     report.added += len(new - old)
     report.lost += max(0, len(old) - len(new))
     if old == new and _annotation_items(before) == _annotation_items(after):
         return
-    if len(report.rrsets) < limits.DRY_RUN_RRSETS:
-        report.rrsets.append(RRsetDifference(before, after))
-    else:
+    in_variants = report.variant_rrsets or {}
+    if len(report.rrsets) + sum(map(len, in_variants.values())) >= limits.DRY_RUN_RRSETS:
         report.more = True
+    elif view:
+        in_variants.setdefault(view, []).append(RRsetDifference(before, after))
+        report.variant_rrsets = in_variants
+    else:
+        report.rrsets.append(RRsetDifference(before, after))
+
+
+def _counted_items(rrset: UserRRset | None) -> set[object]:
+    """Return an RRset's records. An absent mark counts as one, as it does in the result of a deletion."""
+    if rrset is None:
+        return set()
+    return {rrset.state} if rrset.state is RRsetState.HIDDEN else {(rrset.ttl, data) for data in rrset.data}
 
 
 def _annotation_items(rrset: UserRRset | None) -> set[object]:

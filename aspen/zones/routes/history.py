@@ -83,6 +83,8 @@ class Undone(ZoneChanged, frozen=True, omit_defaults=True):
     undone: ChangeDetails
     warnings: tuple[ZoneFinding, ...] = ()
     """How the undo may publish private data or break a view."""
+    variants: dict[str, int] = msgspec.field(default_factory=dict)
+    """If a zone was deleted or restored, how many of the `changed` records are in its variants, by view."""
 
 
 class HistoryRoutes:
@@ -139,10 +141,14 @@ class HistoryRoutes:
             if contacts_other_servers:
                 call.caller.require_access(ALL_ZONES, write=True)
         editor = self._editor.on_behalf_of(Author(call.caller.author_name, ChangeChannel.HTTP))
-        async with review(call, self._zones).of_zone(name) as findings:
+        reviewer = review(call, self._zones)
+        deleted = reviewer.variant_records(name) if entry.kind in (Kind.CREATED, Kind.RESTORED) else {}
+        async with reviewer.of_zone(name) as findings:
             result = await undo(editor, name, entry, since=body.since)
         change = await _change_details(entry, limits.HISTORY_SHOWN_RECORDS, name.view)
-        return Undone(str(name), result.serial, result.changed, change, tuple(findings))
+        variants = reviewer.variant_records(name) if entry.kind is Kind.DELETED else deleted
+        changed = result.changed + sum(variants.values())
+        return Undone(str(name), result.serial, changed, change, tuple(findings), variants)
 
     def _check_available(self, history: ZoneHistory) -> None:
         if history.zone is None and next(history.entries(), None) is None:

@@ -50,9 +50,9 @@ class ReverseRoutes:
         return await create_reverse_zones(editor, new)
 
 
-def ptr_records(zones: LmdbZones, caller: Caller) -> PtrRecords:
+def ptr_records(zones: LmdbZones, caller: Caller, *, publish: bool = False) -> PtrRecords:
     """Return the PTR records as far as the caller may read and change them."""
-    return PtrRecords(zones, partial(_may_read, caller), partial(_may_change_ptr, caller))
+    return PtrRecords(zones, partial(_may_read, caller), partial(_may_change_ptr, caller), publish=publish)
 
 
 def _may_read(caller: Caller, apex: bytes) -> bool:

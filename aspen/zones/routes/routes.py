@@ -27,7 +27,7 @@ from aspen.dns.zones.record_input import NewZone, apex_from_text, owner_from_tex
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import HttpError, InputError, ZoneError
-from aspen.http.disclosures import record_disclosure
+from aspen.http.audit_notes import record_note
 from aspen.http.permissions import ALL_ZONES, may_know, zone_resource
 from aspen.http.server.connection import get_exchange
 from aspen.http.server.request import bad_query, freshness_headers, iter_body
@@ -227,9 +227,12 @@ class ZoneRoutes:
         return self._zone_response(call, apex, findings)
 
     async def delete(self, call: Call, name: ZoneName) -> types.ZoneDeleted:
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        variants = review(call, self._zones).variant_records(name)
         async with review(call, self._zones).of_zone(name) as findings:
             deleted = await self._editor.on_behalf_of(_request_author(call)).delete(name)
-        return types.ZoneDeleted(str(name), deleted.serial, deleted.changed, tuple(findings))
+        changed = deleted.changed + sum(variants.values())
+        return types.ZoneDeleted(str(name), deleted.serial, changed, tuple(findings), variants)
 
     # --- records ------------------------------------------------------------------------------
 
@@ -264,9 +267,9 @@ class ZoneRoutes:
         async with review(call, self._zones).of_records(name, body.changes) as findings:
             if body.ptr:
                 await self._proposer.barrier(Consistency.CONSISTENT)
-                result, ptr_offers = await ptr_records(self._zones, call.caller).along_with(
-                    editor, apex, body.changes, partial(editor.commit, name, build)
-                )
+                result, ptr_offers = await ptr_records(
+                    self._zones, call.caller, publish=body.publish
+                ).along_with(editor, apex, body.changes, partial(editor.commit, name, build))
             else:
                 result = await editor.commit(name, build)
         changed = with_user_count(result, body.changes).changed
@@ -304,6 +307,8 @@ class ZoneRoutes:
             raise bad_query("drop_dnssec and presigned exclude each other")
         if query["disabled"] and (replace or "from" in query):
             raise bad_query("disabled requires replace=false and a zone file")
+        if query["publish"] and "from" in query:
+            raise bad_query("publish applies only to a zone file")
         views = query["views"].split(",") if "views" in query else ()
         if "from" in query:
             primary = parse_primary(query["from"])
@@ -326,6 +331,7 @@ class ZoneRoutes:
                 presigned=presigned,
                 settings=ZoneSettings(enabled=False) if query["disabled"] else None,
                 views=views,
+                publish=query["publish"],
             )
         except ZoneError:
             # Drain the body. A client that is still sending would otherwise never read the error.
@@ -341,7 +347,13 @@ class ZoneRoutes:
         await self._proposer.barrier(Consistency.CONSISTENT)
         editor = self._editor.on_behalf_of(_request_author(call))
         async with review(call, self._zones).of_zone(ZoneName(apex)) as findings:
-            result = await copy_zone(editor, source, apex, keep_targets=call.query["keep_targets"])
+            result = await copy_zone(
+                editor,
+                source,
+                apex,
+                keep_targets=call.query["keep_targets"],
+                may_read=reader_for(call.caller).may_read,
+            )
         return _import_response(ZoneName(apex), result, findings)
 
     async def make_secondary(self, call: Call, apex: bytes, body: types.Primaries) -> ZoneDetails:
@@ -459,7 +471,7 @@ class ZoneRoutes:
         await call.wait_for_consistency(self._proposer)
         keys = self._dnssec_admin.list_keys(apex, private=private)
         if private and keys:
-            await record_disclosure(self._proposer, Note(DNSSEC, "keys_exported", apex=apex))
+            await record_note(self._proposer, Note(DNSSEC, "keys_exported", apex=apex))
         return types.KeyList(keys)
 
     async def import_keys(self, call: Call, apex: bytes, body: types.KeyImport) -> ImportedKeys:

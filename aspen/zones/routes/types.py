@@ -122,6 +122,8 @@ class RecordsChanged(ZoneChanged, frozen=True, omit_defaults=True):
 class ZoneDeleted(ZoneChanged, frozen=True, omit_defaults=True):
     warnings: tuple[ZoneFinding, ...] = ()
     """How the deletion may publish private data or break a view."""
+    variants: dict[str, int] = msgspec.field(default_factory=dict)
+    """How many of the `changed` records were in the zone's variants, by view."""
 
 
 class ZoneImported(ZoneChanged, frozen=True, omit_defaults=True):
@@ -192,6 +194,8 @@ class DryRun(msgspec.Struct):
     `answer` instead."""
     more_ptr: bool = False
     """True if more addresses would change than `ptr` covers."""
+    variant_rrsets: dict[str, list[RRsetDifference]] | msgspec.UnsetType = msgspec.UNSET
+    """By view, the RRsets of variants that are deleted or restored with the zone. The counts include them."""
 
 
 class ExpectedRRset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -220,6 +224,12 @@ class RecordChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     changes: tuple[Change, ...]
     ptr: bool = False
     """If true, the PTR records of the addresses are changed to match afterwards, in their own zones."""
+    publish: bool = False
+    """If true, `ptr` may show a private name in a reverse zone that has a wider audience."""
+
+    def __post_init__(self) -> None:
+        if self.publish and not self.ptr:
+            raise ValueError("publish applies only together with ptr")
 
 
 class SigningStep(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -21,6 +21,7 @@ from aspen.dns.zones.variants import (
     hidden_types,
     pair_walks,
     rrset_state,
+    with_marks,
 )
 from aspen.dns.zones.views import parse_address
 from aspen.dns.zones.zone import Node
@@ -31,13 +32,23 @@ from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.zones.aliases.reader import TYPE as ALIAS_TYPE
-from aspen.zones.user_zone import UserRRset, annotated_rrset
+from aspen.zones.user_zone import UserRRset, UserZone, annotated_rrset
 
 
 def hidden_rrset(owner: bytes, rrtype: int) -> UserRRset:
     """Return an absent mark in its API form. A mark for the whole name has the type ANY."""
     type_text = "ANY" if rrtype == WHOLE_NAME else type_name(rrtype)
     return UserRRset(name_to_text(owner), type_text, ttl=0, data=(), state=RRsetState.HIDDEN)
+
+
+def stored_rrsets(variant: VariantZone) -> Iterator[UserRRset]:
+    """Yield what a variant stores itself, including its absent marks."""
+    own = UserZone(variant.own)
+    yield from own.alias_rrsets()
+    for owner, node in own.reader.walk_annotated():
+        yield from own.rrsets_of(owner, with_marks(node, ()))
+        if owner not in own.aliases:
+            yield from (hidden_rrset(owner, rrtype) for rrtype in sorted(hidden_types(node)))
 
 
 class VariantListing:

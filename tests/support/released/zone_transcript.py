@@ -52,6 +52,9 @@ CORRECTIONS = (
     "aspen.zones.review.access._updaters",
     "aspen.zones.review.change._introduced",
     "aspen.zones.review.change.Review._comparisons",
+    "aspen.zones.review.change.Review._variants",
+    "aspen.zones.bulk.copying._published_variant",
+    "aspen.audit.auditor.zone_notes",
     "aspen.zones.review.variants._answering_child",
 )
 """The functions that correct wrong results of 714f7384, which other tests cover.

@@ -1,7 +1,7 @@
 // The PTR changes that a dry run offers for changed addresses. Each is made only if the user ticks it.
 
 import { send } from "../../api.js";
-import { h, note } from "../../dom.js";
+import { badge, h, note } from "../../dom.js";
 import { input, labelledCheck } from "../../form.js";
 import { pluralize, stripDot } from "../../format.js";
 import { zoneRoute } from "../hosts.js";
@@ -98,6 +98,7 @@ export class PtrOffers {
       h("legend", null, "Also update reverse DNS"),
       ready.length > 1 && checkbox(all, ready, "all PTR"),
       possible.map((offer) => checkbox(describe(offer), [offer], `${offer.address} PTR`)),
+      possible.map(({ warning }) => warning && note(badge("warn", `${warning}.`))),
       notes,
     );
   }

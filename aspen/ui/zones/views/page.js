@@ -133,13 +133,15 @@ export async function mount(root, { signal }) {
     }
     const run = () => send("DELETE", viewRoute(view.name));
     const effect = h("p", null, "No zone has a variant for this view, so no answer changes.");
-    if (!(await dialog(title, effect, { action: "Delete view", danger: true, run, signal }))) return;
+    const deleted = await dialog(title, effect, { action: "Delete view", danger: true, run, signal });
+    if (!deleted) return;
     const undo = async () => {
       const { networks, keys, secondaries } = view;
       await send("PUT", viewRoute(view.name), { networks, keys, secondaries }, { repeatable: true });
       await finish(`Restored the view ${view.name}.`);
     };
-    await finish(`Deleted the view ${view.name}.`, { undo });
+    const sentences = [`Deleted the view ${view.name}.`, ...(deleted.warnings ?? []).map(toSentence)];
+    await finish(sentences.join(" "), { undo, kind: deleted.warnings ? "warn" : "well" });
   }
 
   await load();

@@ -1,4 +1,4 @@
-"""Records in the audit log that a request has obtained a credential, although it changed nothing."""
+"""Records a request that has no audited command, such as one that obtains a credential."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from aspen.state.ports import Proposer
 log = structlog.get_logger("aspen.audit")
 
 
-async def record_disclosure(proposer: Proposer, note: Note) -> None:
+async def record_note(proposer: Proposer, note: Note) -> None:
     """Propose an entry. Without a quorum, only log it, because a repair may need the credential."""
     actor = current_actor()
     try:
