@@ -104,7 +104,7 @@ class Addresses:
 
     def summary(self) -> str:
         """Name the first networks of the set, for a message."""
-        networks = self.networks()
+        networks = self.entries()
         shown = ", ".join(networks[:_NETWORKS_IN_SUMMARY])
         omitted = len(networks) - _NETWORKS_IN_SUMMARY
         return f"{shown} and {omitted} more" if omitted > 0 else shown
