@@ -116,6 +116,7 @@ async def test_entries_are_normalized(tsig_node):
         "keys": [KEY],
         "secondaries": ["192.0.2.53"],
         "zones": [],
+        "private_zones": [],
     }
 
 
