@@ -125,12 +125,20 @@ def may_know(caller: Caller, zones: LmdbZones, apex: bytes) -> bool:
     return zone is None or Audiences(zones).with_settings(zone.settings).views is None
 
 
+def may_read_some_variant(caller: Caller) -> bool:
+    return not caller.is_scoped or bool(_granted_zone_names(caller))
+
+
 def granted_variants(caller: Caller) -> list[ZoneName]:
     """Return the variants that a caller's permissions name explicitly."""
+    return [zone_name_from_text(name) for name in _granted_zone_names(caller) if split_view(name)[1]]
+
+
+def _granted_zone_names(caller: Caller) -> list[str]:
+    """Return NAME for each resource `zone:NAME` of a scoped caller."""
     rights = caller.rights if isinstance(caller, ScopedCaller) else TokenPermissions()
     resources = dict.fromkeys(rights.write + rights.edit + rights.read)
-    names = [resource.removeprefix("zone:") for resource in resources if resource.startswith("zone:")]
-    return [zone_name_from_text(name) for name in names if split_view(name)[1]]
+    return [resource.removeprefix("zone:") for resource in resources if resource.startswith("zone:")]
 
 
 def _zone_in_path(route: Route, path_parameters: Sequence[str]) -> ZoneName:

@@ -21,9 +21,9 @@ from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.dns.zones.export_marker import export_marker
 from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.errors import HttpError, InputError, ZoneError
+from aspen.errors import HttpError, InputError, ViewError, ZoneError
 from aspen.http.ignored import IgnoredInputLog
-from aspen.http.permissions import ALL_ZONES, zone_resource
+from aspen.http.permissions import ALL_ZONES, may_read_some_variant, zone_resource
 from aspen.http.server.routing import Call, Handler, Router
 from aspen.operations import JSON, Operation
 from aspen.state.settings import LmdbSettings
@@ -160,8 +160,13 @@ class PowerDnsRoutes:
 
     async def view_server(self, call: Call, view: str) -> object:
         await call.wait_for_consistency(self._proposer)
-        self._views.existing(view)
+        self._require_view(call, view)
         return representations.view_server(view)
+
+    def _require_view(self, call: Call, view: str) -> None:
+        if not may_read_some_variant(call.caller):
+            raise ViewError.NotFound(f"there is no view {view}")
+        self._views.existing(view)
 
     async def statistics(self, _call: Call) -> object:
         uptime_s = int(time.monotonic() - self._started_s)
@@ -194,7 +199,7 @@ class PowerDnsRoutes:
         """List the zones and their variants or, on a view's server, the zones as that view sees them."""
         await call.wait_for_consistency(self._proposer)
         if view:
-            self._views.existing(view)
+            self._require_view(call, view)
         catalog = self._zones.catalog()
 
         def entries(zone: LmdbZone | ZoneSummary, only: ZoneName | None = None) -> list[dict[str, object]]:
