@@ -1,0 +1,37 @@
+"""An outsider can't tell a cluster with private data from its twin without any.
+
+docs/explanation/security.md lists the differences that remain.
+"""
+
+import pytest
+
+from tests.support.real_node import set_limit
+from tests.support.tiers import scaled, seeds
+from tests.support.twins.comparison import differences, twins
+from tests.support.twins.leaks import LEAKS
+
+
+@pytest.fixture(autouse=True)
+def without_delays(monkeypatch):
+    set_limit(monkeypatch, "ALIAS_FAILING_MS", 0)
+    set_limit(monkeypatch, "ZONE_REFRESH_DELAY_MS", 1)
+    set_limit(monkeypatch, "DYNDNS_BURST", 1_000)
+
+
+@pytest.mark.parametrize("seed", seeds(1, nightly=12))
+async def test_outsider_cannot_tell_the_twins_apart(tmp_path, seed):
+    async with twins(tmp_path, seed) as operator:
+        for _ in range(scaled(2, nightly=5)):
+            await operator.run_round(repetitions=3)
+            if report := await differences(operator):
+                pytest.fail(report)
+
+
+@pytest.mark.source
+@pytest.mark.parametrize("leak", LEAKS.values(), ids=list(LEAKS))
+async def test_planted_leak_is_noticed(tmp_path, monkeypatch, leak):
+    for path, replacement in leak.patches.items():
+        monkeypatch.setattr(f"aspen.{path}", replacement)
+    async with twins(tmp_path, seed=0) as operator:
+        for probe, evidence in leak.evidence.items():
+            assert evidence in await differences(operator, [probe])
