@@ -38,6 +38,16 @@ def override_and_hide(page: Page) -> None:
     shows(page, "the zone has 192.0.2.1")
 
 
+def create_zone_only_token(page: Page, name: str, zone_name: str) -> None:
+    visit(page, "cluster/access")
+    button(page, "New token…").click()
+    page.get_by_label("Name", exact=True).fill(name)
+    page.get_by_label(f"Write {zone_name} without variants").check()
+    look(page, "views-token")
+    button(page, "Create").click()
+    button(page, "Done").click()
+
+
 def test_variant_is_edited_in_one_table(page, ui_node):
     width = page.viewport_size["width"]
     name = f"split{width}.example"
@@ -53,6 +63,12 @@ def test_variant_is_edited_in_one_table(page, ui_node):
     assert differences(ui_node, variant) == {"old": "hidden", "www": "overridden"}
     assert [rrset.to_text().split()[-1] for rrset in ui_node.dig(f"www.{name}", "A").answer] == ["192.0.2.1"]
     look(page, "views-records")
+
+    create_zone_only_token(page, view, name)
+    tokens = {token["name"]: token for token in api(ui_node, "GET", "/v1/tokens")["tokens"]}
+    assert tokens[view]["write"] == [f"zone-only:{name}"]
+    api(ui_node, "DELETE", f"/v1/tokens/{view}")
+    page.go_back()
 
     page.get_by_label("Only differences").check()
     expect(rows(page, "Records of")).to_have_count(2)
