@@ -47,6 +47,8 @@ _BODIES: dict[str, Sequence[Any]] = {
 """The bodies for POST, by the last segment of the path."""
 
 _VARYING_FIELD = re.compile(r"(.*_)?(serial|revision|at_ms|tag)|\w+_s|number|dnskey|c?ds|keytag")
+_VARYING_BY_TYPE: dict[Any, dict[str, None]] = {"Cryptokey": {"id": None}, "StatisticItem": {"value": None}}
+"""The key tag and the uptime in the PowerDNS API."""
 _SERIAL_OR_KEY_TAG = re.compile(r"(hostmaster\S* |CSK )\d+")
 _WITHHELD_REASON = re.compile(r"the check `\w+` is \w+: an administrator can see why with `aspen health`")
 
@@ -54,7 +56,7 @@ _WITHHELD_REASON = re.compile(r"the check `\w+` is \w+: an administrator can see
 def _normalized(value: Any) -> Any:
     """Remove serials, keys, times and counters."""
     if isinstance(value, dict):
-        fields = value | {"id": 0} if value.get("type") == "Cryptokey" else value  # The ID is the key tag.
+        fields = value | _VARYING_BY_TYPE.get(value.get("type"), {})
         return {key: _normalized(each) for key, each in fields.items() if not _VARYING_FIELD.fullmatch(key)}
     if isinstance(value, list):
         return [_normalized(each) for each in value]
@@ -63,7 +65,11 @@ def _normalized(value: Any) -> Any:
 
 def _without_statuses(health: dict[str, Any]) -> dict[str, Any]:
     """Monitoring needs the status of every check, but a reason must not say more than that."""
-    reasons = [*health["reasons"], *(check["reason"] for check in health.get("checks", ()))]
+    reasons = [
+        *health["reasons"],
+        *health.pop("reason", "").split("; "),
+        *(check["reason"] for check in health.get("checks", ())),
+    ]
     details = [reason for reason in reasons if reason and not _WITHHELD_REASON.fullmatch(reason)]
     return health | {"status": None, "checks": None, "reasons": details}
 

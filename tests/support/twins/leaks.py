@@ -39,7 +39,7 @@ LEAKS = {
         {dns_probes.nsec_walk: "secret.example.com", dns_probes.transfers: "dc1.closed.example.com"},
     ),
     "a new update key reaches the public zone silently": Leak(
-        {"zones.review.change.SETTINGS_CHECKS": ()},
+        {"zones.review.change.run_checks": _always(())},
         {dns_probes.plain_queries: "A 10.20.2.1"},
     ),
     "an unknown client passes ACLs": Leak(

@@ -61,7 +61,7 @@ class Operator:
             await self._create_public_data(twin)
         await self._create_private_data()
         await self._rotate_update_key()
-        # TMP await self._copy_private_data()
+        await self._copy_private_data()
         await self._cause_failures()
         await self._finish_round()
 
