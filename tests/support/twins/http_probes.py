@@ -46,10 +46,10 @@ _BODIES: dict[str, Sequence[Any]] = {
 }
 """The bodies for POST, by the last segment of the path."""
 
-_VARYING_FIELD = re.compile(r"(.*_)?(serial|revision|at_ms|tag)|\w+_s|number|dnskey|c?ds|keytag")
+_VARYING_FIELD = re.compile(r"(.*_)?(serial|revision|tag)|\w+_m?s|number|dnskey|c?ds|keytag")
 _VARYING_BY_TYPE: dict[Any, dict[str, None]] = {"Cryptokey": {"id": None}, "StatisticItem": {"value": None}}
 """The key tag and the uptime in the PowerDNS API."""
-_SERIAL_OR_KEY_TAG = re.compile(r"(hostmaster\S* |CSK )\d+")
+_VARYING_TEXT = re.compile(r"(hostmaster\S* |CSK )\d+|[\d-]+ [\d:]+ UTC")
 _WITHHELD_REASON = re.compile(r"the check `\w+` is \w+: an administrator can see why with `aspen health`")
 
 
@@ -60,7 +60,7 @@ def _normalized(value: Any) -> Any:
         return {key: _normalized(each) for key, each in fields.items() if not _VARYING_FIELD.fullmatch(key)}
     if isinstance(value, list):
         return [_normalized(each) for each in value]
-    return _SERIAL_OR_KEY_TAG.sub(r"\1", value) if isinstance(value, str) else value
+    return _VARYING_TEXT.sub(r"\1", value) if isinstance(value, str) else value
 
 
 def _without_statuses(health: dict[str, Any]) -> dict[str, Any]:
