@@ -193,6 +193,7 @@ class ImportRemark(TypedDict):
     rule: NotRequired[str]
     record: NotRequired[str]
     summary: NotRequired[str]
+    zone: NotRequired[str]
 
 
 class ZoneImported(TypedDict):

@@ -269,7 +269,9 @@ class ZoneMover:
     async def _import(self, zones: NodeZones, serial: int, **options: Any) -> None:
         chunks = _chunks(self._zone.zone_file(serial))
         result = await zones.import_zone(self._name, chunks, presigned=self._zone.presigned, **options)
-        for warning in map(_format_remark, result.get("warnings", ())):
+        # The variants are imported later, so warnings about them are premature.
+        remarks = (remark for remark in result.get("warnings", ()) if "zone" not in remark)
+        for warning in map(_format_remark, remarks):
             if warning not in self._report.problems:
                 self._report.problems.append(warning)
 

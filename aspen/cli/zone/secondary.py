@@ -48,6 +48,8 @@ def secondary(
             )
         )
     nodes.show(result, f"{result['name']} is a secondary of {', '.join(primary)}, serial {result['serial']}")
+    for warning in result.get("warnings", ()):
+        nodes.note(f"warning: zone {result['name']}: {warning['reason']}")
     status = result.get("follows")
     error = status["error"] if status else ""
     if error and not nodes.as_json:

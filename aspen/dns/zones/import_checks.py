@@ -50,6 +50,8 @@ class ImportRemark(msgspec.Struct, frozen=True, omit_defaults=True):
     record: str = ""
     summary: str = ""
     """`reason` without the advice for the command line."""
+    zone: str = ""
+    """The zone or variant that the warning is about, if it isn't the imported one."""
 
     def __post_init__(self) -> None:
         msgspec.structs.force_setattr(self, "summary", self.summary or self.reason)

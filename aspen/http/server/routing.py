@@ -46,7 +46,7 @@ _CONSISTENCY: Final = {level.value: level for level in Consistency}
 _UNAUDITED: Final = frozenset(
     {Permission.PUBLIC, Permission.KEY, Permission.KEY_RANGE, Permission.ANY_KEYS, Permission.SERVICE}
 )
-"""The permissions of the pkarr and key-value operations, which never write to the audit log."""
+"""The permissions of the pkarr and key-value operations, whose commands are never audited."""
 
 Handler = Callable[..., Awaitable[object]]
 """A route handler. It is called with the `Call`, the path parameters and the request body, and returns a

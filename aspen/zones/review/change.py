@@ -223,7 +223,10 @@ def as_message(finding: ZoneFinding, apex: bytes) -> Message:
 
 
 def as_remarks(findings: Iterable[ZoneFinding], apex: bytes) -> tuple[ImportRemark, ...]:
-    return tuple(ImportRemark.of(0, as_message(finding, apex), finding.rule) for finding in findings)
+    return tuple(
+        replace(ImportRemark.of(0, as_message(finding, apex), finding.rule), zone=finding.zone)
+        for finding in findings
+    )
 
 
 def as_view_warnings(findings: Iterable[ZoneFinding]) -> Iterator[str]:
