@@ -187,7 +187,8 @@ def test_missing_store_names_the_option(old, empty_node):
 
 
 def test_store_that_keeps_changing_is_not_trusted(old, empty_node, monkeypatch):
-    monkeypatch.setattr(os, "pread", lambda *_: b"the header of a later commit")
+    pread = os.pread
+    monkeypatch.setattr(os, "pread", lambda *where: pread(*where).replace(STORE[:320], b"a later commit"))
     old.migrate(empty_node, code=Exit.USAGE, says="stop iroh-dns-server")
 
 
