@@ -103,6 +103,7 @@ nav:
       - Glossary: reference/glossary.md
   - Explanation:
       - Consistency: explanation/consistency.md
+      - Front-end workers: explanation/front-end.md
       - Health checks: explanation/health-checks.md
       - Variants: explanation/variants.md
       - Security model: explanation/security.md

@@ -130,6 +130,11 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     """Maximum number of open connections, for the public HTTP and HTTPS listeners combined. At the limit, the
     connection that has been idle longest is closed. With 0, the limit is chosen automatically: two thirds of
     the open file limit, or less if memory is low."""
+    http_workers: Annotated[int, msgspec.Meta(ge=0, le=limits.FRONT_END_WORKERS)] | None = None
+    """Number of front-end workers: processes that accept HTTP, HTTPS and DoT connections, run TLS, and verify
+    pkarr signatures. With 0, the main process does all that. By default, the node starts one worker per core
+    when it first comes under load, as far as memory allows. It starts none by default on a single core, or if
+    `dns_server.workers` is 0."""
     quic_host: str = NOT_GIVEN
     """Address to listen on for QUIC, if different from `host`."""
     quic_port: sections.Port = DEFAULT_QUIC_PORT

@@ -95,6 +95,10 @@ class HttpsConfig(msgspec.Struct, kw_only=True):
     """Key ID for external account binding, if the CA requires it (RFC 8555 §7.3.4)."""
     acme_eab_hmac_key: str | None = None
     """HMAC key for `acme_eab_kid`, in the base64url form that the CA provides."""
+    tls_library: Literal["ssl", "utls"] = "ssl"
+    """The TLS implementation for HTTPS and DoT. `ssl` is Python's standard module. `utls` has faster
+    handshakes and needs the extra `aspen-dns[utls]`. It is a young package that would hold the private key,
+    and your distribution's security updates don't cover its copy of BoringSSL."""
     enable_dot: bool = True
     """Serve DNS over TLS."""
     dot_port: Port = DEFAULT_DOT_PORT
@@ -168,9 +172,9 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     store_dht_results: bool = False
     """Store packets found in the DHT as if they had been published to this cluster."""
     workers: Annotated[int, msgspec.Meta(ge=0, le=DNS_WORKERS)] = 0
-    """Number of worker processes that answer DNS queries over UDP. With 0, the node starts no child processes
-    at all. The main process then answers UDP queries itself, and never hands the verification of pkarr
-    signatures to a separate process. For a node embedded in a Python program, the default is 0."""
+    """Number of worker processes that answer DNS queries over UDP. With 0, the main process answers them
+    itself, and starts no child processes at all unless `http_workers` is set. For a node embedded in a Python
+    program, the default is 0."""
     cookies: Literal["off", "on", "required"] = "on"
     """Support for DNS cookies (RFC 7873). With `required`, a UDP query that has a cookie is answered only if
     it includes a valid server cookie. Queries without any cookie are always answered."""

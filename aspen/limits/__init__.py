@@ -18,6 +18,7 @@ from aspen.limits.discovery import *
 from aspen.limits.dns import *
 from aspen.limits.dnssec import *
 from aspen.limits.format import *
+from aspen.limits.front_end import *
 from aspen.limits.http import *
 from aspen.limits.kv import *
 from aspen.limits.net import *

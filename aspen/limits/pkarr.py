@@ -23,14 +23,11 @@ PKARR_EXPIRE_MAX_MS: Final = 60_000
 PKARR_RENEWAL_BATCH_MS: Final = 500
 # New packets are batched until the previous batch has been applied, but for at most this long.
 PKARR_ENTRY_WAIT_MS: Final = 20
+# While front-end workers expect more packets, a batch waits until it has this many, or for this long.
+PKARR_FILL_PACKETS: Final = 32
+PKARR_FILL_WAIT_MS: Final = 30
 # Packets are verified in batches of this size. Larger batches would leave the log writer waiting.
 PKARR_VERIFY_BATCH: Final = 32
-# The verifier subprocess is started when this many packets arrive in one iteration of the event loop.
-PKARR_VERIFIER_MIN_BATCH: Final = 8
-# The subprocess is killed if it takes longer than this to verify a batch.
-PKARR_VERIFIER_TIMEOUT_MS: Final = 2_000
-# After the subprocess has exited, no new one is started for this long.
-PKARR_VERIFIER_BACKOFF_MS: Final = 10_000
 
 # --- Capacity ---------------------------------------------------------------------------------
 

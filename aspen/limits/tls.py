@@ -10,6 +10,10 @@ TCP_BACKLOG: Final = 4_096
 TCP_ACCEPT_BATCH: Final = 128
 # At most this many connections of one listener are served in one event loop iteration.
 TCP_POLL_BATCH: Final = 256
+# While an overloaded listener has this many connections in its backlog, only health checkers can connect. The
+# backlog is measured at this interval.
+TCP_GATE_BACKLOG: Final = 256
+TCP_GATE_CHECK_MS: Final = 20
 # TCP keepalive: the idle time before the first probe, the interval between probes, and the number of
 # unanswered probes that close the connection. iroh closes its idle connections before the first probe is due.
 TCP_KEEPALIVE_IDLE_S: Final = 120
@@ -36,18 +40,21 @@ PROXY_REJECTION_LOG_MS: Final = 60_000
 
 # --- TLS ------------------------------------------------------------------------------------------
 
-# A TLS handshake must complete within this time.
-TLS_HANDSHAKE_MS: Final = 5_000
+# As above, the limits that tests change are not `Final`.
+# A TLS handshake must complete within this time, which is checked at this interval.
+TLS_HANDSHAKE_MS: int = 5_000
+TLS_SWEEP_MS: Final = 250
 # One listener has at most this many handshakes in progress or queued. They may also use at most this share
 # of the file descriptor limit.
-TLS_HANDSHAKES: Final = 4_096
+TLS_HANDSHAKES: int = 4_096
 TLS_HANDSHAKES_FILE_SHARE: Final = 1 / 8
 # One IPv4 address or IPv6 /64 may have this many handshakes at once. Loopback and proxies are exempt.
-TLS_HANDSHAKES_PER_CLIENT: Final = 256
-# New handshakes are passed to the TLS thread in batches of this size.
-TLS_NEW_BATCH: Final = 16
-# Handshakes that have already started use larger batches, because their next step is usually cheap.
-TLS_STARTED_BATCH: Final = 64
+TLS_HANDSHAKES_PER_CLIENT: int = 256
+# A listener stops accepting while this many handshakes wait to start, or half of its limit on handshakes.
+TLS_QUEUED_HANDSHAKES: Final = 512
+# One iteration of the event loop spends this long on a listener's handshakes, and starts at most this many.
+TLS_TURN_MS: Final = 5
+TLS_NEW_BATCH: int = 16
 # This many addresses of health checkers are remembered, so that their handshakes can get priority.
 HEALTH_CHECKERS: Final = 256
 # Each of those addresses gets priority for this many handshakes per second, with this burst size.

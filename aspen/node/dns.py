@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
@@ -53,7 +52,14 @@ from aspen.state.kv.reader import LmdbKvSource
 from aspen.state.packets.table import LmdbRecords
 from aspen.state.store.status_page import HEARTBEAT_COUNTER
 from aspen.state.zones.view_reader import ViewReader
-from aspen.telemetry.metrics import ProcessCollector, counter, counters, cumulative, gauge, gauges
+from aspen.telemetry.metrics import (
+    counter,
+    counters,
+    cumulative,
+    gauge,
+    gauges,
+    process_samples,
+)
 from aspen.telemetry.slow_log import SlowLog
 from aspen.zones.primary.handler import PrimaryHandler
 from aspen.zones.primary.notify import Notifier
@@ -441,11 +447,7 @@ def _log_upstream_reply(query_log: QueryLog, transport: str, client: bytes, repl
 
 def _worker_metrics(pids: Sequence[int]) -> Iterator[Metric]:
     """Yield the process metrics of the UDP workers. A worker that has just exited is omitted."""
-    values: defaultdict[str, dict[str, float]] = defaultdict(dict)
-    for index, pid in enumerate(pids):
-        for family in ProcessCollector(pid=partial(int, pid), registry=None).collect():
-            for sample in family.samples:
-                values[sample.name][str(index)] = sample.value
+    values = process_samples(enumerate(pids))
     memory = values["process_resident_memory_bytes"]
     files = values["process_open_fds"]
     help_text = "Resident memory of a UDP worker."

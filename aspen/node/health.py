@@ -42,6 +42,7 @@ _READINESS_CHECKS: Final = frozenset({"membership", "leader", "replica"})
 _CHECK_ORDER: Final = (
     "writer",
     "workers",
+    "front_end",
     "membership",
     "leader",
     "replica",

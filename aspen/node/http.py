@@ -9,6 +9,7 @@ from prometheus_client.metrics_core import Metric
 
 from aspen import limits
 from aspen.errors import ConfigError
+from aspen.front_end.supervisor import Supervisor
 from aspen.http.admin.ui import add_dashboard
 from aspen.http.grants import Grants
 from aspen.http.server.listeners import HttpServer
@@ -72,6 +73,8 @@ class Http(Part):
             proxies=node.proxies,
         )
         self.certificates = tls.certificates
+        self.workers = Supervisor(self.server, tls.certificates, node.proxies)
+        """The front-end workers, which the part `FrontEnd` starts and stops."""
         self.server.guard.set_tokens(config.admin_tokens)
         self._tokens = Tokens(node.proposer, node.settings, node.now_s, config.sso.sign_out_url)
         self.server.guard.find_scoped_token = self._tokens.find
@@ -94,10 +97,12 @@ class Http(Part):
         add_dashboard(http.router)
 
     def metrics(self) -> Iterator[Metric]:
-        yield gauge("aspen_http_connections", "Open HTTP connections.", self.server.connections)
+        reports = self.workers.reports
+        connections = self.server.connections + sum(report.connections for report in reports)
+        yield gauge("aspen_http_connections", "Open HTTP connections.", connections)
         pools = self.server.pools
-        help_text = "Idle HTTP keep-alive connections."
-        yield gauge("aspen_http_connections_idle", help_text, sum(pool.idle_count for pool in pools))
+        idle = sum(pool.idle_count for pool in pools) + sum(report.idle_connections for report in reports)
+        yield gauge("aspen_http_connections_idle", "Idle HTTP keep-alive connections.", idle)
         help_text = "Connection limit of the public listeners."
         yield gauge("aspen_http_connections_max", help_text, self.server.pool.capacity)
         help_text = "Idle or stalled HTTP connections that were closed to make room."
@@ -110,7 +115,8 @@ class Http(Part):
         yield counter("aspen_proxy_headers_rejected", help_text, 0 if proxies is None else proxies.rejected)
         if (tls := self.server.tls) is not None:
             help_text = "HTTPS handshakes that are queued or in progress."
-            yield gauge("aspen_http_tls_handshakes", help_text, len(tls.handshakes))
+            handshakes = len(tls.handshakes) + sum(report.handshakes for report in reports)
+            yield gauge("aspen_http_tls_handshakes", help_text, handshakes)
             help_text = "HTTPS handshakes dropped under overload."
             yield counter("aspen_http_tls_handshakes_dropped", help_text, tls.handshakes.refused)
 

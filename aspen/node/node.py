@@ -29,6 +29,7 @@ from aspen.node.clock import NodeClock
 from aspen.node.discovery import Discovery, NodeLookups
 from aspen.node.dns import NodeDns
 from aspen.node.forward_rules import ForwardRules
+from aspen.node.front_end import FrontEnd
 from aspen.node.health import NodeHealth
 from aspen.node.http import Http
 from aspen.node.identity import IdentityRotation, load_node_identity
@@ -129,6 +130,7 @@ class Node(NodeBase):
             self, dns, lambda: membership.awaits_promotion(self.status_source.reachability())
         )
         pkarr_discovery = PkarrDiscovery(self, pkarr.dht)
+        encrypted_dns = None if dns is None else EncryptedDns(self, dns, tls)
         # The parts start in this order and stop in reverse.
         parts = (
             self._replication,
@@ -148,11 +150,12 @@ class Node(NodeBase):
             pkarr.dht,
             pkarr,
             dns,
-            None if dns is None else EncryptedDns(self, dns, tls),
+            encrypted_dns,
             self.status_source,
             NodeMetrics(self, dns),
             self.rotation,
             http,
+            FrontEnd(self, http, pkarr, encrypted_dns),
             # This binds late, so that a listener that is configured with the same TCP port gets it first.
             TcpPort(self, network),
             pkarr_discovery,

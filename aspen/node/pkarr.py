@@ -8,7 +8,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -39,7 +38,6 @@ from aspen.pkarr.relay.capacity import Capacity, KeyAdmission
 from aspen.pkarr.relay.intake import Intake
 from aspen.pkarr.relay.publish_policy import LIMITS, PublishPolicy, PublishRules
 from aspen.pkarr.relay.routes import Relay
-from aspen.pkarr.relay.verifier import Verifier
 from aspen.pkarr.relay.watch import PacketWatch
 from aspen.state.packets.admissions import LmdbAdmissions
 from aspen.state.packets.events import LmdbPacketEvents
@@ -71,14 +69,12 @@ class Pkarr(Part):
         )
         client_dht = self.dht if uses_dht_for_clients else None
         future_ms = config.pkarr.future_secs * 1_000
-        verifier = Verifier(may_start_process=config.dns_server.workers > 0 and (os.cpu_count() or 1) > 1)
         proposer = node.cluster_proposer
         self.intake = Intake(
             proposer,
             node.packets,
             policy,
             client_dht,
-            verifier,
             life=self._retention,
             clock=node.packet_clock,
             future_ms=future_ms,

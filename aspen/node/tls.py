@@ -31,6 +31,7 @@ from aspen.tcp.clients import Clients
 from aspen.telemetry.metrics import counter, gauge
 from aspen.tls.acme import AcmeRenewalTask, AlpnResponder
 from aspen.tls.certificates import Certificates, ClusterSource, FileSource, SelfSigned, certificate_metrics
+from aspen.tls.contexts import load_library
 from aspen.tls.doq import DoqServer
 from aspen.tls.listener import TlsListener
 from aspen.tls.order_selection import CertificateRequest, requested_certificate
@@ -39,7 +40,7 @@ from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.editor import ZoneEditor
 
 _RESET_CONTEXT: Final = "aspen 2026 doq reset identity v1"
-_DOT_ALPN: Final = "dot"  # RFC 7858's registered ALPN
+DOT_ALPN: Final = "dot"  # RFC 7858's registered ALPN
 
 
 class Tls(Part):
@@ -55,18 +56,19 @@ class Tls(Part):
         self.certificates = None if https is None else self._load(https)
 
     def _load(self, https: HttpsConfig) -> Certificates:
+        load_library(https.tls_library)  # Report a missing package now, and not at the first connection.
         if https.mode is CertMode.MANUAL:
             assert https.cert_file is not None  # Guaranteed by `validate`.
             assert https.key_file is not None
-            return Certificates(FileSource(Path(https.cert_file), Path(https.key_file)))
+            return Certificates(FileSource(Path(https.cert_file), Path(https.key_file)), https.tls_library)
         node = self.node
         self_signed = SelfSigned(node.config.data_path / "tls", https.domains or _default_names(node.config))
         if https.mode is CertMode.LETS_ENCRYPT:
             self._cluster_source = ClusterSource(
                 node.settings, KeyEncryptor(node.cluster_secrets), self_signed
             )
-            return Certificates(self._cluster_source)
-        return Certificates(self_signed)
+            return Certificates(self._cluster_source, https.tls_library)
+        return Certificates(self_signed, https.tls_library)
 
     def https(self) -> Https | None:
         """Return the settings of the HTTPS listener, or None if it is disabled."""
@@ -238,6 +240,7 @@ class EncryptedDns(Part):
         super().__init__(node)
         self._dns = dns
         self._tls = tls
+        self.dot_listener: TlsListener | None = None
 
     async def start(self) -> None:
         https = self._tls.config
@@ -259,13 +262,13 @@ class EncryptedDns(Part):
         dns.add_transport("tls", dot)
         self.resources.push_async_callback(dot.close)
         # Ignore the client's ALPN. RFC 7858 doesn't require one, and this port serves nothing but DNS.
-        listener = TlsListener(
-            lambda: certificates.context(_DOT_ALPN),
+        self.dot_listener = listener = TlsListener(
+            lambda: certificates.context(DOT_ALPN),
             lambda _alpn: dot.new_connection(),
             clients=Clients(self.node.config.proxy_networks),
             proxies=self.node.proxies,
         )
-        self.resources.push_async_callback(listener.close)
+        self.resources.callback(listener.close)
         listener.start(sock)
 
     def _start_doq(self, port: int, certificates: Certificates) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 import structlog
 
@@ -22,28 +22,31 @@ from aspen.tcp.transport import TcpTransport
 log = structlog.get_logger("aspen.tcp")
 
 _RETRY_S: Final = 0.5
+_NO_RESOURCES: Final = "out of file descriptors or memory"
 
 
 class Acceptor:
     """Accepts connections on one listening socket, and creates a protocol and a transport for each."""
 
-    def __init__(self, make_protocol: Callable[[], asyncio.Protocol], proxies: Proxies | None = None) -> None:
+    def __init__(self, make_protocol: Callable[[], Any], proxies: Proxies | None = None) -> None:
         """A connection from one of the `proxies` gets its protocol after it has sent its PROXY header."""
         self._make_protocol = make_protocol
         self._header_readers = None if proxies is None else HeaderReaders(proxies, make_protocol)
-        self._socket: socket.socket | None = None
+        self.listening_socket: socket.socket | None = None
+        """The listening socket, between `start` and `close`."""
+        self._pause_reasons: set[str] = set()
         self._poller: Poller | None = None
         self._retry_timer: asyncio.TimerHandle | None = None
 
     def start(self, sock: socket.socket) -> tuple[str, int]:
         """Listen on a bound socket and return its address. `close` closes the socket."""
-        self._socket = sock
+        self.listening_socket = sock
         sock.setblocking(False)
         _set_inherited_options(sock)
         sock.listen(limits.TCP_BACKLOG)
         self._poller = Poller()
         self._poller.acquire()
-        self._start_accepting(sock, self._poller)
+        self._update_reader()
         host, port = sock.getsockname()[:2]
         return host, port
 
@@ -53,19 +56,52 @@ class Acceptor:
             self._header_readers.close()
         if self._retry_timer is not None:
             self._retry_timer.cancel()
-        if self._socket is not None:
-            asyncio.get_running_loop().remove_reader(self._socket.fileno())
-            self._socket.close()
-            self._socket = None
+        if self.listening_socket is not None:
+            asyncio.get_running_loop().remove_reader(self.listening_socket.fileno())
+            self.listening_socket.close()
+            self.listening_socket = None
         if self._poller is not None:
             self._poller.release()
             self._poller = None
 
-    def _start_accepting(self, server_socket: socket.socket, poller: Poller) -> None:
-        poller.loop.add_reader(server_socket.fileno(), self._accept, server_socket, poller)
+    def pause(self, reason: str) -> None:
+        """Leave new connections in the kernel's backlog, until `resume` has been called for every reason."""
+        if reason not in self._pause_reasons:
+            self._pause_reasons.add(reason)
+            self._update_reader()
+
+    def resume(self, reason: str) -> None:
+        if reason in self._pause_reasons:
+            self._pause_reasons.remove(reason)
+            self._update_reader()
+
+    def _update_reader(self) -> None:
+        if self.listening_socket is None or self._poller is None:
+            return
+        if self._pause_reasons:
+            self._poller.loop.remove_reader(self.listening_socket.fileno())
+        else:
+            self._poller.loop.add_reader(
+                self.listening_socket.fileno(), self._accept, self.listening_socket, self._poller
+            )
+
+    def adopt(self, sock: socket.socket, peer: Any, proxy: Any, received: bytes) -> None:
+        """Serve a connection that another process has accepted, and from which it has read `received`.
+
+        That process has consumed any PROXY header. `proxy` is then the header's sender, and otherwise None.
+        """
+        if self._poller is None:
+            sock.close()
+            return
+        transport = TcpTransport(self._poller, sock, proxy or peer, self._make_protocol())
+        if proxy is not None:
+            transport.set_client(peer)
+        transport.start(received)
 
     def _accept(self, server_socket: socket.socket, poller: Poller) -> None:
         for _ in range(limits.TCP_ACCEPT_BATCH):
+            if self._pause_reasons:
+                return
             try:
                 sock, peer = server_socket.accept()
             except BlockingIOError:
@@ -76,10 +112,8 @@ class Acceptor:
                 # The process is out of file descriptors or memory. The socket stays readable, so retrying
                 # right away would be a busy loop.
                 log.warning("accept_failed", reason=str(error))
-                poller.loop.remove_reader(server_socket.fileno())
-                self._retry_timer = poller.loop.call_later(
-                    _RETRY_S, self._start_accepting, server_socket, poller
-                )
+                self.pause(_NO_RESOURCES)
+                self._retry_timer = poller.loop.call_later(_RETRY_S, self.resume, _NO_RESOURCES)
                 return
             readers = self._header_readers
             protocol = self._make_protocol() if readers is None else readers.protocol_for(peer)

@@ -39,6 +39,13 @@ class Clients:
     def record_health_check(self, host: str) -> None:
         keep_latest(self._health_checkers, host, None, limits.HEALTH_CHECKERS)
 
+    @property
+    def health_checkers(self) -> list[str]:
+        return list(self._health_checkers)
+
+    def likely_health_checkers(self) -> list[str]:
+        return [*_LOCALHOST, *self._health_checkers]
+
     def has_priority(self, host: str) -> bool:
         """Return True if a new connection should be served first, because it may be a health check.
 

@@ -75,6 +75,12 @@ class ConnectionPool(Generic[C]):
             connections.append(connection)
         return connections
 
+    def resize(self, capacity: int) -> None:
+        """Change the capacity, and evict idle connections that exceed it."""
+        self.capacity = capacity
+        while len(self._client_of) > capacity and self._idle:
+            self._evict(next(iter(self._idle)))
+
     def admit(self, connection: C, client: str | None) -> bool:
         """Add a connection, evicting another if necessary. Return False if there is no room.
 

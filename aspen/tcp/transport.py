@@ -57,14 +57,17 @@ class TcpTransport:
         """Whether to shut down our sending side once the buffer is empty."""
         self._flush_timer: asyncio.TimerHandle | None = None
 
-    def start(self) -> None:
+    def start(self, received: bytes = b"") -> None:
+        """Start the protocol. `received` is data that another process has read from the socket."""
         self._poller.acquire()
         try:
             self.resume_reading()
             self._protocol.connection_made(cast(asyncio.Transport, self))
+            if received and not self._is_closing:
+                self._protocol.data_received(received)
         except Exception as error:
             self._fail(error)
-        if self._is_reading:
+        if self._is_reading and not received:
             self._read()  # On a busy node, the request has usually arrived by now.
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
@@ -206,14 +209,22 @@ class TcpTransport:
     def abort(self) -> None:
         self._close_socket(None)
 
+    def detach(self) -> socket.socket:
+        """Close the transport, whose write buffer must be empty, but return its socket still open."""
+        self._release_socket(None)
+        return self._socket
+
     def _fail(self, error: Exception) -> None:
         """Log an exception from the protocol and close, so that a bug affects only this connection."""
         log.error("connection_failed", exc_info=error)
         self._close_socket(error)
 
     def _close_socket(self, error: Exception | None) -> None:
-        if self._fd < 0:
-            return
+        if self._fd >= 0:
+            self._release_socket(error)
+            self._socket.close()
+
+    def _release_socket(self, error: Exception | None) -> None:
         self._is_closing = True
         self._is_reading = False
         self._unsent.clear()
@@ -222,7 +233,6 @@ class TcpTransport:
         if self._flush_timer is not None:
             self._flush_timer.cancel()
         self._fd = -1
-        self._socket.close()
         self._poller.loop.call_soon(self._report_closed, error)
 
     def _report_closed(self, error: Exception | None) -> None:

@@ -6,7 +6,9 @@ Names follow Prometheus conventions. They use base units, and `_total` is append
 from __future__ import annotations
 
 import time
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from itertools import accumulate
 from typing import Any
 
@@ -94,3 +96,13 @@ def histograms(name: str, help_text: str, label: str, sources: Mapping[str, Hist
 def cumulative(bounds: Sequence[float], buckets: Sequence[int]) -> list[Any]:
     """Return the buckets as Prometheus expects them, in pairs of upper bound and cumulative count."""
     return list(zip([*map(repr, bounds), "+Inf"], accumulate(buckets), strict=True))
+
+
+def process_samples(workers: Iterable[tuple[int, int]]) -> defaultdict[str, dict[str, float]]:
+    """Return the standard process metrics by name and by worker, given each worker's index and process ID."""
+    values: defaultdict[str, dict[str, float]] = defaultdict(dict)
+    for index, pid in workers:
+        for family in ProcessCollector(pid=partial(int, pid), registry=None).collect():
+            for sample in family.samples:
+                values[sample.name][str(index)] = sample.value
+    return values

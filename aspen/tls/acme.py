@@ -21,7 +21,7 @@ import ssl
 import time
 from asyncio import to_thread
 from base64 import urlsafe_b64encode
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -44,6 +44,7 @@ from aspen.state.setting_kinds import RAW, Setting, SettingKind
 from aspen.state.settings import LmdbSettings
 from aspen.tls import certificates
 from aspen.tls.certificates import CERTIFICATE, Bundle, SharedCertificate, key_pem
+from aspen.tls.contexts import ACME_ALPN
 from aspen.tls.order_selection import CertificateRequest, Issuer, reconcile
 
 if TYPE_CHECKING:
@@ -61,8 +62,6 @@ _DNS_CHALLENGES: Final = SettingKind(CHALLENGES.name("dns/"), RAW)
 """The published DNS-01 records, keyed by `<name>/<text>`. They allow a new leader to remove records that the
 previous leader added."""
 
-ALPN: Final = "acme-tls/1"
-_ALPN_WIRE: Final = bytes((len(ALPN),)) + ALPN.encode()  # as encoded in a ClientHello (RFC 7301 §3.1)
 _ACME_IDENTIFIER: Final = x509.ObjectIdentifier("1.3.6.1.5.5.7.1.31")
 _DER_DIGEST_HEADER: Final = b"\x04\x20"  # the tag and length of an OCTET STRING of 32 bytes
 
@@ -88,18 +87,12 @@ class AlpnResponder:
         self._settings = settings
         self._proposer = proposer
 
-    def context(self, hello: bytes) -> Coroutine[Any, Any, ssl.SSLContext] | None:
-        """Return a coroutine that creates the context for a CA's ClientHello, or None for other clients."""
-        if _ALPN_WIRE not in hello:
-            return None
-        return self._challenge_context()
-
-    async def _challenge_context(self) -> ssl.SSLContext:
+    async def context(self) -> ssl.SSLContext:
+        """Create the context for a CA's connection. It always uses `ssl`, as utls has no SNI callback."""
         with suppress(ProposalError):
             # The leader may have stored the challenge response a moment ago, so catch up before reading it.
             await self._proposer.barrier(Consistency.CONSISTENT)
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        # The callback runs in the TLS thread, so read the settings now.
         context.sni_callback = partial(self._select_certificate, _ALPN_CHALLENGES.all(self._settings))
         return context
 
@@ -116,7 +109,7 @@ class AlpnResponder:
             return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
         identifier, key_authorization = response.decode().split()
         bundle = _challenge_certificate(identifier, key_authorization)
-        connection.context = certificates.server_context(bundle, (ALPN,))
+        connection.context = certificates.server_context(bundle, (ACME_ALPN,))
         return None
 
 

@@ -11,12 +11,10 @@ half written or its key does not match, the error is logged once and the previou
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import datetime
-import os
 import ssl
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
@@ -37,6 +35,7 @@ from aspen.base.tasks import Tasks
 from aspen.errors import CertificateError
 from aspen.identity.key_encryption import KeyEncryptor
 from aspen.telemetry.metrics import counter, gauge
+from aspen.tls.contexts import create_context
 
 if TYPE_CHECKING:
     from aspen.state.settings import LmdbSettings
@@ -46,7 +45,6 @@ log = structlog.get_logger("aspen.tls")
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey
 
 _DAY_S: Final = 86_400
-_MFD_CLOEXEC: Final = 1
 
 
 class Bundle(NamedTuple):
@@ -123,9 +121,11 @@ class CertificateSource(Protocol):
 class Certificates:
     """Keeps the current certificate and its TLS contexts up to date."""
 
-    def __init__(self, source: CertificateSource) -> None:
+    def __init__(self, source: CertificateSource, library: str = "ssl") -> None:
         """Load the initial certificate. Raises `CertificateError` if there is none."""
         self._source = source
+        self.library = library
+        self.on_change: Callable[[], None] = lambda: None
         self._tasks = Tasks()
         self._last_error: str | None = None
         self._expiry_logged_at_s = -float("inf")
@@ -144,7 +144,7 @@ class Certificates:
         Call this for each connection, because the context changes with the certificate.
         """
         if alpn not in self._contexts:
-            self._contexts[alpn] = server_context(self.bundle, alpn)
+            self._contexts[alpn] = server_context(self.bundle, alpn, self.library)
         return self._contexts[alpn]
 
     def refresh(self) -> bool:
@@ -153,8 +153,8 @@ class Certificates:
         try:
             new_bundle = self._source.load(now_s)
             if new_bundle is not None:
-                # Make sure that OpenSSL accepts the certificate before replacing the old one.
-                server_context(new_bundle, alpn=())
+                # Make sure that the library accepts the certificate before replacing the old one.
+                server_context(new_bundle, alpn=(), library=self.library)
         except CertificateError as error:
             self.failures += 1
             if str(error) != self._last_error:
@@ -190,33 +190,12 @@ class Certificates:
         self.loads += 1
         days_left = int((bundle.not_after_s - time.time()) // _DAY_S)
         log.info("certificate", names=list(bundle.names), days_left=days_left)
+        self.on_change()
 
 
-def server_context(bundle: Bundle, alpn: Sequence[str]) -> ssl.SSLContext:
-    """Create a server context for TLS 1.2 and 1.3 (RFC 9325). Raises `CertificateError`."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION
-    # All enabled ciphers are strong, so the client may choose the one that is fastest for it.
-    context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
-    # Each session ticket adds a tenth to the cost of a handshake. One ticket is enough, because the client
-    # receives a new one whenever it resumes a session.
-    context.num_tickets = 1
-    if alpn:
-        context.set_alpn_protocols(list(alpn))
-    # OpenSSL needs a file, but the key must not be written to disk, so use an in-memory file. It is created
-    # through ctypes, because some Python builds, such as conda's, lack `os.memfd_create`.
-    descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"certificate", _MFD_CLOEXEC)
-    if descriptor < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    try:
-        os.write(descriptor, bundle.chain_pem + bundle.key_pem)
-        context.load_cert_chain(f"/proc/self/fd/{descriptor}")
-    except ssl.SSLError as error:
-        raise CertificateError(f"OpenSSL can't use the certificate: {error.reason}") from None
-    finally:
-        os.close(descriptor)
-    return context
+def server_context(bundle: Bundle, alpn: Sequence[str], library: str = "ssl") -> ssl.SSLContext:
+    """Create a server context for a certificate. Raises `CertificateError`."""
+    return create_context(bundle.chain_pem, bundle.key_pem, alpn, library)
 
 
 def certificate_metrics(certificates: Certificates) -> Iterator[Metric]:

@@ -1,22 +1,20 @@
 """A TLS listener (RFC 8446) that keeps handshakes from starving the event loop.
 
 A handshake costs as much CPU time as several requests, and after a restart all clients reconnect at once.
-Connections are therefore accepted promptly, but each handshake step is queued for a worker thread. OpenSSL
-releases the GIL, so Raft, DNS and established connections keep running. The thread only does computation, on
-buffers that nothing else touches until it has finished. All I/O stays on the event loop.
+Handshake steps are therefore queued, and each iteration of the event loop spends only a short time on them.
+There are three queues, which are served in this order:
 
-Handshakes wait in one of three queues, from which the thread takes them in batches:
+1. Handshakes that have already started.
+2. New handshakes from priority clients, so that health checks pass during a reconnection storm.
+3. All other new handshakes.
 
-- Handshakes that have already started.
-- New handshakes from priority clients, so that health checks pass during a reconnection storm.
-- All other new handshakes.
+While too many new handshakes are queued, the listener stops accepting. Further clients then wait in the
+kernel, at no cost to this process (see `tcp/gate.py`).
 
-Batches alternate between started handshakes and new ones. Started handshakes therefore complete in groups.
-Their clients then send their writes at about the same time, and one Raft entry can commit them all.
-
-Handshakes are subject to a deadline, a total limit and a per-client limit. Under overload, the listener drops
-the oldest handshake that has not started, because no work has been spent on it yet. After the handshake, the
+Handshakes are subject to a deadline, a total limit and a per-client limit. After the handshake, the
 connection is handed to the application protocol that was negotiated with ALPN (RFC 7301).
+
+This module is compiled with mypyc, so `_Handshake` implements `asyncio.Protocol` without inheriting it.
 """
 
 from __future__ import annotations
@@ -24,12 +22,10 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import time
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
-from concurrent.futures import ThreadPoolExecutor
-from enum import Enum, auto
-from functools import partial
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import structlog
 
@@ -37,174 +33,153 @@ from aspen import limits
 from aspen.base.ratelimit import ConcurrencyLimiter
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.clients import Clients
+from aspen.tcp.gate import Gate
 from aspen.tcp.proxies import Proxies
+from aspen.tcp.transport import TcpTransport
 from aspen.telemetry.descriptors import file_limit
+from aspen.tls.contexts import is_acme_validation
 from aspen.tls.transport import RECORD_BYTES, TlsSession, TlsTransport
 
 log = structlog.get_logger("aspen.tls")
 
-MakeProtocol = Callable[[str | None], asyncio.Protocol]
+MakeProtocol = Callable[[str | None], Any]
 """Creates a connection's protocol from the negotiated ALPN name, which is None if there was no match."""
 
-SelectChallenge = Callable[[bytes], Coroutine[Any, Any, ssl.SSLContext] | None]
-"""Inspects a ClientHello. For a CA that is validating a TLS-ALPN-01 challenge, it returns a coroutine that
-produces the TLS context. For all other clients it returns None."""
+ChallengeContext = Callable[[], Coroutine[Any, Any, ssl.SSLContext]]
+"""Produces the TLS context for a CA that is validating a TLS-ALPN-01 challenge."""
 
 _RECORD_HEADER_BYTES: Final = 5  # RFC 8446 §5.1
 _RECORD_LENGTH_OFFSET: Final = 3
 _HANDSHAKE_RECORD: Final = 22
-
-_Queue = OrderedDict["_Handshake", None]
+_QUEUE_IS_FULL: Final = "the handshake queue is full"
 
 
 class TlsListener:
-    """Accepts TCP connections and runs their TLS handshakes. Not thread-safe."""
+    """Accepts TCP connections and runs their TLS handshakes."""
 
     def __init__(
         self,
         context: Callable[[], ssl.SSLContext],
         make_protocol: MakeProtocol,
-        select_challenge: SelectChallenge | None = None,
+        challenge_context: ChallengeContext | None = None,
         clients: Clients | None = None,
         proxies: Proxies | None = None,
     ) -> None:
         """Create a listener. `context` is called for each connection to get the current TLS context."""
         self.context = context
         self.make_protocol = make_protocol
-        self.select_challenge = select_challenge
-        self._clients = clients or Clients()
-        self._capacity = min(limits.TLS_HANDSHAKES, int(file_limit() * limits.TLS_HANDSHAKES_FILE_SHARE))
-        self.handshakes = ConcurrencyLimiter(
-            self._capacity, limits.TLS_HANDSHAKES_PER_CLIENT, on_evict=_Handshake.abort
+        self.challenge_context = challenge_context
+        self.pass_on_challenge: Callable[[TcpTransport, bytes], None] | None = None
+        """If set, this takes over a CA's connection and its ClientHello, for another process to answer."""
+        self.clients = clients or Clients()
+        capacity = min(limits.TLS_HANDSHAKES, int(file_limit() * limits.TLS_HANDSHAKES_FILE_SHARE))
+        self._queue_capacity = min(limits.TLS_QUEUED_HANDSHAKES, capacity // 2)
+        self.handshakes: ConcurrencyLimiter[_Handshake] = ConcurrencyLimiter(
+            capacity, limits.TLS_HANDSHAKES_PER_CLIENT, on_evict=_Handshake.abort
         )
-        self._started_queue: _Queue = OrderedDict()
-        self._priority_queue: _Queue = OrderedDict()
-        self._normal_queue: _Queue = OrderedDict()
-        self._executor = ThreadPoolExecutor(1, "aspen-tls")
-        self._batch: asyncio.Future[list[_Outcome]] | None = None
-        """The batch that the thread is working on."""
-        self._started_are_next = False
-        """Whether the next batch comes from the queue of started handshakes."""
-        self._dispatch_handle: asyncio.Handle | None = None
-        self._acceptor = Acceptor(lambda: _Handshake(self), proxies)
+        self.accepted = 0
+        """The number of connections so far."""
+        self._started_queue: OrderedDict[_Handshake, None] = OrderedDict()
+        self._priority_queue: OrderedDict[_Handshake, None] = OrderedDict()
+        self._normal_queue: OrderedDict[_Handshake, None] = OrderedDict()
+        self._is_turn_scheduled = False
+        self._sweep_timer: asyncio.TimerHandle | None = None
+        self._gate: Gate | None = None
+        self.acceptor = Acceptor(lambda: _Handshake(self), proxies)
 
     def start(self, sock: socket.socket) -> tuple[str, int]:
         """Listen on a bound socket and return its address. `close` closes the socket."""
-        return self._acceptor.start(sock)
+        self._gate = Gate(sock, self.clients.likely_health_checkers)
+        return self.acceptor.start(sock)
 
-    async def close(self) -> None:
+    def close(self) -> None:
         """Stop accepting and abort all handshakes. Established connections stay open."""
-        self._acceptor.close()
+        if self._gate is not None:
+            self._gate.stop()
+        if self._sweep_timer is not None:
+            self._sweep_timer.cancel()
+        self.acceptor.close()
         for handshake in self.handshakes:
             handshake.abort()
-        if self._batch is not None:
-            await asyncio.wait([self._batch])
-        self._executor.shutdown()
 
     def admit(self, handshake: _Handshake) -> bool:
-        client = self._clients.limit_key(handshake.host)
-        # If the listener is full and most handshakes are still queued, drop the oldest queued one. If few are
-        # queued, the listener must be full of started handshakes that have stalled. In that case,
-        # `self.handshakes.admit` evicts the oldest handshake.
-        is_full = len(self.handshakes) >= self._capacity
-        if is_full and len(self._normal_queue) > self._capacity // 2:
-            self.handshakes.refused += 1
-            next(iter(self._normal_queue)).abort()
-        return self.handshakes.admit(handshake, client)
+        self.accepted += 1
+        if self._sweep_timer is None:
+            self._sweep_later()
+        return self.handshakes.admit(handshake, self.clients.limit_key(handshake.host))
 
-    def release(self, handshake: _Handshake) -> None:
-        self.handshakes.release(handshake)
-        for queue in (self._started_queue, self._priority_queue, self._normal_queue):
-            queue.pop(handshake, None)
+    def _sweep_later(self) -> None:
+        self._sweep_timer = asyncio.get_running_loop().call_later(limits.TLS_SWEEP_MS / 1_000, self._sweep)
+
+    def _sweep(self) -> None:
+        """Abort the handshakes that have stalled. Time spent in a queue does not count against the client."""
+        self._sweep_timer = None
+        cutoff_s = time.monotonic() - limits.TLS_HANDSHAKE_MS / 1_000
+        for handshake in self.handshakes:
+            if handshake.since_s < cutoff_s and handshake.queue is None:
+                handshake.abort()
+        if self.handshakes:
+            self._sweep_later()
 
     def enqueue(self, handshake: _Handshake) -> None:
         """Schedule the handshake's next step."""
-        if handshake in self._priority_queue or handshake in self._normal_queue:
+        if handshake.queue is not None:
             return
         if handshake.has_started:
-            self._started_queue[handshake] = None
-        elif self._clients.has_priority(handshake.host):
-            self._priority_queue[handshake] = None
+            queue = self._started_queue
+        elif self.clients.has_priority(handshake.host):
+            queue = self._priority_queue
         else:
-            self._normal_queue[handshake] = None
-        if self._dispatch_handle is None and self._batch is None:
-            self._dispatch_handle = asyncio.get_running_loop().call_soon(self._dispatch)
+            queue = self._normal_queue
+        queue[handshake] = None
+        handshake.queue = queue
+        if self._new_count() >= self._queue_capacity and self._gate is not None:
+            self.acceptor.pause(_QUEUE_IS_FULL)
+            self._gate.regulate()
+        self._schedule_turn()
 
-    def _dispatch(self) -> None:
-        """If the thread is idle, give it a batch of handshake steps. Batching amortizes the thread switch."""
-        self._dispatch_handle = None
-        if self._batch is not None or not (handshakes := self._next_batch()):
-            return
-        sessions = [handshake.begin_step() for handshake in handshakes]
-        self._batch = asyncio.get_running_loop().run_in_executor(self._executor, _advance, sessions)
-        self._batch.add_done_callback(partial(self._on_batch_done, handshakes))
+    def _new_count(self) -> int:
+        return len(self._priority_queue) + len(self._normal_queue)
 
-    def _next_batch(self) -> list[_Handshake]:
-        if self._started_are_next and self._started_queue:
-            self._started_are_next = False
-            return self._dequeue(limits.TLS_STARTED_BATCH, self._started_queue)
-        self._started_are_next = True
-        new = self._dequeue(limits.TLS_NEW_BATCH, self._priority_queue, self._normal_queue)
-        return new or self._dequeue(limits.TLS_STARTED_BATCH, self._started_queue)
+    def _schedule_turn(self) -> None:
+        if not self._is_turn_scheduled:
+            self._is_turn_scheduled = True
+            asyncio.get_running_loop().call_soon(self._take_turn)
 
-    def _dequeue(self, limit: int, *queues: _Queue) -> list[_Handshake]:
-        """Take up to `limit` handshakes from the queues, emptying each queue before using the next."""
-        handshakes: list[_Handshake] = []
-        while len(handshakes) < limit and (queue := next(filter(None, queues), None)):
-            handshake, _ = queue.popitem(last=False)
-            try:
-                handshake.create_session()
-            except Exception:
-                handshake.fail()
-            else:
-                handshakes.append(handshake)
-        return handshakes
-
-    def _on_batch_done(self, handshakes: list[_Handshake], batch: asyncio.Future[list[_Outcome]]) -> None:
-        self._batch = None
-        self._dispatch()
-        for handshake, outcome in zip(handshakes, batch.result(), strict=True):
-            try:
-                handshake.end_step(outcome)
-            except Exception:
-                handshake.fail()
+    def _take_turn(self) -> None:
+        """Run queued handshake steps for up to `TLS_TURN_MS`."""
+        self._is_turn_scheduled = False
+        end_s = time.monotonic() + limits.TLS_TURN_MS / 1_000
+        while self._started_queue and time.monotonic() < end_s:
+            next(iter(self._started_queue)).step()
+        for _ in range(limits.TLS_NEW_BATCH):
+            queue = self._priority_queue or self._normal_queue
+            if queue:
+                next(iter(queue)).step()
+            if not queue or time.monotonic() >= end_s:
+                break
+        if self._new_count() < self._queue_capacity:
+            self.acceptor.resume(_QUEUE_IS_FULL)
+        if self._started_queue or self._new_count():
+            self._schedule_turn()
 
 
-class _Outcome(Enum):
-    NEEDS_DATA = auto()
-    COMPLETE = auto()
-    FAILED = auto()
-
-
-def _advance(sessions: list[TlsSession]) -> list[_Outcome]:
-    """Advance each handshake as far as the received data allows. This runs in the worker thread."""
-    outcomes = []
-    for session in sessions:
-        try:
-            session.ssl.do_handshake()
-        except ssl.SSLWantReadError:
-            outcomes.append(_Outcome.NEEDS_DATA)
-        except ssl.SSLError:
-            outcomes.append(_Outcome.FAILED)
-        else:
-            outcomes.append(_Outcome.COMPLETE)
-    return outcomes
-
-
-class _Handshake(asyncio.Protocol):
+class _Handshake:
     """The asyncio protocol that handles a TCP connection until its TLS handshake is complete."""
 
-    _tcp: asyncio.Transport
-    host: str
+    _tcp: TcpTransport
 
     def __init__(self, listener: TlsListener) -> None:
         self._listener = listener
-        self._received = bytearray()
+        self.host = ""
+        self.since_s = time.monotonic()
+        """When the connection was accepted or, once it has started, when the handshake did."""
+        self.queue: OrderedDict[_Handshake, None] | None = None
+        """The queue in which the handshake is waiting for its next step."""
+        self._received = b""
         self._has_client_hello = False
         self._eof_received = False
-        self._is_in_thread = False
         self._session: TlsSession | None = None
-        self._deadline: asyncio.TimerHandle | None = None
         self._challenge_task: asyncio.Task[ssl.SSLContext] | None = None
         """The task that produces the TLS context if the client is validating a TLS-ALPN-01 challenge."""
 
@@ -212,16 +187,20 @@ class _Handshake(asyncio.Protocol):
     def has_started(self) -> bool:
         return self._session is not None
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._tcp = cast(asyncio.Transport, transport)
+    def connection_made(self, transport: TcpTransport) -> None:
+        self._tcp = transport
         self.host = transport.get_extra_info("peername")[0]
-        if self._listener.admit(self):
-            self._set_deadline()
-        else:
-            self._tcp.abort()
+        if not self._listener.admit(self):
+            transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._release()
+
+    def pause_writing(self) -> None:
+        """A handshake sends a bounded amount of data, so it needs no flow control."""
+
+    def resume_writing(self) -> None:
+        """See `pause_writing`."""
 
     def data_received(self, data: bytes) -> None:
         self._received += data
@@ -231,15 +210,18 @@ class _Handshake(asyncio.Protocol):
             if _is_first_record_incomplete(self._received):
                 return
             self._has_client_hello = True
-            select_challenge = self._listener.select_challenge
-            if (
-                select_challenge is not None
-                and (coroutine := select_challenge(bytes(self._received))) is not None
-            ):
-                self._challenge_task = asyncio.get_running_loop().create_task(coroutine)
-                self._challenge_task.add_done_callback(self._on_challenge_ready)
-        if not self._is_in_thread and (self._challenge_task is None or self._challenge_task.done()):
+            self._check_for_challenge()
+        if not self._tcp.is_closing() and (self._challenge_task is None or self._challenge_task.done()):
             self._listener.enqueue(self)
+
+    def _check_for_challenge(self) -> None:
+        pass_on = self._listener.pass_on_challenge
+        create_context = self._listener.challenge_context
+        if pass_on is not None and is_acme_validation(self._received):
+            pass_on(self._tcp, self._received)
+        elif create_context is not None and is_acme_validation(self._received):
+            self._challenge_task = asyncio.get_running_loop().create_task(create_context())
+            self._challenge_task.add_done_callback(self._on_challenge_ready)
 
     def _on_challenge_ready(self, task: asyncio.Task[ssl.SSLContext]) -> None:
         if not task.cancelled() and not self._tcp.is_closing():
@@ -251,90 +233,74 @@ class _Handshake(asyncio.Protocol):
         Always return True, which tells the transport not to close the connection itself.
         """
         self._eof_received = True
-        may_still_complete = self._is_in_thread or (self.has_started and len(self._received) > 0)
-        if not may_still_complete:
+        if not (self.has_started and self._received):
             self.abort()
         return True
 
-    def create_session(self) -> None:
-        if self._session is None:
-            context = (
-                self._listener.context() if self._challenge_task is None else self._challenge_task.result()
-            )
-            self._session = TlsSession(context)
-            self._set_deadline()  # Time spent in the queue does not count against the client.
-
-    def begin_step(self) -> TlsSession:
-        """Feed the received data to the session, which then belongs to the thread until `end_step`."""
-        assert self._session is not None
-        self._session.incoming.write(self._received)
-        self._received.clear()
-        self._tcp.resume_reading()
-        self._is_in_thread = True
-        return self._session
-
-    def end_step(self, outcome: _Outcome) -> None:
-        assert self._session is not None
-        self._is_in_thread = False
+    def step(self) -> None:
+        """Leave the queue, and advance the handshake as far as the received data allows."""
+        self._leave_queue()
         if self._tcp.is_closing():
             return
-        if outcome is _Outcome.COMPLETE:
-            self._establish(self._session)
-            return
-        self._tcp.write(self._session.outgoing.read())  # the next flight, or an alert
-        if outcome is _Outcome.NEEDS_DATA and self._received:
-            self._listener.enqueue(self)
-        elif outcome is _Outcome.FAILED or self._eof_received:
+        try:
+            self._advance(self._session or self._start_session())
+        except Exception:  # A bug must affect only this connection.
+            log.exception("tls_handshake_failed")
             self.abort()
+
+    def _start_session(self) -> TlsSession:
+        task = self._challenge_task
+        self._session = TlsSession(self._listener.context() if task is None else task.result())
+        self.since_s = time.monotonic()
+        return self._session
+
+    def _advance(self, session: TlsSession) -> None:
+        session.incoming.write(self._received)
+        self._received = b""
+        self._tcp.resume_reading()
+        try:
+            session.ssl.do_handshake()
+        except ssl.SSLError as error:
+            self._tcp.write(session.outgoing.read())  # This is the next flight, or an alert.
+            if self._eof_received or not isinstance(error, ssl.SSLWantReadError):
+                self.abort()
+        else:
+            self._establish(session)
 
     def _establish(self, session: TlsSession) -> None:
         self._release()
-        self._tcp.resume_reading()
-        if self._challenge_task is None:
-            protocol = self._listener.make_protocol(session.ssl.selected_alpn_protocol())
+        if self._challenge_task is not None:
+            # A TLS-ALPN-01 validation needs nothing but the handshake.
+            transport = TlsTransport(self._tcp, session, asyncio.Protocol())
+            transport.start()
+            transport.close()
         else:
-            protocol = _CloseImmediately()
-        transport = TlsTransport(self._tcp, session, protocol)
-        transport.start()
-        if self._received:
-            transport.data_received(bytes(self._received))
+            protocol = self._listener.make_protocol(session.ssl.selected_alpn_protocol())
+            transport = TlsTransport(self._tcp, session, protocol)
+            transport.start()
         if self._eof_received:
             transport.eof_received()
-
-    def fail(self) -> None:
-        """Log the exception that is being handled and abort, so that a bug affects only this connection."""
-        log.exception("tls_handshake_failed")
-        self.abort()
 
     def abort(self) -> None:
         self._release()
         self._tcp.abort()
 
-    def _set_deadline(self) -> None:
-        if self._deadline is not None:
-            self._deadline.cancel()
-        self._deadline = asyncio.get_running_loop().call_later(limits.TLS_HANDSHAKE_MS / 1_000, self.abort)
+    def _leave_queue(self) -> None:
+        if self.queue is not None:
+            del self.queue[self]
+            self.queue = None
 
     def _release(self) -> None:
-        self._listener.release(self)
-        if self._deadline is not None:
-            self._deadline.cancel()
-            self._deadline = None
+        self._listener.handshakes.release(self)
+        self._leave_queue()
         if self._challenge_task is not None:
             self._challenge_task.cancel()
 
 
-class _CloseImmediately(asyncio.Protocol):
-    """Closes a connection after its handshake, which is all that a TLS-ALPN-01 validation needs."""
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        transport.close()
-
-
-def _is_first_record_incomplete(received: bytearray) -> bool:
+def _is_first_record_incomplete(received: bytes) -> bool:
     """Return True if the first TLS record is incomplete, and False if it is complete or is not TLS."""
     if len(received) < _RECORD_HEADER_BYTES:
         return True
-    length = int.from_bytes(received[_RECORD_LENGTH_OFFSET:_RECORD_HEADER_BYTES], "big")
+    length = received[_RECORD_LENGTH_OFFSET] << 8 | received[_RECORD_LENGTH_OFFSET + 1]
     is_tls = received[0] == _HANDSHAKE_RECORD and length <= RECORD_BYTES
     return is_tls and len(received) < _RECORD_HEADER_BYTES + length

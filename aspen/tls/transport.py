@@ -17,6 +17,8 @@ from contextlib import suppress
 from typing import Any, Final, cast
 
 from aspen import limits
+from aspen.tcp.transport import TcpTransport
+from aspen.tls.contexts import create_buffer
 
 RECORD_BYTES: Final = 16_384
 """The maximum size of the plaintext in one record (RFC 8446 §5.1)."""
@@ -29,11 +31,11 @@ _Data = bytes | bytearray | memoryview
 
 
 class TlsSession:
-    """OpenSSL's state for one connection, with its buffers of incoming and outgoing ciphertext."""
+    """The TLS library's state for one connection, with its buffers of incoming and outgoing ciphertext."""
 
     def __init__(self, context: ssl.SSLContext) -> None:
-        self.incoming = ssl.MemoryBIO()
-        self.outgoing = ssl.MemoryBIO()
+        self.incoming = create_buffer(context)
+        self.outgoing = create_buffer(context)
         self.ssl = context.wrap_bio(self.incoming, self.outgoing, server_side=True)
 
 
@@ -43,28 +45,37 @@ class TlsTransport:
     This module is compiled with mypyc, so the class implements asyncio's interfaces without inheriting them.
     """
 
-    def __init__(self, tcp: asyncio.Transport, session: TlsSession, protocol: asyncio.Protocol) -> None:
+    def __init__(self, tcp: TcpTransport, session: TlsSession, protocol: asyncio.Protocol) -> None:
         """Wrap a session whose handshake is complete."""
         self._tcp = tcp
         self._session = session
         self._protocol = protocol
         self._is_closing = False
+        self._eof_received = False
         self._close_timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
         """Take over the TCP transport, and deliver any data that arrived with the end of the handshake."""
         self._tcp.set_protocol(cast(asyncio.Protocol, self))
         self._protocol.connection_made(cast(asyncio.Transport, self))
+        has_request = self._session.incoming.pending > 0
         self._deliver()
+        # In TLS 1.3, only a session ticket is left to send. It can share a segment with the response.
+        if not has_request or self._session.ssl.version() != "TLSv1.3":
+            self._send_ciphertext()
+
+    def set_protocol(self, protocol: asyncio.Protocol) -> None:
+        self._protocol = protocol
 
     # --- protocol interface, called by the TCP transport --------------------------------------
 
     def data_received(self, data: bytes) -> None:
         for chunk in _split_into_records(data):
-            if self._is_closing:
+            if self._is_closing or self._eof_received:
                 return
-            self._session.incoming.write(chunk)
+            self._session.incoming.write(bytes(chunk))  # utls accepts no other type.
             self._deliver()
+            self._send_ciphertext()  # OpenSSL answers some records itself, such as a key update.
 
     def _deliver(self) -> None:
         """Decrypt all complete records, and pass their plaintext to the protocol."""
@@ -82,15 +93,17 @@ class TlsTransport:
                 self._protocol.data_received(plaintext)
             else:
                 self.eof_received()  # The client sent close_notify.
-        self._send_ciphertext()  # OpenSSL answers some records itself, such as a key update.
+                return
 
     def eof_received(self) -> bool:
-        """Close the connection. Like asyncio's TLS transport, this one does not support half-closing."""
-        if not self._is_closing:
-            self._protocol.eof_received()
-            self._send_close_notify()
-        self._tcp.close()
-        return False
+        """Handle close_notify or the end of the TCP stream. Close, unless the protocol will do so later."""
+        if self._is_closing:
+            self._tcp.close()
+        elif not self._eof_received:
+            self._eof_received = True
+            if not self._protocol.eof_received():
+                self.close()
+        return True
 
     def pause_writing(self) -> None:
         self._protocol.pause_writing()
@@ -146,6 +159,9 @@ class TlsTransport:
         if self.is_closing():
             return
         self._send_close_notify()
+        if self._eof_received:
+            self._tcp.close()
+            return
         self._tcp.write_eof()
         self._tcp.resume_reading()
         self._close_timer = asyncio.get_running_loop().call_later(

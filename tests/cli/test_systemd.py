@@ -21,9 +21,9 @@ import pytest
 
 from aspen.base.systemd import ActivatedSockets, ServiceManager, passed_descriptors, watchdog_ms
 from aspen.errors import ConfigError
-from tests.support.e2e.clients import http_request
+from tests.support.e2e.clients import http_request, sign
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.processes import children
+from tests.support.e2e.processes import children, command_line
 from tests.support.waiting import wait_until
 
 AS_THE_MANAGER = """
@@ -172,6 +172,22 @@ def test_socket_activation_and_status_notifications(service, bound):
     node.terminate()
     wait_notified(r"^STOPPING=1$")
     assert node.wait(60) == 0
+
+
+@pytest.mark.slow
+def test_front_end_workers_share_an_activated_socket_and_end_with_the_node(service, bound, monkeypatch):
+    monkeypatch.setenv("ASPEN_HTTP_WORKERS", "2")
+    http = bound(SOCK_STREAM)
+    port = http.getsockname()[1]
+    node, wait_notified = service([("http", http)], "--workers", "0", "--dns-port", "0")
+    wait_notified(r"^READY=1$")
+    wait_until(lambda: b"\naspen_http_workers 2" in http_request(port, "GET", "/metrics").body)
+    packet = sign("through=worker")
+    wait_until(lambda: http_request(port, "PUT", packet.path, packet.payload).status == 204)
+    workers = children(node.pid)
+    assert len(workers) == 2
+    node.kill()
+    wait_until(lambda: not any(map(command_line, workers)), "the workers have ended")
 
 
 def test_socket_for_a_disabled_listener_is_a_configuration_error(service, bound, capfd):

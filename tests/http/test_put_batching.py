@@ -1,25 +1,18 @@
 """Batched packet PUTs: each gets its own response, however it arrives and however its client leaves."""
 
 import asyncio
-import os
 import random
-import signal
 import socket
-from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-import uvloop
-from structlog.testing import capture_logs
 
 from aspen.errors import LevelTooLow, StorageError
 from aspen.limits import PKARR_PUT_BATCH
 from aspen.state.packets.commands import PacketsPut
 from tests.support.http.http_fakes import Connection, get
-from tests.support.http.node_factory import node_factory
 from tests.support.http.pkarr_helpers import metric_value, put, send_together
 from tests.support.node_handle import unwrapped
-from tests.support.real_node import set_limit
 from tests.support.state.signed_packets import BOB, PATH, PAYLOAD, edited, later, packet, signed, somebody
 from tests.support.tiers import seeds
 from tests.support.waiting import eventually
@@ -30,18 +23,6 @@ RESET_ON_CLOSE = (socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
 def put_request(number: int, *records: str, fields: str = "") -> bytes:
     signed_packet = packet(*records, by=somebody(number))
     return put(signed_packet.payload, f"/pkarr/{signed_packet.z32}", fields)
-
-
-def verifying_process() -> int:
-    """Return the PID of the verifier.
-
-    Keep the word "verifier" out of test names: they reach other command lines through `tmp_path`.
-    """
-    children = Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()
-    (pid,) = (
-        pid_text for pid_text in children if "verifier" in Path(f"/proc/{pid_text}/cmdline").read_text()
-    )
-    return int(pid)
 
 
 async def statuses(conn: Connection, *requests: bytes) -> list[int]:
@@ -109,64 +90,6 @@ async def test_tombstones_and_mixed_version_puts_are_not_batched(client):
     assert ({response.status for response in responses}, client.applied_index - before) == ({204}, 5)
 
 
-@pytest.mark.skipif(os.cpu_count() == 1, reason="a single processor verifies in place")
-@pytest.mark.parametrize("signal_number", [signal.SIGKILL, signal.SIGSTOP])
-async def test_verifying_process_starts_under_load_and_is_restarted(start, monkeypatch, signal_number):
-    async def publish(first: int) -> None:
-        responses = await send_together(
-            client, put(edited(71, b"\1")), *map(put_request, range(first, first + 9))
-        )
-        assert (responses[0].error, {item.status for item in responses[1:]}) == ((400, "signature"), {204})
-
-    def count_logged(event: str) -> int:
-        return [entry["event"] for entry in logged].count(event)
-
-    set_limit(monkeypatch, "PKARR_VERIFIER_BACKOFF_MS", 0)
-    client = await start(dns={"workers": 1})
-    with capture_logs() as logged:
-        await publish(1)
-        await eventually(lambda: count_logged("put_workers_ready"))
-        await publish(10)
-        assert (await client.get(f"/pkarr/{somebody(18).z32}")).body == packet(by=somebody(18)).payload
-        set_limit(monkeypatch, "PKARR_VERIFIER_TIMEOUT_MS", 50)
-        os.kill(verifying_process(), signal_number)
-        await publish(20)
-        await eventually(lambda: count_logged("put_worker_ended"))
-        await publish(30)
-        await eventually(lambda: count_logged("put_workers_ready") == 2)
-
-
-@pytest.mark.skipif(os.cpu_count() == 1, reason="a single processor verifies in place")
-def test_verifying_process_may_die_while_idle(tmp_path, monkeypatch):
-    """This test uses uvloop, which raises on a write to a closed pipe."""
-
-    async def publish_twice() -> list[int]:
-        async with node_factory(tmp_path, monkeypatch) as nodes, asyncio.timeout(30):
-            client = await nodes.start_relay(dns={"workers": 1})
-            with capture_logs() as logged:
-                await send_together(client, *map(put_request, range(10)))
-                await eventually(lambda: any(entry["event"] == "put_workers_ready" for entry in logged))
-            os.kill(pid := verifying_process(), signal.SIGKILL)
-            await eventually(lambda: not Path(f"/proc/{pid}").exists())
-            responses = await send_together(client, *map(put_request, range(10, 20)))
-            return [response.status for response in responses]
-
-    assert uvloop.run(publish_twice()) == [204] * 10
-
-
-@pytest.mark.skipif(os.cpu_count() == 1, reason="a single processor verifies in place")
-async def test_stray_subprocess_output_is_not_taken_as_a_result(start, monkeypatch, tmp_path):
-    (tmp_path / "sitecustomize.py").write_text("print('instrumentation loaded', flush=True)")
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
-    client = await start(dns={"workers": 1})
-    with capture_logs() as logged:
-        await send_together(client, *map(put_request, range(10)))
-        await eventually(lambda: any(entry["event"] == "put_workers_ready" for entry in logged))
-    forged = put(edited(71, b"\1"))
-    responses = await send_together(client, *[forged] * 10)
-    assert {response.status for response in responses} == {400}
-
-
 async def test_large_batches_are_split_into_several_entries(client):
     before = client.applied_index
     text = "@ TXT " + " ".join(["a" * 250] * 3)
@@ -179,7 +102,7 @@ async def test_large_batches_are_split_into_several_entries(client):
 
 async def test_failure_is_reported_to_every_put_in_the_batch(client, monkeypatch):
     disk = StorageError("the disk is gone"), "state.settings.LmdbSettings.any_under", 503
-    bug = RuntimeError("a bug"), "pkarr.relay.verifier.check_answers", 500
+    bug = RuntimeError("a bug"), "pkarr.core.records.check_answers", 500
     for failure, name, status in (disk, bug):
         with monkeypatch.context() as patch:
             patch.setattr(f"aspen.{name}", Mock(side_effect=failure))

@@ -6,6 +6,9 @@ import ssl
 from contextlib import suppress
 
 from tests.support.http.http_fakes import Connection, get
+from tests.support.waiting import eventually
+
+SO_GET_FILTER = 26
 
 
 def trusting_context(node) -> ssl.SSLContext:
@@ -43,18 +46,30 @@ async def test_health_checker_skips_the_handshake_queue(nodes):
     assert all(await asyncio.gather(*replies))
 
 
-async def test_a_full_listener_drops_the_oldest_queued_handshake(nodes):
-    node = await nodes.start_https(TLS_HANDSHAKES=4, TLS_HANDSHAKE_MS=600_000)
-    in_progress = await first_flight(node, "127.1.0.1")
-    assert await in_progress.reader.read(1)
+async def test_a_full_listener_makes_clients_wait_but_admits_health_checkers(nodes):
+    node = await nodes.start_https(TLS_HANDSHAKES=4, TLS_HANDSHAKE_MS=600_000, TCP_GATE_BACKLOG=0)
+    options = {"ssl": trusting_context(node), "server_hostname": "localhost", "local_addr": ("127.2.0.1", 0)}
+    check = await Connection.open(node.https_address, **options)
+    await check.send(get("/healthz"))
+    assert (await check.response()).status == 200
+    listener = node.node.http.tls
+
+    def is_gate_shut() -> bool:
+        option = socket.SOL_SOCKET, SO_GET_FILTER, 1_024
+        return bool(listener.acceptor.listening_socket.getsockopt(*option))
+
     nodes.limit(TLS_NEW_BATCH=0)
-    queued = []
-    for number in range(2, 6):
-        queued.append(await first_flight(node, f"127.1.0.{number}"))
-        await node.get("/")
-    assert await queued[0].wait_closed()
-    await in_progress.reader.read(65_536)
-    assert not in_progress.reader.at_eof()
+    queued = [await first_flight(node, f"127.1.0.{number}") for number in (1, 2)]
+    await eventually(is_gate_shut)
+    latecomer = asyncio.create_task(first_flight(node, "127.1.0.3"))
+    queued.append(await first_flight(node, "127.2.0.1"))
+    assert (await node.get("/healthz")).status == 200
+    assert (latecomer.done(), len(listener.handshakes)) == (False, 2)
+
+    nodes.limit(TLS_NEW_BATCH=1, TCP_GATE_BACKLOG=1)
+    for conn in (*queued, await latecomer):
+        assert await conn.reader.read(1)
+    assert listener.handshakes.refused == 0
 
 
 async def test_a_client_resumes_its_session(nodes):

@@ -184,6 +184,7 @@ def run(options: argparse.Namespace, base: Path) -> bool:
     print(f"soak: seed {options.seed}, {options.seconds:g} s", flush=True)
     # Don't discover other nodes on this machine.
     settings = {"ASPEN_LOG_KEEP_ENTRIES": str(options.log_keep), "ASPEN_IROH_ENABLE_MDNS": "false"}
+    settings["ASPEN_HTTP_WORKERS"] = "1"  # A worker that started halfway through would look like a leak.
     cluster = Cluster(base, 3, settings=settings)
     for node in cluster:
         https_settings(node, host=node.host)

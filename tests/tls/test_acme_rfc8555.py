@@ -13,6 +13,7 @@ from aspen.config import HttpsConfig
 from aspen.limits import ACME_RETRY_MIN_MS
 from aspen.state.settings import SettingPut
 from tests.support.dns.name_servers import NameServer
+from tests.support.http.front_end import workers_ready
 from tests.support.real_node import real_node, url_of
 from tests.support.tls.acme_cluster import (
     ACCOUNT,
@@ -44,7 +45,12 @@ def cluster(monkeypatch):
 
 
 @pytest.fixture
-async def stale_node(cluster, tmp_path):
+def http_workers():
+    return 0
+
+
+@pytest.fixture
+async def stale_node(cluster, tmp_path, http_workers):
     """Yield a follower-like node that orders nothing and is stale until it runs a read barrier."""
 
     async def catch_up(consistency="consistent") -> None:
@@ -61,8 +67,11 @@ async def stale_node(cluster, tmp_path):
         dead_url = "https://{}:{}".format(*closed_port.getsockname())
         acme = {"acme_challenge": "tls-alpn-01", "acme_directory": dead_url}
         https = HttpsConfig(cert_mode="acme", domains=["own.example"], port=0, dot_port=0, doq_port=0, **acme)
-        async with real_node(tmp_path / "node", dns={"https_config": https}) as node:
+        async with real_node(
+            tmp_path / "node", dns={"https_config": https}, http_workers=http_workers
+        ) as node:
             await node.leader_task_runner.stop()
+            await workers_ready(node)
             node.barriers = 0
             node.proposer.barrier = catch_up
             yield node
@@ -167,6 +176,7 @@ async def test_tls_alpn_validations_are_batched(cluster, stale_node, names, tmp_
     assert challenges == [0, 1, 2]  # The number of names validated before each challenge.
 
 
+@pytest.mark.parametrize("http_workers", [0, 1])
 async def test_challenge_certificate_is_served_only_for_acme_tls(cluster, stale_node, monkeypatch):
     async def handshake(name: str, *alpn: str) -> tuple[str | None, bool]:
         """Return the negotiated protocol, and whether the node served its regular certificate."""

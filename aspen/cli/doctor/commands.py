@@ -290,6 +290,7 @@ async def _check_dns(host: str, dns: dict[str, Any]) -> DoctorFinding:
 # Maps the name of a failing health check to advice for the operator.
 _HEALTH_HINTS: Final = {
     "writer": "check the end of the node's log, and its disk",
+    "front_end": "search the node's log for `put_worker`; then reduce http_workers or add memory",
     "workers": "check the node's log; then reduce dns_server.workers or add memory",
     "membership": "add the node with `aspen cluster add-learner`, or bootstrap a cluster with "
     "`aspen cluster init`; if it was removed, delete its data directory and add it as a new member",

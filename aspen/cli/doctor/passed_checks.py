@@ -6,6 +6,7 @@ from aspen.limits import DISK_WARN_PERCENT, FILES_WARN_PERCENT
 
 PASSED_CHECKS: Final = {
     "writer": "the thread that writes to disk is responsive",
+    "front_end": "no front-end worker has failed recently",
     "workers": "no UDP worker is unresponsive or has restarted recently",
     "membership": "this node is a member of a cluster",
     "leader": "this node is not waiting for an election",

@@ -350,6 +350,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._reading_paused = False
         self._upgraded = False
         self._stopping = False
+        self._consecutive_fast_puts = 0
         self._fast_put_done: asyncio.Future[None] | None = None
         """During shutdown, the server waits on this future for a fast-path PUT to finish."""
 
@@ -481,8 +482,13 @@ class HttpConnection(Exchange, asyncio.Protocol):
         """Hand the received data to the PUT fast path. Return True if the fast path accepts it."""
         put = read_put(self._received)
         service = self.service
-        if put is None or self.stalled_since is not None or not service.try_fast_put(self, put):
+        if put is None or self.stalled_since is not None:
             return False
+        if self._consecutive_fast_puts >= defaults.FRONT_END_HANDOVER_PUTS and self._try_hand_over():
+            return True
+        if not service.try_fast_put(self, put):
+            return False
+        self._consecutive_fast_puts += 1
         self._received.clear()
         self._awaits_head = False
         self._is_first_request = False
@@ -490,6 +496,13 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._in_fast_put = True
         service.in_flight += 1
         return True
+
+    def _try_hand_over(self) -> bool:
+        """Move the connection to a front-end worker, which takes the signature checks off this process."""
+        try_hand_over = self.service.try_hand_over
+        if try_hand_over is None or self._has_unsent_data() or self.is_closing():
+            return False
+        return try_hand_over(self.transport, bytes(self._received))
 
     def answer_put(self, data: bytes) -> None:
         """Send the serialized response to a fast-path PUT."""
@@ -502,6 +515,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._await_next_request(keep_alive=True)
 
     def _start_request(self, request: Request) -> bool:
+        self._consecutive_fast_puts = 0
         self._deadline = None
         self.body = None
         self._waited_for_body = False

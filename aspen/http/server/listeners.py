@@ -57,8 +57,8 @@ from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.pool import ConnectionPool
 from aspen.tcp.proxies import Proxies
 from aspen.telemetry.slow_log import SlowLog
-from aspen.telemetry.tracing import CURRENT, HEADER, RequestIds, Trace
-from aspen.tls.listener import SelectChallenge, TlsListener
+from aspen.telemetry.tracing import CURRENT, HEADER, RequestClient, RequestIds, Trace
+from aspen.tls.listener import ChallengeContext, TlsListener
 
 log = structlog.get_logger("aspen.http")
 
@@ -105,7 +105,7 @@ _PUBLIC_HEADERS: Final = {
     "Access-Control-Allow-Origin": "*",
     "Access-Control-Expose-Headers": _CORS_EXPOSED_HEADERS,
 }
-_ALPN: Final = ("h2", "http/1.1")
+HTTP_ALPN: Final = ("h2", "http/1.1")
 _PATH_CHARS: Final = 200  # Paths are truncated to this length in the log.
 
 
@@ -114,8 +114,8 @@ class Https(NamedTuple):
 
     address: Address
     context: Callable[..., ssl.SSLContext]
-    select_challenge: SelectChallenge | None = None
-    """Selects the TLS context for a CA's ACME validation connection, which only inspects the certificate."""
+    challenge_context: ChallengeContext | None = None
+    """Creates the TLS context for a CA's ACME validation connection, which only inspects the certificate."""
 
 
 class Tracing:
@@ -172,7 +172,7 @@ class Listener:
         limits: HttpLimits,
         context: Callable[..., ssl.SSLContext] | None = None,
         tracing: Tracing | None = None,
-        select_challenge: SelectChallenge | None = None,
+        challenge_context: ChallengeContext | None = None,
         *,
         admin: bool,
         pool: ConnectionPool[OpenConnection] | None = None,
@@ -189,20 +189,20 @@ class Listener:
         self._router.add({_DOCUMENT_OPERATION: self._get_document})
         self._guard = guard
         self.service = HttpService(self._answer, self._try_fast_put, limits, pool, response_budget)
-        self._acceptor = Acceptor(self._create_protocol, proxies)
         self.tls: TlsListener | None = None
         if context is not None:
             clients = self.service.clients
             self.tls = TlsListener(
-                partial(context, *_ALPN), self._create_protocol, select_challenge, clients, proxies
+                partial(context, *HTTP_ALPN), self._create_protocol, challenge_context, clients, proxies
             )
+        self.acceptor = Acceptor(self._create_protocol, proxies) if self.tls is None else self.tls.acceptor
         self.address: Address = ("", 0)
 
     async def start(self, address: Address, bound_socket: socket.socket | None = None) -> None:
         """Listen on `bound_socket`, or on a new socket at the address. Raises `ConfigError` if that fails."""
         host, port = address
         try:
-            self.address = (self.tls or self._acceptor).start(bound_socket or bind_tcp(host, port))
+            self.address = (self.tls or self.acceptor).start(bound_socket or bind_tcp(host, port))
         except OSError as error:
             scheme = "HTTP" if self.tls is None else "HTTPS"
             raise BindError(f"{scheme} can't listen on {host}:{port}", error) from None
@@ -210,9 +210,7 @@ class Listener:
 
     async def close(self) -> None:
         """Stop accepting connections, give running requests time to finish, then close all connections."""
-        self._acceptor.close()
-        if self.tls is not None:
-            await self.tls.close()
+        (self.tls or self.acceptor).close()
         await self.service.close()
 
     async def _get_document(self, call: Call) -> web.StreamResponse:
@@ -230,21 +228,44 @@ class Listener:
 
     def _try_fast_put(self, connection: HttpConnection, put: FastPut) -> bool:
         """Offer a PUT to the fast path. If this returns True, `connection.answer_put` is called later."""
+        in_flight = self.service.in_flight
+        client = Presence(connection)
+        return self.start_fast_put(
+            put, connection.host, time.monotonic(), in_flight, client, connection.answer_put
+        )
+
+    def start_fast_put(
+        self,
+        put: FastPut,
+        host: str,
+        began_s: float,
+        in_flight: int,
+        client: RequestClient,
+        send: Callable[[bytes], None],
+    ) -> bool:
+        """Start a PUT, and call `send` with the response later. Return False if it needs a regular handler.
+
+        `in_flight` counts the other requests of the listener or front-end worker that has received it.
+        """
         fast_path = self._all_routes.try_fast_put
-        service = self.service
         if fast_path is None:
             return False
         is_propagated = False  # A request with a client-supplied ID never takes the fast path.
-        trace = Trace(self._tracing.ids.new(), is_propagated, time.monotonic(), client=Presence(connection))
-        answer = partial(self._answer_put, connection, put.path, trace)
-        if service.in_flight >= service.limits.in_flight:
+        trace = Trace(self._tracing.ids.new(), is_propagated, began_s, client=client)
+        answer = partial(self._answer_put, client, send, put.path, trace)
+        if in_flight >= self.service.limits.in_flight:
             # Under overload, rejecting a PUT must be cheaper than handling it.
-            asyncio.get_running_loop().call_soon(answer, _overloaded(service))
+            asyncio.get_running_loop().call_soon(answer, _overloaded(self.service))
             return True
-        return fast_path(put, connection.host, trace, answer)
+        return fast_path(put, host, trace, answer)
 
     def _answer_put(
-        self, connection: HttpConnection, path: str, trace: Trace, error: Exception | None
+        self,
+        client: RequestClient,
+        send: Callable[[bytes], None],
+        path: str,
+        trace: Trace,
+        error: Exception | None,
     ) -> None:
         if error is None:
             status = 204
@@ -254,12 +275,12 @@ class Listener:
             if isinstance(error, AspenError) and not isinstance(error, InvariantViolation):
                 response = error_response(error)
             else:
-                response = _internal_error_response("PUT", connection, error, path, trace.request_id)
+                response = _internal_error_response("PUT", client.is_gone(), error, path, trace.request_id)
             headers = {**_PUBLIC_HEADERS, HEADER: trace.request_id}
             status = response.status
             serialized = serialize_response(response, "HTTP/1.1", headers)
         self._tracing.log_if_notable(trace, "PUT", path, status)
-        connection.answer_put(serialized)
+        send(serialized)
 
     async def _answer(self, request: Request, exchange: Exchange) -> web.StreamResponse:
         path, _, _ = split_request_target(request)
@@ -281,7 +302,12 @@ class Listener:
         except AspenError as error:
             response = error_response(error)
         except Exception as error:
-            response = _internal_error_response(request.method, exchange, error, path, trace.request_id)
+            # After a reset, the transport may not have noticed yet that the client is gone.
+            is_reset = isinstance(error, ConnectionResetError)
+            is_disconnected = Presence(exchange).is_gone() if is_reset else exchange.is_closing()
+            response = _internal_error_response(
+                request.method, is_disconnected, error, path, trace.request_id
+            )
         if response.status == 404 and (resource is None or path_parameters == (path[1:],)):
             # Either no route matched, or only the catch-all `/{key}` did.
             response = self._explain_not_found(request, path) or response
@@ -368,11 +394,8 @@ def _fast_put_response(_second: float, is_iroh_path: bool) -> bytes:
 
 
 def _internal_error_response(
-    method: str, exchange: Exchange, error: Exception, path: str, request_id: str
+    method: str, is_disconnected: bool, error: Exception, path: str, request_id: str
 ) -> web.Response:
-    is_disconnected = exchange.is_closing()
-    if isinstance(error, ConnectionResetError):
-        is_disconnected = Presence(exchange).is_gone()  # The transport may not have noticed yet.
     if isinstance(error, OSError) and is_disconnected:
         return problem(400, "bad_request", "the connection was closed")  # Not a bug; no client reads this.
     log.error(
@@ -421,7 +444,7 @@ class HttpServer:
         # A loopback address isn't enough here: HTTPS listeners are meant for other machines.
         if https is not None and admin_listen is None and admin_token:
             self.admin_https_listen = sockets.address("https") or https.address
-        self._limits = limits
+        self.limits = limits
         self.pool = create_pool(limits)
         """The connections of the public listeners. The admin listener has a separate pool."""
         self.response_budget = ResponseBudget(limits.response_budget_bytes)
@@ -436,19 +459,19 @@ class HttpServer:
             Listener,
             self.router,
             self.guard,
-            self._limits,
+            self.limits,
             tracing=self.tracing,
             response_budget=self.response_budget,
         )
         new_public_listener = partial(new_listener, pool=self.pool, proxies=self._proxies)
         listeners = [("http", self._listen, new_public_listener(admin=self._admin_on_public))]
         if self._admin_listen is not None:
-            admin_pool = create_pool(replace(self._limits, connections=HTTP_CONNECTIONS))
+            admin_pool = create_pool(replace(self.limits, connections=HTTP_CONNECTIONS))
             listeners.append(("admin", self._admin_listen, new_listener(admin=True, pool=admin_pool)))
         if (https := self._https) is not None:
             admin = self.admin_https_listen is not None
             https_listener = new_public_listener(
-                https.context, select_challenge=https.select_challenge, admin=admin
+                https.context, challenge_context=https.challenge_context, admin=admin
             )
             listeners.append(("https", https.address, https_listener))
         try:
@@ -494,6 +517,11 @@ class HttpServer:
     @property
     def https_address(self) -> Address | None:
         return self._listeners[-1].address if self._https is not None else None
+
+    @property
+    def public_listeners(self) -> dict[str, Listener]:
+        https = {} if self._https is None else {"https": self._listeners[-1]}
+        return {"http": self._listeners[0], **https}
 
     @property
     def pools(self) -> set[ConnectionPool[OpenConnection]]:

@@ -38,6 +38,10 @@ class FastPut(NamedTuple):
     headers: CIMultiDict[str]
     """These are cached and shared between requests, so don't modify them."""
     body_untrusted: bytes
+    is_verified: bool
+    """Whether a front-end worker has found the body to be a valid packet for the key in the path."""
+    expects_more: bool
+    """Whether that worker is about to receive more PUTs."""
 
 
 def is_valid_host(header_untrusted: str) -> bool:
@@ -59,18 +63,31 @@ def _is_ipv6(text: str) -> bool:
     return True
 
 
-def read_put(data_untrusted: bytearray) -> FastPut | None:
+def read_put(
+    data_untrusted: bytes | bytearray, *, is_verified: bool = False, expects_more: bool = False
+) -> FastPut | None:
     """Parse the data as exactly one PUT request. Return None if it doesn't qualify for the fast path."""
-    if len(data_untrusted) > HTTP_FAST_PUT_BYTES:
-        return None
-    request_line = _REQUEST_LINE.match(data_untrusted)
-    if request_line is None:
-        return None
-    head, _, body = bytes(data_untrusted[request_line.end() :]).partition(b"\r\n\r\n")
+    path, head, body = _split_request(data_untrusted)
     headers, length = _read_headers(head)
     if length == 0 or length != len(body):
         return None
-    return FastPut(request_line[1].decode(), headers, body)
+    return FastPut(path, headers, body, is_verified, expects_more)
+
+
+def lacks_only_body(data_untrusted: bytes) -> bool:
+    """Return True if the data is a PUT for the fast path whose body hasn't arrived completely."""
+    _, head, body = _split_request(data_untrusted)
+    _, length = _read_headers(head)
+    return len(body) < length
+
+
+def _split_request(data_untrusted: bytes | bytearray) -> tuple[str, bytes, bytes]:
+    """Return the path, the header lines and the body of a small PUT. For other data, all three are empty."""
+    request_line = _REQUEST_LINE.match(data_untrusted) if len(data_untrusted) <= HTTP_FAST_PUT_BYTES else None
+    if request_line is None:
+        return "", b"", b""
+    head, _, body = bytes(data_untrusted[request_line.end() :]).partition(b"\r\n\r\n")
+    return request_line[1].decode(), head, body
 
 
 @lru_cache(HTTP_FAST_PUT_CACHE_SIZE)  # A client usually sends identical headers with every request.

@@ -150,6 +150,8 @@ class HttpService:
         """
         self.answer = answer
         self.try_fast_put = try_fast_put
+        self.try_hand_over: Callable[..., bool] | None = None
+        """Offers a connection's transport and unprocessed data to a front-end worker."""
         self.limits = limits
         self.in_flight = 0
         """The number of requests being handled, excluding those that wait for their body or for memory."""

@@ -138,6 +138,13 @@ def format_message(message: bytes) -> list[str]:
     return [_format_record(record, uncompressed_rdata(message, record)) for record in records]
 
 
+def verify_packet(public_key: bytes, payload_untrusted: bytes) -> SignedPacket:
+    """Check everything that a relay requires of a packet itself. Raises `PacketError`."""
+    packet = SignedPacket(public_key, payload_untrusted)
+    check_answers(packet.message, packet.record_types)
+    return packet
+
+
 def check_answers(message: bytes, record_types: set[int]) -> None:
     """Raise `PacketError` if the RDATA of any answer is malformed for its type.
 

@@ -1,7 +1,7 @@
 """The write pipeline of the pkarr relay, which takes each published packet from its request to the Raft log.
 
 1. `Intake.submit` collects the packets that arrive during one iteration of the event loop.
-2. `Verifier` checks the size, signature and DNS message of each packet.
+2. `_verify` checks the size, signature and DNS message of each packet, unless a front-end worker has.
 3. `_dispatch` compares each packet with the replica and applies the publishing policy. The replica may lag,
    so this step decides only the clear cases: it rejects a packet that is older than the stored one, and
    acknowledges a recently stored duplicate without a log entry. Everything else is decided when the command
@@ -24,11 +24,11 @@ from typing import NamedTuple, Protocol, cast
 from aspen import errors, limits
 from aspen.base.tasks import Tasks
 from aspen.pkarr.core.packet import MESSAGE_START, SIGNATURE_BYTES, SignedPacket, order
+from aspen.pkarr.core.records import verify_packet
 from aspen.pkarr.dht import DhtPutResult
 from aspen.pkarr.dht_network import DhtItem
 from aspen.pkarr.relay.conditions import NO_CONDITIONS, Conditions
 from aspen.pkarr.relay.publish_policy import PublishPolicy
-from aspen.pkarr.relay.verifier import Verifier
 from aspen.state.commands import Command, Rejected
 from aspen.state.packets.commands import (
     PacketOutcome,
@@ -114,6 +114,10 @@ class Put(NamedTuple):
     trace: Trace
     respond: Callable[[Exception | None], None]
     """Called once, in a later event loop iteration, with an error or with None if the packet is stored."""
+    is_verified: bool = False
+    """Whether a front-end worker has verified the payload."""
+    expects_more: bool = False
+    """Whether that worker is about to receive more PUTs, so that it pays to wait for them."""
 
 
 _Verified = tuple[Put, SignedPacket]
@@ -128,7 +132,6 @@ class Intake:
         packets: LmdbPackets,
         policy: PublishPolicy,
         network: PacketNetwork | None,
-        verifier: Verifier,
         *,
         life: PacketRetention,
         clock: PacketClock,
@@ -153,7 +156,6 @@ class Intake:
         self._has_entry_in_flight = False
         """Whether a log entry with new packets has been proposed, but not applied yet."""
         self._timer: asyncio.TimerHandle | None = None
-        self._verifier = verifier
         self._tasks = Tasks()
         self.stages = {name: Histogram() for name in ("receive", "verify", "replicate")}
         """The latency of each stage of a PUT: reading the body, verifying it, and replicating the packet."""
@@ -161,7 +163,6 @@ class Intake:
         """Counts PUTs by outcome: `stored`, `known` (the packet was already stored), or an error code."""
 
     async def close(self) -> None:
-        await self._verifier.close()
         self._new_packets.clear()
         self._renewals.clear()
         await self._tasks.stop()
@@ -174,7 +175,8 @@ class Intake:
             self.outcomes[getattr(error, "code", "failed")] += 1
 
     def submit(self, put: Put) -> None:
-        put.trace.received_s = time.monotonic()
+        # A worker's PUT is traced from the moment at which the worker had received all of it.
+        put.trace.received_s = put.trace.began_s if put.is_verified else time.monotonic()
         if not self._unverified:
             asyncio.get_running_loop().call_soon(self._verify)
         self._unverified.append(put)
@@ -183,10 +185,10 @@ class Intake:
         puts = self._unverified
         self._unverified = []
         # Use small batches, so that the first can be replicated while the rest are still being verified.
-        for start in range(0, len(puts), limits.PKARR_VERIFY_BATCH):
-            batch = puts[start : start + limits.PKARR_VERIFY_BATCH]
-            payloads = [(put.public_key, put.payload_untrusted) for put in batch]
-            self._verifier.verify(payloads, partial(self._dispatch, batch))
+        size = len(puts) if all(put.is_verified for put in puts) else limits.PKARR_VERIFY_BATCH
+        for start in range(0, len(puts), size):
+            batch = puts[start : start + size]
+            self._dispatch(batch, [_packet_or_error(put) for put in batch])
 
     def _dispatch(self, puts: Sequence[Put], packets: Sequence[SignedPacket | Exception]) -> None:
         """Reject, acknowledge or queue each PUT, given its verified packet or verification error."""
@@ -224,14 +226,24 @@ class Intake:
                 self._tasks.start(self._publish_alone(put, packet, age))
         if self._renewals and not has_renewal_task:
             self._tasks.start(self._publish_renewals(delay_ms))
-        # While a log entry is in flight, new packets wait briefly for it, so that they form a larger batch.
+        self._publish_new_or_wait()
+
+    def _publish_new_or_wait(self) -> None:
+        """Propose the new packets, unless a short wait would make their batch larger.
+
+        That is the case while a log entry is in flight, and while a front-end worker expects more packets.
+        """
+        count = len(self._new_packets)
         # The batch counts as full if the next group of verified packets might not fit into it.
-        is_batch_full = len(self._new_packets) + limits.PKARR_VERIFY_BATCH > limits.PKARR_PUT_BATCH
-        if not self._has_entry_in_flight or is_batch_full:
+        is_full = count + limits.PKARR_VERIFY_BATCH > limits.PKARR_PUT_BATCH
+        is_filling = count < limits.PKARR_FILL_PACKETS and any(
+            put.expects_more for put, _ in self._new_packets
+        )
+        if is_full or not (is_filling or self._has_entry_in_flight):
             self._publish_new()
-        elif self._new_packets and self._timer is None:
-            wait_s = limits.PKARR_ENTRY_WAIT_MS / 1_000
-            self._timer = asyncio.get_running_loop().call_later(wait_s, self._publish_new)
+        elif count and self._timer is None:
+            wait_ms = limits.PKARR_FILL_WAIT_MS if is_filling else limits.PKARR_ENTRY_WAIT_MS
+            self._timer = asyncio.get_running_loop().call_later(wait_ms / 1_000, self._publish_new)
 
     async def _publish_renewals(self, delay_ms: int) -> None:
         """Propose all renewals that have arrived by the end of the delay, so that they share one write."""
@@ -261,8 +273,8 @@ class Intake:
         self._new_packets = []
         self._timer = None
         self._has_entry_in_flight = bool(group)
-        if group:
-            self._publish(group, PacketAge.NEWER)
+        for start in range(0, len(group), limits.PKARR_PUT_BATCH):
+            self._publish(group[start : start + limits.PKARR_PUT_BATCH], PacketAge.NEWER)
 
     def _admit(self, put: Put, packet: SignedPacket, now_us: int, has_lists: bool) -> PacketAge:
         """Apply the publishing policy and return the packet's age. Raises `AspenError` to reject the PUT."""
@@ -313,7 +325,8 @@ class Intake:
             put.trace.written = batch_trace.written
             self._finish(put, packet, age, failure)
         if age is PacketAge.NEWER:
-            self._publish_new()
+            self._has_entry_in_flight = False
+            self._publish_new_or_wait()
 
     async def _publish_alone(self, put: Put, packet: SignedPacket, age: PacketAge) -> None:
         CURRENT.set(put.trace)
@@ -459,6 +472,15 @@ class RenewalDelay:
         is_isolated = now_ms - self._last_ms >= limits.PKARR_RENEWAL_BATCH_MS
         self._last_ms = now_ms
         return 0 if is_isolated else -now_ms % limits.PKARR_RENEWAL_BATCH_MS
+
+
+def _packet_or_error(put: Put) -> SignedPacket | Exception:
+    if put.is_verified:
+        return SignedPacket.verified(put.public_key, put.payload_untrusted)
+    try:
+        return verify_packet(put.public_key, put.payload_untrusted)
+    except Exception as error:  # Even a bug should fail only this one request.
+        return error
 
 
 def _is_batchable(put: Put, packet: SignedPacket) -> bool:

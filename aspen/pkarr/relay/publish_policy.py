@@ -1,6 +1,6 @@
 """The pkarr relay's publishing policy: allow and deny lists, rate limits, and the capacity check.
 
-The per-address rate limit is checked before the request body is read, so that a flood is cheap to reject. All
+The per-address rate limit is checked first, so that a flood is cheap for the node process to reject. All
 other checks run after the signature has been verified. Otherwise, anyone could exhaust the rate limit of
 someone else's key, and invalid packets could exhaust the global rate limit.
 """

@@ -120,7 +120,19 @@ class Relay:
             self._intake.count_error(error)
             asyncio.get_running_loop().call_soon(respond, error)
         else:
-            self._intake.submit(Put(key, put.body_untrusted, address, client, NO_CONDITIONS, trace, respond))
+            self._intake.submit(
+                Put(
+                    key,
+                    put.body_untrusted,
+                    address,
+                    client,
+                    NO_CONDITIONS,
+                    trace,
+                    respond,
+                    put.is_verified,
+                    put.expects_more,
+                )
+            )
         return True
 
     async def put_and_report(self, call: Call, key_untrusted: str) -> web.StreamResponse:

@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from aspen.base.cgroups import cgroups, read_or_empty
+
 _CGROUP_LIMIT_FILES: Final = ("memory.max", "memory.high", "memory.limit_in_bytes")
 
 
@@ -32,39 +34,16 @@ def _machine_bytes(root: Path, locked_bytes: int) -> int:
 
 def _cgroup_bytes(root: Path) -> Iterator[int]:
     """Yield each cgroup memory limit, minus that cgroup's anonymous memory."""
-    for group in _cgroups(root):
+    for group in cgroups("memory", root):
         usage = _read_fields(group / "memory.stat")
         anonymous_bytes = usage.get("anon", usage.get("total_rss", 0))  # The names in cgroup v2 and v1.
         for name in _CGROUP_LIMIT_FILES:
-            limit = _read(group / name).strip()
+            limit = read_or_empty(group / name).strip()
             if limit.isdigit():  # "max" means no limit
                 yield max(0, int(limit) - anonymous_bytes)
 
 
-def _cgroups(root: Path) -> Iterator[Path]:
-    """Yield the directories of this process's memory cgroup and its ancestors, whose limits apply too."""
-    for line in _read(root / "proc/self/cgroup").splitlines():
-        _, controllers, path = line.split(":", 2)
-        if not controllers:  # The line for cgroup v2 lists no controllers.
-            mount = root / "sys/fs/cgroup"
-        elif "memory" in controllers.split(","):
-            mount = root / "sys/fs/cgroup/memory"
-        else:
-            continue
-        group = Path(path.lstrip("/"))
-        for ancestor in (group, *group.parents):
-            yield mount / ancestor
-
-
 def _read_fields(path: Path) -> dict[str, int]:
     """Parse a file whose lines begin with a name and a number."""
-    rows = (line.split() for line in _read(path).splitlines())
+    rows = (line.split() for line in read_or_empty(path).splitlines())
     return {row[0]: int(row[1]) for row in rows}
-
-
-def _read(path: Path) -> str:
-    """Return a file's text, or an empty string if the file is missing or inaccessible."""
-    try:
-        return path.read_text("utf-8", "surrogateescape")
-    except OSError:
-        return ""

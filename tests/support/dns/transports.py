@@ -61,5 +61,5 @@ class StreamListener:
 
     async def close(self):
         if self.context:
-            await self.listener.close()
+            self.listener.close()
         await self.server.close()

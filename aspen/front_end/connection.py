@@ -1,0 +1,246 @@
+"""A worker's HTTP/1.1 connections, which carry nothing but valid fast-path PUTs.
+
+A worker writes no response of its own. It relays the node's response to a PUT, and passes the connection on
+for anything else, including an invalid packet and a request that is slow to arrive. Errors therefore look the
+same with and without workers.
+
+This module is compiled with mypyc, so `PutConnection` implements `asyncio.Protocol` without inheriting it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Any
+
+from aspen import limits
+from aspen.errors import PacketError
+from aspen.front_end.channel import Channel
+from aspen.front_end.handover import hand_over
+from aspen.front_end.messages import ClientClosed, Put, Setup
+from aspen.front_end.splice import Splices
+from aspen.http.server.put_fast_path import FastPut, lacks_only_body, read_put
+from aspen.pkarr.core.packet import parse_key
+from aspen.pkarr.core.records import verify_packet
+from aspen.tcp.clients import Clients
+from aspen.tcp.pool import ConnectionPool
+from aspen.tcp.transport import TcpTransport
+from aspen.tls.transport import TlsTransport
+
+
+class PutService:
+    """The state that a worker's connections share. It sends their PUTs to the node in batches.
+
+    Waking the node costs more than a PUT does, so a busy worker holds the first PUT of a connection for up to
+    `FRONT_END_HOLD_MS`. A client that reuses its connection is never held, as it may have more to send.
+    """
+
+    def __init__(
+        self,
+        channel: Channel,
+        splices: Splices,
+        clients: Clients,
+        setup: Setup,
+        count_handshakes: Callable[[], int],
+    ) -> None:
+        self.channel = channel
+        self.splices = splices
+        self.clients = clients
+        self.setup = setup
+        self.pool: ConnectionPool[PutConnection] = ConnectionPool(0, setup.connections_per_client)
+        self.unanswered: dict[int, PutConnection] = {}
+        self._count_handshakes = count_handshakes
+        self._loop = asyncio.get_running_loop()
+        self._last_put_id = 0
+        self._held: list[Put] = []
+        self._timer: asyncio.TimerHandle | None = None
+
+    def submit(self, connection: PutConnection, request: bytes, received_s: float) -> int:
+        """Send a verified PUT to the node, and return its ID."""
+        self._last_put_id += 1
+        put_id = self._last_put_id
+        self.unanswered[put_id] = connection
+        handshakes = self._count_handshakes()
+        is_busy = len(self.unanswered) + handshakes >= limits.FRONT_END_BUSY_CLIENTS
+        is_held = is_busy and not connection.is_reused
+        expects_more = is_held and handshakes > 0
+        self._held.append(Put(put_id, connection.port, connection.host, request, received_s, expects_more))
+        if put_id % limits.PKARR_VERIFY_BATCH == 0:
+            self.send_held()
+            self.channel.flush()  # The node can replicate these while the next ones are verified.
+        elif not is_held:
+            self.send_held()
+        elif self._timer is None:
+            self._timer = self._loop.call_later(limits.FRONT_END_HOLD_MS / 1_000, self.send_held)
+        return put_id
+
+    def send_held(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        for put in self._held:
+            self.channel.send(put)
+        self._held.clear()
+
+    def answer(self, put_id: int, response: bytes | None) -> None:
+        self.unanswered.pop(put_id).answer(response)
+
+    def sweep(self) -> None:
+        """Enforce the connections' deadlines."""
+        now_s = time.monotonic()
+        for connection in self.pool.not_idle():
+            connection.sweep(now_s)
+        for connection in self.pool.idle_before(now_s - self.setup.keepalive_ms / 1_000):
+            connection.evict()
+
+
+class PutConnection:
+    _transport: TcpTransport | TlsTransport
+
+    def __init__(self, service: PutService, port: str) -> None:
+        self._service = service
+        self.port = port
+        self.host = ""
+        self.is_reused = False
+        self._received = b""
+        self._put_id = 0
+        """The ID of the PUT that the node is handling, or 0."""
+        self._request_bytes = 0
+        """The size of that PUT. It stays at the start of `_received`, in case the node declines it."""
+        self._since_s = time.monotonic()
+        """When the current wait for the client began."""
+        self._is_writing_paused = False
+        self._eof_received = False
+        self._is_stopping = False
+
+    def connection_made(self, transport: TcpTransport | TlsTransport) -> None:
+        self._transport = transport
+        self.host = transport.get_extra_info("peername")[0]
+        transport.set_write_buffer_limits(0)  # A connection can be passed on only while nothing is buffered.
+        if not self._service.pool.admit(self, self._service.clients.limit_key(self.host)):
+            self._pass_on()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._service.pool.release(self)
+        self._report_closed(may_be_reading=False)
+
+    def data_received(self, data: bytes) -> None:
+        is_busy = self._put_id != 0 or self._is_writing_paused
+        if not self._received and not is_busy:
+            self._service.pool.mark_active(self)
+            self._since_s = time.monotonic()
+        self._received += data
+        if not is_busy:
+            self._read_request()
+        elif len(self._received) > limits.HTTP_FAST_PUT_BYTES:
+            self._transport.pause_reading()
+
+    def eof_received(self) -> bool:
+        """Handle a half-close. Without TLS, the client may still be waiting for a response."""
+        if isinstance(self._transport, TlsTransport):
+            return False
+        self._eof_received = True
+        self._report_closed(may_be_reading=True)
+        self._continue()
+        return True
+
+    def _report_closed(self, *, may_be_reading: bool) -> None:
+        if self._put_id:
+            self._service.send_held()
+            self._service.channel.send(ClientClosed(self._put_id, may_be_reading))
+
+    def pause_writing(self) -> None:
+        self._is_writing_paused = True
+
+    def resume_writing(self) -> None:
+        self._is_writing_paused = False
+        self._continue()
+
+    def _read_request(self) -> None:
+        received_s = time.monotonic()
+        put = read_put(self._received)
+        if put is not None and _is_valid(put):
+            self._request_bytes = len(self._received)
+            self._put_id = self._service.submit(self, self._received, received_s)
+        elif self._eof_received or not lacks_only_body(self._received):
+            self._pass_on()
+
+    def answer(self, response: bytes | None) -> None:
+        self._put_id = 0
+        if response is None:
+            self._pass_on()
+            return
+        self._received = self._received[self._request_bytes :]
+        self.is_reused = True
+        self._since_s = time.monotonic()
+        self._transport.write(response)
+        self._continue()
+
+    def _continue(self) -> None:
+        """Go on to the next request, unless the previous one is still being answered."""
+        if self._put_id or self._is_writing_paused or self._transport.is_closing():
+            return
+        self._transport.resume_reading()
+        if self._received and not self._is_stopping:
+            self._read_request()
+        elif self._eof_received or self._is_stopping:
+            self._transport.close()
+        else:
+            self._service.pool.mark_idle(self)
+
+    def _pass_on(self) -> None:
+        transport = self._transport
+        if transport.is_closing():
+            return
+        self._service.pool.release(self)
+        if isinstance(transport, TcpTransport):
+            hand_over(self._service.channel, self.port, transport, self._received)
+            return
+        protocol: Any = self._service.splices.new_protocol(self.port)
+        transport.set_protocol(protocol)
+        transport.resume_reading()
+        protocol.connection_made(transport)
+        protocol.data_received(self._received)
+
+    def sweep(self, now_s: float) -> None:
+        if self._put_id:
+            return
+        waited_ms = (now_s - self._since_s) * 1_000
+        if self._is_writing_paused:
+            if waited_ms > self._service.setup.send_ms:
+                self._transport.abort()
+        elif self._received:
+            if waited_ms > limits.FRONT_END_BODY_MS:
+                self._pass_on()
+        elif waited_ms > self._service.setup.head_ms:
+            self._transport.close()
+
+    def stop(self) -> None:
+        """Close the connection, but let a request that has begun finish first."""
+        self._is_stopping = True
+        if self._put_id or self._is_writing_paused:
+            return
+        if self._received:
+            self._pass_on()
+        else:
+            self.evict()
+
+    def waits_for_client(self) -> bool:
+        return not self._put_id
+
+    def evict(self) -> None:
+        self._transport.close()  # With TLS, this sends close_notify.
+        self._transport.abort()
+
+
+def _is_valid(put: FastPut) -> bool:
+    """Return True if the body is a valid packet for the key at the end of the path."""
+    directory, _, key_untrusted = put.path.rpartition("/")
+    if directory not in ("/pkarr", ""):
+        return False
+    try:
+        verify_packet(parse_key(key_untrusted), put.body_untrusted)
+    except PacketError:
+        return False
+    return True

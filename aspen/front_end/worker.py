@@ -1,0 +1,182 @@
+"""A front-end worker process: its listeners, and its reactions to the node's messages.
+
+The worker exits as soon as its channel closes, so it never keeps the ports of a node that has died.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import os
+import socket
+import ssl
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import msgspec
+import uvloop
+
+from aspen import limits
+from aspen.base.networks import Networks
+from aspen.base.tasks import Tasks
+from aspen.front_end import messages
+from aspen.front_end.channel import Channel
+from aspen.front_end.connection import PutConnection, PutService
+from aspen.front_end.handover import hand_over
+from aspen.front_end.splice import Splices
+from aspen.front_end.tunnel import Tunnels
+from aspen.tcp.acceptor import Acceptor
+from aspen.tcp.clients import Clients
+from aspen.tcp.proxies import Proxies
+from aspen.telemetry.logs import configure
+from aspen.tls.contexts import create_context
+from aspen.tls.listener import TlsListener
+
+_CONGESTED: Final = "the node isn't keeping up"
+_STOP_CHECK_S: Final = 0.01
+
+
+class Worker:
+    _service: PutService
+    _certificate: messages.Certificate
+
+    def __init__(self, sock: socket.socket) -> None:
+        decoder = msgspec.msgpack.Decoder(list[messages.ToWorker])
+        self.channel = Channel(sock, decoder, self._on_message, self._on_congestion)
+        self._tunnels = Tunnels(self.channel)
+        self._splices = Splices(self._tunnels)
+        self._proxies: Proxies | None = None
+        self._contexts: dict[tuple[str, ...], ssl.SSLContext] = {}
+        self._acceptors: dict[str, Acceptor] = {}
+        self._tls_listeners: list[TlsListener] = []
+        self._https: TlsListener | None = None
+        self._tasks = Tasks()
+        self.channel.send(messages.Started())
+
+    def _on_message(self, message: messages.ToWorker, sock: socket.socket | None) -> None:
+        match message:
+            case messages.Answer():
+                self._service.answer(message.put_id, message.response)
+            case messages.TunnelMessage():
+                self._tunnels.receive(message)
+            case messages.Handover() if sock is not None:
+                self._acceptors[message.port].adopt(sock, message.peer, message.proxy, message.received)
+            case messages.Poll():
+                self._on_poll(message)
+            case messages.Setup():
+                self._set_up(message)
+            case messages.Certificate():
+                self._certificate = message
+                self._contexts.clear()
+            case messages.Listen():
+                assert sock is not None  # A new process has free file descriptors.
+                self._listen(message, sock)
+            case messages.Drain():
+                self._tasks.start(self._drain())
+            case messages.Exit():
+                self._tasks.start(self._exit())
+
+    def _on_congestion(self, is_congested: bool) -> None:
+        for acceptor in self._acceptors.values():
+            if is_congested:
+                acceptor.pause(_CONGESTED)
+            else:
+                acceptor.resume(_CONGESTED)
+
+    def _set_up(self, setup: messages.Setup) -> None:
+        configure(setup.log_format, setup.log_level)
+        self._proxies = Proxies(Networks(setup.proxy_from)) if setup.proxy_from else None
+        clients = Clients(Networks(setup.trusted_proxies))
+        self._service = PutService(self.channel, self._splices, clients, setup, self._count_handshakes)
+
+    def _listen(self, listen: messages.Listen, sock: socket.socket) -> None:
+        if not listen.alpn:
+            acceptor = Acceptor(partial(PutConnection, self._service, listen.port), self._proxies)
+            self._acceptors[listen.port] = acceptor
+            acceptor.start(sock)
+            return
+        self._context(listen.alpn)  # If this fails, the worker must not accept any connection.
+        listener = TlsListener(
+            partial(self._context, listen.alpn),
+            partial(self._create_protocol, listen),
+            clients=self._service.clients,
+            proxies=self._proxies,
+        )
+        if listen.has_acme_challenges:
+            listener.pass_on_challenge = partial(hand_over, self.channel, listen.port)
+        if listen.is_http:
+            self._https = listener
+        self._tls_listeners.append(listener)
+        self._acceptors[listen.port] = listener.acceptor
+        listener.start(sock)
+
+    def _context(self, alpn: tuple[str, ...]) -> ssl.SSLContext:
+        if alpn not in self._contexts:
+            current = self._certificate
+            self._contexts[alpn] = create_context(current.chain_pem, current.key_pem, alpn, current.library)
+        return self._contexts[alpn]
+
+    def _create_protocol(self, listen: messages.Listen, alpn: str | None) -> PutConnection | asyncio.Protocol:
+        if listen.is_http and alpn != "h2":
+            return PutConnection(self._service, listen.port)
+        return self._splices.new_protocol(listen.port)
+
+    def _count_handshakes(self) -> int:
+        return 0 if self._https is None else len(self._https.handshakes)
+
+    def _on_poll(self, poll: messages.Poll) -> None:
+        for host in poll.health_checkers:
+            self._service.clients.record_health_check(host)
+        self._service.pool.resize(poll.max_connections)
+        self._service.sweep()
+        self.channel.send(self._take_report())
+
+    def _take_report(self) -> messages.Report:
+        """Return a report, and reset the counts of events."""
+        pool = self._service.pool
+        report = messages.Report(len(pool), pool.idle_count, self._count_handshakes(), pool.evicted)
+        pool.evicted = 0
+        if self._https is not None:
+            report.dropped_handshakes = self._https.handshakes.refused
+            self._https.handshakes.refused = 0
+        if self._proxies is not None:
+            report.rejected_proxy_headers = self._proxies.rejected
+            self._proxies.rejected = 0
+        return report
+
+    async def _drain(self) -> None:
+        for listener in self._tls_listeners:
+            listener.close()
+        for acceptor in self._acceptors.values():
+            acceptor.close()
+        for connection in self._service.pool:
+            connection.stop()
+        await _wait_until(lambda: not self._service.unanswered, limits.SHUTDOWN_MS)
+        self.channel.send(messages.Drained())
+
+    async def _exit(self) -> None:
+        await _wait_until(lambda: not self._splices.has_unsent_data(), limits.TLS_CLOSE_MS)
+        self.channel.close()
+
+
+async def _wait_until(condition: Callable[[], bool], timeout_ms: int) -> None:
+    """Poll a condition during shutdown, which spares the paths of all requests from signalling it."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_ms / 1_000):
+            while not condition():  # noqa: ASYNC110
+                await asyncio.sleep(_STOP_CHECK_S)
+
+
+async def _run() -> None:
+    worker = Worker(socket.socket(fileno=os.dup(sys.stdin.fileno())))
+    await worker.channel.closed.wait()
+    os._exit(0)  # The kernel frees the ports and thousands of connections faster than Python would.
+
+
+def main() -> None:
+    gc.freeze()
+    gc.set_threshold(limits.GC_ALLOCATIONS)
+    uvloop.run(_run())
