@@ -201,6 +201,10 @@ def generate(rng: random.Random, paths: dict[str, Any]) -> Request:
         if name != "cookie" or name not in dict(request.headers):  # HTTP/1.1 allows only one Cookie header.
             request.headers.append((name, rng.choice(HEADER_VALUES[name])))
     if request.body is not None:
+        if len(request.body) >= 16_384:
+            # An unknown expectation is rejected only if the server has to wait for the body. For a body in
+            # several frames, that depends on flow control and on TCP's segments.
+            request.headers = [header for header in request.headers if header != ("expect", "something")]
         request.chunked = rng.random() < 0.3
         if request.chunked and rng.random() < 0.5:
             request.trailers = [("x-checksum", rng.choice(["1", "\x01", "y" * HTTP_HEADER_BYTES]))]
