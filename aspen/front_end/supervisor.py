@@ -149,9 +149,7 @@ class Supervisor:
         if link in self._ready:
             self._ready.remove(link)
         for port in self._ports.values():
-            if port.acceptor.listening_socket is not None:
-                # The worker may have ended while it had the gate shut.
-                open_gate(port.acceptor.listening_socket)
+            open_gate(port.acceptor)  # The worker may have ended while it had the gate shut.
             if not self._ready:
                 port.acceptor.resume(_WORKERS_ACCEPT)
 

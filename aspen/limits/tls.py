@@ -10,10 +10,11 @@ TCP_BACKLOG: Final = 4_096
 TCP_ACCEPT_BATCH: Final = 128
 # At most this many connections of one listener are served in one event loop iteration.
 TCP_POLL_BATCH: Final = 256
-# While an overloaded listener has this many connections in its backlog, only health checkers can connect. The
-# backlog is measured at this interval.
-TCP_GATE_BACKLOG: Final = 256
+# While this many handshakes wait to start in each process of a listener, only health checkers can connect.
+TCP_GATE_QUEUE: Final = 512
+# The queue is then checked at this interval, until it has been short for this long.
 TCP_GATE_CHECK_MS: Final = 20
+TCP_GATE_LINGER_MS: Final = 5_000
 # TCP keepalive: the idle time before the first probe, the interval between probes, and the number of
 # unanswered probes that close the connection. iroh closes its idle connections before the first probe is due.
 TCP_KEEPALIVE_IDLE_S: Final = 120
@@ -50,8 +51,6 @@ TLS_HANDSHAKES: int = 4_096
 TLS_HANDSHAKES_FILE_SHARE: Final = 1 / 8
 # One IPv4 address or IPv6 /64 may have this many handshakes at once. Loopback and proxies are exempt.
 TLS_HANDSHAKES_PER_CLIENT: int = 256
-# A listener stops accepting while this many handshakes wait to start, or half of its limit on handshakes.
-TLS_QUEUED_HANDSHAKES: Final = 512
 # One iteration of the event loop spends this long on a listener's handshakes, and starts at most this many.
 TLS_TURN_MS: Final = 5
 TLS_NEW_BATCH: int = 16

@@ -81,9 +81,7 @@ class Acceptor:
         if self._pause_reasons:
             self._poller.loop.remove_reader(self.listening_socket.fileno())
         else:
-            self._poller.loop.add_reader(
-                self.listening_socket.fileno(), self._accept, self.listening_socket, self._poller
-            )
+            self._poller.loop.add_reader(self.listening_socket.fileno(), self._accept_batch)
 
     def adopt(self, sock: socket.socket, peer: Any, proxy: Any, received: bytes) -> None:
         """Serve a connection that another process has accepted, and from which it has read `received`.
@@ -98,26 +96,33 @@ class Acceptor:
             transport.set_client(peer)
         transport.start(received)
 
-    def _accept(self, server_socket: socket.socket, poller: Poller) -> None:
+    def _accept_batch(self) -> None:
         for _ in range(limits.TCP_ACCEPT_BATCH):
-            if self._pause_reasons:
+            if self._pause_reasons or not self.accept_one():
                 return
-            try:
-                sock, peer = server_socket.accept()
-            except BlockingIOError:
-                return
-            except ConnectionError:
-                continue  # The client disconnected before it was accepted.
-            except OSError as error:
-                # The process is out of file descriptors or memory. The socket stays readable, so retrying
-                # right away would be a busy loop.
-                log.warning("accept_failed", reason=str(error))
-                self.pause(_NO_RESOURCES)
-                self._retry_timer = poller.loop.call_later(_RETRY_S, self.resume, _NO_RESOURCES)
-                return
-            readers = self._header_readers
-            protocol = self._make_protocol() if readers is None else readers.protocol_for(peer)
-            TcpTransport(poller, sock, peer, protocol).start()
+
+    def accept_one(self) -> bool:
+        """Accept a connection, even while paused. Return False if there is no point in trying again now."""
+        poller = self._poller
+        if self.listening_socket is None or poller is None or _NO_RESOURCES in self._pause_reasons:
+            return False
+        try:
+            sock, peer = self.listening_socket.accept()
+        except BlockingIOError:
+            return False
+        except ConnectionError:
+            return True  # The client disconnected before it was accepted.
+        except OSError as error:
+            # The process is out of file descriptors or memory. The socket stays readable, so retrying right
+            # away would be a busy loop.
+            log.warning("accept_failed", reason=str(error))
+            self.pause(_NO_RESOURCES)
+            self._retry_timer = poller.loop.call_later(_RETRY_S, self.resume, _NO_RESOURCES)
+            return False
+        readers = self._header_readers
+        protocol = self._make_protocol() if readers is None else readers.protocol_for(peer)
+        TcpTransport(poller, sock, peer, protocol).start()
+        return True
 
 
 def _set_inherited_options(server_socket: socket.socket) -> None:

@@ -1,12 +1,13 @@
-"""Keeps the backlog of an overloaded listener short, so that health checks still get through.
+"""Keeps new clients away from an overloaded listener, while health checks still get through.
 
-An overloaded listener stops accepting. Left alone, its backlog would fill up, and the kernel would then drop
-every SYN, including those of a load balancer's health checks. The balancer would shift the storm to the other
-nodes. The gate makes the kernel drop SYNs earlier, and exempts the health checkers. The other clients
-retransmit their SYN, which costs this process nothing.
+If a listener merely stopped accepting, a load balancer's health checks would wait behind a full backlog, and
+the balancer would shift the storm to the other nodes. Instead, the *gate* makes the kernel drop the SYNs of
+all clients but the health checkers. The others retransmit their SYN, which costs this process nothing.
 
-The gate is a classic BPF program on the listening socket (`SO_ATTACH_FILTER` in socket(7)). Processes that
-share the socket need no coordination, because each of them decides by the length of the same backlog.
+The gate is a classic BPF program on the listening socket (`SO_ATTACH_FILTER` in socket(7)), so all processes
+that share the socket share the gate. A process whose queue is full stops accepting. If connections then pile
+up in the backlog, the other processes are full too, so it shuts the gate and empties the backlog. Any process
+that has worked off half of its queue opens the gate again.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import asyncio
 import ctypes
 import socket
 import struct
+import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from ipaddress import ip_address
@@ -23,9 +25,11 @@ from typing import Final
 import structlog
 
 from aspen import limits
+from aspen.tcp.acceptor import Acceptor
 
 log = structlog.get_logger("aspen.tcp")
 
+_QUEUE_IS_FULL: Final = "the queue is full"
 _SO_ATTACH_FILTER: Final = 26
 _SO_DETACH_FILTER: Final = 27
 _BACKLOG_LENGTH: Final = struct.Struct("=24xI")
@@ -50,44 +54,77 @@ _IPV6_SOURCE_END: Final = _IP_HEADER + 20
 
 
 class Gate:
-    def __init__(self, listener: socket.socket, exempt_hosts: Callable[[], Iterable[str]]) -> None:
-        self._listener = listener
+    def __init__(
+        self,
+        acceptor: Acceptor,
+        queue_length: Callable[[], int],
+        max_length: int,
+        exempt_hosts: Callable[[], Iterable[str]],
+    ) -> None:
+        """`queue_length` counts the accepted connections that wait for this process.
+
+        The queue is full at `TCP_GATE_QUEUE`. Emptying the backlog may extend it to `max_length`.
+        """
+        self._acceptor = acceptor
+        self._queue_length = queue_length
+        self._max_length = max_length
+        self._full_length = min(limits.TCP_GATE_QUEUE, max_length)
         self._exempt_hosts = exempt_hosts
         self._timer: asyncio.TimerHandle | None = None
+        self._busy_at_s = 0.0
         self._is_supported = True
-        open_gate(listener)  # A socket from systemd may have outlived a node that was killed in a storm.
 
-    def regulate(self) -> None:
-        """Shut the gate if the backlog is long, and keep it shut until the backlog is short again."""
-        if self._timer is None and self._is_supported:
-            self._check_later()
+    def on_enqueued(self) -> None:
+        if self._queue_length() >= self._full_length:
+            self._acceptor.pause(_QUEUE_IS_FULL)
+            if self._timer is None:
+                self._check_later()
 
     def stop(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-            open_gate(self._listener)
+            open_gate(self._acceptor)
 
     def _check_later(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(limits.TCP_GATE_CHECK_MS / 1_000, self._check)
 
     def _check(self) -> None:
+        self._check_later()
+        length = self._queue_length()
+        if length >= self._full_length:
+            self._shut_and_empty_backlog(room=self._max_length - length)
+        else:
+            self._acceptor.resume(_QUEUE_IS_FULL)
+        if length > self._full_length // 2:
+            self._busy_at_s = time.monotonic()
+        elif time.monotonic() - self._busy_at_s < limits.TCP_GATE_LINGER_MS / 1_000:
+            open_gate(self._acceptor)  # Do so repeatedly, because a busier process may shut it again.
+        else:
+            self.stop()
+
+    def _shut_and_empty_backlog(self, room: int) -> None:
+        listener = self._acceptor.listening_socket
+        if listener is None or not self._is_supported:
+            return
         try:
-            info = self._listener.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BACKLOG_LENGTH.size)
-            if _BACKLOG_LENGTH.unpack(info)[0] < limits.TCP_GATE_BACKLOG:
-                self.stop()
-            else:
-                _attach(self._listener, _program(self._exempt_hosts()))
-                self._check_later()
+            info = listener.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BACKLOG_LENGTH.size)
+            (waiting,) = _BACKLOG_LENGTH.unpack(info)
+            if waiting:
+                _attach(listener, _program(self._exempt_hosts()))
         except OSError as error:
             log.warning("health_check_priority_unavailable", reason=str(error))
             self._is_supported = False
-            self.stop()
+            return
+        for _ in range(min(waiting, room)):
+            if not self._acceptor.accept_one():
+                break
 
 
-def open_gate(listener: socket.socket) -> None:
-    with suppress(OSError):  # The gate is open already.
-        listener.setsockopt(socket.SOL_SOCKET, _SO_DETACH_FILTER, 0)
+def open_gate(acceptor: Acceptor) -> None:
+    if acceptor.listening_socket is not None:
+        with suppress(OSError):  # The gate is open already.
+            acceptor.listening_socket.setsockopt(socket.SOL_SOCKET, _SO_DETACH_FILTER, 0)
 
 
 def _program(exempt_hosts: Iterable[str]) -> bytes:

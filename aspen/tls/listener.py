@@ -8,8 +8,8 @@ There are three queues, which are served in this order:
 2. New handshakes from priority clients, so that health checks pass during a reconnection storm.
 3. All other new handshakes.
 
-While too many new handshakes are queued, the listener stops accepting. Further clients then wait in the
-kernel, at no cost to this process (see `tcp/gate.py`).
+While too many new handshakes are queued, the listener stops accepting. Further clients then wait at no
+cost to this process (see `tcp/gate.py`).
 
 Handshakes are subject to a deadline, a total limit and a per-client limit. After the handshake, the
 connection is handed to the application protocol that was negotiated with ALPN (RFC 7301).
@@ -33,7 +33,7 @@ from aspen import limits
 from aspen.base.ratelimit import ConcurrencyLimiter
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.clients import Clients
-from aspen.tcp.gate import Gate
+from aspen.tcp.gate import Gate, open_gate
 from aspen.tcp.proxies import Proxies
 from aspen.tcp.transport import TcpTransport
 from aspen.telemetry.descriptors import file_limit
@@ -51,7 +51,6 @@ ChallengeContext = Callable[[], Coroutine[Any, Any, ssl.SSLContext]]
 _RECORD_HEADER_BYTES: Final = 5  # RFC 8446 §5.1
 _RECORD_LENGTH_OFFSET: Final = 3
 _HANDSHAKE_RECORD: Final = 22
-_QUEUE_IS_FULL: Final = "the handshake queue is full"
 
 
 class TlsListener:
@@ -73,7 +72,6 @@ class TlsListener:
         """If set, this takes over a CA's connection and its ClientHello, for another process to answer."""
         self.clients = clients or Clients()
         capacity = min(limits.TLS_HANDSHAKES, int(file_limit() * limits.TLS_HANDSHAKES_FILE_SHARE))
-        self._queue_capacity = min(limits.TLS_QUEUED_HANDSHAKES, capacity // 2)
         self.handshakes: ConcurrencyLimiter[_Handshake] = ConcurrencyLimiter(
             capacity, limits.TLS_HANDSHAKES_PER_CLIENT, on_evict=_Handshake.abort
         )
@@ -84,18 +82,18 @@ class TlsListener:
         self._normal_queue: OrderedDict[_Handshake, None] = OrderedDict()
         self._is_turn_scheduled = False
         self._sweep_timer: asyncio.TimerHandle | None = None
-        self._gate: Gate | None = None
         self.acceptor = Acceptor(lambda: _Handshake(self), proxies)
+        self._gate = Gate(self.acceptor, self._new_count, capacity // 2, self.clients.likely_health_checkers)
 
     def start(self, sock: socket.socket) -> tuple[str, int]:
         """Listen on a bound socket and return its address. `close` closes the socket."""
-        self._gate = Gate(sock, self.clients.likely_health_checkers)
-        return self.acceptor.start(sock)
+        address = self.acceptor.start(sock)
+        open_gate(self.acceptor)  # A socket from systemd may have outlived a node that was killed in a storm.
+        return address
 
     def close(self) -> None:
         """Stop accepting and abort all handshakes. Established connections stay open."""
-        if self._gate is not None:
-            self._gate.stop()
+        self._gate.stop()
         if self._sweep_timer is not None:
             self._sweep_timer.cancel()
         self.acceptor.close()
@@ -133,9 +131,7 @@ class TlsListener:
             queue = self._normal_queue
         queue[handshake] = None
         handshake.queue = queue
-        if self._new_count() >= self._queue_capacity and self._gate is not None:
-            self.acceptor.pause(_QUEUE_IS_FULL)
-            self._gate.regulate()
+        self._gate.on_enqueued()
         self._schedule_turn()
 
     def _new_count(self) -> int:
@@ -158,8 +154,6 @@ class TlsListener:
                 next(iter(queue)).step()
             if not queue or time.monotonic() >= end_s:
                 break
-        if self._new_count() < self._queue_capacity:
-            self.acceptor.resume(_QUEUE_IS_FULL)
         if self._started_queue or self._new_count():
             self._schedule_turn()
 

@@ -6,6 +6,7 @@ Starting a worker takes much longer than starting a node, so each test checks se
 import asyncio
 import os
 import signal
+import socket
 import ssl
 from contextlib import suppress
 from pathlib import Path
@@ -123,6 +124,7 @@ async def test_every_protocol_works_through_a_worker(nodes, library):
     # A client that doesn't read holds up its own responses in the node, and nobody else's.
     value = os.urandom(MIB // 2)
     slow = await connect_tls(node)
+    slow.writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 131_072)
     assert await status_of(slow, put(value, "/v1/kv/large", ADMIN)) == 200
     await slow.send(get("/v1/kv/large", ADMIN + "Accept: application/octet-stream\r\n") * 20)
     await eventually(lambda: any(getattr(each, "stalled_since", None) for each in node.node.http.pool))

@@ -267,6 +267,8 @@ async def test_stalled_tls_reader_is_disconnected_for_a_waiter(start_node, nodes
     node = await start_node(start=nodes.start_https, admin_token=TOKEN, RESPONSE_READ_CHECK_MS=20)
     authorization = f"Authorization: Bearer {TOKEN}\r\n"
     stalled = await connect_tls(node, get(SCAN, authorization))
+    # Left to itself, the kernel may enlarge the buffer until the whole response fits.
+    stalled.writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
     stalled.writer.transport.pause_reading()
     await eventually(lambda: budget_of(node).reserved_bytes)
     other = await connect_tls(node, get("/v1/zones", authorization))

@@ -47,7 +47,7 @@ async def test_health_checker_skips_the_handshake_queue(nodes):
 
 
 async def test_a_full_listener_makes_clients_wait_but_admits_health_checkers(nodes):
-    node = await nodes.start_https(TLS_HANDSHAKES=4, TLS_HANDSHAKE_MS=600_000, TCP_GATE_BACKLOG=0)
+    node = await nodes.start_https(TCP_GATE_QUEUE=2, TLS_HANDSHAKE_MS=600_000)
     options = {"ssl": trusting_context(node), "server_hostname": "localhost", "local_addr": ("127.2.0.1", 0)}
     check = await Connection.open(node.https_address, **options)
     await check.send(get("/healthz"))
@@ -60,13 +60,16 @@ async def test_a_full_listener_makes_clients_wait_but_admits_health_checkers(nod
 
     nodes.limit(TLS_NEW_BATCH=0)
     queued = [await first_flight(node, f"127.1.0.{number}") for number in (1, 2)]
+    await node.get("/")  # By now the node has read them both.
+    queued.append(await first_flight(node, "127.1.0.4"))
     await eventually(is_gate_shut)
     latecomer = asyncio.create_task(first_flight(node, "127.1.0.3"))
     queued.append(await first_flight(node, "127.2.0.1"))
     assert (await node.get("/healthz")).status == 200
-    assert (latecomer.done(), len(listener.handshakes)) == (False, 2)
+    await eventually(lambda: len(listener.handshakes) == len(queued))
+    assert not latecomer.done()
 
-    nodes.limit(TLS_NEW_BATCH=1, TCP_GATE_BACKLOG=1)
+    nodes.limit(TLS_NEW_BATCH=1)
     for conn in (*queued, await latecomer):
         assert await conn.reader.read(1)
     assert listener.handshakes.refused == 0
