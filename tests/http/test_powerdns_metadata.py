@@ -117,6 +117,7 @@ def test_metadata_without_effect_is_refused(api):
     for kind, value in (
         ("ALLOW-AXFR-FROM", "AUTO-NS"),
         ("ALLOW-AXFR-FROM", f"{HOST}#k"),
+        ("ALLOW-AXFR-FROM", "!10.0.0.5"),
         ("ALLOW-DNSUPDATE-FROM", "!10.0.0.5"),
         ("ALSO-NOTIFY", "ns.example.net"),
         ("AXFR-SOURCE", HOST),
