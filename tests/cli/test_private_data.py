@@ -328,3 +328,17 @@ def test_replace_address_tells_the_writer_of_a_variant_what_it_inherits():
     )
     assert not report["complete"]
     assert [(each["name"], each["inherited"]) for each in report["mentions"]] == [("mail.example.com.", True)]
+
+
+# --- together with other features ---------------------------------------------------------------
+
+
+def test_powerdns_api_does_not_move_a_network_to_a_view_that_negates_it(running):
+    sh("view set internal --network 10.0.0.0/8 --network '!10.9.0.0/16'")
+    sh("view set guest --network 10.9.0.0/16")
+    before = document("view list")
+    url = f"{url_of(running.node)}/api/v1/servers/localhost/networks/10.9.0.0/16"
+    response = requests.put(url, json={"view": "internal"}, timeout=60)
+    assert response.status_code == 422
+    assert "excludes 10.9.0.0/16" in response.text
+    assert document("view list") == before

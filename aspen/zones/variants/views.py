@@ -10,7 +10,7 @@ import structlog
 from msgspec.structs import replace
 
 from aspen import limits
-from aspen.base.networks import is_negated
+from aspen.base.networks import NEGATION, is_negated
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.variant_name import ZoneName, check_view_name
 from aspen.dns.zones.views import ViewDefinition, check_totals, normalize_view
@@ -101,6 +101,10 @@ class ViewAdmin:
             }
             if target is not None:
                 old = views.get(target, ViewDefinition())
+                if NEGATION + network in old.networks:  # The negation would win the tie.
+                    raise InputError(
+                        f"the view {target} excludes {network}: first remove that entry with `aspen view set`"
+                    )
                 edited[target] = replace(old, networks=(*old.networks, network))
             return edited
 
