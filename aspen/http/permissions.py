@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 
 from aspen.dns.wire.message import AAAA, ANY, A
-from aspen.dns.wire.name import name_to_text
+from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.record_input import read_type, zone_name_from_text
 from aspen.dns.zones.update_rules import normalize_rule, permits
 from aspen.dns.zones.variant_name import ZoneName, split_view
@@ -123,6 +123,19 @@ def may_know(caller: Caller, zones: LmdbZones, apex: bytes) -> bool:
         return True
     zone = zones.info(apex)
     return zone is None or Audiences(zones).with_settings(zone.settings).views is None
+
+
+def closest_known_zone(caller: Caller, zones: LmdbZones, name: bytes, view: str) -> bytes | None:
+    """Return the apex of the zone that a caller means by `NAME` or `NAME..VIEW`. It may be disabled."""
+    audiences = Audiences(zones)
+    for offset in label_offsets(name):
+        apex = name[offset:]
+        zone = zones.info(apex)
+        if zone is None or audiences.is_absent_from(zone.settings, view):
+            continue
+        if may_know(caller, zones, apex):
+            return apex
+    return None
 
 
 def may_read_some_variant(caller: Caller) -> bool:

@@ -342,3 +342,23 @@ def test_powerdns_api_does_not_move_a_network_to_a_view_that_negates_it(running)
     assert response.status_code == 422
     assert "excludes 10.9.0.0/16" in response.text
     assert document("view list") == before
+
+
+@pytest.mark.parametrize(
+    ("network", "zone"), [("10.5.0.0/16", "mail.example.com"), ("192.168.0.0/16", "example.com")]
+)
+def test_name_in_a_view_belongs_to_the_zone_that_the_view_sees(running, network, zone):
+    sh(f"zone create mail.example.com {NS} --view internal")
+    sh(f"view set other --network {network}")
+    url = url_of(running.node)
+
+    sh("record set mail.example.com..other TXT typed")
+    token = document(f"token create {zone.replace('.', '-')} --write 'zone:*'")["token"]
+    update = {"hostname": "mail.example.com..other", "myip": "192.0.2.77"}
+    requests.get(f"{url}/nic/update", params=update, auth=("router", token), timeout=60).raise_for_status()
+    exported = sh(f"zone export {zone}..other")
+    assert "typed" in exported
+    assert "192.0.2.77" in exported
+
+    listed = requests.get(f"{url}/api/v1/servers/localhost..other/zones", timeout=60).json()
+    assert {each["name"] for each in listed} == {"example.com.", f"{zone}."}

@@ -32,6 +32,10 @@ class Audience(NamedTuple):
     def is_public(self) -> bool:
         return self.views is None and self.acl.admits_everybody
 
+    @property
+    def is_empty(self) -> bool:
+        return not self.addresses and not self.views
+
     def includes(self, other: Audience) -> bool:
         """Return True if every client in `other` is also in this audience."""
         if self.is_public:

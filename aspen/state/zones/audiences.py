@@ -34,3 +34,11 @@ class Audiences:
         if key not in self._cache:
             self._cache[key] = audience(self.views if settings.views or view else {}, settings, view)
         return self._cache[key]
+
+    def is_absent_from(self, settings: ZoneSettings, view: str) -> bool:
+        """Return True if a view has clients, and a zone with these settings exists for none of them."""
+        if not view or not settings.views:
+            return False
+        clients = self.with_settings(ZoneSettings(), view)
+        served = self.with_settings(ZoneSettings(views=settings.views), view)
+        return served.is_empty and not clients.is_empty

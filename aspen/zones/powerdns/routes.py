@@ -28,6 +28,7 @@ from aspen.http.server.routing import Call, Handler, Router
 from aspen.operations import JSON, Operation
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.available_memory import available_bytes
+from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
 from aspen.state.zones.tsig_keys import TsigKeys
 from aspen.state.zones.variant_reader import in_view
@@ -201,8 +202,11 @@ class PowerDnsRoutes:
         if view:
             self._require_view(call, view)
         catalog = self._zones.catalog()
+        audiences = Audiences(self._zones)
 
         def entries(zone: LmdbZone | ZoneSummary, only: ZoneName | None = None) -> list[dict[str, object]]:
+            if audiences.is_absent_from(zone.settings, view):
+                return []
             names = readable_names(zone, call.caller, [view] if view else None)
             return [self._zone_fields(call, zone, name, catalog) for name in names if only in (None, name)]
 

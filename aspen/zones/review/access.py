@@ -125,10 +125,10 @@ def check_secondaries_can_query(subject: Subject) -> Iterator[ZoneFinding]:
 
 def check_variant_is_seen(subject: Subject) -> Iterator[ZoneFinding]:
     view = subject.zone.view
-    if not view or subject.audience.addresses or subject.audience.views:
+    if not view or not subject.audience.is_empty:
         return
     clients = subject.audiences.with_settings(ZoneSettings(), view)
-    if clients.addresses or clients.views:  # A view without any clients is still being set up.
+    if not clients.is_empty:  # A view without any clients is still being set up.
         summary = f"no client of the view {view} may see the zone, so the variant is never served"
         yield subject.warning("unseen-variant", summary, ": change the zone's --view or --query-acl")
 

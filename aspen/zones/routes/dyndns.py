@@ -24,13 +24,13 @@ from aspen import limits
 from aspen.base.ratelimit import Rate, RateLimiter, rate_limit_key, retry_after
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.message import AAAA, CNAME, MX, A
-from aspen.dns.wire.name import label_offsets, name_to_text
+from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.variant_name import ZoneName, split_view
 from aspen.dns.zones.zone import WILDCARD, Node
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.ignored import IgnoredInputLog
-from aspen.http.permissions import ALL_ZONES, granted_variants, may_know
+from aspen.http.permissions import ALL_ZONES, closest_known_zone, granted_variants
 from aspen.http.server.errors import DYNDNS_PATH, REASON_HEADER
 from aspen.http.server.forwarded import ClientAddressResolver
 from aspen.http.server.request import split_request_target
@@ -197,8 +197,7 @@ class DynDns:
 
         Many routers reject `NAME..VIEW`, so a token that may change just one variant needn't name it.
         """
-        apexes = filter(self._zones.has, (owner[offset:] for offset in label_offsets(owner)))
-        apex = next((apex for apex in apexes if may_know(caller, self._zones, apex)), None)
+        apex = closest_known_zone(caller, self._zones, owner, view)
         if apex is None:  # Keep the name out of the log: it may be a token entered in the wrong field.
             raise ZoneError.NotFound("no zone contains the name")
         if view or _may_change(caller, ZoneName(apex)):

@@ -21,14 +21,14 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.zone_check import Level, ZoneFinding, check_signatures, check_zone
 from aspen.dns.dnssec.keys import Role, StoredKey
-from aspen.dns.wire.name import label_offsets, name_to_text
+from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.acl import AclWarning, acl_warnings
 from aspen.dns.zones.record_input import NewZone, apex_from_text, owner_from_text, zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import HttpError, InputError, ZoneError
 from aspen.http.audit_notes import record_note
-from aspen.http.permissions import ALL_ZONES, may_know, zone_resource
+from aspen.http.permissions import ALL_ZONES, closest_known_zone, zone_resource
 from aspen.http.server.connection import get_exchange
 from aspen.http.server.request import bad_query, freshness_headers, iter_body
 from aspen.http.server.routing import Call, Caller, Handler, Router
@@ -175,13 +175,13 @@ class ZoneRoutes:
         if "for" in query:  # Return only the closest zone that encloses this name.
             name, view_name = zone_name_from_text(query["for"])
             zones = zones_in_view(self._zones, view_name)
-            for offset in label_offsets(name):
-                with zones.reading(name[offset:]) as zone:  # This includes disabled zones.
-                    if zone is not None and may_know(call.caller, zones, zone.apex):
-                        call.caller.require_access(zone_resource(zone.apex, view_name), write=False)
-                        require_view(zones, zone.apex, view_name)
-                        return ZoneList((self._zone_details(zone, call.caller),), more=False)
-            return ZoneList((), more=False)
+            apex = closest_known_zone(call.caller, self._zones, name, view_name)
+            if apex is None:
+                return ZoneList((), more=False)
+            call.caller.require_access(zone_resource(apex, view_name), write=False)
+            require_view(zones, apex, view_name)
+            with zones.existing(apex) as zone:
+                return ZoneList((self._zone_details(zone, call.caller),), more=False)
         presigned = self._zones.presigned()
         catalog = self._zones.catalog()
         signed = {*self._zones.signed(), *presigned}

@@ -62,7 +62,7 @@ LEAKS = {
         {http_probes.token_reads: "secret-lease"},
     ),
     "errors name private zones": Leak(
-        {"zones.routes.routes.may_know": _always(True)},
+        {"http.permissions.may_know": _always(True)},
         {http_probes.token_reads: "may not read zone:secret.lan"},
     ),
 }
