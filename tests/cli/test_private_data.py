@@ -362,3 +362,13 @@ def test_name_in_a_view_belongs_to_the_zone_that_the_view_sees(running, network,
 
     listed = requests.get(f"{url}/api/v1/servers/localhost..other/zones", timeout=60).json()
     assert {each["name"] for each in listed} == {"example.com.", f"{zone}."}
+
+
+def test_search_for_reverse_zones_does_not_reveal_a_private_one(running):
+    sh(f"zone create 10.in-addr.arpa {NS}")
+    sh(f"zone create 1.10.in-addr.arpa {NS} --view internal")
+    token = document("token create public-reverse --read zone-only:10.in-addr.arpa")["token"]
+    url = f"{url_of(running.node)}/v1/reverse-zones?network=10.1.2.0/24"
+    found = requests.get(url, headers={"Authorization": f"Bearer {token}"}, timeout=60).json()
+    assert [zone["name"] for zone in found["zones"]] == ["10.in-addr.arpa."]
+    assert not found["missing"]

@@ -61,13 +61,19 @@ class ReverseZonesCreated(msgspec.Struct, frozen=True):
 
 
 async def find_reverse_zones(
-    zones: LmdbZones, network_untrusted: str, may_read: Callable[[bytes], bool] = lambda _: True
+    zones: LmdbZones,
+    network_untrusted: str,
+    may_read: Callable[[bytes], bool] = lambda _: True,
+    may_know: Callable[[bytes], bool] = lambda _: True,
 ) -> ReverseZones:
-    """Return the zones for a network or an address. Zones that the caller may not read count as missing."""
+    """Return the zones for a network or an address. Zones that the caller may not read count as missing.
+
+    A zone that the caller may not even know of doesn't hide the zone that encloses it.
+    """
     network = _read_network(network_untrusted)
     root = name_from_text(enclosing_name(_whole_zone(network)))
     ancestors = (root[offset:] for offset in label_offsets(root))
-    enclosing = next((apex for apex in ancestors if zones.has(apex)), None)
+    enclosing = next((apex for apex in ancestors if zones.has(apex) and may_know(apex)), None)
     candidates = [*filter(None, [enclosing]), *zones.below(root)]
     found: dict[bytes, Network] = {}
     async for batch in Pace().batches(filter(may_read, candidates), limits.ZONE_SLICE):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from aspen.errors import HttpError
-from aspen.http.permissions import zone_resource
+from aspen.http.permissions import may_know, zone_resource
 from aspen.http.server.request import bad_query
 from aspen.http.server.routing import Call, Caller, Router
 from aspen.operations import reverse as operations
@@ -43,7 +43,12 @@ class ReverseRoutes:
         if "network" not in call.query:
             raise bad_query("the parameter network is required")
         await call.wait_for_consistency(self._proposer)
-        return await find_reverse_zones(self._zones, call.query["network"], partial(_may_read, call.caller))
+        return await find_reverse_zones(
+            self._zones,
+            call.query["network"],
+            partial(_may_read, call.caller),
+            partial(may_know, call.caller, self._zones),
+        )
 
     async def create(self, call: Call, new: NewReverseZones) -> ReverseZonesCreated:
         editor = self._editor.on_behalf_of(Author(call.caller.author_name, ChangeChannel.HTTP))
