@@ -372,3 +372,12 @@ def test_search_for_reverse_zones_does_not_reveal_a_private_one(running):
     found = requests.get(url, headers={"Authorization": f"Bearer {token}"}, timeout=60).json()
     assert [zone["name"] for zone in found["zones"]] == ["10.in-addr.arpa."]
     assert not found["missing"]
+
+
+def test_restoring_a_zone_warns_if_its_view_is_gone():
+    sh("view set lab --network 192.168.7.0/24")
+    sh(f"zone create lab.test {NS} --view lab")
+    sh("zone delete lab.test")
+    sh("view delete lab")
+    assert "view lab no longer exists" in warnings("zone undo lab.test --yes")
+    assert "missing-view" in sh("zone check lab.test")

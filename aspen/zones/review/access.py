@@ -78,6 +78,17 @@ def _selects_zone(subject: Subject, peer: Peer) -> bool:
     return subject.zone.settings.exists_in(tuple(peer.selected_views(subject.audiences.views)))
 
 
+def check_views_exist(subject: Subject) -> Iterator[ZoneFinding]:
+    """Report the views that were deleted before the zone was restored."""
+    if subject.zone.view:
+        return
+    for name in subject.zone.settings.views:
+        if name not in subject.audiences.views:
+            summary = f"the zone's view {name} no longer exists, so it gives the zone no clients"
+            advice = f": create it with `aspen view set {name}`, or change the zone's --view"
+            yield subject.warning("missing-view", summary, advice)
+
+
 def check_rules_select_view(subject: Subject) -> Iterator[ZoneFinding | None]:
     settings = subject.zone.settings
     if subject.zone.view or not settings.views:

@@ -11,6 +11,7 @@ from aspen.zones.review.subject import Check, Subject
 
 SETTINGS_CHECKS: Final[tuple[Check, ...]] = (
     access.check_updaters,
+    access.check_views_exist,
     access.check_rules_select_view,
     access.check_notify_targets,
     access.check_secondaries_can_query,
