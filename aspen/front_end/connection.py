@@ -113,20 +113,27 @@ class PutConnection:
         self._is_writing_paused = False
         self._eof_received = False
         self._is_stopping = False
+        self._is_admitted = False
 
     def connection_made(self, transport: TcpTransport | TlsTransport) -> None:
         self._transport = transport
         self.host = transport.get_extra_info("peername")[0]
         transport.set_write_buffer_limits(0)  # A connection can be passed on only while nothing is buffered.
-        if not self._service.pool.admit(self, self._service.clients.limit_key(self.host)):
-            self._pass_on()
+        self._is_admitted = self._service.pool.admit(self, self._service.clients.limit_key(self.host))
+        if not self._is_admitted:
+            # The caller may be about to deliver a request that came with a PROXY header or from the node.
+            asyncio.get_running_loop().call_soon(self._pass_on)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._service.pool.release(self)
         self._report_closed(may_be_reading=False)
 
+    def _is_busy(self) -> bool:
+        """Return True if the next request has to wait."""
+        return self._put_id != 0 or self._is_writing_paused or not self._is_admitted
+
     def data_received(self, data: bytes) -> None:
-        is_busy = self._put_id != 0 or self._is_writing_paused
+        is_busy = self._is_busy()
         if not self._received and not is_busy:
             self._service.pool.mark_active(self)
             self._since_s = time.monotonic()
@@ -179,7 +186,7 @@ class PutConnection:
 
     def _continue(self) -> None:
         """Go on to the next request, unless the previous one is still being answered."""
-        if self._put_id or self._is_writing_paused or self._transport.is_closing():
+        if self._is_busy() or self._transport.is_closing():
             return
         self._transport.resume_reading()
         if self._received and not self._is_stopping:

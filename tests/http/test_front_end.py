@@ -186,6 +186,20 @@ async def test_limits_apply_to_the_real_client(nodes):
     assert await metric_value(node, "http_connections") >= node.connections + 2
 
 
+async def test_full_worker_passes_a_connection_on_with_its_request(nodes):
+    node = await start_with_workers(nodes, proxy_from=["127.0.0.9"], HTTP_CONNECTIONS_PER_CLIENT=1)
+    node.held = asyncio.Event()
+    connections = []
+    for number in 1, 2:
+        conn = await Connection.open(node.address, local_addr=("127.0.0.9", 0))
+        connections.append(conn)
+        await conn.send(proxy_header("192.0.2.1") + new_key(number))
+        await eventually(lambda: len(node.commands) == len(connections))
+    node.held.set()
+    assert [(await conn.response()).status for conn in connections] == [204, 204]
+    assert [is_in_node(conn) for conn in connections] == [False, True]
+
+
 async def test_dead_or_hung_worker_is_replaced_and_reported(nodes):
     node = await start_with_workers(nodes)
     workers = workers_of(node)
