@@ -31,6 +31,7 @@ from aspen.front_end.tunnel import Tunnels
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.clients import Clients
 from aspen.tcp.proxies import Proxies
+from aspen.telemetry.descriptors import close_inherited
 from aspen.telemetry.logs import configure
 from aspen.tls.contexts import create_context
 from aspen.tls.listener import TlsListener
@@ -177,6 +178,7 @@ async def _run() -> None:
 
 
 def main() -> None:
+    close_inherited()
     gc.freeze()
     gc.set_threshold(limits.GC_ALLOCATIONS)
     uvloop.run(_run())

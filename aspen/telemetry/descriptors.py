@@ -1,4 +1,4 @@
-"""Counts this process's open file descriptors and raises their limit.
+"""Counts this process's open file descriptors, raises their limit, and closes inherited ones.
 
 Counting them means listing a directory, which itself needs a descriptor. A *reserve* descriptor is therefore
 kept open, and is closed just before counting. Counting then works even if the process has reached its limit.
@@ -9,11 +9,12 @@ from __future__ import annotations
 import errno
 import os
 import resource
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
 _FD_DIRECTORIES: Final = ("/proc/self/fd", "/dev/fd")  # Linux; macOS
+_STDERR: Final = 2
 _HIGHEST_LIMIT: Final = 1_048_576  # Linux's default for `fs.nr_open`
 
 
@@ -33,6 +34,18 @@ def raise_file_limit() -> None:
     if target > file_limit():
         with suppress(OSError, ValueError):  # If the system's maximum is lower, keep the current limit.
             resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
+
+
+def close_inherited(keep: Container[int] = ()) -> None:
+    """Close the descriptors that a worker has inherited, except for `keep` and the standard streams.
+
+    LMDB leaves its data file inheritable, and uvloop ignores `close_fds`. A worker would thus keep the disk
+    space of a store that a snapshot has replaced. Descriptors that Python has opened aren't inheritable.
+    """
+    for descriptor in map(int, os.listdir("/proc/self/fd")):
+        with suppress(OSError):  # The listing's own descriptor is closed by now.
+            if descriptor > _STDERR and descriptor not in keep and os.get_inheritable(descriptor):
+                os.close(descriptor)
 
 
 class Descriptors:

@@ -13,6 +13,7 @@ import struct
 import subprocess
 import sys
 import time
+from pathlib import Path
 from socket import SOCK_DGRAM, SOCK_STREAM
 
 import dns.message
@@ -186,6 +187,8 @@ def test_front_end_workers_share_an_activated_socket_and_end_with_the_node(servi
     wait_until(lambda: http_request(port, "PUT", packet.path, packet.payload).status == 204)
     workers = children(node.pid)
     assert len(workers) == 2
+    descriptors = [path for pid in workers for path in Path(f"/proc/{pid}/fd").iterdir()]
+    assert "data.mdb" not in {path.resolve().name for path in descriptors if path.is_file()}
     node.kill()
     wait_until(lambda: not any(map(command_line, workers)), "the workers have ended")
 

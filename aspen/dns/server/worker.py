@@ -61,6 +61,7 @@ from aspen.state.store.environment import Store
 from aspen.state.store.status_page import CHANGES, EPOCH, HEARTBEAT_COUNTER, StatusPage
 from aspen.state.zones.reader import SharedSnapshotZones
 from aspen.state.zones.view_reader import ViewReader
+from aspen.telemetry.descriptors import close_inherited
 from aspen.telemetry.logs import configure
 
 log = structlog.get_logger("aspen.dns.worker")
@@ -285,6 +286,7 @@ def _stop(_signal: int, _frame: object) -> NoReturn:
 
 def main() -> None:
     options = msgspec.json.decode(sys.argv[1], type=WorkerOptions)
+    close_inherited(keep=(options.descriptor, options.forward_descriptor, options.samples_descriptor))
     signal.signal(signal.SIGTERM, _stop)
     # Ctrl-C goes to the whole process group. Leave it to the parent to stop the workers.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
