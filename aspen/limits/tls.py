@@ -15,6 +15,10 @@ TCP_GATE_QUEUE: Final = 512
 # The queue is then checked at this interval, until it has been short for this long.
 TCP_GATE_CHECK_MS: Final = 20
 TCP_GATE_LINGER_MS: Final = 5_000
+# Without a socket filter, each check takes at most this many connections from the backlog, and this share of
+# the queue is reserved for health checkers.
+TCP_GATE_SHED_BATCH: Final = 512
+TCP_GATE_RESERVED_SHARE: Final = 1 / 8
 # TCP keepalive: the idle time before the first probe, the interval between probes, and the number of
 # unanswered probes that close the connection. iroh closes its idle connections before the first probe is due.
 TCP_KEEPALIVE_IDLE_S: Final = 120

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, Final
 
 import structlog
@@ -101,8 +101,11 @@ class Acceptor:
             if self._pause_reasons or not self.accept_one():
                 return
 
-    def accept_one(self) -> bool:
-        """Accept a connection, even while paused. Return False if there is no point in trying again now."""
+    def accept_one(self, only_from: Container[str] | None = None) -> bool:
+        """Accept a connection, even while paused. Return False if there is no point in trying again now.
+
+        With `only_from`, a connection from any other host is closed unread.
+        """
         poller = self._poller
         if self.listening_socket is None or poller is None or _NO_RESOURCES in self._pause_reasons:
             return False
@@ -119,6 +122,9 @@ class Acceptor:
             self.pause(_NO_RESOURCES)
             self._retry_timer = poller.loop.call_later(_RETRY_S, self.resume, _NO_RESOURCES)
             return False
+        if only_from is not None and peer[0] not in only_from:
+            sock.close()
+            return True
         readers = self._header_readers
         protocol = self._make_protocol() if readers is None else readers.protocol_for(peer)
         TcpTransport(poller, sock, peer, protocol).start()

@@ -44,7 +44,7 @@ class Clients:
         return list(self._health_checkers)
 
     def likely_health_checkers(self) -> list[str]:
-        return [*_LOCALHOST, *self._health_checkers]
+        return [*_LOCALHOST, f"{_IPV4_MAPPED_PREFIX}127.0.0.1", *self._health_checkers]
 
     def has_priority(self, host: str) -> bool:
         """Return True if a new connection should be served first, because it may be a health check.

@@ -8,6 +8,10 @@ The gate is a classic BPF program on the listening socket (`SO_ATTACH_FILTER` in
 that share the socket share the gate. A process whose queue is full stops accepting. If connections then pile
 up in the backlog, the other processes are full too, so it shuts the gate and empties the backlog. Any process
 that has worked off half of its queue opens the gate again.
+
+Some kernels allow a filter on a TCP socket only with `CAP_NET_ADMIN`, which a node normally lacks. Clients
+then wait in the backlog. If the listener has health checkers, though, the backlog must keep moving, so the
+connections that don't fit into the queue are closed unread.
 """
 
 from __future__ import annotations
@@ -26,6 +30,7 @@ import structlog
 
 from aspen import limits
 from aspen.tcp.acceptor import Acceptor
+from aspen.tcp.clients import Clients
 
 log = structlog.get_logger("aspen.tcp")
 
@@ -59,7 +64,7 @@ class Gate:
         acceptor: Acceptor,
         queue_length: Callable[[], int],
         max_length: int,
-        exempt_hosts: Callable[[], Iterable[str]],
+        clients: Clients,
     ) -> None:
         """`queue_length` counts the accepted connections that wait for this process.
 
@@ -69,10 +74,10 @@ class Gate:
         self._queue_length = queue_length
         self._max_length = max_length
         self._full_length = min(limits.TCP_GATE_QUEUE, max_length)
-        self._exempt_hosts = exempt_hosts
+        self._clients = clients
         self._timer: asyncio.TimerHandle | None = None
         self._busy_at_s = 0.0
-        self._is_supported = True
+        self._has_filter = True
 
     def on_enqueued(self) -> None:
         if self._queue_length() >= self._full_length:
@@ -93,7 +98,7 @@ class Gate:
         self._check_later()
         length = self._queue_length()
         if length >= self._full_length:
-            self._shut_and_empty_backlog(room=self._max_length - length)
+            self._shut_and_empty_backlog()
         else:
             self._acceptor.resume(_QUEUE_IS_FULL)
         if length > self._full_length // 2:
@@ -103,22 +108,41 @@ class Gate:
         else:
             self.stop()
 
-    def _shut_and_empty_backlog(self, room: int) -> None:
+    def _shut_and_empty_backlog(self) -> None:
         listener = self._acceptor.listening_socket
-        if listener is None or not self._is_supported:
+        if listener is None:
             return
+        if self._has_filter:
+            self._shut_with_filter(listener)
+        elif self._clients.health_checkers:
+            self._shed_backlog()
+
+    def _shut_with_filter(self, listener: socket.socket) -> None:
         try:
             info = listener.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BACKLOG_LENGTH.size)
             (waiting,) = _BACKLOG_LENGTH.unpack(info)
             if waiting:
-                _attach(listener, _program(self._exempt_hosts()))
+                _attach(listener, _program(self._clients.likely_health_checkers()))
         except OSError as error:
-            log.warning("health_check_priority_unavailable", reason=str(error))
-            self._is_supported = False
+            log.warning("socket_filter_unavailable", reason=str(error))
+            self._has_filter = False
             return
-        for _ in range(min(waiting, room)):
+        for _ in range(min(waiting, self._room())):
             if not self._acceptor.accept_one():
                 break
+
+    def _shed_backlog(self) -> None:
+        """Queue as many connections as fit, but keep the last places for health checkers."""
+        health_checkers = set(self._clients.likely_health_checkers())
+        reserved = self._max_length * limits.TCP_GATE_RESERVED_SHARE
+        for _ in range(limits.TCP_GATE_SHED_BATCH):
+            room = self._room()
+            only_from = health_checkers if room <= reserved else None
+            if room <= 0 or not self._acceptor.accept_one(only_from):
+                break
+
+    def _room(self) -> int:
+        return self._max_length - self._queue_length()
 
 
 def open_gate(acceptor: Acceptor) -> None:

@@ -83,7 +83,7 @@ class TlsListener:
         self._is_turn_scheduled = False
         self._sweep_timer: asyncio.TimerHandle | None = None
         self.acceptor = Acceptor(lambda: _Handshake(self), proxies)
-        self._gate = Gate(self.acceptor, self._new_count, capacity // 2, self.clients.likely_health_checkers)
+        self._gate = Gate(self.acceptor, self._new_count, capacity // 2, self.clients)
 
     def start(self, sock: socket.socket) -> tuple[str, int]:
         """Listen on a bound socket and return its address. `close` closes the socket."""

@@ -75,6 +75,35 @@ async def test_a_full_listener_makes_clients_wait_but_admits_health_checkers(nod
     assert listener.handshakes.refused == 0
 
 
+async def test_health_checker_gets_through_if_socket_filters_are_forbidden(nodes, monkeypatch):
+    def forbid(*_: object) -> None:
+        raise PermissionError("Operation not permitted")
+
+    monkeypatch.setattr("aspen.tcp.gate._attach", forbid)
+    # The queue has eight places, one of which is reserved.
+    node = await nodes.start_https(TCP_GATE_QUEUE=2, TLS_HANDSHAKES=16, TLS_HANDSHAKE_MS=600_000)
+    options = {"ssl": trusting_context(node), "server_hostname": "localhost", "local_addr": ("127.2.0.1", 0)}
+    check = await Connection.open(node.https_address, **options)
+    await check.send(get("/healthz"))
+    assert (await check.response()).status == 200
+    handshakes = node.node.http.tls.handshakes
+
+    def count_queued() -> int:
+        return sum(handshake.queue is not None for handshake in handshakes)
+
+    nodes.limit(TLS_NEW_BATCH=0)
+    queued = [await first_flight(node, f"127.1.0.{number}") for number in range(1, 8)]
+    await eventually(lambda: count_queued() == 7)
+    latecomer = await Connection.open(node.https_address, local_addr=("127.1.0.8", 0))
+    assert await latecomer.wait_closed()
+    queued.append(await first_flight(node, "127.2.0.1"))
+    await eventually(lambda: count_queued() == 8)
+
+    nodes.limit(TLS_NEW_BATCH=1)
+    for conn in queued:
+        assert await conn.reader.read(1)
+
+
 async def test_a_client_resumes_its_session(nodes):
     node = await nodes.start_https()
     context = trusting_context(node)
