@@ -26,12 +26,11 @@ from aspen.dns.text.lint_mail import forbids_all_senders, lint_policy_at_apex
 from aspen.dns.text.lint_types import NULL_MX
 from aspen.dns.text.presentation import FULLY_PARSED_TYPES, RDATA, format_rdata, type_name
 from aspen.dns.text.reverse import parse_address
-from aspen.dns.wire.message import AAAA, ANY, CNAME, DNAME, DS, HTTPS, MX, NS, SOA, SRV, SVCB, TXT, A
+from aspen.dns.wire.message import AAAA, ANY, CNAME, DNAME, DS, HTTPS, MX, NS, PTR, SOA, SRV, SVCB, TXT, A
 from aspen.dns.wire.name import ROOT, ancestor_offsets, label_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.entry_checks import (
     DNSSEC_TYPES,
-    PTR,
     REVERSE_SUFFIX,
     ZONEMD,
     check_entry,

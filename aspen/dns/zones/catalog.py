@@ -11,9 +11,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from aspen.dns.wire.message import TXT
+from aspen.dns.wire.message import PTR, TXT
 from aspen.dns.wire.name import name_to_text, split_labels
-from aspen.dns.zones.entry_checks import PTR
 from aspen.dns.zones.zone import Node
 from aspen.errors import ZoneError
 from aspen.limits import CATALOG_MEMBERS, CATALOG_RECORDS

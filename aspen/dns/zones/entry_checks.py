@@ -23,7 +23,6 @@ _SIGNED_ZONE_HINT: Final = (
     "Import the zone with --presigned to keep its signatures, or with --drop-dnssec to sign it here with "
     "its existing key"
 )
-PTR: Final = 12
 REVERSE_SUFFIX: Final = b"\4arpa\0"
 """The suffix of reverse zones."""
 ZONEMD: Final = 63

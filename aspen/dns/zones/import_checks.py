@@ -11,9 +11,9 @@ from typing import Final
 import msgspec
 
 from aspen.dns.text.lint import lint_record
-from aspen.dns.wire.message import DNAME, NS, SOA
+from aspen.dns.wire.message import DNAME, NS, PTR, SOA
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to, split_labels
-from aspen.dns.zones.entry_checks import DNSSEC_TYPES, PTR, REVERSE_SUFFIX, SIGNED, ZONEMD, check_placement
+from aspen.dns.zones.entry_checks import DNSSEC_TYPES, REVERSE_SUFFIX, SIGNED, ZONEMD, check_placement
 from aspen.dns.zones.rules import ZoneRecord, check_target
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
 from aspen.dns.zones.zone_file import ZoneFileRecord, record_text

@@ -11,8 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from aspen.dns.wire.message import TXT
-from aspen.dns.zones.entry_checks import PTR
+from aspen.dns.wire.message import PTR, TXT
 from aspen.dns.zones.zone import Node
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.tables import ZoneDifference

@@ -33,10 +33,9 @@ from aspen.dns.text.reverse import (
     parse_address,
     reverse_name,
 )
-from aspen.dns.wire.message import AAAA, A
+from aspen.dns.wire.message import AAAA, PTR, A
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.audience import Audience
-from aspen.dns.zones.entry_checks import PTR
 from aspen.dns.zones.record_input import RecordChange, owner_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import WILDCARD, ZoneSettings

@@ -14,8 +14,8 @@ from typing import Any, Final
 import structlog
 
 from aspen.base.tasks import Pace
+from aspen.dns.wire.message import PTR
 from aspen.dns.wire.name import name_to_text, relative_to
-from aspen.dns.zones.entry_checks import PTR
 from aspen.dns.zones.record_input import NewZone, RecordSet, apex_from_text, apply_setting_changes
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.errors import ZoneError, with_advice
