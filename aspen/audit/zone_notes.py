@@ -31,17 +31,17 @@ _MAX_DISTANCE: Final = VIEWS + 4
 def zone_notes(store: TableStore, txn: Txn, change: ZoneChange) -> Iterator[Note]:
     if purpose := purpose_of(change.author):
         yield purpose
-    tables = ZoneTables(store, txn)
     command = change.requested
+    if not isinstance(command, ZoneDelete | ZoneRestore):
+        return
+    tables = ZoneTables(store, txn)
     if isinstance(command, ZoneDelete):
         kind = Kind.DELETED
         info = tables.info(command.apex)
-    elif isinstance(command, ZoneRestore):
+    else:
         kind = Kind.RESTORED
         retained = HistoryTable(store, txn).retained_copy(command.apex, command.number)
         info = None if retained is None else retained.info
-    else:
-        return
     for variant in () if info is None else info.variants:
         count = tables.variant_counters(variant.content_id).records
         yield Note(VARIANT, kind.value, f"{variant.view} {count}", command.apex)

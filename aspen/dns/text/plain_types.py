@@ -86,6 +86,10 @@ def _write_ds(rdata: bytes) -> str | None:
     return f"{key_tag} {algorithm} {digest_type} {rdata[_DS_HEADER.size :].hex().upper()}"
 
 
+def _write_a(rdata: bytes) -> str | None:
+    return "{}.{}.{}.{}".format(*rdata) if len(rdata) == 4 else None
+
+
 def _write_texts(rdata: bytes) -> str:
     texts: list[str] = []
     offset = 0
@@ -121,7 +125,7 @@ PLAIN_READERS: Final[dict[int, Callable[[Sequence[str], bytes], bytes | None]]] 
     },
 }
 PLAIN_WRITERS: Final[dict[int, Callable[[bytes], str | None]]] = {
-    A: lambda rdata: str(ipaddress.IPv4Address(rdata)),
+    A: _write_a,
     TXT: _write_texts,
     AAAA: lambda rdata: str(ipaddress.IPv6Address(rdata)),
     DS: _write_ds,

@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import Final
 
 import dns.name
@@ -74,6 +75,7 @@ def type_number(text: str) -> int:
     return number
 
 
+@lru_cache  # Listings call this for every RRset.
 def type_name(number: int) -> str:
     if number == ALIAS:
         return "ALIAS"

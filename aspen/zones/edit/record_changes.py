@@ -62,13 +62,15 @@ def _alias_entries(edit: Edit, ttl: int) -> Iterator[AliasEntry]:
 
 def _record_entries(edit: Edit, ttl: int) -> Iterator[RecordEntry]:
     if edit.removes == "name":
-        yield RecordEntry(RecordUpdate(ChangeKind.DELETE_NAME, edit.owner), edit.text)
+        yield RecordEntry(RecordUpdate(ChangeKind.DELETE_NAME, edit.owner), lambda: edit.text)
     elif edit.removes == "rrset":
-        yield RecordEntry(RecordUpdate(ChangeKind.DELETE_RRSET, edit.owner, edit.rrtype or 0), edit.text)
+        yield RecordEntry(
+            RecordUpdate(ChangeKind.DELETE_RRSET, edit.owner, edit.rrtype or 0), lambda: edit.text
+        )
     kind = ChangeKind.DELETE_RECORD if edit.removes == "records" else ChangeKind.ADD
     for record in edit.records:
         update = RecordUpdate(kind, record.owner, record.rrtype, ttl, record.rdata)
-        yield RecordEntry(update, _describe_record(record, edit.ttl))
+        yield RecordEntry(update, partial(_describe_record, record, edit.ttl))
 
 
 def _describe_record(record: ZoneRecord, ttl: int | None) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Annotated, Any, Literal
 
 import msgspec
@@ -292,6 +293,7 @@ def apex_from_path(raw_untrusted: str) -> bytes:
     return apex_from_text(_name_in_path(raw_untrusted))
 
 
+@lru_cache
 def zone_name_from_path(raw_untrusted: str) -> ZoneName:
     """Like `apex_from_path`, but also accept the name of a variant."""
     return zone_name_from_text(_name_in_path(raw_untrusted))

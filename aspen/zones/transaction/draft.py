@@ -49,8 +49,8 @@ and a view, and raises an error unless the author may change all of them."""
 
 class RecordEntry(NamedTuple):
     update: RecordUpdate
-    source: str = ""
-    """The user's text, for error messages."""
+    source: Callable[[], str] = str
+    """Returns the user's text. Only an error message needs it."""
 
 
 class AliasEntry(NamedTuple):
@@ -181,7 +181,7 @@ class ZoneDraft:
             records = self.command.records
             return record_text(records[index]) if 0 <= index < len(records) else ""
         entries = self.record_entries
-        return entries[index].source if 0 <= index < len(entries) else ""
+        return entries[index].source() if 0 <= index < len(entries) else ""
 
     def to_edit(self) -> ZoneEdit:
         return ZoneEdit(self.apex, tuple([entry.update for entry in self.record_entries]))
