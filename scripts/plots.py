@@ -72,7 +72,8 @@ INTRODUCTIONS: Final = {
     "iroh-dns-server doesn't wait for the disk, and runs without a proxy in every row.",
     "renewals": "A renewal republishes a packet's records with a new timestamp and signature.",
     "storm": "Clients open TLS connections at a multiple of the rate that the relay can "
-    "serve. Meanwhile, probes measure the effect on other clients. A probe fails if it takes more than two "
+    "serve, and retry as iroh does. The node runs as root, so it can use the socket filter. "
+    "Meanwhile, probes measure the effect on other clients. A probe fails if it takes more than two "
     "seconds, and the latencies exclude failed probes.",
     "endpoints": "The endpoints publish to a three-node cluster. The leader is killed once during the run.",
     "dns": "Each server runs on one core, except in the rows about two workers. Those two workers share "
