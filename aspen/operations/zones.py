@@ -435,7 +435,7 @@ def dry_run_of(operation: Operation) -> Operation:
 
 DRY_RUNS: Final = {
     operation: dry_run_of(operation)
-    for operation in (CREATE, DELETE, CHANGE, IMPORT, MAKE_SECONDARY, RETRANSFER, UNDO)
+    for operation in (CREATE, CONFIGURE, DELETE, CHANGE, IMPORT, MAKE_SECONDARY, RETRANSFER, UNDO)
 }
 """Maps an operation to its dry run.
 

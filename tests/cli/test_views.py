@@ -107,6 +107,17 @@ def test_grant_warns_about_a_group_that_cannot_match(empty_node):
     sh("grant revoke group:CN=dns,DC=example")
 
 
+def test_dry_run_warns_before_a_zone_becomes_public(variant):
+    sh("zone secure example.com")
+    sh("zone create corp.example.com --ns dc1 --record 'dc1 A 10.20.0.1' --view internal")
+    before = sh("zone list --json")
+    sh("zone configure corp.example.com --view '' --dry-run", says="nothing was changed")
+    predicted = json.loads(sh("zone configure corp.example.com --view '' --dry-run --json"))["warnings"]
+    assert sh("zone list --json") == before
+    assert "wider-audience" in [warning["rule"] for warning in predicted]
+    assert json.loads(sh("zone configure corp.example.com --view '' --json"))["warnings"] == predicted
+
+
 def test_import_into_a_view_keeps_the_other_settings(variant):
     sh("zone configure example.com --default-ttl 77")
     sh("zone import example.com public.zone --view nowhere", code=1, says="there is no view nowhere")

@@ -269,7 +269,7 @@ def show(
 @app.command()
 def configure(
     settings: ZoneSettings,
-    nodes: Nodes,
+    nodes: DryRunNodes,
     name: Name,
     enabled: Annotated[
         bool | None, option("--enable/--disable", "A disabled zone is treated as if it did not exist.")
@@ -281,6 +281,8 @@ def configure(
     """
     changes = {"enabled": enabled, **settings.values} if enabled is not None else settings.values
     _print_zone(nodes.call_zones(lambda zones: zones.configure(name, changes)), nodes)
+    if nodes.dry_run:
+        nodes.note("dry run, nothing was changed")
 
 
 @app.command()

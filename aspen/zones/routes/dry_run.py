@@ -132,7 +132,8 @@ async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Cal
         report = DryRun(await routes.handlers[operation](call, *args))
         changes = args[1].changes if operation is operations.CHANGE else ()
         names = [owner_from_text(change.name, apex) for change in changes]
-        await _report_differences(report, proposer, zone_name, names)
+        if operation is not operations.CONFIGURE:  # It changes no records.
+            await _report_differences(report, proposer, zone_name, names)
         if operation in (operations.DELETE, operations.UNDO):
             for variant in report.answer.variants:
                 await _report_variant(report, proposer, ZoneName(apex, variant))
