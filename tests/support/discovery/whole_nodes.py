@@ -33,7 +33,8 @@ class JoiningNodes:
 
     async def bootstrap(self, name: str, **settings) -> Node:
         node = await self.start(name, node_id=1, cookie=COOKIE, init=True, **settings)
-        await eventually(lambda: not node.early_start.initial_sync.is_pending, "the node leads and answers")
+        await eventually(lambda: node.consensus.leader_id, "the node is the leader")
+        await eventually(lambda: not node.early_start.initial_sync.is_pending, "the node answers queries")
         return node
 
     async def wait_for_progress(self, name: str, text: str) -> None:
