@@ -42,18 +42,20 @@ class Connection:
 
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
-    opened: ClassVar[list[Connection]] = []
-    """All connections of the current test. A fixture closes those that the test leaves open."""
+    opened: ClassVar[dict[asyncio.AbstractEventLoop, list[Connection]]] = {}
+    """The connections of each test's event loop. A fixture closes those that the test leaves open."""
 
     @classmethod
     async def open(cls, address: tuple[Any, ...] = (), **options: Any) -> Connection:
-        cls.opened.append(conn := cls(*await asyncio.open_connection(*address, **options)))
+        conn = cls(*await asyncio.open_connection(*address, **options))
+        cls.opened.setdefault(asyncio.get_running_loop(), []).append(conn)
         return conn
 
     @classmethod
     async def close_all(cls) -> None:
-        while cls.opened:
-            await cls.opened.pop().close()
+        while connections := cls.opened.pop(asyncio.get_running_loop(), []):
+            for conn in reversed(connections):
+                await conn.close()
 
     async def send(self, data: bytes) -> None:
         self.writer.write(data)
