@@ -230,7 +230,7 @@ async def test_query_log_names_the_view_and_the_subnet(tmp_path, tcp):
         await site.ask("untrusted.corp.", options=subnet, tcp=tcp)
         await site.ask("trusted.corp.", source=GUEST, options=subnet, tcp=tcp)
         assert summary(await site.ask("dc.ad.corp.", source=GUEST, options=subnet, tcp=tcp)) == FORWARDED
-        metrics = (await site.http.get("/metrics")).body.decode()
+        metrics = (await site.http.send("GET", "/metrics")).body.decode()
     assert 'aspen_dns_view_queries_total{view="internal"} 3' in metrics
     lines = map(json.loads, log.read_text().splitlines())
     assert {line["name"]: (line.get("view"), line.get("subnet")) for line in lines} == {
