@@ -1,7 +1,8 @@
-"""Generates the `TypedDict`s that describe the JSON bodies of the zone operations to clients.
+"""Generates the `TypedDict`s that describe the JSON bodies of the HTTP API to clients.
 
 The server's msgspec structs are the only definition of these bodies. A client can't import them, because it
-must start quickly, and it returns plain dictionaries, which also keep the fields of a newer node.
+must start quickly, and it returns plain dictionaries, which also keep the fields of a newer node. The
+structs in `aspen.operations` are the exception: a client uses them directly, except to build a transaction.
 
 `make pages` writes the modules to `aspen/client`. `make lint` writes them to the directory that it passes to
 this script, and has mypy read those instead. It therefore checks the clients against the current structs.
@@ -10,6 +11,7 @@ this script, and has mypy read those instead. It therefore checks the clients ag
 from __future__ import annotations
 
 import json
+import keyword
 import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -19,14 +21,15 @@ import msgspec
 from msgspec import inspect
 
 from aspen.http.server.routing import resolve_declared
-from aspen.operations import Operation, bulk, forwards, reverse, views, zones
+from aspen.operations import Operation, admin, bulk, forwards, grants, kv, reverse, views, zones
 
+_WITHOUT_CLIENT: Final = (admin.METRICS_HISTORY, admin.SEARCH, admin.TARGETS)
 OPERATIONS: Final = (
     *(
         declared
-        for module in (zones, bulk, reverse, views, forwards)
+        for module in (zones, bulk, reverse, views, forwards, admin, grants)
         for declared in vars(module).values()
-        if isinstance(declared, Operation)
+        if isinstance(declared, Operation) and declared not in _WITHOUT_CLIENT
     ),
     *zones.DRY_RUNS.values(),
 )
@@ -55,7 +58,7 @@ class _Module:
                 self._annotation(inspect.type_info(resolve_declared(body)))
         subject = "requests" if self._is_request else "responses"
         header = [
-            f'"""The {subject} of the zone operations. `make pages` generates this module."""',
+            f'"""The {subject} that clients handle as dictionaries. `make pages` generates this module."""',
             "",
             *(["from collections.abc import Mapping, Sequence"] if self._is_request else []),
             "from typing import Any, Literal, NotRequired, TypedDict",
@@ -86,16 +89,16 @@ class _Module:
 
     def _define(self, struct: inspect.StructType) -> str:
         """Add the class for a struct unless it exists already, and return its name."""
-        name = struct.cls.__qualname__
+        name = struct.cls.__qualname__.removeprefix("_")
         if name not in self._structs:
             self._structs[name] = struct.cls
-            fields = [self._field(struct.cls, field) for field in struct.fields]
-            self._classes.append("\n    ".join([f"class {name}(TypedDict):", *fields]))
+            fields = {field.encode_name: self._field_type(struct.cls, field) for field in struct.fields}
+            self._classes.append(_typed_dict(name, fields))
         if self._structs[name] is not struct.cls:
             raise TypeError(f"two structs are named {name}")
         return name
 
-    def _field(self, struct: type[msgspec.Struct], field: inspect.Field) -> str:
+    def _field_type(self, struct: type[msgspec.Struct], field: inspect.Field) -> str:
         annotation = self._annotation(field.type)
         omits_default = struct.__struct_config__.omit_defaults
         if not self._is_request and omits_default and field.default is None:
@@ -104,12 +107,21 @@ class _Module:
         is_unset = field.default is field.default_factory is msgspec.NODEFAULT
         if not field.required and (self._is_request or omits_default or is_unset):
             annotation = f"NotRequired[{annotation}]"
-        return f"{field.encode_name}: {annotation}"
+        return annotation
+
+
+def _typed_dict(name: str, fields: Mapping[str, str]) -> str:
+    """Return the source of a `TypedDict`. A key such as `is` needs the functional syntax."""
+    if any(map(keyword.iskeyword, fields)):
+        items = [f'        "{key}": {annotation},' for key, annotation in fields.items()]
+        return "\n".join([f"{name} = TypedDict(", f'    "{name}",', "    {", *items, "    },", ")"])
+    attributes = [f"    {key}: {annotation}" for key, annotation in fields.items()]
+    return "\n".join([f"class {name}(TypedDict):", *attributes])
 
 
 def modules() -> dict[str, str]:
     """Return the source of each generated module by its file name."""
-    requests = [operation.body.kind for operation in OPERATIONS if operation.body is not None]
+    requests = [operation.body.kind for operation in (*OPERATIONS, kv.TXN) if operation.body is not None]
     responses = [operation.answer for operation in OPERATIONS]
     return {
         "requests.py": _Module(is_request=True).source(requests),

@@ -7,8 +7,8 @@
 | docs/reference/configuration.md | The fields and docstrings of the configuration structs          |
 | docs/reference/python-api.md    | The signatures and docstrings of the public packages            |
 | aspen/client/sync.pyi           | The signatures of the asyncio classes that `sync.py` wraps      |
-| aspen/client/requests.py        | The request structs of the zone operations                      |
-| aspen/client/responses.py       | The response structs of the zone operations                     |
+| aspen/client/requests.py        | The request structs of the HTTP operations                      |
+| aspen/client/responses.py       | The response structs of the HTTP operations                     |
 
 In configuration.md and python-api.md, only the text between the `BEGIN` and `END` markers is replaced.
 """

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, warn
 from aspen.cli.names import resource_argument
+
+if TYPE_CHECKING:
+    from aspen.client import responses
 
 app = Group("Manage the permissions of users and groups that sign in through a single sign-on proxy.")
 
@@ -42,7 +45,7 @@ def set_grant(
 @app.command("list")
 def list_grants(nodes: Nodes) -> None:
     """List the users and groups that have permissions."""
-    grants: list[dict[str, Any]] = nodes.call(lambda client: client.grants())
+    grants = nodes.call(lambda client: client.grants())
     nodes.show_table({"grants": grants}, _COLUMNS, [_row(grant) for grant in grants])
     _print_warnings(grants)
 
@@ -54,13 +57,13 @@ def revoke(nodes: Nodes, subject: Subject) -> None:
     nodes.show(revoked, f"revoked the grant of {subject}")
 
 
-def _print_warnings(grants: list[dict[str, Any]]) -> None:
+def _print_warnings(grants: list[responses.Grant]) -> None:
     for grant in grants:
         for warning in grant.get("warnings", ()):
             warn(warning)
 
 
-def _row(grant: dict[str, Any]) -> tuple[str, ...]:
+def _row(grant: responses.Grant) -> tuple[str, ...]:
     reads = " ".join(grant["read"])
     writes = " ".join(grant["write"])
     return grant["subject"], reads, writes, "yes" if grant["admin"] else ""

@@ -23,6 +23,7 @@ from aspen.cli.failures import Exit
 from aspen.cli.names import ParsedRecord, parse_new_records, ttl_argument
 
 if TYPE_CHECKING:
+    from aspen.client import responses
     from aspen.client.calls import NodeCalls
     from aspen.identity import Identity
     from aspen.pkarr.client import ResolvedKey
@@ -290,7 +291,7 @@ def publish(
         return
     if out is None:
 
-        async def action(client: NodeCalls) -> tuple[SignedPacket, str | None, dict[str, Any]]:
+        async def action(client: NodeCalls) -> tuple[SignedPacket, str | None, responses.DnsStatus | None]:
             return await publish_to_node(client, sign), client.base.host, await _dns_status(client)
 
         packet, host, dns_status = nodes.call(action)
@@ -302,7 +303,7 @@ def publish(
         packet = sign(_NO_STORED_TIMESTAMP)
         out.write_bytes(packet.payload)
         url = parse_url(nodes.addrs[0])
-        dig = _dig_command(packet.z32, parsed[0], url.host, dns_status={})
+        dig = _dig_command(packet.z32, parsed[0], url.host, dns_status=None)
         curl = f"curl -X PUT --data-binary @{out} {url}/pkarr/{packet.z32}"
         text = f"written to {out}; publish it with:\n  {curl}"
     nodes.show({**_packet_json(packet), "published": out is None, "dig": dig}, f"{packet.z32}\n{text}")
@@ -424,22 +425,26 @@ def _show_packet(output: Output, packet: SignedPacket, source: str = "") -> None
         print(printable(line.expandtabs(1)))  # Each tab becomes one space.
 
 
-async def _dns_status(client: NodeCalls) -> dict[str, Any]:
-    """Return the node's DNS port and origins, or an empty dict if this client may not read the status."""
+async def _dns_status(client: NodeCalls) -> responses.DnsStatus | None:
+    """Return the node's DNS port and origins, or None if DNS is off or the status can't be read."""
     try:
-        return (await client.status()).get("dns") or {}
+        return (await client.status()).get("dns")
     except errors.ClientError:
-        return {}
+        return None
 
 
-def _dig_command(z32: str, record: ParsedRecord, host: str | None, dns_status: dict[str, Any]) -> str:
+def _dig_command(
+    z32: str, record: ParsedRecord, host: str | None, dns_status: responses.DnsStatus | None
+) -> str:
     """Return a `dig` command that queries the node for the record."""
     from aspen.config import DEFAULT_DNS_PORT, DEFAULT_ORIGIN
 
     name = z32 if record.owner == "@" else f"{record.owner}.{z32}"
-    origin = (dns_status.get("origins") or [DEFAULT_ORIGIN])[0].strip(".")
+    origins = dns_status.get("origins") if dns_status else None
+    port = dns_status["port"] if dns_status else DEFAULT_DNS_PORT
+    origin = (origins or [DEFAULT_ORIGIN])[0].strip(".")
     full_name = f"{name}.{origin}" if origin else f"{name}."
-    return f"dig @{host} -p {dns_status.get('port', DEFAULT_DNS_PORT)} {full_name} {record.type.upper()}"
+    return f"dig @{host} -p {port} {full_name} {record.type.upper()}"
 
 
 def _show_key(output: Output, identity: Identity) -> None:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import time
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes
 from aspen.cli.durations import days_to_seconds, duration
 from aspen.cli.names import resource_argument, rule_argument
+
+if TYPE_CHECKING:
+    from aspen.client import requests, responses
 
 app = Group("Manage API tokens with limited permissions.\n\nPass them with --token, like the admin token.")
 
@@ -49,7 +52,11 @@ def create(
     ] = None,
 ) -> None:
     """Create a token and print it. It cannot be shown again."""
-    request = {"read": read or [], "write": write or [], "expires_in_s": days_to_seconds(days)}
+    request: requests.NewToken = {
+        "read": read or [],
+        "write": write or [],
+        "expires_in_s": days_to_seconds(days),
+    }
     if only:  # Older nodes reject this field.
         request["only"] = only
     created = nodes.call(lambda client: client.token_put(name, request))
@@ -59,7 +66,7 @@ def create(
 @app.command("list")
 def list_tokens(nodes: Nodes) -> None:
     """List the tokens and their permissions. Secrets are not shown."""
-    tokens: list[dict[str, Any]] = nodes.call(lambda client: client.tokens())
+    tokens = nodes.call(lambda client: client.tokens())
     rows = [_row(token) for token in tokens]
     nodes.show_table({"tokens": tokens}, ("token", "reads", "writes", "until", "only"), rows)
 
@@ -71,7 +78,7 @@ def revoke(nodes: Nodes, name: Name) -> None:
     nodes.show(revoked, f"revoked {name}")
 
 
-def _row(token: dict[str, Any]) -> tuple[str, ...]:
+def _row(token: responses.TokenInfo) -> tuple[str, ...]:
     expiry = ""
     if expires_s := token.get("expires_s", 0):
         date = time.strftime("%Y-%m-%d", time.localtime(expires_s))

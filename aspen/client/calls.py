@@ -12,7 +12,7 @@ import os
 import re
 from collections.abc import AsyncGenerator, AsyncIterable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeVar, cast, overload
 from urllib.parse import quote, urlsplit
 
 import msgspec
@@ -37,6 +37,9 @@ if TYPE_CHECKING:
     from yarl import URL
 
     from aspen.client import requests, responses
+
+    MemberAction = Literal["add-learner", "promote", "remove", "change-membership", "transfer-leader"]
+    MemberRequest = requests.AddLearnerRequest | requests.NodeRequest | requests.MembershipRequest
 
 log = logging.getLogger("aspen.client")
 
@@ -326,7 +329,7 @@ def no_response_error(base: object, method: str, error: Exception) -> errors.Cli
 # --- transactions -----------------------------------------------------------------------------
 
 
-def compare(key: str | bytes, **condition: Any) -> dict[str, Any]:
+def compare(key: str | bytes, **condition: Any) -> requests.CompareBody:
     """Build a comparison for `kv_txn`.
 
     Pass one of `value`, `version`, `create_revision`, `mod_revision`, `lease` or `exists`. The operator is
@@ -336,20 +339,21 @@ def compare(key: str | bytes, **condition: Any) -> dict[str, Any]:
     relation = condition.pop("is_", "=")
     if "value" in condition:
         condition["value"] = to_optional_bytes(condition["value"], "a value")
-    return {"key": to_bytes(key, "a key"), "is": relation, **condition}
+    comparison: requests.CompareBody = {"key": to_bytes(key, "a key"), "is": relation}
+    return cast("requests.CompareBody", {**comparison, **condition})
 
 
-def op_get(key: str | bytes) -> dict[str, Any]:
+def op_get(key: str | bytes) -> requests.OpBody:
     """Build an operation for `kv_txn` that reads a key."""
     return {"op": "get", "key": to_bytes(key, "a key")}
 
 
-def op_put(key: str | bytes, value: str | bytes, lease: int = 0) -> dict[str, Any]:
+def op_put(key: str | bytes, value: str | bytes, lease: int = 0) -> requests.OpBody:
     """Build an operation for `kv_txn` that sets a key, optionally attached to a lease."""
     return {"op": "put", "key": to_bytes(key, "a key"), "value": to_bytes(value, "a value"), "lease": lease}
 
 
-def op_delete(key: str | bytes) -> dict[str, Any]:
+def op_delete(key: str | bytes) -> requests.OpBody:
     """Build an operation for `kv_txn` that deletes a key."""
     return {"op": "delete", "key": to_bytes(key, "a key")}
 
@@ -587,7 +591,11 @@ class KvCalls:
 
         Build the comparisons with `compare`, and the operations with `op_get`, `op_put` and `op_delete`.
         """
-        request = {"compare": list(compares), "success": list(success), "failure": list(failure)}
+        request: requests.TxnBody = {
+            "compare": cast("list[requests.CompareBody]", list(compares)),
+            "success": cast("list[requests.OpBody]", list(success)),
+            "failure": cast("list[requests.OpBody]", list(failure)),
+        }
         return await self.perform(kv.TXN, kv_types.TxnResult, body=request, idempotency_key=idempotency_key)
 
     # --- folders ------------------------------------------------------------------------------
@@ -802,39 +810,71 @@ class NodeCalls(KvCalls):
     ) -> HttpResponse:
         return await self.request(method, path, query, body=body, headers=headers, timeout_ms=timeout_ms)
 
-    async def status(self) -> dict[str, Any]:
+    async def status(self) -> responses.ClusterStatus:
         """Return this node's view of the cluster: its members, the leader and the Raft state."""
-        return await self.perform(admin.STATUS, Json)
+        return cast("responses.ClusterStatus", await self.perform(admin.STATUS, Json))
 
-    async def ticket(self, *, signed: bool = False, ttl_s: int | None = None) -> dict[str, Any]:
+    async def ticket(self, *, signed: bool = False, ttl_s: int | None = None) -> responses.TicketResponse:
         """Return a join ticket for a new node, in the `ticket` field.
 
         A plain ticket only contains the cluster's addresses. A signed ticket also authorizes the node to
         join, until the time in the response's `expires_at_s` field.
         """
-        return await self.perform(admin.TICKET, Json, signed=signed, ttl=ttl_s)
+        response = await self.perform(admin.TICKET, Json, signed=signed, ttl=ttl_s)
+        return cast("responses.TicketResponse", response)
 
-    async def peers(self) -> dict[str, Any]:
+    async def peers(self) -> responses.PeersStatus:
         """Return the peers that this node knows, with their addresses and connections."""
-        return await self.perform(admin.PEERS, Json)
+        return cast("responses.PeersStatus", await self.perform(admin.PEERS, Json))
+
+    @overload
+    async def control(
+        self, action: Literal["init"], request: requests.InitRequest, *, timeout_ms: int = ...
+    ) -> responses.ClusterStatus: ...
+
+    @overload
+    async def control(
+        self, action: MemberAction, request: MemberRequest, *, timeout_ms: int = ...
+    ) -> responses.ClusterStatus: ...
+
+    @overload
+    async def control(
+        self, action: Literal["snapshot"], request: requests.TimeoutRequest, *, timeout_ms: int = ...
+    ) -> responses.SnapshotResponse: ...
+
+    @overload
+    async def control(
+        self, action: Literal["check"], request: requests.CheckRequest, *, timeout_ms: int = ...
+    ) -> responses.CheckReport: ...
+
+    @overload
+    async def control(
+        self, action: Literal["rotate-identity"], request: requests.RotateRequest, *, timeout_ms: int = ...
+    ) -> responses.Rotated: ...
 
     async def control(
-        self, action: str, request: dict[str, Any], *, timeout_ms: int = CONTROL_MS
-    ) -> dict[str, Any]:
-        """Send `POST /v1/cluster/<action>`. The cluster has `timeout_ms` to complete the action."""
+        self, action: str, request: Mapping[str, object], *, timeout_ms: int = CONTROL_MS
+    ) -> Mapping[str, object]:
+        """Send `POST /v1/cluster/<action>`. The cluster has `timeout_ms` to complete the action.
+
+        The result is a `SnapshotResponse` for `snapshot`, a `CheckReport` for `check`, `Rotated` for
+        `rotate-identity`, and otherwise the `ClusterStatus`. These types are in `aspen.client.responses`.
+        """
         if action != "init":  # `init` has no timeout field.
-            request = {**request, "timeout_ms": timeout_ms}
+            timeout: requests.TimeoutRequest = {"timeout_ms": timeout_ms}
+            request = {**request, **timeout}
         # Wait longer than the node does, so that its response arrives even if the action times out.
         timeout_ms += CLIENT_REQUEST_MS
         return await self.json("POST", f"{admin.CLUSTER_PATH}/{action}", value=request, timeout_ms=timeout_ms)
 
-    async def profile(self, seconds: float, node_id: int | None = None) -> dict[str, Any]:
+    async def profile(self, seconds: float, node_id: int | None = None) -> responses.Profile:
         """Profile this node, or the member `node_id`, for the given number of seconds."""
-        body: dict[str, Any] = {"seconds": seconds}
+        body: requests.ProfileRequest = {"seconds": seconds}
         if node_id is not None:
             body["node_id"] = node_id
         timeout_ms = round(seconds * 1000) + PROFILE_FETCH_TIMEOUT_MS + CLIENT_REQUEST_MS
-        return await self.perform(admin.PROFILE, Json, body=body, timeout_ms=timeout_ms)
+        response = await self.perform(admin.PROFILE, Json, body=body, timeout_ms=timeout_ms)
+        return cast("responses.Profile", response)
 
     async def ready(self) -> bool:
         """Return True if the node serves reads and knows a leader."""
@@ -844,9 +884,10 @@ class NodeCalls(KvCalls):
             return False
         return True
 
-    async def health(self) -> dict[str, Any]:
+    async def health(self) -> responses.HealthResponse:
         """Return the node's health report. This doesn't raise if the node is unhealthy."""
-        return (await self.request("GET", admin.HEALTH.path, accept=(503,))).read(dict[str, Any])
+        response = await self.request("GET", admin.HEALTH.path, accept=(503,))
+        return cast("responses.HealthResponse", response.read(Json))
 
     async def tsig_keys(self) -> list[responses.TsigKeyDetails]:
         """Return the name and algorithm of each TSIG key."""
@@ -893,11 +934,11 @@ class NodeCalls(KvCalls):
         response = await self.perform(zones.REMOVE_TSIG_KEY, Json, _strip_final_dot(name))
         return cast("responses.KeyRemoved", response)
 
-    async def tokens(self) -> list[dict[str, Any]]:
+    async def tokens(self) -> list[responses.TokenInfo]:
         """Return the scoped API tokens, without their secrets."""
-        return list((await self.perform(admin.TOKENS, Json))["tokens"])
+        return cast("responses.TokenList", await self.perform(admin.TOKENS, Json))["tokens"]
 
-    async def token_put(self, name: str, new: Mapping[str, Any]) -> dict[str, Any]:
+    async def token_put(self, name: str, new: requests.NewToken) -> responses.TokenInfo:
         """Create an API token.
 
         `new` is the request body. Its fields `read` and `write` list the resources that the token may access.
@@ -905,29 +946,32 @@ class NodeCalls(KvCalls):
         The token's secret appears only in this response. Raises `ClientError` with status 409 if a token with
         this name already exists.
         """
-        return await self.perform(admin.CREATE_TOKEN, Json, name, body=new)
+        response = await self.perform(admin.CREATE_TOKEN, Json, name, body=new)
+        return cast("responses.TokenInfo", response)
 
-    async def token_delete(self, name: str) -> dict[str, Any]:
+    async def token_delete(self, name: str) -> responses.TokenRevoked:
         """Revoke an API token. Raises `ClientNotFound` if it doesn't exist."""
-        return await self.perform(admin.REVOKE_TOKEN, Json, name)
+        return cast("responses.TokenRevoked", await self.perform(admin.REVOKE_TOKEN, Json, name))
 
-    async def grants(self) -> list[dict[str, Any]]:
+    async def grants(self) -> list[responses.Grant]:
         """Return the permissions of single sign-on users and groups."""
-        return list((await self.perform(grants.GRANTS, Json))["grants"])
+        return cast("responses.GrantList", await self.perform(grants.GRANTS, Json))["grants"]
 
     async def grant_put(
         self, subject: str, *, read: Sequence[str] = (), write: Sequence[str] = (), admin: bool = False
-    ) -> dict[str, Any]:
+    ) -> responses.Grant:
         """Set the permissions of `user:NAME` or `group:NAME`, replacing its earlier grant.
 
         `read` and `write` list resources, as for a token. `admin` gives full access instead.
         """
-        access = {"read": read, "write": write, "admin": admin}
-        return await self.perform(grants.SET_GRANT, Json, to_bytes(subject, "a subject"), body=access)
+        access: requests.GrantedAccess = {"read": read, "write": write, "admin": admin}
+        response = await self.perform(grants.SET_GRANT, Json, to_bytes(subject, "a subject"), body=access)
+        return cast("responses.Grant", response)
 
-    async def grant_delete(self, subject: str) -> dict[str, Any]:
+    async def grant_delete(self, subject: str) -> responses.GrantRevoked:
         """Revoke the grant of a user or group. Raises `ClientNotFound` if it has none."""
-        return await self.perform(grants.REVOKE_GRANT, Json, to_bytes(subject, "a subject"))
+        response = await self.perform(grants.REVOKE_GRANT, Json, to_bytes(subject, "a subject"))
+        return cast("responses.GrantRevoked", response)
 
     async def audit(
         self,

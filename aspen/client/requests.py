@@ -1,4 +1,4 @@
-"""The requests of the zone operations. `make pages` generates this module."""
+"""The requests that clients handle as dictionaries. `make pages` generates this module."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal, NotRequired, TypedDict
@@ -171,3 +171,89 @@ class ForwardInput(TypedDict):
     suffix: str
     servers: Sequence[str]
     view: NotRequired[str]
+
+
+class MemberSpec(TypedDict):
+    node_id: int
+    endpoint_id: str
+    addresses: NotRequired[Sequence[str]]
+
+
+class InitRequest(TypedDict):
+    members: NotRequired[Sequence[MemberSpec]]
+
+
+class AddLearnerRequest(TypedDict):
+    node_id: int
+    endpoint_id: str
+    addresses: NotRequired[Sequence[str]]
+    timeout_ms: NotRequired[int]
+
+
+class NodeRequest(TypedDict):
+    node_id: int
+    timeout_ms: NotRequired[int]
+
+
+class MembershipRequest(TypedDict):
+    members: Sequence[int]
+    timeout_ms: NotRequired[int]
+
+
+class TimeoutRequest(TypedDict):
+    timeout_ms: NotRequired[int]
+
+
+class CheckRequest(TypedDict):
+    timeout_ms: NotRequired[int]
+    index: NotRequired[int]
+
+
+class RotateRequest(TypedDict):
+    timeout_ms: NotRequired[int]
+
+
+class ProfileRequest(TypedDict):
+    seconds: NotRequired[float]
+    node_id: NotRequired[int | None]
+
+
+class NewToken(TypedDict):
+    read: NotRequired[Sequence[str]]
+    write: NotRequired[Sequence[str]]
+    expires_in_s: NotRequired[int]
+    only: NotRequired[Sequence[str]]
+
+
+class GrantedAccess(TypedDict):
+    read: NotRequired[Sequence[str]]
+    write: NotRequired[Sequence[str]]
+    admin: NotRequired[bool]
+
+
+CompareBody = TypedDict(
+    "CompareBody",
+    {
+        "key": bytes | str,
+        "is": NotRequired[Literal["!=", "<", "=", ">"]],
+        "value": NotRequired[bytes | str | None],
+        "version": NotRequired[int | None],
+        "create_revision": NotRequired[int | None],
+        "mod_revision": NotRequired[int | None],
+        "lease": NotRequired[int | None],
+        "exists": NotRequired[bool | None],
+    },
+)
+
+
+class OpBody(TypedDict):
+    op: Literal["delete", "get", "put"]
+    key: bytes | str
+    value: NotRequired[bytes | str | None]
+    lease: NotRequired[int]
+
+
+class TxnBody(TypedDict):
+    compare: NotRequired[Sequence[CompareBody]]
+    success: NotRequired[Sequence[OpBody]]
+    failure: NotRequired[Sequence[OpBody]]

@@ -1,4 +1,4 @@
-"""The responses of the zone operations. `make pages` generates this module."""
+"""The responses that clients handle as dictionaries. `make pages` generates this module."""
 
 from typing import Any, Literal, NotRequired, TypedDict
 
@@ -467,6 +467,205 @@ class ForwardRule(TypedDict):
     suffix: str
     view: str
     servers: list[str]
+
+
+class MemberStatus(TypedDict):
+    node_id: int
+    endpoint_id: str
+    role: str
+    addresses: list[str]
+    reachable: bool
+    dashboard: str
+    name: str
+    version: str
+    disk_fault: str
+    diverged: bool
+    dashboard_https: NotRequired[str]
+    heard: bool
+
+
+class DnsStatus(TypedDict):
+    origins: list[str]
+    port: int
+    host: str
+
+
+class Replacement(TypedDict):
+    node_id: int
+    by: int
+    at_s: int
+    says: str
+    message: NotRequired[str]
+
+
+class ClusterStatus(TypedDict):
+    node_id: int
+    endpoint_id: str
+    cluster_id: str
+    role: str
+    leader_id: int
+    term: int
+    commit_index: int
+    applied_index: int
+    last_contact_ms: int
+    version: str
+    members: list[MemberStatus]
+    refusals: dict[str, int]
+    dns: DnsStatus | None
+    voters_reachable: int
+    failure_tolerance: int
+    quorum_summary: str
+    replacement: Replacement | None
+    old_data_dir: str
+    voters_heard: int
+    losses_borne: int
+    outlook: str
+    former_data: str
+
+
+class SnapshotResponse(TypedDict):
+    node_id: int
+    applied_index: int
+    first_index: int
+
+
+class MemberCheck(TypedDict):
+    node_id: int
+    state: str
+    hash: str | None
+    reached: bool
+
+
+class CheckReport(TypedDict):
+    index: int
+    consistent: bool
+    members: list[MemberCheck]
+    alike: bool
+
+
+class Rotated(TypedDict):
+    node_id: int
+    old_endpoint_id: str
+    new_endpoint_id: str
+    was: str
+    becomes: str
+
+
+class PeerAddress(TypedDict):
+    address: str
+    source: str
+    sources: list[str]
+    age_ms: int
+
+
+class PeerConnection(TypedDict):
+    protocol: str
+    dialled: bool
+    address: str
+    rtt_ms: float
+    age_ms: int
+    tcp: bool
+
+
+class PeerStatus(TypedDict):
+    endpoint_id: str
+    node_id: int
+    member: bool
+    path: str
+    addresses: list[PeerAddress]
+    connections: list[PeerConnection]
+    announced_ms_ago: int
+
+
+class PeersStatus(TypedDict):
+    endpoint_id: str
+    neighbours: int
+    refused: dict[str, int]
+    peers: list[PeerStatus]
+
+
+class TicketResponse(TypedDict):
+    ticket: str
+    expires_at_s: int | None
+
+
+class FunctionShare(TypedDict):
+    name: str
+    place: str
+    own: int
+    total: int
+
+
+class Profile(TypedDict):
+    seconds: float
+    looks: int
+    samples: int
+    parts: dict[str, int]
+    functions: list[FunctionShare]
+    stacks: dict[str, int]
+    cpu: dict[str, float]
+    sampling_rounds: NotRequired[int]
+
+
+class ProbeResponse(TypedDict):
+    status: Literal["healthy", "degraded", "unhealthy"]
+    ready: bool
+    reasons: list[str]
+
+
+class CheckResult(TypedDict):
+    name: str
+    status: Literal["healthy", "degraded", "unhealthy"]
+    reason: str
+
+
+class HealthResponse(TypedDict):
+    status: Literal["healthy", "degraded", "unhealthy"]
+    ready: bool
+    reasons: list[str]
+    checks: list[CheckResult]
+
+
+class UserInfo(TypedDict):
+    groups: list[str]
+    sign_out_url: NotRequired[str]
+
+
+class TokenInfo(TypedDict):
+    name: str
+    read: list[str]
+    write: list[str]
+    created_s: int
+    expires_s: NotRequired[int]
+    token: NotRequired[str]
+    only: NotRequired[list[str]]
+    admin: NotRequired[bool]
+    user: NotRequired[UserInfo]
+
+
+class TokenList(TypedDict):
+    tokens: list[TokenInfo]
+
+
+class TokenRevoked(TypedDict):
+    name: str
+
+
+class Grant(TypedDict):
+    subject: str
+    read: list[str]
+    write: list[str]
+    admin: bool
+    warnings: NotRequired[list[str]]
+
+
+class GrantList(TypedDict):
+    grants: list[Grant]
+    sso_enabled: bool
+
+
+class GrantRevoked(TypedDict):
+    subject: str
 
 
 class RRsetDifference(TypedDict):

@@ -1,15 +1,16 @@
-"""The types of the zone client agree with what a node sends, and mypy rejects the keys that they lack."""
+"""The types of the clients agree with what a node sends, and mypy rejects the keys that they lack."""
 
 import inspect
 import re
 import subprocess
 import sys
 from pkgutil import resolve_name
+from typing import get_overloads
 
 import msgspec
 import pytest
 
-from aspen.client import NodeClient, responses
+from aspen.client import Client, NodeClient, responses
 from aspen.client import zones as client_module
 from aspen.client.zones import DryRunZones, NodeZones
 from tests.support.cli.documented import ROOT
@@ -27,6 +28,35 @@ def test_methods_are_annotated_with_the_response_of_their_operation():
                 assert resolve_name(answer).__qualname__ in annotated, name
                 checked.add(name)
     assert checked >= {"show", "pages", "import_zone", "replace_address", "set_view"}
+
+
+@pytest.mark.parametrize("client", [Client, NodeClient, NodeZones])
+def test_no_method_returns_untyped_json(client):
+    untyped = {
+        name
+        for name, method in inspect.getmembers(client, inspect.isfunction)
+        if not name.startswith("_")
+        for signature in get_overloads(method) or [method]
+        if re.search(r"\b(Any|Json|object)\b", signature.__annotations__["return"])
+    }
+    assert untyped <= {"json"}  # It takes any path, rather than an operation.
+
+
+def generated_name(declared):
+    return resolve_name(declared).__qualname__.removeprefix("_")
+
+
+def test_admin_methods_use_the_types_of_their_operation():
+    checked = set()
+    for name, method in inspect.getmembers(NodeClient, inspect.isfunction):
+        source = inspect.getsource(method)
+        for module, constant in re.findall(r"perform\(\s*(admin|grants)\.(\w+)", source):
+            operation = getattr(getattr(inspect.getmodule(method), module), constant)
+            assert f'"responses.{generated_name(operation.answer)}"' in source, name
+            if operation.body is not None:
+                assert f"requests.{generated_name(operation.body.kind)}" in source, name
+            checked.add(name)
+    assert checked >= {"status", "profile", "token_put", "grants"}
 
 
 def assert_has_type(response, kind):
@@ -52,6 +82,14 @@ def test_responses_have_their_generated_types(tmp_path):
             assert_has_type(await zones.secure("a.test"), responses.SigningStatus)
             keys = await zones.signing_keys("a.test", private=True)
             assert_has_type(keys, list[responses.SigningKeyDetails])
+
+            assert_has_type(await client.status(), responses.ClusterStatus)
+            assert_has_type(await client.peers(), responses.PeersStatus)
+            assert_has_type((await client.health())["checks"], list[responses.CheckResult])
+            assert_has_type(await client.control("check", {}), responses.CheckReport)
+            assert_has_type(await client.control("snapshot", {}), responses.SnapshotResponse)
+            assert_has_type(await client.grant_put("user:ann", admin=True), responses.Grant)
+            assert_has_type(await client.token_put("deploy", {"read": ["cluster"]}), responses.TokenInfo)
 
     with node_in_thread(tmp_path) as thread:
         thread.run(scenario(thread.node))

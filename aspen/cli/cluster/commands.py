@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Annotated, Any, Final
+from typing import IO, TYPE_CHECKING, Annotated, Any, Final, cast
 
 import typer
 
@@ -24,8 +24,7 @@ from aspen.errors import AspenError, ClientOutcomeUnknown, ClientUnavailable, In
 from aspen.operations.member_names import add_member_names
 
 if TYPE_CHECKING:
-    from aspen.client import NodeClient
-    from aspen.client.calls import Json
+    from aspen.client import NodeClient, requests, responses
     from aspen.cluster.offline import Survivor
     from aspen.state.store.backup_format import Decoder
 
@@ -71,7 +70,7 @@ def init(
     The node must not belong to a cluster yet. Start the other initial members with this node in their
     --peers.
     """
-    request = {"members": [_parse_member(text) for text in member or ()]}
+    request: requests.InitRequest = {"members": [_parse_member(text) for text in member or ()]}
     _show_status(nodes, nodes.call(lambda client: client.control("init", request)))
 
 
@@ -86,7 +85,7 @@ def add_learner(
     Its node ID and endpoint ID must be unique in the cluster. If the node is already a member, the command
     updates its address.
     """
-    learner = _parse_member(node)
+    learner = cast("requests.AddLearnerRequest", _parse_member(node))  # It only adds an optional timeout.
     _show_status(nodes, Members(nodes).change("add-learner", learner, timeout))
 
 
@@ -223,7 +222,7 @@ def rotate_identity(nodes: Nodes, timeout: Timeout = None) -> None:
     nodes.show(response, f"node {response['node_id']} was {old_endpoint_id}\nand is now {new_endpoint_id}")
 
 
-async def _rotate_and_wait(client: NodeClient, timeout_ms: int) -> dict[str, Any]:
+async def _rotate_and_wait(client: NodeClient, timeout_ms: int) -> responses.Rotated:
     """Start the rotation, then poll until both the node and the membership show its new endpoint ID."""
     import asyncio
 
@@ -244,7 +243,7 @@ async def _rotate_and_wait(client: NodeClient, timeout_ms: int) -> dict[str, Any
     raise ClientOutcomeUnknown(status=0, code="outcome_unknown", reason=reason)
 
 
-def _parse_member(text: str) -> dict[str, Any]:
+def _parse_member(text: str) -> requests.MemberSpec:
     from aspen.config import format_address, parse_peer
 
     peer = parse_peer(text, "the member")
@@ -252,7 +251,7 @@ def _parse_member(text: str) -> dict[str, Any]:
     return {"node_id": peer.node_id, "endpoint_id": peer.endpoint_id.hex(), "addresses": addresses}
 
 
-def _show_status(nodes: Nodes, status: dict[str, Any]) -> None:
+def _show_status(nodes: Nodes, status: responses.ClusterStatus) -> None:
     """Print a cluster status response.
 
     Some JSON fields have both an old and a current name. This function reads the old names, because nodes of
@@ -267,11 +266,11 @@ def _show_status(nodes: Nodes, status: dict[str, Any]) -> None:
     print(f"node {node_id} · {status.get('role', 'member')} · term {status.get('term')} · {leader}")
     print(f"committed up to {status.get('commit_index')}, applied up to {status.get('applied_index')}")
 
-    members = []
+    members: list[responses.MemberStatus] = []
     for member in status.get("members", []):
         if member.get("node_id") == node_id:
             # An older node doesn't list member versions. It reports just its own, in a top-level field.
-            members.append({"version": status.get("version"), **member})
+            members.append({**member, "version": member.get("version", status.get("version", ""))})
         else:
             members.append(member)
     if not members:
@@ -285,8 +284,8 @@ def _show_status(nodes: Nodes, status: dict[str, Any]) -> None:
         fault_note = f", {disk_faults} unable to write to disk" if disk_faults else ""
         reachable = status["voters_heard"]
         print(f"{reachable} of {len(voters)} voters reachable{fault_note}: {quorum_summary}")
-    if status.get("replacement"):
-        print(status["replacement"]["says"])
+    if replacement := status.get("replacement"):
+        print(replacement["says"])
     if old_data_dir := status.get("former_data"):
         print(f"node {node_id} has rejoined as a new member; its old data is in {old_data_dir}")
     columns = ("node", "role", "endpoint id", "addresses", "state", "name", "version")
@@ -294,7 +293,7 @@ def _show_status(nodes: Nodes, status: dict[str, Any]) -> None:
     print_table(None, columns, rows, no_wrap={"endpoint id"})
 
 
-def _member_row(member: dict[str, Any], leader_id: int) -> tuple[str, ...]:
+def _member_row(member: responses.MemberStatus, leader_id: int) -> tuple[str, ...]:
     node_id = member.get("node_id")
     addresses = ", ".join(member.get("addresses", ()))
     role = str(member.get("role", ""))
@@ -611,13 +610,13 @@ def check(
 
 async def _poll_hash_check(
     client: NodeClient, timeout_ms: int, output: Output, names: dict[int, str]
-) -> Json:
+) -> responses.CheckReport:
     """Poll the state hash check until every member has responded or time runs out. Return the last report."""
     import asyncio
 
     started = time.monotonic()
     reported_ids: set[int] = set()
-    request: dict[str, Any] = {}
+    request: requests.CheckRequest = {}
     while True:
         polled_at = time.monotonic()
         remaining_ms = timeout_ms - round((polled_at - started) * 1000)
@@ -644,12 +643,12 @@ async def _poll_hash_check(
         await asyncio.sleep(polled_at + poll_ms / 1000 - time.monotonic())
 
 
-def _describe_pending(member: dict[str, Any]) -> str:
+def _describe_pending(member: responses.MemberCheck) -> str:
     suffix = "" if member.get("reached", True) else ", not reached"
     return f"node {member['node_id']}{suffix}"
 
 
-def _hash_row(member: dict[str, Any], names: dict[int, str]) -> tuple[str, ...]:
+def _hash_row(member: responses.MemberCheck, names: dict[int, str]) -> tuple[str, ...]:
     state = str(member.get("state"))
     if state == "silent" and not member.get("reached", True):
         state = "silent, not reached"
@@ -698,7 +697,7 @@ def profile(
     nodes.show(result, lambda: _print_profile(result, title, top))
 
 
-def _print_profile(result: dict[str, Any], title: str, top: int) -> None:
+def _print_profile(result: responses.Profile, title: str, top: int) -> None:
     def share(count: int) -> str:
         return f"{100 * count / max(1, result['samples']):.1f} %"
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from aspen.cli.cluster.members import Members
 from aspen.cli.common import Nodes, print_json, print_table
@@ -11,6 +11,7 @@ from aspen.cli.table import truncate_on_terminal
 from aspen.errors import ClientUnavailable, NotReady
 
 if TYPE_CHECKING:
+    from aspen.client import responses
     from aspen.client.calls import NodeCalls
 
 
@@ -21,7 +22,7 @@ def health(nodes: Nodes) -> None:
     serves but needs attention soon, and exits 0.
     """
 
-    async def get_health(client: NodeCalls) -> dict[str, Any]:
+    async def get_health(client: NodeCalls) -> responses.HealthResponse:
         report = await client.health()
         if len(nodes.addrs) > 1 and (reason := joining_reason(report)):  # Try the next node.
             raise ClientUnavailable(503, NotReady.code, f"{client.base}: {reason}")
@@ -35,14 +36,14 @@ def health(nodes: Nodes) -> None:
         raise SystemExit(Exit.FAILED)
 
 
-def joining_reason(report: dict[str, Any]) -> str:
+def joining_reason(report: responses.HealthResponse) -> str:
     """Return what a new node is waiting for, or an empty string if its health report shows no such wait."""
     from aspen.operations.admin import JOINING_CHECK
 
     return next((check["reason"] for check in report.get("checks", ()) if check["name"] == JOINING_CHECK), "")
 
 
-def _print_health(response: dict[str, Any]) -> None:
+def _print_health(response: responses.HealthResponse) -> None:
     print(f"{response['status']}, {'ready' if response['ready'] else 'not ready'}")
     rows = [(check["name"], check["status"], check["reason"] or "–") for check in response["checks"]]
     print_table(None, ("check", "status", "reason"), rows)
@@ -74,7 +75,7 @@ def peers(nodes: Nodes) -> None:
         print(f"announcements rejected: {rejected}")
 
 
-def peer_transport(peer: dict[str, Any]) -> str:
+def peer_transport(peer: responses.PeerStatus) -> str:
     """Return the name of the transport that carries most messages to the peer."""
     if not peer["connections"]:
         return "–"
@@ -83,7 +84,7 @@ def peer_transport(peer: dict[str, Any]) -> str:
     return "TCP" if uses_tcp else "QUIC"
 
 
-def _peer_row(peer: dict[str, Any]) -> tuple[str, ...]:
+def _peer_row(peer: responses.PeerStatus) -> tuple[str, ...]:
     rtts = [connection["rtt_ms"] for connection in peer["connections"]]
     announced_ms_ago = peer["announced_ms_ago"]  # Negative if the peer has not announced itself by gossip.
     addresses = " ".join(f"{entry['address']} ({', '.join(entry['sources'])})" for entry in peer["addresses"])

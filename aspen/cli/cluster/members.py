@@ -7,7 +7,7 @@ slow change is waiting for.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 from aspen import limits
 from aspen.cli.command import argument, option
@@ -17,9 +17,9 @@ from aspen.errors import ClientError, ClientNotFound, InputError
 from aspen.operations.member_names import add_member_names
 
 if TYPE_CHECKING:
-    from aspen.client.calls import NodeCalls
+    from aspen.client.calls import MemberAction, MemberRequest, NodeCalls
+    from aspen.client.responses import ClusterStatus, MemberStatus
 
-Member = dict[str, Any]
 MEMBER_IDENTIFIERS = "node id, name or address"
 MemberArgument = Annotated[str, argument("NODE", f"A member's {MEMBER_IDENTIFIERS}.")]
 Yes = Annotated[bool, option("--yes", "Remove healthy members without asking, even if others have failed.")]
@@ -37,7 +37,7 @@ def timeout_to_ms(timeout: float | None, default_ms: int = limits.CONTROL_MS) ->
     return default_ms if timeout is None else round(timeout * 1000)
 
 
-def describe_members(members: Sequence[Member]) -> str:
+def describe_members(members: Sequence[MemberStatus]) -> str:
     """Format members as `node 2 (db-2, 192.0.2.2:7300), node 3 (…)`."""
     descriptions = []
     for member in members:
@@ -53,8 +53,8 @@ class Members:
         self._nodes = nodes
         self._update(nodes.call(lambda client: client.status()))
 
-    def _update(self, status: dict[str, Any]) -> None:
-        self.all: list[Member] = status.get("members", [])
+    def _update(self, status: ClusterStatus) -> None:
+        self.all: list[MemberStatus] = status.get("members", [])
         self._leader_id = status.get("leader_id") or 0
         self.names: dict[int, str] = {member["node_id"]: member.get("name", "") for member in self.all}
 
@@ -73,7 +73,7 @@ class Members:
             unreachable = [member for member in matches if not _is_reachable(member)]
             hint = f"; {_describe_state(unreachable, 'unreachable')}" if unreachable else ""
             raise InputError(f"{text!r} could be {describe_members(matches)}: use the node ID{hint}")
-        return int(matches[0]["node_id"])
+        return matches[0]["node_id"]
 
     def confirm_removal(self, removed: Collection[int], *, yes: bool) -> None:
         """Ask for confirmation if healthy members would be removed while a remaining member has failed."""
@@ -90,7 +90,7 @@ class Members:
             facts = f"{_describe_state(healthy, 'healthy')}, {', '.join(failures)}."
             self._nodes.confirm(facts, f"Remove {describe_members(healthy)}?", "--yes")
 
-    def change(self, action: str, request: dict[str, Any], timeout: float | None) -> dict[str, Any]:
+    def change(self, action: MemberAction, request: MemberRequest, timeout: float | None) -> ClusterStatus:
         """Request a membership change and return the resulting cluster status.
 
         The first attempt has a short timeout, so that the user gets feedback early. If that attempt fails,
@@ -99,7 +99,7 @@ class Members:
         timeout_ms = timeout_to_ms(timeout)
         first_attempt_ms = min(timeout_ms, limits.CONTROL_PROGRESS_MS)
 
-        async def request_change(client: NodeCalls) -> dict[str, Any]:
+        async def request_change(client: NodeCalls) -> ClusterStatus:
             try:
                 try:
                     return await client.control(action, request, timeout_ms=first_attempt_ms)
@@ -133,20 +133,20 @@ class Members:
         error.args = (add_member_names(message, self.names),)
 
 
-def _is_reachable(member: Member) -> bool:
+def _is_reachable(member: MemberStatus) -> bool:
     # All versions send `heard`, which is the old name of the field `reachable`.
-    return bool(member.get("heard", True))
+    return member.get("heard", True)
 
 
-def _is_healthy(member: Member) -> bool:
+def _is_healthy(member: MemberStatus) -> bool:
     return _is_reachable(member) and not member.get("disk_fault") and not member.get("diverged")
 
 
-def _describe_state(members: Sequence[Member], state: str) -> str:
+def _describe_state(members: Sequence[MemberStatus], state: str) -> str:
     return f"{describe_members(members)} {'is' if len(members) == 1 else 'are'} {state}"
 
 
-def _identifiers(member: Member) -> set[str]:
+def _identifiers(member: MemberStatus) -> set[str]:
     """Return every string by which an argument may refer to the member."""
     addresses = {str(address).lower() for address in member["addresses"]}
     hosts = {address.rpartition(":")[0].strip("[]") for address in addresses}

@@ -215,14 +215,14 @@ async def _get_dns_address(client: NodeCalls) -> tuple[str, int]:
     """
     from aspen.config.values import is_loopback
 
-    status = await client.status()
-    if not status.get("dns"):
+    dns = (await client.status()).get("dns")
+    if not dns:
         raise ClientUnavailable(status=0, code="no_dns", reason="the node does not serve DNS")
     host = client.base.host or "127.0.0.1"
-    bound_host = status["dns"].get("host")
+    bound_host = dns.get("host")
     if is_loopback(host) and bound_host and bound_host not in _WILDCARD_HOSTS:
         host = bound_host
-    return host, int(status["dns"]["port"])
+    return host, dns["port"]
 
 
 def _resolve(host: str, port: int, *, ipv4: bool, ipv6: bool) -> Server:

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from aspen.cli.cluster.health import joining_reason, peer_transport
 from aspen.cli.common import DEFAULT_ADDR, Nodes, print_table
@@ -36,6 +36,7 @@ from aspen.operations.member_names import add_member_names
 
 if TYPE_CHECKING:
     from aspen.cli.node.installed import Unit
+    from aspen.client import NodeClient, responses
     from aspen.config import ClusterBootstrapConfig
     from aspen.config.sources import LoadedConfig
 
@@ -112,14 +113,13 @@ async def _run_checks(file: Path | None, addrs: list[str], token: str | None) ->
         if unit is None or is_listening(unit, host, port):
             token = token or settings.admin_token
     token = token or find_installed_token(urls)
-    status, running_findings = await _check_node(urls, token, is_explicit=bool(addrs))
+    running, status, running_findings = await _check_node(urls, token, is_explicit=bool(addrs))
     if loaded is None:
         return findings + running_findings
     if addrs and not _is_node_specific(file, loaded):
         return findings + running_findings  # The node may be on another machine, so skip the local checks.
 
     # Without --addr, the status came from the configured address. A different node may be listening there.
-    running = status is not None
     if status is not None and not addrs:
         mismatch = check_same_node(status, loaded.config)
         if mismatch is not None:
@@ -171,7 +171,7 @@ def _is_node_specific(file: Path | None, loaded: LoadedConfig) -> bool:
     )
 
 
-def check_same_node(status: dict[str, Any], config: ClusterBootstrapConfig) -> DoctorFinding | None:
+def check_same_node(status: responses.ClusterStatus, config: ClusterBootstrapConfig) -> DoctorFinding | None:
     """Return a problem if the node that responded is not the one that this configuration describes."""
     from aspen.identity import Identity
 
@@ -179,8 +179,8 @@ def check_same_node(status: dict[str, Any], config: ClusterBootstrapConfig) -> D
         expected_id = Identity.load(config.data_path / "identity.key").z32
     except IdentityError:
         expected_id = ""
-    # The comparison needs the node's status, and works only if the node's key comes from `identity.key`.
-    can_compare = bool(status) and config.iroh.secret_key is None
+    # The comparison works only if the node's key comes from `identity.key`.
+    can_compare = config.iroh.secret_key is None
     if not can_compare or status.get("endpoint_id") == expected_id:
         return None
     description = f"node {status.get('node_id')} (endpoint id {status.get('endpoint_id')})"
@@ -191,17 +191,17 @@ def check_same_node(status: dict[str, Any], config: ClusterBootstrapConfig) -> D
 
 async def _check_node(
     addrs: list[str], token: str | None, *, is_explicit: bool
-) -> tuple[dict[str, Any] | None, list[DoctorFinding]]:
-    """Check the first node that responds, and return its status and the findings.
+) -> tuple[bool, responses.ClusterStatus | None, list[DoctorFinding]]:
+    """Check the first node that responds. Return whether there is one, its status, and the findings.
 
-    The status is None if no node responds, and empty if access to it is denied or the node is still joining.
+    The status is None if no node responds, if access to it is denied, or if the node is still joining.
     `is_explicit` means that the user passed --addr. An unreachable node is then reported as a problem, rather
     than as a skipped check.
     """
     from aspen.client import NodeClient
 
     findings: list[DoctorFinding] = []
-    status: dict[str, Any] | None = None
+    is_running = False
     for addr in addrs:
         async with NodeClient(addr, token=token) as client:
             try:
@@ -213,19 +213,20 @@ async def _check_node(
                     findings.append(skipped("node", f"no node is running here: {error}"))
                 continue
             except ClientError as error:
-                return None, [problem("node", f"{addr} is not an Aspen node: {error}", "correct --addr")]
+                finding = problem("node", f"{addr} is not an Aspen node: {error}", "correct --addr")
+                return False, None, [finding]
             if reason := joining_reason(health):
                 findings.append(problem("joining", f"{addr}: {reason}", _JOINING_HINT))
-                status = {}
+                is_running = True
                 continue
             status, running_findings = await _check_running_node(client, health)
-            return status, [*findings, *running_findings]
-    return status, findings
+            return True, status, [*findings, *running_findings]
+    return is_running, None, findings
 
 
 async def _check_running_node(
-    client: Any, health: dict[str, Any]
-) -> tuple[dict[str, Any], list[DoctorFinding]]:
+    client: NodeClient, health: responses.HealthResponse
+) -> tuple[responses.ClusterStatus | None, list[DoctorFinding]]:
     try:
         status = await client.status()
         peers = await client.peers()
@@ -233,17 +234,17 @@ async def _check_running_node(
         hint = "pass the node's admin token (--token or ASPEN_ADMIN_TOKEN), or its admin_addr in --addr"
         if error.code == "no_operator":  # Without a token, only privileged local users have access.
             hint = "run this with sudo"
-        return {}, [*health_findings(health), warning("node", f"cannot read its status: {error}", hint)]
+        return None, [*health_findings(health), warning("node", f"cannot read its status: {error}", hint)]
     names = {member["node_id"]: member.get("name", "") for member in status.get("members", ())}
     findings = [
         replace(f, message=add_member_names(f.message, names)) for f in node_findings(status, peers, health)
     ]
-    if status.get("dns"):
-        findings.append(await _check_dns(client.base.host or "127.0.0.1", status["dns"]))
+    if dns := status.get("dns"):
+        findings.append(await _check_dns(client.base.host or "127.0.0.1", dns))
     return status, findings + await _check_zones(client)
 
 
-async def _check_zones(client: Any) -> list[DoctorFinding]:
+async def _check_zones(client: NodeClient) -> list[DoctorFinding]:
     """Return a warning if any zone accepts unsigned updates from any address."""
     from aspen.client.zones import NodeZones
     from aspen.config.values import shortened
@@ -264,7 +265,7 @@ async def _check_zones(client: Any) -> list[DoctorFinding]:
     return [warning("zones", f"unsigned updates are accepted from any address in {names}", hint)]
 
 
-async def _check_dns(host: str, dns: dict[str, Any]) -> DoctorFinding:
+async def _check_dns(host: str, dns: responses.DnsStatus) -> DoctorFinding:
     """Query the node for the SOA record of its first pkarr origin.
 
     The query goes to the node's DNS address. If that is a wildcard or loopback address, it goes to `host`,
@@ -279,7 +280,7 @@ async def _check_dns(host: str, dns: dict[str, Any]) -> DoctorFinding:
     listen_ip = ip_address(dns.get("host") or "::")
     if not (listen_ip.is_unspecified or listen_ip.is_loopback):
         host = str(listen_ip)
-    port = int(dns["port"])
+    port = dns["port"]
     origin = (dns.get("origins") or ["."])[0]
     if (error := await dns_error(PlainDns([(host, port)]), origin, SOA)) is not None:
         hint = "allow UDP and TCP to dns_port in the firewall, and see the `workers` check"
@@ -359,7 +360,7 @@ _GOSSIP_ADVICE: Final[_Advice] = {
 
 
 def node_findings(
-    status: Mapping[str, Any], peers: Mapping[str, Any], health: Mapping[str, Any]
+    status: responses.ClusterStatus, peers: responses.PeersStatus, health: responses.HealthResponse
 ) -> Iterator[DoctorFinding]:
     """Yield findings from the responses of `/v1/cluster/status`, `/v1/peers` and `/health`."""
     yield ok("node", f"node {status['node_id']} answers, version {status.get('version')}")
@@ -373,7 +374,7 @@ def node_findings(
             "then run `aspen cluster ticket --signed` on a member and `aspen cluster join` here",
         )
         local_checks = [check for check in health.get("checks", ()) if check["name"] not in _MEMBER_CHECKS]
-        yield from health_findings({"checks": local_checks})
+        yield from health_findings({**health, "checks": local_checks})
         return
     yield from health_findings(health)
     yield from peer_findings(status, peers)
@@ -381,7 +382,7 @@ def node_findings(
     yield from rejection_findings("gossip", peers.get("refused", {}), _GOSSIP_ADVICE)
 
 
-def health_findings(health: Mapping[str, Any]) -> Iterator[DoctorFinding]:
+def health_findings(health: responses.HealthResponse) -> Iterator[DoctorFinding]:
     for check in health.get("checks", ()):
         name = check["name"]
         state = check["status"]
@@ -392,7 +393,7 @@ def health_findings(health: Mapping[str, Any]) -> Iterator[DoctorFinding]:
             yield make_finding(name, check["reason"], _HEALTH_HINTS.get(name, "check the node's log"))
 
 
-def peer_findings(status: Mapping[str, Any], peers: Mapping[str, Any]) -> Iterator[DoctorFinding]:
+def peer_findings(status: responses.ClusterStatus, peers: responses.PeersStatus) -> Iterator[DoctorFinding]:
     """Check that the node can reach every other member."""
     peers_by_id = {peer["endpoint_id"]: peer for peer in peers.get("peers", ())}
     other_members = [m for m in status.get("members", ()) if m["endpoint_id"] != status.get("endpoint_id")]
@@ -418,7 +419,9 @@ def peer_findings(status: Mapping[str, Any], peers: Mapping[str, Any]) -> Iterat
         yield ok("gossip", f"{peers['neighbours']} neighbours")
 
 
-def _outdated_address_findings(member: Mapping[str, Any], peer: Mapping[str, Any]) -> Iterator[DoctorFinding]:
+def _outdated_address_findings(
+    member: responses.MemberStatus, peer: responses.PeerStatus
+) -> Iterator[DoctorFinding]:
     """Warn if a connected member uses none of the IP addresses that the membership lists for it."""
     from aspen.config import is_address, parse_address
 

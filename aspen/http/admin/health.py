@@ -112,7 +112,7 @@ def add_health(
 
     async def healthz(call: Call) -> web.StreamResponse:
         health = health_for(call)
-        return _health_response(health, health.alive, "unhealthy")
+        return _health_response(_probe_body(health), health.alive, "unhealthy")
 
     async def readyz(call: Call) -> web.StreamResponse:
         health = health_for(call)
@@ -121,13 +121,14 @@ def add_health(
             check = Check("membership", HealthState.DEGRADED, "this node is waiting to become a voter")
             health = msgspec.structs.replace(health, checks=(check, *health.checks))
             is_ok = False
-        return _health_response(health, is_ok, "not_ready")
+        return _health_response(_probe_body(health), is_ok, "not_ready")
 
     async def checks(call: Call) -> web.StreamResponse:
         health = health_for(call)
         is_ok = health.state is not HealthState.UNHEALTHY
-        results = [CheckResult(check.name, check.status, check.reason) for check in health.checks]
-        return _health_response(health, is_ok, "unhealthy", checks=results)
+        results = tuple(CheckResult(check.name, check.status, check.reason) for check in health.checks)
+        report = HealthResponse(health.state, health.ready, health.reasons, results)
+        return _health_response(report, is_ok, "unhealthy")
 
     # iroh-dns-server serves its health check at this path.
     healthcheck = msgspec.structs.replace(operations.HEALTHZ, route="GET /healthcheck")
@@ -141,10 +142,14 @@ def add_health(
     )
 
 
-def _health_response(health: Health, is_ok: bool, error_code: str, **extra_fields: object) -> web.Response:
-    body = {"status": health.state, "ready": health.ready, "reasons": health.reasons, **extra_fields}
+def _probe_body(health: Health) -> ProbeResponse:
+    return ProbeResponse(health.state, health.ready, health.reasons)
+
+
+def _health_response(report: ProbeResponse, is_ok: bool, error_code: str) -> web.Response:
+    body = msgspec.structs.asdict(report)
     if not is_ok:
-        body |= {"error": error_code, "reason": "; ".join(health.reasons) or error_code.replace("_", " ")}
+        body |= {"error": error_code, "reason": "; ".join(report.reasons) or error_code.replace("_", " ")}
     return json_response(body, status=200 if is_ok else 503, headers={"Cache-Control": "no-store"})
 
 
