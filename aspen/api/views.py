@@ -10,7 +10,7 @@ from aspen.api.kv import Handle
 from aspen.dns.zones.views import ViewDefinition
 from aspen.state.audit.actor import THIS_PROCESS, acting_as
 from aspen.state.ports import Consistency
-from aspen.zones.review.change import Review, as_view_warnings
+from aspen.zones.review.views import ReviewedViews
 from aspen.zones.variants.views import ViewAdmin, ViewChange
 
 
@@ -24,7 +24,7 @@ class ViewClient:
     def __init__(self, node: Handle) -> None:
         self._proposer = node.proposer
         self._admin = ViewAdmin(node.proposer, node.zones, node.intermediaries)
-        self._review = Review(node.zones)
+        self._reviewed = ReviewedViews(self._admin, node.proposer, node.zones)
 
     async def set_view(
         self,
@@ -37,19 +37,13 @@ class ViewClient:
         """Create a view, or replace the given lists of an existing one."""
         lists = {"networks": networks, "keys": keys, "secondaries": secondaries}
         given = {field: tuple(entries) for field, entries in lists.items() if entries is not None}
-        await self._proposer.barrier(Consistency.CONSISTENT)
-        async with self._review.of_views() as findings:
-            with acting_as(THIS_PROCESS):
-                change = await self._admin.change(name, lambda old: msgspec.structs.replace(old, **given))
-        return change._replace(warnings=(*change.warnings, *as_view_warnings(findings)))
+        with acting_as(THIS_PROCESS):
+            return await self._reviewed.change(name, lambda old: msgspec.structs.replace(old, **given))
 
     async def delete_view(self, name: str) -> tuple[str, ...]:
         """Delete a view that nothing uses, and return warnings about the updaters that it had."""
-        await self._proposer.barrier(Consistency.CONSISTENT)
-        async with self._review.of_views() as findings:
-            with acting_as(THIS_PROCESS):
-                await self._admin.delete(name)
-        return tuple(as_view_warnings(findings))
+        with acting_as(THIS_PROCESS):
+            return await self._reviewed.delete(name)
 
     async def views(self, consistency: Consistency = Consistency.CONSISTENT) -> dict[str, ViewDefinition]:
         """Return all views by name."""

@@ -25,8 +25,8 @@ from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.commands import Author, ChangeChannel, ZoneResult
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
 from aspen.state.zones.variant_reader import in_view
+from aspen.zones.admin import ImportOptions, Outcome, User, ZoneAdmin
 from aspen.zones.bulk.address_replacement import Access, AddressChange, AddressReplaced, AddressReplacement
-from aspen.zones.bulk.copying import copy_zone
 from aspen.zones.bulk.pasting import Paste, read_paste
 from aspen.zones.bulk.ptr import PtrOffer as PtrOffer
 from aspen.zones.bulk.ptr import PtrRecords
@@ -40,7 +40,7 @@ from aspen.zones.bulk.reverse_zones import (
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.importing import ImportResult
-from aspen.zones.review.change import Review, as_remarks
+from aspen.zones.review.change import as_remarks
 from aspen.zones.user_zone import UserZone, export_zone, read_user_type
 from aspen.zones.variants.stage import require_view
 
@@ -99,13 +99,11 @@ class ZoneClient:
         # The author under which this client's changes appear in the zone history.
         author = Author("this process", ChangeChannel.PYTHON)
         self._editor = ZoneEditor(changes, author)
-        self._review = Review(node.zones)
+        self._admin = ZoneAdmin(changes, User(author))
 
     async def create(self, zone: NewZone) -> ChangeResult:
         """Create a primary zone. Raises `ZoneError.Exists` if there already is a zone with that name."""
-        async with self._review.of_zone(ZoneName(apex_from_text(zone.name))) as findings:
-            result = await self._editor.create(zone)
-        return _with_warnings(result, findings)
+        return _change_result(await self._admin.create(zone))
 
     async def configure(self, name: str, **settings: Any) -> ZoneSettings:
         """Change the given settings, which are fields of `ZoneSettings`, and return all current settings."""
@@ -116,29 +114,16 @@ class ZoneClient:
         self, name: str, **settings: Any
     ) -> tuple[ZoneSettings, list[ZoneFinding]]:
         """Like `configure`, but also say how the change may publish private data or break a view."""
-        apex = apex_from_text(name)
-        await self._node.proposer.barrier(Consistency.CONSISTENT)
-        async with self._review.of_settings(apex) as findings:
-            with acting_as(THIS_PROCESS):
-                current = await self._editor.configure(apex, settings)
-        return current, findings
+        with acting_as(THIS_PROCESS):
+            return await self._admin.configure(apex_from_text(name), settings)
 
     async def delete(self, name: str) -> ChangeResult:
         """Delete a zone with its records and variants, or only one variant."""
-        zone = zone_name_from_text(name)
-        await self._node.proposer.barrier(Consistency.CONSISTENT)
-        in_variants = sum(self._review.variant_records(zone).values())
-        async with self._review.of_zone(zone) as findings:
-            result = await self._editor.delete(zone)
-        return _with_warnings(msgspec.structs.replace(result, changed=result.changed + in_variants), findings)
+        return _change_result(await self._admin.delete(zone_name_from_text(name)))
 
     async def change(self, name: str, changes: Iterable[RecordChange]) -> ChangeResult:
         """Apply a list of record changes atomically."""
-        zone = zone_name_from_text(name)
-        changes = tuple(changes)
-        async with self._review.of_records(zone, changes) as findings:
-            result = await self._editor.change(zone, changes)
-        return _with_warnings(result, findings)
+        return _change_result(await self._admin.change(zone_name_from_text(name), tuple(changes)))
 
     async def change_with_ptr(
         self, name: str, changes: Iterable[RecordChange], *, publish: bool = False
@@ -148,11 +133,9 @@ class ZoneClient:
         The list says what became of each PTR record that wasn't right already. Those of other names are kept.
         `publish` lets a reverse zone show the names of a private zone to a wider audience.
         """
-        apex = apex_from_text(name)
-        changes = tuple(changes)
-        await self._node.proposer.barrier(Consistency.CONSISTENT)
-        ptr_records = PtrRecords(self._node.zones, publish=publish)
-        return await ptr_records.along_with(self._editor, apex, changes, lambda: self.change(name, changes))
+        zone = ZoneName(apex_from_text(name))
+        outcome = await self._admin.change(zone, tuple(changes), ptr=True, publish=publish)
+        return _change_result(outcome), outcome.ptr
 
     async def paste(
         self,
@@ -186,12 +169,9 @@ class ZoneClient:
 
         Records that point to a name of the source point to its copy, unless `keep_targets` is set.
         """
-        await self._node.proposer.barrier(Consistency.CONSISTENT)
-        source_name = zone_name_from_text(source)
-        apex = apex_from_text(name)
-        async with self._review.of_zone(ZoneName(apex)) as findings:
-            result = await copy_zone(self._editor, source_name, apex, keep_targets=keep_targets)
-        return msgspec.structs.replace(result, warnings=result.warnings + as_remarks(findings, apex))
+        return await self._admin.copy(
+            zone_name_from_text(source), apex_from_text(name), keep_targets=keep_targets
+        )
 
     async def replace_address(
         self,
@@ -273,18 +253,8 @@ class ZoneClient:
         export to a wider audience.
         """
         chunks = _split_into_chunks(master_file) if isinstance(master_file, bytes) else master_file
-        zone = zone_name_from_text(name)
-        async with self._review.of_zone(zone) as findings:
-            result = await self._editor.import_zone(
-                zone,
-                chunks,
-                replace=replace,
-                drop_dnssec=drop_dnssec,
-                presigned=presigned,
-                views=views,
-                publish=publish,
-            )
-        return msgspec.structs.replace(result, warnings=result.warnings + as_remarks(findings, zone.apex))
+        options = ImportOptions(replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, views=views)
+        return await self._admin.import_zone(zone_name_from_text(name), chunks, options, publish=publish)
 
     async def export_zone(self, name: str, consistency: Consistency = Consistency.CONSISTENT) -> str:
         """Return the zone as a zone file."""
@@ -302,8 +272,8 @@ class ZoneClient:
         return in_view(self._node.zones.existing(name.apex), name.view)
 
 
-def _with_warnings(result: ZoneResult, findings: Iterable[ZoneFinding]) -> ChangeResult:
-    return ChangeResult(**msgspec.structs.asdict(result), warnings=tuple(findings))
+def _change_result(outcome: Outcome) -> ChangeResult:
+    return ChangeResult(**msgspec.structs.asdict(outcome.result), warnings=outcome.warnings)
 
 
 async def _split_into_chunks(zone_file: bytes) -> AsyncIterator[bytes]:

@@ -292,7 +292,7 @@ CHECK: Final = _zone_or_variant(
     "GET /v1/zones/{zone}/check",
     "Check a zone for problems",
     "Violations of the current zone rules, and lint warnings.",
-    answer=_TYPES + "ZoneChecked",
+    answer="aspen.zones.review.zone_check:ZoneChecked",
     errors=_NO_ZONE,
     parameters=(
         _ONLY_NAME,

@@ -19,10 +19,11 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import ANNOTATION, Comment, annotated_type, read_annotation, record_id
 from aspen.dns.zones.export_marker import export_marker
 from aspen.dns.zones.placeholder import without_derived_records, without_placeholder
-from aspen.dns.zones.record_input import read_type
+from aspen.dns.zones.record_input import owner_from_text, read_type
 from aspen.dns.zones.variants import RRsetState, skip_below_dnames
 from aspen.dns.zones.zone import Node
 from aspen.dns.zones.zone_file import write_zone_file
+from aspen.errors import InputError, ZoneError
 from aspen.state.zones.content import count_records
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
@@ -157,6 +158,13 @@ def export_zone(reader: LmdbZone, *, differences: bool = False) -> Iterator[str]
     aliases = [(alias.owner, alias.ttl, alias.target) for alias in zone.aliases.values()]
     nodes = skip_below_dnames(reader.apex, zone.nodes()) if differences else zone.nodes()
     return write_zone_file(reader.apex, nodes, aliases, export_marker(reader.settings, reader.view))
+
+
+def read_owner(text: str, apex: bytes) -> bytes:
+    try:
+        return owner_from_text(text, apex)
+    except InputError as error:
+        raise ZoneError.RuleBroken(str(error), rule="name") from None
 
 
 def read_user_type(text: str) -> int:

@@ -351,7 +351,7 @@ async def test_search_stops_when_its_hits_fill_the_reservation(empty_node):
 async def test_abandoned_zone_check_releases_its_memory(start_node, monkeypatch):
     node = await start_node()
     await import_texts(node)
-    monkeypatch.setattr("aspen.zones.routes.routes.check_zone", lambda *_: itertools.repeat(None))
+    monkeypatch.setattr("aspen.zones.review.zone_check.check_zone", lambda *_: itertools.repeat(None))
     endless_check = await hold(node, get(ZONE + "/check"))
     await endless_check.close()
     await wait_until_unused(node)

@@ -22,15 +22,15 @@ from aspen.operations import bulk as operations
 from aspen.operations.zones import CHANGE, DRY_RUNS
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.audiences import Audiences
-from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import in_view
 from aspen.zones.bulk.address_replacement import Access, AddressChange, AddressReplaced, AddressReplacement
 from aspen.zones.bulk.pasting import Paste, read_paste
 from aspen.zones.bulk.ptr import PtrOffer
 from aspen.zones.edit.editor import ZoneEditor
-from aspen.zones.routes.reverse import ptr_records
-from aspen.zones.routes.types import Change, DryRun, RecordChanges, RecordsChanged, ZoneChanged
+from aspen.zones.edit.expected import Change
+from aspen.zones.routes.callers import user_for
+from aspen.zones.routes.types import DryRun, RecordChanges, RecordsChanged, ZoneChanged
 
 
 class Pasted(ZoneChanged, frozen=True, omit_defaults=True):
@@ -90,7 +90,7 @@ class BulkRoutes:
 
     async def replace_address(self, call: Call, request: AddressChange) -> AddressReplaced:
         replacement = await self._start_replacement(call.caller, request)
-        author = Author(call.caller.author_name, ChangeChannel.HTTP)
+        author = user_for(call.caller).author
         return await replacement.run(self._editor.on_behalf_of(author))
 
     async def dry_run_replace_address(self, call: Call, request: AddressChange) -> AddressReplaced:
@@ -106,7 +106,7 @@ class BulkRoutes:
                 caller.require_access(ALL_ZONES, write=True)
             caller.require_record_access(name.apex, changed, view=name.view)
 
-        ptr = ptr_records(self._zones, caller, publish=request.publish)
+        ptr = user_for(caller).ptr_records(self._zones, publish=request.publish)
         replacement = AddressReplacement(self._zones, request, ptr, Access(may_read, require_change))
         await self._proposer.barrier(Consistency.CONSISTENT)
         return replacement

@@ -48,8 +48,7 @@ from aspen.zones.aliases.reader import Aliases
 from aspen.zones.bulk.ptr import Addresses, served_addresses
 from aspen.zones.review.subject import Subject
 from aspen.zones.review.variants import check_layers
-from aspen.zones.routes.reverse import ptr_records
-from aspen.zones.routes.review import reader_for
+from aspen.zones.routes.callers import reader_for, user_for
 from aspen.zones.routes.types import DryRun, RRsetDifference
 from aspen.zones.routes.variants import stored_rrsets
 from aspen.zones.transaction.staging import Stage
@@ -152,9 +151,8 @@ async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Cal
             if not (has_made_ptr_changes or view):
                 old = await _served_addresses(old_zones, apex, changed)
                 new = await _served_addresses(new_zones, apex, changed)
-                offers = ptr_records(new_zones, call.caller).offers(
-                    old - new, new - old, dict.fromkeys(changed, apex)
-                )
+                ptr_records = user_for(call.caller).ptr_records(new_zones)
+                offers = ptr_records.offers(old - new, new - old, dict.fromkeys(changed, apex))
                 report.ptr, report.more_ptr = await offers
         if operation in (operations.CHANGE, operations.UNDO, operations.DELETE):
             report.warnings += _further_warnings(report)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from itertools import groupby, islice
 from typing import Annotated
@@ -26,14 +26,12 @@ from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Call
 from aspen.state.level import LEVELS
 from aspen.state.ports import Consistency, Proposer
-from aspen.state.zones.commands import Author, ChangeChannel, ZoneAttributed
+from aspen.state.zones.commands import ChangeChannel, ZoneAttributed
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import VariantsOfView, VariantZone
-from aspen.zones.edit.editor import ZoneEditor
+from aspen.zones.admin import ZoneAdmin
 from aspen.zones.history.past_change import PastChange, changed_records, find_entry
-from aspen.zones.history.undo import undo
-from aspen.zones.routes.review import review
 from aspen.zones.routes.types import ZoneChanged
 from aspen.zones.routes.variants import hidden_rrset
 from aspen.zones.user_zone import UserRRset, annotation_rrset, json_bytes
@@ -88,10 +86,10 @@ class Undone(ZoneChanged, frozen=True, omit_defaults=True):
 
 
 class HistoryRoutes:
-    def __init__(self, proposer: Proposer, zones: LmdbZones, editor: ZoneEditor) -> None:
+    def __init__(self, proposer: Proposer, zones: LmdbZones, admin_for: Callable[[Call], ZoneAdmin]) -> None:
         self._proposer = proposer
         self._zones = zones
-        self._editor = editor
+        self._admin_for = admin_for
 
     async def history(self, call: Call, name: ZoneName) -> ChangeList:
         await call.wait_for_consistency(self._proposer, self._estimate_memory(call, name))
@@ -140,15 +138,10 @@ class HistoryRoutes:
             contacts_other_servers = retained.info.primaries or retained.info.settings.notify
             if contacts_other_servers:
                 call.caller.require_access(ALL_ZONES, write=True)
-        editor = self._editor.on_behalf_of(Author(call.caller.author_name, ChangeChannel.HTTP))
-        reviewer = review(call, self._zones)
-        deleted = reviewer.variant_records(name) if entry.kind in (Kind.CREATED, Kind.RESTORED) else {}
-        async with reviewer.of_zone(name) as findings:
-            result = await undo(editor, name, entry, since=body.since)
+        outcome = await self._admin_for(call).undo(name, entry, since=body.since)
         change = await _change_details(entry, limits.HISTORY_SHOWN_RECORDS, name.view)
-        variants = reviewer.variant_records(name) if entry.kind is Kind.DELETED else deleted
-        changed = result.changed + sum(variants.values())
-        return Undone(str(name), result.serial, changed, change, tuple(findings), variants)
+        result = outcome.result
+        return Undone(str(name), result.serial, result.changed, change, outcome.warnings, outcome.variants)
 
     def _check_available(self, history: ZoneHistory) -> None:
         if history.zone is None and next(history.entries(), None) is None:

@@ -1,18 +1,15 @@
-"""The `/v1/reverse-zones` routes, and the permissions for PTR changes."""
+"""The `/v1/reverse-zones` routes."""
 
 from __future__ import annotations
 
 from functools import partial
 
-from aspen.errors import HttpError
 from aspen.http.permissions import may_know, zone_resource
 from aspen.http.server.request import bad_query
 from aspen.http.server.routing import Call, Caller, Router
 from aspen.operations import reverse as operations
 from aspen.state.ports import Proposer
-from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.bulk.ptr import PtrRecords
 from aspen.zones.bulk.reverse_zones import (
     NewReverseZones,
     ReverseZones,
@@ -21,6 +18,7 @@ from aspen.zones.bulk.reverse_zones import (
     find_reverse_zones,
 )
 from aspen.zones.edit.editor import ZoneEditor
+from aspen.zones.routes.callers import user_for
 from aspen.zones.routes.parse import parse
 
 
@@ -51,22 +49,9 @@ class ReverseRoutes:
         )
 
     async def create(self, call: Call, new: NewReverseZones) -> ReverseZonesCreated:
-        editor = self._editor.on_behalf_of(Author(call.caller.author_name, ChangeChannel.HTTP))
+        editor = self._editor.on_behalf_of(user_for(call.caller).author)
         return await create_reverse_zones(editor, new)
-
-
-def ptr_records(zones: LmdbZones, caller: Caller, *, publish: bool = False) -> PtrRecords:
-    """Return the PTR records as far as the caller may read and change them."""
-    return PtrRecords(zones, partial(_may_read, caller), partial(_may_change_ptr, caller), publish=publish)
 
 
 def _may_read(caller: Caller, apex: bytes) -> bool:
     return caller.may_read(zone_resource(apex))
-
-
-def _may_change_ptr(caller: Caller, apex: bytes, owner: bytes) -> bool:
-    try:
-        caller.require_record_access(apex, [(owner, "PTR")])
-    except HttpError:
-        return False
-    return True

@@ -6,11 +6,9 @@ from the local replica.
 
 from __future__ import annotations
 
-import asyncio
-from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import partial
-from itertools import chain, islice
+from itertools import islice
 
 import msgspec
 import structlog
@@ -19,14 +17,13 @@ from msgspec.structs import asdict
 
 from aspen import limits
 from aspen.base.tasks import Pace
-from aspen.dns.answer.zone_check import Level, ZoneFinding, check_signatures, check_zone
+from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.dnssec.keys import Role, StoredKey
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.acl import AclWarning, acl_warnings
-from aspen.dns.zones.record_input import NewZone, apex_from_text, owner_from_text, zone_name_from_text
+from aspen.dns.zones.record_input import NewZone, apex_from_text, zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import ZoneSettings
-from aspen.errors import HttpError, InputError, ZoneError
+from aspen.errors import HttpError, ZoneError
 from aspen.http.audit_notes import record_note
 from aspen.http.permissions import ALL_ZONES, closest_known_zone, zone_resource
 from aspen.http.server.connection import get_exchange
@@ -36,36 +33,27 @@ from aspen.operations import Operation, Permission, bulk
 from aspen.operations import zones as operations
 from aspen.state.audit.commands import DNSSEC, Note
 from aspen.state.ports import Consistency, Proposer
-from aspen.state.zones.audiences import Audiences
-from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.reader import LmdbZone, LmdbZones, SecondaryZone, ZoneSummary
 from aspen.state.zones.tables import ZoneCounters
 from aspen.state.zones.tsig_keys import TsigKeys
 from aspen.state.zones.variant_reader import VariantZone, in_view, zones_in_view
-from aspen.zones.aliases.reader import TYPE as ALIAS_TYPE
+from aspen.zones.admin import ImportOptions, ZoneAdmin
 from aspen.zones.aliases.reader import Aliases
-from aspen.zones.bulk.copying import copy_zone
-from aspen.zones.bulk.ptr import PtrOffer
 from aspen.zones.dnssec.admin import DnssecAdmin, ImportedKeys
 from aspen.zones.dnssec.status import SigningStatus
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.importing import ImportResult
-from aspen.zones.edit.record_changes import add_changes, with_user_count
-from aspen.zones.primary.catalog import create_catalog
-from aspen.zones.review.change import as_message, as_remarks
-from aspen.zones.review.checks import all_findings
-from aspen.zones.review.subject import Subject
+from aspen.zones.review.change import as_message
+from aspen.zones.review.zone_check import ZoneChecked, ZoneChecker
 from aspen.zones.routes import types
-from aspen.zones.routes.conflicts import check_expected
+from aspen.zones.routes.callers import reader_for, user_for
 from aspen.zones.routes.history import HistoryRoutes
 from aspen.zones.routes.listing import RecordListing
-from aspen.zones.routes.reverse import ReverseRoutes, ptr_records
-from aspen.zones.routes.review import reader_for, review
+from aspen.zones.routes.reverse import ReverseRoutes
 from aspen.zones.routes.search import readable_names
 from aspen.zones.routes.types import (
     RecordList,
     SecondaryDetails,
-    ZoneChecked,
     ZoneDetails,
     ZoneList,
 )
@@ -74,8 +62,7 @@ from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.catalog_admin import CatalogAdmin
 from aspen.zones.secondary.catalog_state import ConsumedCatalogs
 from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
-from aspen.zones.transaction.draft import ZoneDraft
-from aspen.zones.user_zone import export_zone, read_user_type
+from aspen.zones.user_zone import export_zone, read_owner, read_user_type
 from aspen.zones.variants.stage import require_view
 
 log = structlog.get_logger("aspen.http")
@@ -96,15 +83,16 @@ class ZoneRoutes:
         self._keys = keys
         self._transfers = transfers
         self._aliases = aliases
-        self._editor = ZoneEditor(dnssec_admin.changes)
+        self._changes = dnssec_admin.changes
+        self._checker = ZoneChecker(zones, aliases, self._changes.now_s)
         self._secondary_zones = SecondaryZoneAdmin(proposer, zones, transfers)
         self._catalog_admin = CatalogAdmin(proposer, zones, self._secondary_zones)
         self._consumed_catalogs = ConsumedCatalogs(proposer, zones)
         self._dnssec_admin = dnssec_admin
 
     def add_routes(self, router: Router) -> None:
-        ReverseRoutes(self._proposer, self._zones, self._editor).add_routes(router)
-        history = HistoryRoutes(self._proposer, self._zones, self._editor)
+        ReverseRoutes(self._proposer, self._zones, ZoneEditor(self._changes)).add_routes(router)
+        history = HistoryRoutes(self._proposer, self._zones, self._admin_for)
         also_for_variants: dict[Operation, Handler] = {
             operations.SHOW: self.show,
             operations.DELETE: self.delete,
@@ -150,6 +138,10 @@ class ZoneRoutes:
             await self._proposer.barrier(Consistency.CONSISTENT)
             require_view(self._zones, *name)
         return await handler(call, name, *body)
+
+    def _admin_for(self, call: Call) -> ZoneAdmin:
+        is_dry_run = operations.DRY_RUN_PREFIX in call.route.operation.route
+        return ZoneAdmin(self._changes, user_for(call.caller), self._aliases, is_dry_run=is_dry_run)
 
     def _read(self, name: ZoneName) -> LmdbZone:
         return in_view(self._zones.existing(name.apex), name.view)
@@ -207,10 +199,8 @@ class ZoneRoutes:
         return ZoneList(tuple(listed), more)
 
     async def create(self, call: Call, new: NewZone) -> ZoneDetails:
-        apex = apex_from_text(new.name)
-        async with review(call, self._zones).of_zone(ZoneName(apex)) as findings:
-            await self._editor.on_behalf_of(_request_author(call)).create(new)
-        return self._zone_response(call, apex, findings)
+        outcome = await self._admin_for(call).create(new)
+        return self._zone_response(call, apex_from_text(new.name), outcome.warnings)
 
     async def show(self, call: Call, name: ZoneName) -> ZoneDetails:
         await call.wait_for_consistency(self._proposer)
@@ -221,18 +211,13 @@ class ZoneRoutes:
         if "notify" in change.settings:
             # Whoever sets `notify` can make the node send messages to any address and use any TSIG key.
             call.caller.require_access(ALL_ZONES, write=True)
-        await self._proposer.barrier(Consistency.CONSISTENT)
-        async with review(call, self._zones).of_settings(apex) as findings:
-            await self._editor.configure(apex, change.settings)
+        _, findings = await self._admin_for(call).configure(apex, change.settings)
         return self._zone_response(call, apex, findings)
 
     async def delete(self, call: Call, name: ZoneName) -> types.ZoneDeleted:
-        await self._proposer.barrier(Consistency.CONSISTENT)
-        variants = review(call, self._zones).variant_records(name)
-        async with review(call, self._zones).of_zone(name) as findings:
-            deleted = await self._editor.on_behalf_of(_request_author(call)).delete(name)
-        changed = deleted.changed + sum(variants.values())
-        return types.ZoneDeleted(str(name), deleted.serial, changed, tuple(findings), variants)
+        outcome = await self._admin_for(call).delete(name)
+        result = outcome.result
+        return types.ZoneDeleted(str(name), result.serial, result.changed, outcome.warnings, outcome.variants)
 
     # --- records ------------------------------------------------------------------------------
 
@@ -240,8 +225,8 @@ class ZoneRoutes:
         query = call.query
         differences = _wants_differences(call, name)
         rrtype = read_user_type(query["type"]) if "type" in query else None
-        owner = _parse_owner(query["name"], name.apex) if "name" in query else None
-        after = _parse_owner(query["after"], name.apex) if "after" in query else None
+        owner = read_owner(query["name"], name.apex) if "name" in query else None
+        after = read_owner(query["after"], name.apex) if "after" in query else None
         await call.wait_for_consistency(self._proposer)
         with self._read(name) as zone:
             listing = RecordListing(zone, rrtype, inactive=query["inactive"], differences=differences)
@@ -249,37 +234,14 @@ class ZoneRoutes:
 
     async def change(self, call: Call, name: ZoneName, body: types.RecordChanges) -> types.RecordsChanged:
         apex = name.apex
-        rrsets = ((_parse_owner(change.name, apex), change.type) for change in body.changes)
+        rrsets = ((read_owner(change.name, apex), change.type) for change in body.changes)
         call.caller.require_record_access(apex, rrsets, name.view)
-        if body.ptr and name.view:
-            raise InputError(
-                "`ptr` doesn't apply to a variant: set the PTR record in the reverse zone's variant"
-            )
-
-        async def build(draft: ZoneDraft) -> None:
-            draft.check_permissions = call.caller.require_record_access
-            if any(change.expected for change in body.changes):
-                await check_expected(draft, body.changes)
-            await add_changes(draft, body.changes)
-
-        editor = self._editor.on_behalf_of(_request_author(call))
-        ptr_offers: list[PtrOffer] | msgspec.UnsetType = msgspec.UNSET
-        async with review(call, self._zones).of_records(name, body.changes) as findings:
-            if body.ptr:
-                await self._proposer.barrier(Consistency.CONSISTENT)
-                result, ptr_offers = await ptr_records(
-                    self._zones, call.caller, publish=body.publish
-                ).along_with(editor, apex, body.changes, partial(editor.commit, name, build))
-            else:
-                result = await editor.commit(name, build)
-        changed = with_user_count(result, body.changes).changed
-        aliased = {
-            _parse_owner(change.name, apex)
-            for change in body.changes
-            if (change.type or "").upper() == ALIAS_TYPE and change.op != "comment"
-        }
-        lookups = await self._aliases.probe(name, aliased) if aliased else ()
-        return types.RecordsChanged(str(name), result.serial, changed, lookups, ptr_offers, tuple(findings))
+        outcome = await self._admin_for(call).change(name, body.changes, ptr=body.ptr, publish=body.publish)
+        result = outcome.result
+        ptr = outcome.ptr if body.ptr else msgspec.UNSET
+        return types.RecordsChanged(
+            str(name), result.serial, result.changed, outcome.lookups, ptr, outcome.warnings
+        )
 
     # --- whole zones --------------------------------------------------------------------------
 
@@ -294,73 +256,36 @@ class ZoneRoutes:
         return types.ImportList(tuple(progress))
 
     async def import_zone(self, call: Call, name: ZoneName) -> types.ZoneImported:
-        async with review(call, self._zones).of_zone(name) as findings:
-            result = await self._import(call, name)
-        return _import_response(name, result, findings)
-
-    async def _import(self, call: Call, name: ZoneName) -> ImportResult:
         query = call.query
-        replace = query["replace"]
-        drop_dnssec = query["drop_dnssec"]
-        presigned = query["presigned"]
-        if drop_dnssec and presigned:
-            raise bad_query("drop_dnssec and presigned exclude each other")
-        if query["disabled"] and (replace or "from" in query):
-            raise bad_query("disabled requires replace=false and a zone file")
-        if query["publish"] and "from" in query:
-            raise bad_query("publish applies only to a zone file")
-        views = query["views"].split(",") if "views" in query else ()
+        options = _import_options(call)
+        admin = self._admin_for(call)
         if "from" in query:
-            primary = parse_primary(query["from"])
-            async with self._transfers.transfer(name.apex, primary) as transfer:
-                return await self._editor.on_behalf_of(_request_author(call)).transfer(
-                    name,
-                    transfer.batches(),
-                    replace=replace,
-                    drop_dnssec=drop_dnssec,
-                    presigned=presigned,
-                    views=views,
-                )
+            async with self._transfers.transfer(name.apex, parse_primary(query["from"])) as transfer:
+                return _import_response(name, await admin.transfer(name, transfer.batches(), options))
         chunks = iter_body(call.request, limits.ZONE_IMPORT_BYTES, limits.ZONE_IMPORT_IDLE_MS)
         try:
-            return await self._editor.on_behalf_of(_request_author(call)).import_zone(
-                name,
-                chunks,
-                replace=replace,
-                drop_dnssec=drop_dnssec,
-                presigned=presigned,
-                settings=ZoneSettings(enabled=False) if query["disabled"] else None,
-                views=views,
-                publish=query["publish"],
+            result = await admin.import_zone(
+                name, chunks, options, disabled=query["disabled"], publish=query["publish"]
             )
         except ZoneError:
             # Drain the body. A client that is still sending would otherwise never read the error.
             async for _ in chunks:
                 pass
             raise
+        return _import_response(name, result)
 
     async def create_copy(self, call: Call, apex: bytes) -> types.ZoneImported:
         if "source" not in call.query:
             raise bad_query("the parameter source is required")
         source = zone_name_from_text(call.query["source"])
         call.caller.require_access(zone_resource(*source), write=False)
-        await self._proposer.barrier(Consistency.CONSISTENT)
-        editor = self._editor.on_behalf_of(_request_author(call))
-        async with review(call, self._zones).of_zone(ZoneName(apex)) as findings:
-            result = await copy_zone(
-                editor,
-                source,
-                apex,
-                keep_targets=call.query["keep_targets"],
-                may_read=reader_for(call.caller).may_read,
-            )
-        return _import_response(ZoneName(apex), result, findings)
+        result = await self._admin_for(call).copy(source, apex, keep_targets=call.query["keep_targets"])
+        return _import_response(ZoneName(apex), result)
 
     async def make_secondary(self, call: Call, apex: bytes, body: types.Primaries) -> ZoneDetails:
-        async with review(call, self._zones).of_zone(ZoneName(apex)) as findings:
-            await self._secondary_zones.make_secondary(
-                apex, body.primaries, _request_author(call), replace=body.replace, settings=body.settings
-            )
+        findings = await self._admin_for(call).make_secondary(
+            self._secondary_zones, apex, body.primaries, replace=body.replace, settings=body.settings
+        )
         return self._zone_response(call, apex, findings)
 
     async def promote(self, call: Call, apex: bytes) -> ZoneDetails:
@@ -368,11 +293,11 @@ class ZoneRoutes:
         return self._zone_response(call, apex)
 
     async def retransfer(self, call: Call, apex: bytes) -> ZoneDetails:
-        await self._secondary_zones.retransfer(apex, _request_author(call))
+        await self._secondary_zones.retransfer(apex, user_for(call.caller).author)
         return self._zone_response(call, apex)
 
     async def consume_catalog(self, call: Call, apex: bytes, body: types.CatalogPrimaries) -> ZoneDetails:
-        await self._catalog_admin.consume(apex, body.primaries, _request_author(call))
+        await self._catalog_admin.consume(apex, body.primaries, user_for(call.caller).author)
         return self._zone_response(call, apex)
 
     async def stop_consuming(self, call: Call, apex: bytes) -> ZoneDetails:
@@ -384,10 +309,7 @@ class ZoneRoutes:
         return self._zone_response(call, apex)
 
     async def create_catalog(self, call: Call, apex: bytes, body: types.SettingsChange) -> ZoneDetails:
-        async with review(call, self._zones).of_zone(ZoneName(apex)) as findings:
-            await create_catalog(
-                self._dnssec_admin.changes, name_to_text(apex), body.settings, _request_author(call)
-            )
+        findings = await self._admin_for(call).create_catalog(apex, body.settings)
         return self._zone_response(call, apex, findings)
 
     async def export(self, call: Call, name: ZoneName) -> web.StreamResponse:
@@ -405,7 +327,7 @@ class ZoneRoutes:
     async def check(self, call: Call, zone_name: ZoneName) -> ZoneChecked:
         apex = zone_name.apex
         query = call.query
-        name = _parse_owner(query["name"], apex) if "name" in query else None
+        name = read_owner(query["name"], apex) if "name" in query else None
         if "as" in query and zone_name.view:
             raise bad_query(
                 f"`as` selects the view itself, so it applies only to the zone {name_to_text(apex)}"
@@ -420,29 +342,16 @@ class ZoneRoutes:
                 )
             elif not zone_name.view:
                 variants = tuple(str(ZoneName(apex, view)) for view in _readable_views(zone, call.caller))
+        checked = await self._checker.check(
+            zone_name if match is None else ZoneName(apex, match.view),
+            name,
+            reader_for(call.caller),
+            call.stop_if_abandoned,
+            signatures=query["signatures"],
+        )
         if match is None:
-            checked = await self._check(call, zone_name, name)
             return msgspec.structs.replace(checked, unchecked_variants=variants or msgspec.UNSET)
-        checked = await self._check(call, ZoneName(apex, match.view), name)
         return msgspec.structs.replace(checked, network=match.network)
-
-    async def _check(self, call: Call, zone_name: ZoneName, name: bytes | None) -> ZoneChecked:
-        data = self._aliases.served()
-        trusts_subnets = data is not None and data.policy.subnet_clients is not None
-        reader = reader_for(call.caller)
-        names = None if name is None else {name}
-        try:
-            with self._read(zone_name) as zone:
-                alias_findings = await self._aliases.findings(zone, names)
-                subject = Subject(zone, self._zones, Audiences(self._zones), reader, names, trusts_subnets)
-                others = chain(alias_findings, all_findings(subject))
-                async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
-                    signatures = call.query["signatures"] and name is None
-                    now_s = int(self._dnssec_admin.changes.now_s())
-                    return await _run_checks(call, zone, name, others, now_s, signatures=signatures)
-        except TimeoutError:
-            reason = f"the zone check didn't finish within {limits.ZONE_CHECK_MS // 1_000} seconds"
-            raise HttpError(503, "timeout", reason) from None
 
     # --- signing ------------------------------------------------------------------------------
 
@@ -587,10 +496,6 @@ def _next_batch(chunks: Iterator[str]) -> list[str]:
     return batch
 
 
-def _request_author(call: Call) -> Author:
-    return Author(call.caller.author_name, ChangeChannel.HTTP)
-
-
 def _wants_differences(call: Call, name: ZoneName) -> bool:
     differences: bool = call.query["differences"]
     if differences and not name.view:
@@ -598,57 +503,21 @@ def _wants_differences(call: Call, name: ZoneName) -> bool:
     return differences
 
 
-def _import_response(
-    name: ZoneName, result: ImportResult, findings: Iterable[ZoneFinding]
-) -> types.ZoneImported:
-    warnings = result.warnings + as_remarks(findings, name.apex)
-    return types.ZoneImported(str(name), result.serial, result.changed, warnings, result.scope)
+def _import_options(call: Call) -> ImportOptions:
+    query = call.query
+    if query["drop_dnssec"] and query["presigned"]:
+        raise bad_query("drop_dnssec and presigned exclude each other")
+    if query["disabled"] and (query["replace"] or "from" in query):
+        raise bad_query("disabled requires replace=false and a zone file")
+    if query["publish"] and "from" in query:
+        raise bad_query("publish applies only to a zone file")
+    return ImportOptions(
+        replace=query["replace"],
+        drop_dnssec=query["drop_dnssec"],
+        presigned=query["presigned"],
+        views=query["views"].split(",") if "views" in query else (),
+    )
 
 
-def _parse_owner(text: str, apex: bytes) -> bytes:
-    try:
-        return owner_from_text(text, apex)
-    except InputError as error:
-        raise ZoneError.RuleBroken(str(error), rule="name") from None
-
-
-def _acl_findings(zone: LmdbZone) -> list[ZoneFinding]:
-    name = name_to_text(zone.apex)
-    return [
-        ZoneFinding("warning", name, "", warning.rule, warning.reason, summary=warning.summary)
-        for warning in acl_warnings(zone.settings)
-    ]
-
-
-async def _run_checks(
-    call: Call,
-    zone: LmdbZone,
-    name: bytes | None,
-    others: Iterable[ZoneFinding | None],
-    now_s: int,
-    *,
-    signatures: bool,
-) -> ZoneChecked:
-    """Check a zone or one name in it, and merge the findings with `others`."""
-    counts: Counter[Level] = Counter()
-    by_level: dict[Level, list[ZoneFinding]] = {"problem": [], "warning": []}
-    findings = chain(_acl_findings(zone) if name is None else (), check_zone(zone, name), others)
-    if signatures and zone.signatures_id:
-        is_renewed_by_aspen = zone.presigned is None
-        findings = chain(findings, check_signatures(zone, now_s, is_renewed_by_aspen=is_renewed_by_aspen))
-    async for batch in Pace().batches(findings, limits.ZONE_CHECK_NAMES):
-        await call.stop_if_abandoned()
-        for finding in filter(None, batch):
-            counts[finding.level] += 1
-            if len(by_level[finding.level]) < limits.ZONE_CHECK_FINDINGS:
-                by_level[finding.level].append(finding)
-    listed = tuple(chain(*by_level.values()))[: limits.ZONE_CHECK_FINDINGS]
-    omitted = counts.total() - len(listed)
-    zone_name = str(ZoneName(zone.apex, zone.view))
-    checked = ZoneChecked(zone_name, zone.serial, counts["problem"], counts["warning"], listed, omitted)
-    if not isinstance(zone, VariantZone):
-        return checked
-    differing_names = 0
-    async for names in Pace().batches(zone.differing_names(), limits.ZONE_SLICE):
-        differing_names += len(names)
-    return msgspec.structs.replace(checked, view=zone.view, differing_names=differing_names)
+def _import_response(name: ZoneName, result: ImportResult) -> types.ZoneImported:
+    return types.ZoneImported(str(name), result.serial, result.changed, result.warnings, result.scope)

@@ -7,20 +7,20 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
-from aspen.base.aliases import DEPRECATED, accept_old_fields, fill_old_fields, schema_name
+from aspen.base.aliases import DEPRECATED, fill_old_fields, schema_name
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.text.reverse import address_of
 from aspen.dns.zones.acl import AclWarning
-from aspen.dns.zones.annotation import Comment
 from aspen.dns.zones.import_checks import ImportRemark
-from aspen.dns.zones.record_input import RecordChange, apex_from_text, zone_name_from_text
+from aspen.dns.zones.record_input import apex_from_text, zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.http.server.request import unquote
 from aspen.zones.aliases.reader import AliasLookup
 from aspen.zones.bulk.ptr import PtrOffer
 from aspen.zones.dnssec.admin import SigningKeyDetails
+from aspen.zones.edit.expected import Change
 from aspen.zones.secondary.catalog_state import ConsumerStatus
 from aspen.zones.user_zone import UserRRset
 
@@ -145,25 +145,6 @@ class ImportList(msgspec.Struct, frozen=True):
     imports: tuple[ImportProgress, ...]
 
 
-class ZoneChecked(msgspec.Struct, frozen=True):
-    zone: str
-    serial: int
-    problems: int
-    warnings: int
-    findings: tuple[ZoneFinding, ...]
-    """The first findings, with problems before warnings."""
-    more: int
-    """The number of findings that aren't listed."""
-    view: str | msgspec.UnsetType = msgspec.UNSET
-    """The view whose variant was checked. It is omitted if the zone itself was."""
-    network: str | msgspec.UnsetType = msgspec.UNSET
-    """The view's network that contains the address in `as`."""
-    differing_names: int | msgspec.UnsetType = msgspec.UNSET
-    """The number of names at which the variant stores something."""
-    unchecked_variants: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
-    """The zone's variants, which need their own checks. It is omitted with `as`, or if there are none."""
-
-
 class RRsetDifference(msgspec.Struct, frozen=True):
     before: UserRRset | None
     after: UserRRset | None
@@ -197,26 +178,6 @@ class DryRun(msgspec.Struct):
     """True if more addresses would change than `ptr` covers."""
     variant_rrsets: dict[str, list[RRsetDifference]] | msgspec.UnsetType = msgspec.UNSET
     """By view, the RRsets of variants that are deleted or restored with the zone. The counts include them."""
-
-
-class ExpectedRRset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An RRset as `GET …/records` returns it. Empty `data` means that the RRset doesn't exist."""
-
-    data: tuple[str, ...] = ()
-    ttl: int = 0
-    comments: tuple[Comment, ...] | None = None
-    """If omitted, the comments aren't compared."""
-    disabled: tuple[str, ...] | None = None
-    """If omitted, the disabled records aren't compared."""
-
-
-class Change(RecordChange, frozen=True):
-    expected: ExpectedRRset | None = None
-    """Apply the changes only if the RRset with this name and type still has this value."""
-    was: Annotated[ExpectedRRset | None, DEPRECATED] = None
-
-    def __post_init__(self) -> None:
-        accept_old_fields(self, was="expected")
 
 
 class RecordChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -23,12 +23,12 @@ from aspen.http.dns.doh import build_query_from_parameters, decode_dns_parameter
 from aspen.http.server.request import Query, bad_query
 from aspen.http.server.routing import Call, Router
 from aspen.operations import views
-from aspen.state.ports import Consistency, Proposer
+from aspen.state.ports import Proposer
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tsig_keys import TsigKeys
 from aspen.zones.primary.handler import PrimaryHandler
-from aspen.zones.review.change import as_view_warnings
-from aspen.zones.routes.review import review
+from aspen.zones.review.views import ReviewedViews
+from aspen.zones.routes.callers import reader_for
 from aspen.zones.variants.views import ViewAdmin
 
 
@@ -90,8 +90,8 @@ class QueryAnswered(msgspec.Struct):
 
 class ViewRoutes:
     def __init__(self, admin: ViewAdmin, proposer: Proposer, zones: LmdbZones) -> None:
-        self._zones = zones
         self._admin = admin
+        self._reviewed = ReviewedViews(admin, proposer, zones)
         self._proposer = proposer
 
     def add_routes(self, router: Router) -> None:
@@ -111,18 +111,12 @@ class ViewRoutes:
         return await self.change(call, name, complete)
 
     async def change(self, call: Call, name: str, body: ViewInput) -> ViewStored:
-        await self._proposer.barrier(Consistency.CONSISTENT)
-        async with review(call, self._zones).of_views() as findings:
-            change = await self._admin.change(name, body.applied_to)
+        change = await self._reviewed.change(name, body.applied_to, reader_for(call.caller))
         details = msgspec.structs.asdict(self._details(name, change.definition))
-        warnings = (*change.warnings, *as_view_warnings(findings))
-        return ViewStored(**details, created=change.created, warnings=warnings)
+        return ViewStored(**details, created=change.created, warnings=change.warnings)
 
     async def delete(self, call: Call, name: str) -> ViewDeleted:
-        await self._proposer.barrier(Consistency.CONSISTENT)
-        async with review(call, self._zones).of_views() as findings:
-            await self._admin.delete(name)
-        return ViewDeleted(name, tuple(as_view_warnings(findings)))
+        return ViewDeleted(name, await self._reviewed.delete(name, reader_for(call.caller)))
 
     def _details(self, name: str, definition: ViewDefinition) -> ViewDetails:
         zones = tuple(map(name_to_text, self._admin.zones(name)))

@@ -111,7 +111,12 @@ class NodeFactory:
             if until is not None:
                 await until.wait()
 
-        for module in ("zones.edit.importing", "zones.routes.routes", "http.server.sse"):
+        for module in (
+            "zones.edit.importing",
+            "zones.routes.routes",
+            "zones.review.zone_check",
+            "http.server.sse",
+        ):
             self._patch.setattr(f"aspen.{module}.Pace", lambda: Pace(lambda: next(now), sleep))
         return pauses
 

@@ -21,10 +21,10 @@ from aspen.state.zones.history import ZoneHistory
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.aliases.updater import AliasUpdater
 from aspen.zones.edit.editor import ZoneEditor
+from aspen.zones.edit.expected import check_expected
 from aspen.zones.edit.record_changes import add_changes
 from aspen.zones.history.expiry import HistoryExpiry
 from aspen.zones.primary.catalog import CatalogTask
-from aspen.zones.routes.conflicts import check_expected
 from aspen.zones.transaction.draft import ZoneDraft
 from tests.support.http.http_fakes import Answer
 from tests.support.node_handle import NodeHandle
@@ -101,7 +101,7 @@ def change_after_comparison(handle: NodeHandle, monkeypatch: Any, *changes: dict
         await change_records(handle, *changes)
         return result
 
-    monkeypatch.setattr("aspen.zones.routes.routes.check_expected", overtaken)
+    monkeypatch.setattr("aspen.zones.admin.check_expected", overtaken)
 
 
 async def create_zone(handle: NodeHandle, name: str = "example.com", **more: Any) -> Answer:

@@ -4,18 +4,41 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import islice
+from typing import Annotated
+
+import msgspec
 
 from aspen import limits
+from aspen.base.aliases import DEPRECATED, accept_old_fields
 from aspen.base.tasks import Pace
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.annotation import annotated_type
-from aspen.dns.zones.record_input import owner_from_text
+from aspen.dns.zones.annotation import Comment, annotated_type
+from aspen.dns.zones.record_input import RecordChange, owner_from_text
 from aspen.errors import HttpError
 from aspen.state.zones.history import ZoneHistory
-from aspen.zones.routes.types import Change, ExpectedRRset
 from aspen.zones.transaction.draft import ZoneDraft
 from aspen.zones.user_zone import UserRRset, UserZone, read_user_type
+
+
+class ExpectedRRset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An RRset as `GET …/records` returns it. Empty `data` means that the RRset doesn't exist."""
+
+    data: tuple[str, ...] = ()
+    ttl: int = 0
+    comments: tuple[Comment, ...] | None = None
+    """If omitted, the comments aren't compared."""
+    disabled: tuple[str, ...] | None = None
+    """If omitted, the disabled records aren't compared."""
+
+
+class Change(RecordChange, frozen=True):
+    expected: ExpectedRRset | None = None
+    """Apply the changes only if the RRset with this name and type still has this value."""
+    was: Annotated[ExpectedRRset | None, DEPRECATED] = None
+
+    def __post_init__(self) -> None:
+        accept_old_fields(self, was="expected")
 
 
 async def check_expected(draft: ZoneDraft, changes: Sequence[Change]) -> None:

@@ -1,0 +1,34 @@
+"""Changes views, and reports how that affects the zones."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from aspen.dns.zones.views import ViewDefinition
+from aspen.state.ports import Consistency, Proposer
+from aspen.state.zones.reader import LmdbZones
+from aspen.zones.review.change import Review, as_view_warnings
+from aspen.zones.review.subject import ADMINISTRATOR, Reader
+from aspen.zones.variants.views import ViewAdmin, ViewChange
+
+
+class ReviewedViews:
+    def __init__(self, admin: ViewAdmin, proposer: Proposer, zones: LmdbZones) -> None:
+        self._admin = admin
+        self._proposer = proposer
+        self._zones = zones
+
+    async def change(
+        self, name: str, edit: Callable[[ViewDefinition], ViewDefinition], reader: Reader = ADMINISTRATOR
+    ) -> ViewChange:
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        async with Review(self._zones, reader).of_views() as findings:
+            change = await self._admin.change(name, edit)
+        return change._replace(warnings=(*change.warnings, *as_view_warnings(findings)))
+
+    async def delete(self, name: str, reader: Reader = ADMINISTRATOR) -> tuple[str, ...]:
+        """Delete a view, and return the warnings."""
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        async with Review(self._zones, reader).of_views() as findings:
+            await self._admin.delete(name)
+        return tuple(as_view_warnings(findings))
