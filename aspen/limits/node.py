@@ -59,6 +59,16 @@ HEALTH_ZONES: Final = 10
 # The checks run at this interval, so that status changes get logged.
 HEALTH_POLL_MS: Final = 5_000
 
+# Health reports background work that has been due for this long. A failover has two steps, the service and
+# then its ALIAS, and both together must be done or reported within 30 seconds.
+WORK_OVERDUE_MS: Final = 14_000
+# Failed work is retried after this delay, which doubles up to the maximum. Its error is cut to this length.
+WORK_RETRY_MS: Final = 1_000
+WORK_RETRY_MAX_MS: Final = 60_000
+WORK_REASON_CHARS: Final = 200
+# A task waits this long for slow items, and then leaves them to finish in the background.
+WORK_PATIENCE_MS: Final = 1_000
+
 # --- The service manager (systemd) -------------------------------------------------------------
 
 # Timeout and retry interval of the DNS query with which the node probes itself.

@@ -35,6 +35,7 @@ from aspen.state.zones.aliases import Alias
 from aspen.state.zones.commands import ChangeKind, RecordUpdate
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
+from aspen.zones.aliases.external import ExternalTargets
 from aspen.zones.aliases.placeholders import add_placeholder, may_write_placeholders, remove_placeholder
 from aspen.zones.aliases.reader import (
     LOOP,
@@ -46,7 +47,7 @@ from aspen.zones.aliases.reader import (
     resolve_unchecked,
     with_hidden_target,
 )
-from aspen.zones.aliases.targets import ExternalTargets, Lookup
+from aspen.zones.aliases.targets import Lookup
 from aspen.zones.transaction.draft import Commit, ZoneDraft
 
 log = structlog.get_logger("aspen.dns.aliases")
