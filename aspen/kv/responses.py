@@ -1,14 +1,17 @@
 """Response types of the key-value routes.
 
 Clients decode responses into the general types of `aspen.operations.kv_types`, but each route returns only
-some of their fields. The types here declare exactly which fields a route returns.
+some of their fields. The types here declare exactly which fields a route returns. A handler either
+constructs one of the classes, or has `select_fields` copy the fields of a derived type from a result.
 """
 
 from __future__ import annotations
 
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Any, Final, Literal
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from aspen.operations import kv_types
 
@@ -31,22 +34,9 @@ def _response_type(
     return msgspec.defstruct(name, fields, namespace={"__doc__": base.__doc__})
 
 
-ENTRY: Any = _response_type("Entry", kv_types.KvEntry, "key value create_revision mod_revision version lease")
-SCAN_ENTRY: Any = _response_type(
-    "EntryOfScan", kv_types.KvEntry, "key create_revision mod_revision version lease", "value"
-)
-PAGE: Final = _response_type(
-    "Page", kv_types.KvScan, "more revision cursor", "entries count", entries=tuple[SCAN_ENTRY, ...]
-)
 WRITTEN: Final = _response_type("Written", kv_types.KvWritten, "revision changed", "lease")
 RANGE_DELETED: Final = _response_type("RangeDeleted", kv_types.KvWritten, "revision changed more")
 INCREMENTED: Final = _response_type("Incremented", kv_types.KvIncremented, "revision value")
-OPERATION_RESULT: Any = _response_type(
-    "OperationResult", kv_types.TxnOutcome, "op", "changed entry", entry=ENTRY | None
-)
-TXN_RESPONSE: Final = _response_type(
-    "TxnAnswer", kv_types.TxnResult, "revision succeeded results", results=tuple[OPERATION_RESULT, ...]
-)
 GRANTED: Final = _response_type("Granted", kv_types.LeaseInfo, "lease ttl_ms revision")
 REVOKED: Final = _response_type("Revoked", kv_types.KvWritten, "lease changed revision")
 LEASE_DETAILS: Any = _response_type(
@@ -55,6 +45,76 @@ LEASE_DETAILS: Any = _response_type(
 LEASE_PAGE: Final = _response_type(
     "LeasePage", kv_types.LeaseList, "leases more", leases=tuple[LEASE_DETAILS, ...]
 )
+
+
+class Entry(msgspec.Struct):
+    """A key with its value and metadata."""
+
+    key: bytes
+    value: bytes
+    create_revision: int
+    mod_revision: int
+    version: int
+    lease: int
+
+
+class EntryOfScan(msgspec.Struct, omit_defaults=True):
+    """A key with its metadata. It has a value unless the scan was requested with `keys_only`."""
+
+    key: bytes
+    create_revision: int
+    mod_revision: int
+    version: int
+    lease: int
+    value: bytes = b""
+
+
+class Page(msgspec.Struct, kw_only=True):
+    """One page of a scan. If `more` is true, pass `cursor` to read the next page at the same revision."""
+
+    entries: tuple[EntryOfScan, ...] | UnsetType = UNSET
+    count: int | UnsetType = UNSET
+    more: bool
+    revision: int
+    cursor: str | None
+
+
+class OperationResult(msgspec.Struct):
+    """The result of one operation in a transaction. A get sets `entry`; a put or delete sets `changed`."""
+
+    op: Literal["get", "put", "delete"]
+    changed: int | UnsetType = UNSET
+    entry: Entry | UnsetType | None = UNSET
+
+
+class TxnAnswer(msgspec.Struct):
+    """The result of a transaction."""
+
+    revision: int
+    succeeded: bool
+    results: tuple[OperationResult, ...]
+
+
+class WatchedChange(msgspec.Struct):
+    """A deletion has only `mod_revision`. A put has all fields, except `value` with `keys_only`."""
+
+    type: Literal["put", "delete"]
+    key: bytes
+    value: bytes | UnsetType = UNSET
+    create_revision: int | UnsetType = UNSET
+    mod_revision: int = 0
+    version: int | UnsetType = UNSET
+    lease: int | UnsetType = UNSET
+
+
+class ChangesEvent(msgspec.Struct):
+    revision: int
+    changes: list[WatchedChange]
+
+
+class ProgressEvent(msgspec.Struct):
+    revision: int
+    last_contact_ms: int
 
 
 class Renewed(msgspec.Struct):
@@ -76,8 +136,19 @@ def select_fields(result: object, response_type: type[msgspec.Struct]) -> dict[s
     return response
 
 
-def without_value(entry: kv_types.KvEntry) -> dict[str, Any]:
-    return {name: getattr(entry, name) for name in SCAN_ENTRY.__struct_fields__ if name != "value"}
+def without_value(entry: kv_types.KvEntry) -> EntryOfScan:
+    return EntryOfScan(entry.key, entry.create_revision, entry.mod_revision, entry.version, entry.lease)
+
+
+def encode_items(items: Sequence[msgspec.Struct]) -> bytes:
+    """Encode the items of an array, without its brackets."""
+    return msgspec.json.encode(items)[1:-1]
+
+
+def encode_with_items(response: msgspec.Struct, encoded_items: bytes) -> bytes:
+    """Encode a response that has one empty array, and put items that are already encoded into that array."""
+    before, after = msgspec.json.encode(response).split(b'":[]')
+    return b"".join((before, b'":[', encoded_items, b"]", after))
 
 
 def estimated_bytes(entry: kv_types.KvEntry | None) -> int:

@@ -140,15 +140,7 @@ class KvRoutes:
         compared_keys = [comparison.key for comparison in body.compare]
         call.caller.require_key_access(compared_keys + [op.key for op in ops], write=False)
         result, headers = await self._write(call, build_txn(body))
-        branch = body.success if result.succeeded else body.failure
-        results: list[dict[str, Any]] = []
-        for op, outcome in zip(branch, result.outcomes, strict=True):
-            if op.op == "get":
-                results.append({"op": "get", "entry": outcome.entry})
-            else:
-                results.append({"op": op.op, "changed": outcome.changed})
-        response = {"revision": result.revision, "succeeded": result.succeeded, "results": results}
-        return json_response(response, headers=headers)
+        return json_response(_txn_response(body, result), headers=headers)
 
     # --- Scans --------------------------------------------------------------------------------
 
@@ -183,7 +175,7 @@ class KvRoutes:
             if count_only:
                 return chunk, b""
             items = list(map(responses.without_value, chunk.entries)) if keys_only else chunk.entries
-            return chunk, msgspec.json.encode(items)[1:-1]  # Strip the array's brackets.
+            return chunk, responses.encode_items(items)
 
         def start_reading() -> tuple[Iterable[_EncodedSlice], int]:
             slices = self.reader.slices(range_, limit, max_bytes, revision, keys_only=without_values)
@@ -217,11 +209,13 @@ class KvRoutes:
                     count_only,
                 )
             )
-        paging = {"more": remaining is not None, "revision": chunk.revision, "cursor": next_cursor}
+        page = responses.Page(more=remaining is not None, revision=chunk.revision, cursor=next_cursor)
         if count_only:
-            return web.Response(body=msgspec.json.encode({"count": count, **paging}), headers=headers)
-        paging_fields = msgspec.json.encode(paging).removeprefix(b"{")
-        body = b'{"entries":[%b],%b' % (b",".join(encoded_slices), paging_fields)
+            page.count = count
+            body = msgspec.json.encode(page)
+        else:
+            page.entries = ()
+            body = responses.encode_with_items(page, b",".join(encoded_slices))
         return web.Response(body=body, headers=headers)
 
     # --- Watches ------------------------------------------------------------------------------
@@ -261,7 +255,7 @@ class KvRoutes:
 
     def _progress_event(self, watch: Watch) -> ServerSentEvent:
         last_contact_ms = self.proposer.freshness().last_contact_ms
-        data = {"revision": watch.position, "last_contact_ms": last_contact_ms}
+        data = responses.ProgressEvent(watch.position, last_contact_ms)
         return ServerSentEvent(data, watch.position, "progress")
 
     # --- Leases -------------------------------------------------------------------------------
@@ -384,6 +378,18 @@ class KvRoutes:
                 ) from None
             call.headers |= freshness_headers(self.proposer)
         return call.headers
+
+
+def _txn_response(body: kv_types.TxnBody, result: commands.KvTxnResult) -> responses.TxnAnswer:
+    branch = body.success if result.succeeded else body.failure
+    results = []
+    for op, outcome in zip(branch, result.outcomes, strict=True):
+        if op.op == "get":
+            entry = None if outcome.found is None else responses.Entry(*outcome.found)
+            results.append(responses.OperationResult("get", entry=entry))
+        else:
+            results.append(responses.OperationResult(op.op, changed=outcome.changed))
+    return responses.TxnAnswer(result.revision, result.succeeded, tuple(results))
 
 
 def _build_precondition(key: bytes, query: Query) -> commands.Compare:

@@ -17,6 +17,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 import msgspec
+from aiohttp import web
 
 from aspen import limits
 from aspen.base.ratelimit import keep_latest
@@ -30,8 +31,9 @@ from aspen.http.server.service import Request, StreamSignal
 from aspen.identity import format_address
 from aspen.kv.lease_keeper import LeaseKeeper
 from aspen.kv.managed_keys import ManagedKeys
+from aspen.kv.responses import encode_items, encode_with_items
 from aspen.kv.watches import WatchHub
-from aspen.operations import registry
+from aspen.operations import JSON, registry
 from aspen.operations import services as operations
 from aspen.operations.checks import CHECK_OWNER
 from aspen.operations.kv_types import KvEntry
@@ -134,7 +136,7 @@ class ServiceRoutes:
             registry.collect_instances(services, chunk.entries)
         return revision, services
 
-    async def show(self, call: Call, service: str) -> dict[str, object]:
+    async def show(self, call: Call, service: str) -> web.Response:
         query = call.query
         prefix = service_key(service)
         after = query.get("after")
@@ -146,13 +148,14 @@ class ServiceRoutes:
             wait_ms = limits.SERVICE_WAIT_MS if wait_ms is None else wait_ms
             await self._wait_for_change(call.request, prefix, after, wait_ms)
 
-        def read() -> tuple[dict[str, object], int]:
+        def read() -> tuple[bytes, int]:
             revision, cached = self._read_service(prefix)
             instances = cached.encoded(query.get("passing", False), query.get("tag"))
-            response = {"service": service, "revision": revision, "instances": msgspec.Raw(instances)}
-            return response, len(instances)
+            body = encode_with_items(registry.ServiceInstances(service, revision, instances=()), instances)
+            return body, len(body)
 
-        return await call.read_within_budget(read)
+        body = await call.read_within_budget(read)
+        return web.Response(body=body, headers={"Content-Type": JSON, **call.headers})
 
     def _read_service(self, prefix: bytes) -> tuple[int, _CachedInstances]:
         """Return the current revision and the instances of a service, from the cache if possible."""
@@ -452,7 +455,7 @@ class _CachedInstances:
                 for instance in instances.values()
                 if (instance.passing or not only_passing) and (tag is None or tag in instance.tags)
             ]
-            encoded = msgspec.json.encode(listed)
+            encoded = encode_items(listed)
             if len(self._encoded) < limits.SERVICE_RESPONSE_CACHE_SIZE:
                 self._encoded[only_passing, tag] = encoded
         return encoded

@@ -28,8 +28,7 @@ import structlog
 from aspen import limits
 from aspen.errors import AspenError, KeyValueStoreError
 from aspen.http.server.sse import ServerSentEvent, Waker
-from aspen.kv.responses import without_value
-from aspen.operations.kv_types import Change
+from aspen.kv.responses import ChangesEvent, WatchedChange
 from aspen.state.kv.reader import KvEvent, KvRange, LmdbKv
 from aspen.state.kv.revisions import KvChange
 
@@ -61,20 +60,21 @@ class RevisionChanges:
     def event(self, *, keys_only: bool) -> ServerSentEvent:
         if keys_only:
             items = [_describe_change(event, keys_only=True) for event in self.changes]
-            return ServerSentEvent({"revision": self.revision, "changes": items}, self.revision, "changes")
+            return ServerSentEvent(ChangesEvent(self.revision, items), self.revision, "changes")
         if self.encoded is None:
             items = [_describe_change(event, keys_only=False) for event in self.changes]
-            self.encoded = msgspec.json.encode({"revision": self.revision, "changes": items})
+            self.encoded = msgspec.json.encode(ChangesEvent(self.revision, items))
         return ServerSentEvent(msgspec.Raw(self.encoded), self.revision, "changes")
 
 
-def _describe_change(event: KvEvent, *, keys_only: bool) -> object:
+def _describe_change(event: KvEvent, *, keys_only: bool) -> WatchedChange:
     change, entry = event
     if change is KvChange.DELETE:
-        return {"type": "delete", "key": entry.key, "mod_revision": entry.mod_revision}
-    if keys_only:
-        return {"type": "put", **without_value(entry)}
-    return Change("put", *msgspec.structs.astuple(entry))
+        return WatchedChange("delete", entry.key, mod_revision=entry.mod_revision)
+    value = msgspec.UNSET if keys_only else entry.value
+    return WatchedChange(
+        "put", entry.key, value, entry.create_revision, entry.mod_revision, entry.version, entry.lease
+    )
 
 
 class Watch:

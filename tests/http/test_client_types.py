@@ -59,6 +59,24 @@ def test_admin_methods_use_the_types_of_their_operation():
     assert checked >= {"status", "profile", "token_put", "grants"}
 
 
+@pytest.mark.parametrize(
+    ("sent", "decoded"),
+    [
+        ("Entry", "KvEntry"),
+        ("EntryOfScan", "KvEntry"),
+        ("Page", "KvScan"),
+        ("OperationResult", "TxnOutcome"),
+        ("TxnAnswer", "TxnResult"),
+        ("WatchedChange", "Change"),
+        ("ChangesEvent", "Changes"),
+    ],
+)
+def test_key_value_responses_have_the_fields_that_clients_decode(sent, decoded):
+    sent_fields = resolve_name(f"aspen.kv.responses:{sent}").__struct_fields__
+    decoded_fields = resolve_name(f"aspen.operations.kv_types:{decoded}").__struct_fields__
+    assert set(sent_fields) == set(decoded_fields)
+
+
 def assert_has_type(response, kind):
     assert msgspec.convert(response, kind) == response  # The conversion would drop an undeclared key.
 
