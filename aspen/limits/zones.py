@@ -94,8 +94,10 @@ ALIAS_EXTERNAL_ADDRESSES: Final = 20
 
 # An external target is looked up again when its TTL has passed, within these bounds. A zone that external
 # targets have changed isn't changed by them again for the minimum time, except for new or empty aliases.
-ALIAS_LOOKUP_MIN_MS: Final = 30_000
+ALIAS_LOOKUP_MIN_MS: Final = 10_000
 ALIAS_LOOKUP_MAX_MS: Final = 3_600_000
+# A lookup counts as failed from this long after it was due until it has an answer.
+ALIAS_LOOKUP_LATE_MS: Final = 2_000
 
 # The leader looks up at most this many external targets at a time. Each node may also look up this many for
 # waiting clients, which wait for at most the following time.
@@ -107,20 +109,20 @@ ALIAS_GRACE_MAX_MS: Final = 3_600_000
 # For an external target, it keeps them for at least this long, which allows for a second lookup.
 ALIAS_EXTERNAL_GRACE_MIN_MS: Final = 60_000
 
-# An alias that has been failing for this long makes the nodes degraded.
-ALIAS_FAILING_MS: Final = 300_000
-
-# The leader replicates its list of failing aliases at most this often. The list has at most this many
-# entries, whose reasons are cut to this length.
-ALIAS_REPORT_MS: Final = 10_000
+# The leader replicates its list of failing aliases at most this often, with at most this many entries.
+ALIAS_REPORT_MS: Final = 2_000
 ALIAS_REPORTED_FAILURES: Final = 50
-ALIAS_REASON_CHARS: Final = 200
 
-# The leader compares all aliases with their targets at this interval.
-ALIAS_CHECK_MS: Final = 1_000
+# Every node looks for changes that affect aliases at this interval. Each time, it also compares this many
+# aliases with their targets in turn.
+ALIAS_CHECK_MS: Final = 500
+ALIAS_AUDIT: Final = 10
 
-# An alias whose update failed is retried after this delay.
-ALIAS_RETRY_MS: Final = 60_000
+# What can change unnoticed, such as the expiry of a packet, is examined at this interval.
+ALIAS_RECHECK_MS: Final = 10_000
+
+# The leader updates the aliases of at most this many zones at a time.
+ALIAS_CONCURRENT_ZONES: Final = 128
 
 # The default TTL of an ALIAS, which caps the TTL of its addresses.
 ALIAS_TTL_S: Final = 60

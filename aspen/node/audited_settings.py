@@ -14,7 +14,7 @@ from aspen.state.zones.catalog_apex import CATALOG_APEX
 from aspen.state.zones.forward_rules import FORWARD_RULES
 from aspen.state.zones.tsig_keys import STORED_TSIG_KEYS
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
-from aspen.zones.aliases.reader import FAILURE_REPORT
+from aspen.zones.aliases.failures import FAILURE_REPORT
 from aspen.zones.edit.delegations import KEPT_DELEGATIONS
 from aspen.zones.routes.defaults import DEFAULT_NAMESERVERS
 from aspen.zones.secondary.catalog_state import CONSUMER_CONFIGS, CONSUMER_STATUSES

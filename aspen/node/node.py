@@ -21,6 +21,7 @@ from aspen.deterministic import DeterministicCluster
 from aspen.errors import ControlPlaneError, StorageFull
 from aspen.http.admin.cluster import CheckReport
 from aspen.identity import Address, ClusterSecret, Identity
+from aspen.node.aliases import NodeAliases
 from aspen.node.audit import NodeAudit
 from aspen.node.base import NodeBase, Parts
 from aspen.node.bootstrap import join_or_bootstrap, log_report
@@ -129,6 +130,7 @@ class Node(NodeBase):
         self.health = NodeHealth(
             self, dns, lambda: membership.awaits_promotion(self.status_source.reachability())
         )
+        self.aliases = NodeAliases(self, dns)
         pkarr_discovery = PkarrDiscovery(self, pkarr.dht)
         encrypted_dns = None if dns is None else EncryptedDns(self, dns, tls)
         # The parts start in this order and stop in reverse.
@@ -143,7 +145,8 @@ class Node(NodeBase):
             NodeProfiles(self, network),
             kv,
             checks,
-            Zones(self, dns),
+            self.aliases,
+            Zones(self, dns, self.aliases.reader),
             forward_rules,
             NodeAudit(self),
             tls,

@@ -13,14 +13,9 @@ from prometheus_client.metrics_core import Metric
 
 from aspen import limits
 from aspen.cluster.duties import ConditionalLeaderTask, LeaderTask, ZoneGarbageCollection
-from aspen.config import DnsServerConfig
-from aspen.config.forwarding import parse_resolver
-from aspen.dns.client import PlainDns
-from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
-from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.errors import InputError, StorageError
 from aspen.http.admin.health import Check, HealthState
-from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.forwarded import ClientAddressResolver
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.routing import Router
@@ -31,11 +26,9 @@ from aspen.node.search import Search
 from aspen.operations.admin import SEARCH
 from aspen.operations.views import QUERY_AS
 from aspen.state.settings import LmdbSettings
-from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZones, SecondaryZone
 from aspen.telemetry.metrics import counters, gauge
 from aspen.zones.aliases.reader import Aliases
-from aspen.zones.aliases.updater import AliasUpdater
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.editor import ZoneEditor
@@ -57,7 +50,7 @@ from aspen.zones.variants.views import ViewAdmin
 
 
 class Zones(Part):
-    def __init__(self, node: NodeBase, dns: NodeDns | None) -> None:
+    def __init__(self, node: NodeBase, dns: NodeDns | None, aliases: Aliases) -> None:
         super().__init__(node)
         self._dns = dns
         self.views = ViewAdmin(node.proposer, node.zones, node.intermediaries)
@@ -66,15 +59,7 @@ class Zones(Part):
         self._transfers = TransferClient(
             node.tsig_keys, node.now_s, lambda: dns.local_host if dns else None, folder
         )
-        self._aliases = Aliases(
-            node.settings,
-            node.proposer,
-            lambda: dns.context if dns else None,
-            alias_resolver(node.config.dns_server),
-        )
-        self._alias_updater = AliasUpdater(
-            self._aliases, node.zone_changes.commit, node.consensus.leading_term
-        )
+        self._aliases = aliases
         self._refresher = ZoneRefresher(
             node.zones,
             node.proposer,
@@ -94,7 +79,6 @@ class Zones(Part):
 
     async def start(self) -> None:
         self.resources.push_async_callback(self._catalog_consumer.close)
-        self.resources.push_async_callback(self._alias_updater.close)
         self._refresher.start()
         self.resources.push_async_callback(self._refresher.close)
 
@@ -159,9 +143,6 @@ class Zones(Part):
         yield HistoryExpiry(node.proposer, node.zones.store, clock.expiry_cutoff_ms)
         yield CatalogTask(node.dnssec.changes, self._unlisted_zones)
         yield self._catalog_consumer
-        yield self._alias_updater.local_task
-        if self._alias_updater.targets is not None:
-            yield self._alias_updater.external_task
 
     def _unlisted_zones(self) -> set[bytes]:
         """Return the consumed catalogs, and the zones that can't be transferred because of online signing."""
@@ -176,7 +157,6 @@ class Zones(Part):
         yield check_signatures(self.node.zones, self.node.now_s(), without_keys, self._renewal_failures())
         yield check_secondary_zones(self.node.zones, self.node.clock.wall_ms())
         yield from check_catalogs(self._consumed_catalogs)
-        yield from check_aliases(self._aliases, self.node.zones)
 
     def metrics(self) -> Iterator[Metric]:
         node = self.node
@@ -198,45 +178,8 @@ class Zones(Part):
         yield gauge("aspen_views", "Views for split-horizon DNS.", len(self.views.all()))
         yield from _secondary_zone_metrics(node.zones.secondary_zones(), node.now_s())
         yield from _catalog_metrics(self._consumed_catalogs)
-        help_text = "ALIAS records that the leader has been unable to update for five minutes."
-        yield gauge("aspen_aliases_failing", help_text, self._aliases.failures().persistent_count)
         help_text = "Secondary zone refreshes by this node, by result."
         yield counters("aspen_zone_refreshes", help_text, "result", self._refresher.results)
-
-
-def alias_resolver(config: DnsServerConfig) -> PlainDns | None:
-    """Return the client that looks up external ALIAS targets, or None if they aren't followed."""
-    if not config.alias_outside:
-        return None
-    return PlainDns([parse_resolver(text) for text in config.resolvers], tcp_only=True)
-
-
-def check_aliases(aliases: Aliases, zones: LmdbZones) -> Iterator[Check]:
-    """Check for aliases that the leader keeps failing to update. A cluster without any has no such check."""
-    name = "aliases"
-    try:
-        if not aliases.exist():
-            return
-        failures = aliases.failures()
-    except (StorageError, lmdb.Error):
-        return  # The store is switching to a new LMDB environment.
-    if not failures.persistent_count:
-        yield Check(name)
-        return
-    first = failures.oldest[0]
-    name_in_view = ZoneName(name_from_text(first.name), first.view)
-    reason = f"the ALIAS at {name_in_view} {first.describe()}"
-    if failures.persistent_count > 1:
-        reason += f", and {failures.persistent_count - 1} more are failing (see `aspen zone check`)"
-    is_public = not first.view and _is_public(zones, first.name) and _is_public(zones, first.target)
-    yield Check(name, HealthState.DEGRADED, reason, resource="cluster" if is_public else ALL_ZONES)
-
-
-def _is_public(zones: LmdbZones, name_text: str) -> bool:
-    """Return True if everybody may see all the zones that enclose a name."""
-    name = name_from_text(name_text).lower()
-    apexes = filter(zones.has, (name[offset:] for offset in label_offsets(name)))
-    return all(Audiences(zones).of(ZoneName(apex)).is_public for apex in apexes)
 
 
 def check_signatures(

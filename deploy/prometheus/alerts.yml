@@ -320,12 +320,11 @@ groups:
 
       - alert: AspenAliasesFailing
         expr: aspen_aliases_failing{job="aspen"} > 0
-        for: 1m
         labels:
           severity: warning
         annotations:
           summary: "{{ $value }} ALIAS records can't follow their targets, and keep their last addresses."
-          description: Run aspen health or aspen zone check to see the reason, and check the leader's resolver.
+          description: Run aspen health or aspen zone check to see the reason.
 
       - alert: AspenCatalogFails
         expr: aspen_catalogs_failing{job="aspen"} > 0

@@ -13,7 +13,7 @@ from tests.support.twins.leaks import LEAKS
 
 @pytest.fixture(autouse=True)
 def without_delays(monkeypatch):
-    set_limit(monkeypatch, "ALIAS_FAILING_MS", 0)
+    set_limit(monkeypatch, "WORK_OVERDUE_MS", 0)
     set_limit(monkeypatch, "ZONE_REFRESH_DELAY_MS", 1)
     set_limit(monkeypatch, "DYNDNS_BURST", 1_000)
 

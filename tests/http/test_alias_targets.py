@@ -194,7 +194,7 @@ async def test_root_origin_does_not_hold_every_name(tmp_path, resolver):
         assert await served(node) == [ONE]
 
 
-@pytest.mark.parametrize(("ttl_s", "interval_s"), [(1, 30), (200, 200), (86_400, 3_600)])
+@pytest.mark.parametrize(("ttl_s", "interval_s"), [(1, 10), (200, 200), (86_400, 3_600)])
 async def test_lookup_is_repeated_after_the_ttl(alias_node, resolver, ttl_s, interval_s):
     resolver.publish(f"lb.test. {ttl_s} A {ONE}\nlb.test. {ttl_s} AAAA {SIX}")
     await load(alias_node, "a ALIAS lb.test.\nb ALIAS LB.test.")
@@ -212,14 +212,14 @@ async def test_failing_resolver_never_empties_the_name(alias_node, resolver, rco
     assert await served(alias_node) == [ONE]
 
 
-async def test_failure_is_reported_after_five_minutes(alias_node, resolver):
+async def test_failure_is_reported_once_it_is_overdue(alias_node, resolver):
     await alias(alias_node)
     resolver.rcode = dns.rcode.SERVFAIL
     await follow_aliases(alias_node, 30)
-    await follow_aliases(alias_node, 329)
+    await follow_aliases(alias_node, 43)
     assert (await health(alias_node))["status"] == "healthy"
     assert "can't follow lb.test. since" in await warnings(alias_node)
-    await follow_aliases(alias_node, 330)
+    await follow_aliases(alias_node, 44)
     assert "app.example.com. can't follow lb.test." in (await health(alias_node))["reason"]
     assert b"aspen_aliases_failing 1" in (await alias_node.send("GET", "/metrics")).body
     resolver.rcode = None
@@ -287,13 +287,13 @@ async def test_nxdomain_for_one_family_needs_a_second_lookup(alias_node, resolve
     assert await served(alias_node) == NODATA
 
 
-async def test_zone_changes_at_most_every_30_seconds(alias_node, resolver):
+async def test_zone_changes_at_most_every_10_seconds(alias_node, resolver):
     resolver.publish(f"a.test. A {ONE}\na.test. AAAA {SIX}\nb.test. A {ONE}\nb.test. AAAA {SIX}")
     await alias(alias_node, "a", "a.test.")
-    await alias(alias_node, "b", "b.test.", at_s=10)
+    await alias(alias_node, "b", "b.test.", at_s=3)
     assert await served(alias_node, name="b.example.com") == [ONE]
     resolver.publish(f"a.test. A {TWO}\nb.test. A {TWO}")
-    assert [await follow_aliases(alias_node, at_s) for at_s in (30, 39, 40)] == [0, 0, 1]
+    assert [await follow_aliases(alias_node, at_s) for at_s in (10, 12, 13)] == [0, 0, 1]
 
 
 async def test_at_most_20_addresses_are_copied(alias_node, resolver):
@@ -317,7 +317,7 @@ async def test_new_leader_spreads_its_lookups(alias_node, resolver):
     await follow_aliases(alias_node)
     resolver.queries.clear()
     alias_tasks(alias_node).term += 1
-    for at_s, query_count in ((0, 2), (10, 4), (20, 6)):
+    for at_s, query_count in ((0, 2), (4, 4), (7, 6)):
         assert await follow_aliases(alias_node, at_s) == 0
         assert len(resolver.queries) == query_count
 

@@ -206,6 +206,7 @@ class NodeHandle(Client):
 async def quiet_handle(node: Node, watches: Filter = zone_commands) -> NodeHandle:
     """Stop the node's periodic leader tasks, wait for its startup writes, and return a handle."""
     await node.leader_task_runner.stop()
+    await node.aliases.close()
     await level_raised(node)
     return NodeHandle(node, watches)
 

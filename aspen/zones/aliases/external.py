@@ -21,6 +21,9 @@ class ExternalTargets:
         """The latest result for each name that has been looked up."""
         self._due_ms: dict[bytes, int | None] = {}
         """The time of each name's next lookup. It is None while the lookup is queued or running."""
+        self._waiting_since_ms: dict[bytes, int] = {}
+        """When each lookup that is queued or running became due."""
+        self._changed: set[bytes] = set()
         self._queue: deque[bytes] = deque()
         self._now_ms = 0
         self._workers = Tasks()
@@ -36,6 +39,7 @@ class ExternalTargets:
         for name in self._due_ms.keys() - names:
             del self._due_ms[name]
             self.results.pop(name, None)
+            self._waiting_since_ms.pop(name, None)
         self._queue = deque(name for name in self._queue if name in names)
         new_names = [name for name in names if name not in self._due_ms]
         for position, name in enumerate(new_names):
@@ -48,9 +52,28 @@ class ExternalTargets:
             if due_ms is not None and due_ms <= now_ms:
                 self._due_ms[name] = None
                 self._queue.append(name)
+            if self._due_ms[name] is None:
+                self._note_waiting(name)
         for _ in range(min(len(self._queue), limits.ALIAS_LOOKUPS - self._worker_count)):
             self._worker_count += 1
             self._workers.start(self._work(), "ALIAS lookups")
+
+    def _note_waiting(self, name: bytes) -> None:
+        """Count a lookup that is late as failed, because the last result has expired."""
+        waited_ms = self._now_ms - self._waiting_since_ms.setdefault(name, self._now_ms)
+        last = self.results.get(name, Lookup({}))
+        if waited_ms >= limits.ALIAS_LOOKUP_LATE_MS and not last.error:
+            self._set_result(name, last._replace(error="the resolver's answer is overdue"))
+
+    def _set_result(self, name: bytes, lookup: Lookup) -> None:
+        self.results[name] = lookup
+        self._changed.add(name)
+
+    def take_changed(self) -> set[bytes]:
+        """Return the names that have got a result since the last call."""
+        changed = self._changed
+        self._changed = set()
+        return changed
 
     async def wait(self) -> None:
         """Wait until the lookups that are due have finished."""
@@ -62,6 +85,7 @@ class ExternalTargets:
         self._worker_count = 0
         self._queue.clear()
         self._due_ms.clear()
+        self._waiting_since_ms.clear()
         self.results.clear()
 
     async def _work(self) -> None:
@@ -70,8 +94,10 @@ class ExternalTargets:
                 name = self._queue.popleft()
                 lookup = await look_up(self._client, name)
                 if name in self._due_ms:
-                    self._due_ms[name] = self._now_ms + lookup.interval_ms
-                    self.results[name] = _without_first_contradiction(lookup, self.results.get(name))
+                    due_ms = self._waiting_since_ms.pop(name, self._now_ms)
+                    # A failed lookup must be repeated before its aliases are overdue, however long it took.
+                    self._due_ms[name] = (due_ms if lookup.error else self._now_ms) + lookup.interval_ms
+                    self._set_result(name, _without_first_contradiction(lookup, self.results.get(name)))
         finally:
             self._worker_count -= 1
 

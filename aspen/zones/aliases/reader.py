@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
-from datetime import UTC, datetime
 from ipaddress import ip_address
 from typing import Final
 
@@ -28,16 +27,23 @@ from aspen.dns.client import DnsClient
 from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.wire.message import AAAA, CNAME, NS, A
 from aspen.dns.wire.name import name_to_text, relative_to
+from aspen.dns.zones.placeholder import ADDRESS_TYPES
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneReader
 from aspen.errors import InputError
 from aspen.state.ports import Proposer, propose_setting
-from aspen.state.setting_kinds import Setting, json_codec
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import STORED_ALIASES, Alias, alias_setting, read_aliases
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import read_in_view
+from aspen.zones.aliases.failures import (
+    FAILURE_REPORT,
+    AliasFailures,
+    FailureSource,
+    best_explanation,
+    overdue_failures,
+)
 from aspen.zones.aliases.sources import AliasSources, approvals
 from aspen.zones.aliases.targets import Lookup, look_up
 
@@ -45,36 +51,6 @@ TYPE: Final = "ALIAS"
 ENABLE_HINT: Final = "to follow external names, set dns_server.alias_outside on every node"
 LOOP: Final = "it leads back to the ALIAS"
 PRIVATE: Final = "fewer clients may query it than the ALIAS: somebody who may read it must set the ALIAS"
-
-
-class AliasFailure(msgspec.Struct, frozen=True):
-    """An alias whose addresses the leader can't update."""
-
-    name: str
-    target: str
-    since_s: int
-    """The Unix time of the first of the consecutive failures."""
-    reason: str
-    view: str = ""
-    """The view of the variant that has the alias, or empty if the zone itself has it."""
-
-    def describe(self) -> str:
-        since = datetime.fromtimestamp(self.since_s, UTC)
-        return f"can't follow {self.target} since {since:%Y-%m-%d %H:%M} UTC ({self.reason})"
-
-
-class AliasFailures(msgspec.Struct, frozen=True):
-    """The leader's report on failing aliases. It is replicated, so that every node can show it."""
-
-    persistent_count: int = 0
-    """The number of aliases that have been failing for at least `ALIAS_FAILING_MS`."""
-    oldest: tuple[AliasFailure, ...] = ()
-    """The aliases that have been failing for the longest time, oldest first."""
-
-
-FAILURE_REPORT: Final = Setting(
-    "alias-failures", json_codec(AliasFailures), is_bookkeeping=True, skips_undecodable=True
-)
 
 
 class AliasLookup(msgspec.Struct, frozen=True):
@@ -164,14 +140,13 @@ class Aliases:
         self._proposer = proposer
         self.served = served
         self.resolver = resolver
+        self.watch: FailureSource | None = None
+        """This node's own comparisons. A dry run has none."""
         self._lookup_slots = asyncio.Semaphore(limits.ALIAS_LOOKUPS)
 
     def _contexts(self) -> AliasContexts | None:
         served = self.served()
         return None if served is None else AliasContexts(served)
-
-    def all(self) -> Iterator[Alias]:
-        return self._with_prefix(STORED_ALIASES.prefix)
 
     def exist(self) -> bool:
         return self.settings.any_under(STORED_ALIASES.prefix)
@@ -194,9 +169,14 @@ class Aliases:
     async def delete(self, alias: Alias) -> None:
         await propose_setting(self._proposer, alias.delete())
 
-    # --- the leader's failures ----------------------------------------------------------------
+    # --- failures -----------------------------------------------------------------------------
 
-    def failures(self) -> AliasFailures:
+    def failures(self, now_s: float) -> AliasFailures:
+        """Return the aliases that count as failing."""
+        own = AliasFailures() if self.watch is None else self.watch.failures()
+        return overdue_failures(own, self.leaders_report(), now_s)
+
+    def leaders_report(self) -> AliasFailures:
         return FAILURE_REPORT.get(self.settings) or AliasFailures()
 
     async def report_failures(self, failures: AliasFailures) -> None:
@@ -280,12 +260,14 @@ class Aliases:
         # The leader may not have copied the addresses to a new ALIAS yet.
         alias_owners = {alias.owner for alias in self.in_zone(zone_name)}
         lookups = await self._probe(external_names)
-        failures = {(each.name, each.view, each.target): each for each in self.failures().oldest}
+        report = self.leaders_report()
+        reported = {failure.key: failure for failure in report.oldest}
         contexts = self._contexts()
         findings = []
         async for [(alias, external_name)] in Pace().batches(external_names.items(), 1):
             name = name_to_text(alias.owner)
-            failure = failures.get((name, alias.view, alias.target))
+            own = None if self.watch is None else self.watch.failure(alias)
+            failure = best_explanation(own, reported.get((name, alias.view, alias.target)))
             lookup = lookups.get(alias)
             if failure is not None:
                 rule = "alias-failing"
@@ -307,10 +289,20 @@ class Aliases:
             elif not lookup.addresses:
                 rule = "no-address"
                 reason = f"{alias.target} has no addresses"
+            elif report.persistent_count > len(reported) and _addresses(zone, alias) != set(lookup.addresses):
+                rule = "alias-failing"
+                reason = f"the name's addresses differ from those of {alias.target}, and the leader reports "
+                reason += "many failing aliases: check the zone on the leader to see the reason"
             else:
                 continue
             findings.append(ZoneFinding("warning", name, TYPE, rule, reason))
         return findings
+
+
+def _addresses(zone: ZoneReader, alias: Alias) -> set[str]:
+    node = zone.node(alias.owner) or {}
+    rrsets = (node[rrtype] for rrtype in ADDRESS_TYPES if rrtype in node)
+    return {str(ip_address(rdata)) for rrset in rrsets for rdata in rrset.rdatas}
 
 
 def _fullest(contexts: AliasContexts, alias: Alias, view: str) -> AnswerContext:

@@ -10,7 +10,7 @@ on that way later gains nothing. The ALIAS's own zone and the registered service
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from aspen.dns.answer.lookup import Verdict, search
 from aspen.dns.wire.message import A
@@ -31,27 +31,41 @@ class AliasSources:
     """The zones as one ALIAS sees them. It implements `aspen.dns.zones.zone.Zones`."""
 
     def __init__(
-        self, zones: LmdbZones, audiences: Audiences, alias: Alias, revealed: tuple[str, ...] | None = ()
+        self,
+        zones: LmdbZones,
+        audiences: Audiences,
+        alias: Alias,
+        revealed: tuple[str, ...] | None = (),
+        on_read: Callable[[bytes], None] = lambda _apex: None,
     ) -> None:
-        """The `revealed` zones are seen even if they don't exist for the audience. None stands for all."""
+        """The `revealed` zones are seen even if they don't exist for the audience. None stands for all.
+
+        `on_read` is called with each name at which a zone, or the lack of one, affects a result.
+        """
         self._zones = zones
         self._audiences = audiences
         self._alias = alias
         self._revealed = revealed
+        self._on_read = on_read
+        on_read(alias.apex)
         info = zones.info(alias.apex)
         self._settings = ZoneSettings() if info is None else info.settings
 
     def revealing(self, zones: tuple[str, ...] | None) -> AliasSources:
-        return AliasSources(self._zones, self._audiences, self._alias, zones)
+        return AliasSources(self._zones, self._audiences, self._alias, zones, self._on_read)
 
     def find(self, name: bytes) -> LmdbZone | None:
         zone = self._zones.find(name)
         while zone is not None and not self._sees(zone):
             offsets = label_offsets(zone.apex)
             zone = self._zones.find(zone.apex[offsets[1] :]) if len(offsets) > 1 else None
+        for offset in label_offsets(name):
+            if zone is None or len(name) - offset >= len(zone.apex):
+                self._on_read(name[offset:])
         return None if zone is None else self._in_view(zone)
 
     def get(self, apex: bytes) -> LmdbZone | None:
+        self._on_read(apex)
         zone = self._zones.get(apex)
         return self._in_view(zone) if zone is not None and self._sees(zone) else None
 

@@ -12,8 +12,10 @@ import json
 import os
 import random
 import re
+import runpy
 import sys
 import time
+from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
@@ -45,7 +47,7 @@ NEW_FIELDS = {
 CORRECTIONS = (
     "aspen.zones.aliases.stage._deleted_by_update",
     "aspen.zones.variants.stage.apply_alias_rules",
-    "aspen.zones.aliases.updater._is_cname_inherited",
+    "aspen.zones.aliases.comparison._is_cname_inherited",
     "aspen.zones.annotations.importing.ImportedAnnotations.note_deleted_aliases",
     "aspen.zones.user_zone._aliased_in_zone",
     "aspen.dns.answer.variant_check._check_zone_cname",
@@ -82,6 +84,11 @@ def fix_environment(level: int, seed: int) -> None:
     # With these limits, 120 records take the paths of a very large change and of its undo.
     aspen.state.zone_cost.ZONE_EDIT_CHANGES = 200
     limits.ZONE_UPDATE_CHANGES = 110
+    # 714f7384 updates one zone at a time, and takes longer to report and to retry an ALIAS.
+    limits.ALIAS_CONCURRENT_ZONES = 1
+    limits.WORK_PATIENCE_MS = 60_000
+    limits.WORK_OVERDUE_MS = 300_000
+    limits.WORK_RETRY_MS = 60_000
     if "aspen.zones.user_zone" in sys.modules:  # 714f7384 doesn't have this module.
         for function in CORRECTIONS:
             patch(function, lambda *_: ()).start()
@@ -112,6 +119,16 @@ async def settle(node, level: int) -> None:
             break
     while node.consensus.driver.applied_index < FIRST_INDEX:
         await node.proposer.propose(SettingPut("padding", b""))
+
+
+async def alias_task(node):
+    """Return a function that updates the ALIAS records at a given second."""
+    if not hasattr(node, "aliases"):  # This is 714f7384.
+        updater = next(each for each in gc.get_objects() if type(each).__name__ == "AliasUpdater")
+        return lambda at_s: updater.local_task.run(NOW_MS, 1_000 * at_s)
+    tasks = runpy.run_path(str(Path(__file__).parents[1] / "state/alias_tasks.py"))["AliasTasks"]
+    await node.aliases.close()
+    return partial(tasks(node).run, compares_result=False)
 
 
 def print_proposals(node) -> None:
@@ -158,8 +175,7 @@ async def main(folder: Path, level: int, seed: int, steps: int) -> None:
     fix_environment(level, seed)
     async with await bootstrap_node(node_config(folder)) as node:
         await settle(node, level)
-        # Find it by name, because its place differs between versions.
-        alias_updater = next(each for each in gc.get_objects() if type(each).__name__ == "AliasUpdater")
+        follow_aliases = await alias_task(node)
         print_proposals(node)
         operations = Operations(random.Random(seed))
         url = "http://{}:{}".format(*node.http.address)
@@ -175,7 +191,7 @@ async def main(folder: Path, level: int, seed: int, steps: int) -> None:
                     else:
                         await send(session, operation)
                 if step % 5 == 0:
-                    await alias_updater.local_task.run(NOW_MS, 1_000 * step)
+                    await follow_aliases(step)
 
 
 if __name__ == "__main__":

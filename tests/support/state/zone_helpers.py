@@ -12,14 +12,10 @@ import dns.tsig
 
 from aspen.base.tasks import Pace
 from aspen.dns.zones.record_input import zone_name_from_text
-from aspen.node import Node
-from aspen.node.zones import alias_resolver
 from aspen.state.level import CLUSTER_SETTING, MEMBER_LEVELS
-from aspen.state.settings import LmdbSettings, SettingPut
+from aspen.state.settings import SettingPut
 from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.history import ZoneHistory
-from aspen.zones.aliases.reader import Aliases
-from aspen.zones.aliases.updater import AliasUpdater
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.expected import check_expected
 from aspen.zones.edit.record_changes import add_changes
@@ -28,25 +24,13 @@ from aspen.zones.primary.catalog import CatalogTask
 from aspen.zones.transaction.draft import ZoneDraft
 from tests.support.http.http_fakes import Answer
 from tests.support.node_handle import NodeHandle
+from tests.support.state.alias_tasks import AliasTasks
 
 ZONE = "/v1/zones/example.com"
 NS1 = {"name": "ns1", "type": "A", "ttl": 300, "data": ["192.0.2.53"]}
 KEYRING = dns.tsig.Key("transfer.example.", bytes(range(32)))
 OPEN = {"transfer_acl": ("127.0.0.0/8",), "update_acl": ("127.0.0.0/8",)}
 HEAD = "$TTL 300\n@ SOA ns1 h {} 3600 600 86400 300\n@ NS ns1\n@ NS ns2.elsewhere.example.\nns1 A 192.0.2.1\n"
-
-
-class AliasTasks:
-    """The leader's ALIAS tasks, which run only when a test calls `follow_aliases`."""
-
-    def __init__(self, node: Node) -> None:
-        self.term = 1
-        """The term that the tasks see. Raising it imitates an election."""
-        resolver = alias_resolver(node.config.dns_server)
-        aliases = Aliases(
-            LmdbSettings(node.consensus.store), node.proposer, lambda: node.dns.context, resolver
-        )
-        self.updater = AliasUpdater(aliases, node.zone_changes.commit, lambda: self.term)
 
 
 def alias_tasks(handle: NodeHandle) -> AliasTasks:
@@ -152,13 +136,8 @@ def dns_connections(handle: NodeHandle) -> int:
 
 async def follow_aliases(handle: NodeHandle, at_s: float = 0) -> int:
     """Run the ALIAS tasks as a leader of `at_s` seconds would, and return the number of zone commands."""
-    aliases = alias_tasks(handle).updater
     before = len(handle.applied)
-    times_ms = (handle.node.clock.wall_ms(), int(1_000 * at_s))
-    assert not await aliases.local_task.run(*times_ms)
-    if aliases.targets is not None:
-        await aliases.targets.wait()
-    assert not await aliases.external_task.run(*times_ms)
+    await alias_tasks(handle).run(at_s)
     return len(handle.applied) - before
 
 

@@ -1,0 +1,98 @@
+"""The part of a node that keeps ALIAS records up to date, and reports those that aren't."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+
+import lmdb
+from prometheus_client.metrics_core import Metric
+
+from aspen import limits
+from aspen.cluster.duties import LeaderTask
+from aspen.config import DnsServerConfig
+from aspen.config.forwarding import parse_resolver
+from aspen.dns.client import PlainDns
+from aspen.dns.wire.name import label_offsets, name_from_text
+from aspen.dns.zones.variant_name import ZoneName
+from aspen.errors import StorageError
+from aspen.http.admin.health import Check, HealthState
+from aspen.http.permissions import ALL_ZONES
+from aspen.node.base import NodeBase, Part
+from aspen.node.dns import NodeDns
+from aspen.state.zones.audiences import Audiences
+from aspen.state.zones.reader import LmdbZones
+from aspen.telemetry.metrics import gauge
+from aspen.zones.aliases.changes import ChangeCounters
+from aspen.zones.aliases.failures import AliasFailures
+from aspen.zones.aliases.reader import Aliases
+from aspen.zones.aliases.updater import AliasReporter, AliasUpdater
+from aspen.zones.aliases.watch import AliasWatch
+
+
+class NodeAliases(Part):
+    def __init__(self, node: NodeBase, dns: NodeDns | None) -> None:
+        super().__init__(node)
+        resolver = alias_resolver(node.config.dns_server)
+        self.reader = Aliases(node.settings, node.proposer, lambda: dns.context if dns else None, resolver)
+        self._watch = AliasWatch(self.reader, node.zones, self.change_counters, node.consensus.leading_term)
+        self.reader.watch = self._watch
+        self._updater = AliasUpdater(self.reader, self._watch, node.zone_changes.commit)
+
+    def change_counters(self) -> ChangeCounters:
+        return ChangeCounters(self.node.settings_generation, self.node.consensus.driver.applied_index)
+
+    async def start(self) -> None:
+        self.resources.push_async_callback(self._watch.close)
+        self.resources.push_async_callback(self._updater.writes.reset)
+        self.run_in_background(self._keep_watching(), "alias watch")
+
+    async def _keep_watching(self) -> None:
+        while True:
+            await asyncio.sleep(limits.ALIAS_CHECK_MS / 1_000)
+            await self._watch.refresh(int(self.node.now_s()))
+            if self._watch.backlog.due:
+                self.node.leader_task_runner.wake(self._updater)
+
+    def leader_tasks(self) -> Iterator[LeaderTask]:
+        yield self._updater
+        yield AliasReporter(self.reader, self._watch)
+
+    def checks(self) -> Iterator[Check]:
+        """A cluster without aliases has no such check."""
+        try:
+            if self.reader.exist():
+                yield _check_aliases(self.reader.failures(self.node.now_s()), self.node.zones)
+        except (StorageError, lmdb.Error):
+            return  # The store is switching to a new LMDB environment.
+
+    def metrics(self) -> Iterator[Metric]:
+        count = self.reader.failures(self.node.now_s()).persistent_count
+        yield gauge("aspen_aliases_failing", "ALIAS records that don't follow their targets.", count)
+
+
+def alias_resolver(config: DnsServerConfig) -> PlainDns | None:
+    """Return the client that looks up external ALIAS targets, or None if they aren't followed."""
+    if not config.alias_outside:
+        return None
+    return PlainDns([parse_resolver(text) for text in config.resolvers], tcp_only=True)
+
+
+def _check_aliases(failures: AliasFailures, zones: LmdbZones) -> Check:
+    name = "aliases"
+    if not failures.persistent_count:
+        return Check(name)
+    first = failures.oldest[0]
+    name_in_view = ZoneName(name_from_text(first.name), first.view)
+    reason = f"the ALIAS at {name_in_view} {first.describe()}"
+    if failures.persistent_count > 1:
+        reason += f", and {failures.persistent_count - 1} more are failing (see `aspen zone check`)"
+    is_public = not first.view and _is_public(zones, first.name) and _is_public(zones, first.target)
+    return Check(name, HealthState.DEGRADED, reason, resource="cluster" if is_public else ALL_ZONES)
+
+
+def _is_public(zones: LmdbZones, name_text: str) -> bool:
+    """Return True if everybody may see all the zones that enclose a name."""
+    name = name_from_text(name_text).lower()
+    apexes = filter(zones.has, (name[offset:] for offset in label_offsets(name)))
+    return all(Audiences(zones).of(ZoneName(apex)).is_public for apex in apexes)

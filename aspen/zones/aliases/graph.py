@@ -1,0 +1,132 @@
+"""What a node remembers about the ALIAS records: which aliases share a target, and what a target depends on.
+
+A change travels from a source to the targets that have read it. It reaches their aliases only if the
+addresses are different now. So an edit elsewhere in a hosting provider's zone costs one resolution, however
+many aliases point into that zone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, field
+
+from aspen.dns.wire.rrset import RRset
+from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.zones.zone import ZoneSettings
+from aspen.state.zones.aliases import Alias
+from aspen.zones.aliases.changes import Source
+from aspen.zones.aliases.comparison import NO_DIFFERENCE, Difference
+from aspen.zones.aliases.resolution import UNKNOWN, Resolved
+
+
+@dataclass(slots=True, eq=False)
+class Target:
+    """A target name as one audience sees it."""
+
+    pattern: Alias
+    """What its aliases have in common (see `target_pattern`)."""
+    aliases: set[TrackedAlias] = field(default_factory=set)
+    sources: Collection[Source] = ()
+    resolved: Resolved = UNKNOWN
+
+    def __str__(self) -> str:
+        return self.pattern.target
+
+
+@dataclass(slots=True, eq=False)
+class TrackedAlias:
+    """One version of an alias. Changing its target or TTL starts a new one."""
+
+    alias: Alias
+    target: Target
+    is_new: bool
+    """True if the alias was set under the current leader, and hasn't had its target's addresses yet."""
+    addresses: tuple[RRset, ...] = ()
+    """The name's addresses at the last comparison."""
+    difference: Difference = NO_DIFFERENCE
+    since_s: int = 0
+    """The Unix time at which the difference began."""
+    has_logged_failure: bool = False
+
+    @property
+    def zone(self) -> ZoneName:
+        return ZoneName(self.alias.apex, self.alias.view)
+
+    @property
+    def is_urgent(self) -> bool:
+        """True if an external target's addresses should be looked up and written without delay."""
+        return self.is_new or not self.addresses
+
+    def __str__(self) -> str:
+        return str(ZoneName(self.alias.owner, self.alias.view))
+
+
+def target_pattern(alias: Alias, settings: ZoneSettings | None) -> Alias:
+    """Reduce an alias to what its target's addresses depend on. The zone matters only if it is private."""
+    is_private = settings is not None and (settings.views or settings.query_acl)
+    return Alias(alias.apex if is_private else b"", b"", alias.target.lower(), 0, alias.view, alias.approved)
+
+
+class AliasGraph:
+    def __init__(self) -> None:
+        self._by_zone: dict[bytes, dict[tuple[bytes, str], TrackedAlias]] = {}
+        """The aliases by apex, and then by owner name and view."""
+        self.targets: dict[Alias, Target] = {}
+        self.dependents: dict[Source, set[Target]] = {}
+        self.external_names: set[bytes] = set()
+        """The names among the sources that need lookups."""
+
+    def __iter__(self) -> Iterator[TrackedAlias]:
+        for aliases in self._by_zone.values():
+            yield from aliases.values()
+
+    def __contains__(self, tracked: TrackedAlias) -> bool:
+        return tracked in tracked.target.aliases
+
+    def in_zone(self, apex: bytes) -> Iterable[TrackedAlias]:
+        return self._by_zone.get(apex, {}).values()
+
+    def find(self, apex: bytes, owner: bytes, view: str) -> TrackedAlias | None:
+        return self._by_zone.get(apex, {}).get((owner, view))
+
+    def add(self, alias: Alias, pattern: Alias, *, is_new: bool) -> TrackedAlias:
+        if pattern not in self.targets:
+            self.targets[pattern] = Target(pattern)
+        tracked = TrackedAlias(alias, self.targets[pattern], is_new)
+        tracked.target.aliases.add(tracked)
+        self._by_zone.setdefault(alias.apex, {})[alias.owner, alias.view] = tracked
+        return tracked
+
+    def remove(self, tracked: TrackedAlias) -> None:
+        alias = tracked.alias
+        del self._by_zone[alias.apex][alias.owner, alias.view]
+        if not self._by_zone[alias.apex]:
+            del self._by_zone[alias.apex]
+        target = tracked.target
+        target.aliases.remove(tracked)
+        if not target.aliases:
+            self.set_sources(target, ())
+            del self.targets[target.pattern]
+
+    def set_sources(self, target: Target, sources: Collection[Source]) -> None:
+        for source in target.sources:
+            self.dependents[source].remove(target)
+            if not self.dependents[source]:
+                del self.dependents[source]
+                kind, name = source
+                if kind == "lookup":
+                    self.external_names.remove(name)
+        target.sources = tuple(sources)
+        for source in sources:
+            self.dependents.setdefault(source, set()).add(target)
+        self.external_names.update(name for kind, name in sources if kind == "lookup")
+
+    def leads_into_loop(self, start: TrackedAlias) -> bool:
+        """Return True if an alias leads into a loop of aliases, where addresses would circulate forever."""
+        seen: set[TrackedAlias] = set()
+        tracked: TrackedAlias | None = start
+        while tracked is not None and tracked not in seen:
+            seen.add(tracked)
+            answered_by = tracked.target.resolved.answered_by
+            tracked = None if answered_by is None else self.find(*answered_by, start.alias.view)
+        return tracked is not None

@@ -1,0 +1,303 @@
+"""Keeps comparing what each ALIAS answers with what it should.
+
+Every node does this on its own replica. An alias that differs from its target is in the `backlog`, and counts
+as failing once it is overdue. So a failure is noticed whatever its cause, even if the leader can't write
+anything or runs an older version. Only the leader knows the addresses of external targets, and only the
+leader acts on the differences (`updater`).
+
+The work is driven by changes (`changes`, `graph`). In case one is ever missed, each refresh also compares a
+few aliases in turn.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import islice
+from typing import Final
+
+import structlog
+
+from aspen import limits
+from aspen.base.backlog import Backlog, monotonic_ms
+from aspen.base.tasks import Pace
+from aspen.dns.wire.name import name_to_text
+from aspen.dns.zones.placeholder import ADDRESS_TYPES
+from aspen.state.zones.aliases import STORED_ALIASES, Alias, read_aliases
+from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.variant_reader import in_view
+from aspen.zones.aliases.changes import CLUSTER, ChangeCounters, Source, SourceChanges
+from aspen.zones.aliases.comparison import NO_DIFFERENCE, Comparison, Difference
+from aspen.zones.aliases.external import ExternalTargets
+from aspen.zones.aliases.failures import NOT_UPDATED, AliasFailure, AliasFailures
+from aspen.zones.aliases.graph import AliasGraph, Target, TrackedAlias, target_pattern
+from aspen.zones.aliases.placeholders import may_write_placeholders
+from aspen.zones.aliases.reader import ENABLE_HINT, Aliases
+from aspen.zones.aliases.resolution import UNKNOWN, Resolved, resolve_target
+from aspen.zones.aliases.targets import Lookup
+
+log = structlog.get_logger("aspen.dns.aliases")
+
+_REFRESH: Final = "the list of aliases"
+_NO_DNS: Final = Resolved({}, "the leader doesn't serve DNS: make another node the leader")
+_NOT_FOLLOWED: Final = f"the cluster doesn't serve the target: {ENABLE_HINT}"
+
+
+class AliasWatch:
+    def __init__(
+        self,
+        aliases: Aliases,
+        zones: LmdbZones,
+        counters: Callable[[], ChangeCounters],
+        leading_term: Callable[[], int | None],
+        clock: Callable[[], int] = monotonic_ms,
+    ) -> None:
+        """`leading_term` returns the current Raft term if this node is the leader, and None otherwise."""
+        self._aliases = aliases
+        self._zones = zones
+        self._counters = counters
+        self.leading_term = leading_term
+        self.clock = clock
+        self.lookups: ExternalTargets | None = None
+        """The lookups of external targets, or None if this node doesn't follow them."""
+        if aliases.resolver is not None:
+            self.lookups = ExternalTargets(aliases.resolver, lambda: leading_term() is not None)
+        self.term: int | None = None
+        """The `leading_term` for which the last refresh was made."""
+        self.backlog = Backlog[TrackedAlias]("aliases", clock=clock)
+        """The aliases that differ from their targets."""
+        self.comparisons = Backlog[Target | TrackedAlias | str]("alias comparison", clock=clock)
+        """What this watch itself has failed to examine."""
+        self._graph = AliasGraph()
+        self._changes: SourceChanges | None = None
+        self._stored: dict[str, bytes] = {}
+        self._stored_counter: int | None = None
+        self._stale_targets: set[Target] = set()
+        self._stale_aliases: set[TrackedAlias] = set()
+        self._audit: Iterator[TrackedAlias] = iter(())
+
+    async def close(self) -> None:
+        if self.lookups is not None:
+            await self.lookups.reset()
+
+    async def refresh(self, wall_s: int) -> None:
+        """Bring the backlog up to date. Calls must not overlap."""
+        if self.comparisons.mark_due(_REFRESH).error:
+            self._changes = None  # The last refresh may have lost some.
+        with self.comparisons.attempt(_REFRESH):
+            term = self.leading_term()
+            await self._load_aliases()
+            if term != self.term:
+                await self._begin_term()
+            if self._stored:
+                await self._find_changes()
+            else:
+                self._changes = None
+            self._add_rechecks()
+            await self._resolve_targets(is_leader=term is not None)
+            urgent = await self._compare_aliases(wall_s, is_leader=term is not None)
+            if self.lookups is not None and term is not None:
+                self.lookups.track(self._graph.external_names, urgent, self.clock())
+            self.term = term
+            self.comparisons.mark_done(_REFRESH)
+
+    def on_written(self, tracked: TrackedAlias) -> None:
+        """Note that an alias's updates were applied. It stays due until a comparison confirms the result."""
+        tracked.difference = tracked.difference._replace(updates=(), is_replaced=False)
+        self._stale_aliases.add(tracked)
+
+    # --- what to examine ----------------------------------------------------------------------
+
+    async def _load_aliases(self) -> None:
+        counter = self._counters().settings
+        if counter == self._stored_counter:
+            return
+        stored = self._aliases.settings.under(STORED_ALIASES.prefix)
+        if stored != self._stored:
+            pace = Pace()
+            async for pairs in pace.batches(self._stored.items(), limits.ZONE_SLICE):
+                for alias in read_aliases((name, value) for name, value in pairs if name not in stored):
+                    self._forget(alias)
+            async for pairs in pace.batches(stored.items(), limits.ZONE_SLICE):
+                for alias in read_aliases(pair for pair in pairs if pair not in self._stored.items()):
+                    self._track(alias, is_new=True)
+            self._stored = stored
+        self._stored_counter = counter
+
+    def _pattern(self, alias: Alias) -> Alias:
+        info = self._zones.info(alias.apex)
+        return target_pattern(alias, None if info is None else info.settings)
+
+    def _track(self, alias: Alias, *, is_new: bool) -> None:
+        self._forget(alias)
+        self._examine(self._graph.add(alias, self._pattern(alias), is_new=is_new))
+
+    def _forget(self, alias: Alias) -> None:
+        tracked = self._graph.find(alias.apex, alias.owner, alias.view)
+        if tracked is not None:
+            tracked.difference = NO_DIFFERENCE  # The updater may still have it in its queue.
+            self._graph.remove(tracked)
+            self.backlog.mark_done(tracked)
+
+    def _examine(self, tracked: TrackedAlias) -> None:
+        self._stale_targets.add(tracked.target)
+        self._stale_aliases.add(tracked)
+
+    async def _begin_term(self) -> None:
+        await self.close()
+        for tracked in self._graph:
+            tracked.is_new = False
+            self._examine(tracked)
+        for due in self.backlog.due.values():
+            due.error = ""
+            due.retry_at_ms = 0
+
+    async def _find_changes(self) -> None:
+        served = self._aliases.served()
+        if served is None:
+            return
+        self._changes = self._changes or SourceChanges(served, self._zones)
+        changed = await self._changes.poll(self._counters(), self._graph.dependents, self.clock())
+        if self.lookups is not None:
+            changed.update(("lookup", name) for name in self.lookups.take_changed())
+        if CLUSTER in changed:
+            self._stale_targets.update(self._graph.targets.values())
+            self._stale_aliases.update(self._graph)
+        for source in changed:
+            self._stale_targets.update(self._graph.dependents.get(source, ()))
+            kind, apex = source
+            if kind == "zone":
+                self._stale_aliases.update(self._graph.in_zone(apex))
+
+    def _add_rechecks(self) -> None:
+        """Add what must be examined although it hasn't changed."""
+        now_ms = self.clock()
+        for tracked in self.backlog.due:
+            recheck_at_ms = tracked.difference.recheck_at_ms
+            if recheck_at_ms is not None and recheck_at_ms <= now_ms:
+                self._stale_aliases.add(tracked)
+        for item in filter(self.comparisons.may_attempt, self.comparisons.due):
+            if isinstance(item, Target):
+                self._stale_targets.add(item)
+            elif isinstance(item, TrackedAlias):
+                self._stale_aliases.add(item)
+        audited = tuple(islice(self._audit, limits.ALIAS_AUDIT))
+        if not audited:
+            self._audit = iter(tuple(self._graph))
+        for tracked in audited:
+            self._examine(tracked)
+
+    # --- examining ----------------------------------------------------------------------------
+
+    async def _resolve_targets(self, *, is_leader: bool) -> None:
+        targets = self._stale_targets
+        self._stale_targets = set()
+        async for [target] in Pace().batches(targets, 1):
+            with self.comparisons.attempt(target):
+                if target.aliases:
+                    resolved = self._resolve(target, is_leader=is_leader)
+                    if resolved != target.resolved:
+                        target.resolved = resolved
+                        self._stale_aliases.update(target.aliases)
+                self.comparisons.mark_done(target)
+
+    def _resolve(self, target: Target, *, is_leader: bool) -> Resolved:
+        if self._changes is None:
+            return _NO_DNS if is_leader else UNKNOWN
+        sources: set[Source] = set()
+        context = self._changes.recording(target.pattern, sources)
+        lookups = None if self.lookups is None else partial(_read_lookup, self.lookups, sources)
+        resolved = resolve_target(context, target.pattern, lookups, target.resolved)
+        self._graph.set_sources(target, sources)
+        return resolved
+
+    async def _compare_aliases(self, wall_s: int, *, is_leader: bool) -> set[bytes]:
+        """Return the external names whose lookup is urgent."""
+        urgent: set[bytes] = set()
+        aliases = self._stale_aliases
+        self._stale_aliases = set()
+        may_add_placeholder = bool(aliases) and may_write_placeholders(self._aliases.settings)
+        async for batch in Pace().batches(aliases, limits.ZONE_CHECK_NAMES):
+            for tracked in batch:
+                with self.comparisons.attempt(tracked):
+                    if tracked in self._graph:
+                        self._compare(tracked, wall_s, may_add_placeholder, is_leader=is_leader)
+                    self.comparisons.mark_done(tracked)
+            urgent.update(tracked.target.resolved.external_name for tracked in batch if tracked.is_urgent)
+        return urgent
+
+    def _compare(
+        self, tracked: TrackedAlias, wall_s: int, may_add_placeholder: bool, *, is_leader: bool
+    ) -> None:
+        alias = tracked.alias
+        resolved = tracked.target.resolved
+        with self._zones.reading(alias.apex) as stored:
+            if stored is None or stored.primaries:
+                self._set_difference(tracked, NO_DIFFERENCE, wall_s)
+                return
+            if target_pattern(alias, stored.settings) != tracked.target.pattern:
+                self._track(alias, is_new=tracked.is_new)  # The zone has become private or public.
+                return
+            zone = in_view(stored, alias.view)
+            node = zone.node(alias.owner) or {}
+            comparison = Comparison(alias, zone, node, resolved, may_add_placeholder, self.clock())
+            difference = comparison.difference(
+                tracked.difference, partial(self._graph.leads_into_loop, tracked)
+            )
+        if not stored.settings.enabled:  # The name has no answer that could be wrong.
+            difference = Difference(difference.updates, is_replaced=difference.is_replaced)
+        elif is_leader and resolved.external_name and self.lookups is None:
+            difference = difference._replace(delay=_NOT_FOLLOWED)
+        addresses = tuple(node[rrtype] for rrtype in ADDRESS_TYPES if rrtype in node)
+        if addresses != tracked.addresses and not (difference.error or difference.delay):
+            # The name is following a target that keeps changing, so any difference is a new one.
+            self.backlog.mark_done(tracked)
+        tracked.addresses = addresses
+        if resolved.addresses and not difference.updates:
+            tracked.is_new = False
+        self._set_difference(tracked, difference, wall_s)
+
+    def _set_difference(self, tracked: TrackedAlias, difference: Difference, wall_s: int) -> None:
+        tracked.difference = difference
+        if difference.updates or difference.error or difference.delay or difference.is_replaced:
+            if tracked not in self.backlog.due:
+                tracked.since_s = wall_s
+            self.backlog.mark_due(tracked)
+            return
+        self.backlog.mark_done(tracked)
+        if tracked.has_logged_failure:
+            tracked.has_logged_failure = False
+            log.info("alias_recovered", name=str(tracked), target=tracked.alias.target)
+
+    # --- failures -----------------------------------------------------------------------------
+
+    def failing(self) -> Iterator[TrackedAlias]:
+        """Yield the aliases that are overdue or have an error, oldest first."""
+        overdue = self.backlog.overdue()
+        for tracked, due in self.backlog.due.items():
+            if tracked in overdue or due.error or tracked.difference.error:
+                yield tracked
+
+    def failures(self) -> AliasFailures:
+        oldest = islice(self.failing(), limits.ALIAS_REPORTED_FAILURES)
+        return AliasFailures(len(self.backlog.overdue()), tuple(map(self.describe, oldest)))
+
+    def failure(self, alias: Alias) -> AliasFailure | None:
+        """Return why an alias is overdue, or None if it isn't."""
+        tracked = self._graph.find(alias.apex, alias.owner, alias.view)
+        if tracked is None or tracked.alias != alias or tracked not in self.backlog.due:
+            return None
+        is_overdue = self.clock() - self.backlog.due[tracked].since_ms >= limits.WORK_OVERDUE_MS
+        return self.describe(tracked) if is_overdue else None
+
+    def describe(self, tracked: TrackedAlias) -> AliasFailure:
+        alias = tracked.alias
+        difference = tracked.difference
+        reason = difference.error or difference.delay or self.backlog.due[tracked].error or NOT_UPDATED
+        reason = reason[: limits.WORK_REASON_CHARS]
+        return AliasFailure(name_to_text(alias.owner), alias.target, tracked.since_s, reason, alias.view)
+
+
+def _read_lookup(lookups: ExternalTargets, sources: set[Source], name: bytes) -> Lookup | None:
+    sources.add(("lookup", name))
+    return lookups.results.get(name)
