@@ -205,7 +205,8 @@ async def test_target_that_keeps_changing_is_no_failure(node):
     ("target", "reason"), [("gone.hosting.test.", "has no addresses"), ("lb.example.", "alias_outside")]
 )
 async def test_name_that_keeps_its_addresses_on_purpose_is_reported(node, target, reason):
-    await change(node, "a.test", op("set", "@", "ALIAS", target))
+    soa = op("set", "@", "SOA", "ns1 hostmaster 100 3600 600 86400 300")
+    await change(node, "a.test", soa, op("set", "@", "ALIAS", target))
     await follow_aliases(node)
     await follow_aliases(node, 14)
     await assert_reported(node, reason)
@@ -215,7 +216,7 @@ async def test_name_that_keeps_its_addresses_on_purpose_is_reported(node, target
 
 
 async def test_leader_without_dns_says_so(tmp_path):
-    async with quiet_node(tmp_path, dns={"enabled": False}) as node:
+    async with quiet_node(tmp_path, dns={"enable": False}) as node:
         await create_zone(node, "a.test")
         await change(node, "a.test", op("set", "@", "ALIAS", "ns1"))
         await follow_aliases(node)

@@ -17,7 +17,7 @@ import sys
 import time
 from functools import partial
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import aiohttp
 import dns.asyncquery
@@ -84,11 +84,12 @@ def fix_environment(level: int, seed: int) -> None:
     # With these limits, 120 records take the paths of a very large change and of its undo.
     aspen.state.zone_cost.ZONE_EDIT_CHANGES = 200
     limits.ZONE_UPDATE_CHANGES = 110
-    # 714f7384 updates one zone at a time, and takes longer to report and to retry an ALIAS.
+    # The versions retry and report a failing ALIAS at different times. 714f7384 writes one zone at a time.
+    limits.ALIAS_RETRY_MS = limits.ALIAS_RECHECK_MS = limits.WORK_RETRY_MS = 1
+    limits.WORK_RETRY_MAX_MS = 1
+    limits.WORK_OVERDUE_MS = limits.WORK_PATIENCE_MS = 86_400_000
     limits.ALIAS_CONCURRENT_ZONES = 1
-    limits.WORK_PATIENCE_MS = 60_000
-    limits.WORK_OVERDUE_MS = 300_000
-    limits.WORK_RETRY_MS = 60_000
+    aspen.node.zones.Aliases.report_failures = AsyncMock()
     if "aspen.zones.user_zone" in sys.modules:  # 714f7384 doesn't have this module.
         for function in CORRECTIONS:
             patch(function, lambda *_: ()).start()
