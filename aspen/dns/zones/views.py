@@ -53,14 +53,15 @@ def normalize_view(definition_untrusted: ViewDefinition) -> ViewDefinition:
     _check_count(len(definition.networks), VIEW_NETWORKS, "networks")
     _check_count(len(definition.keys), VIEW_KEYS, "keys")
     _check_count(len(definition.secondaries), VIEW_SECONDARIES, "secondaries")
-    if has_only_negations(definition.networks):
+    networks = tuple(dict.fromkeys(map(_normalize_entry, definition.networks)))
+    if has_only_negations(networks):
         # Setting a list replaces it, so an attempt to add an exception would otherwise publish the view.
         raise InputError(
             "a view can't have only negated networks: also list those that it includes, "
             "or 0.0.0.0/0 and ::/0 for everybody else"
         )
     return ViewDefinition(
-        networks=tuple(dict.fromkeys(map(_normalize_entry, definition.networks))),
+        networks=networks,
         keys=tuple(dict.fromkeys(map(_parse_key_name, definition.keys))),
         secondaries=tuple(dict.fromkeys(map(parse_address, definition.secondaries))),
     )

@@ -27,6 +27,7 @@ import structlog
 from zone_operations import SET_UP, Operations, Request
 
 import aspen
+import aspen.node.zones
 from aspen import limits
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
 from aspen.node import bootstrap_node, replication
