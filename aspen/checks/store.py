@@ -169,13 +169,11 @@ class CheckStore:
 
     def aliases_of(self, names: Sequence[str]) -> tuple[ServiceAlias, ...]:
         """Return the ALIAS records whose target is one of these absolute names."""
-        targets = {name.lower() for name in names}
         return tuple(
             ServiceAlias(
                 str(ZoneName(alias.apex, alias.view)), name_to_text(alias.owner), alias.target, alias.ttl
             )
-            for alias in aliases.read_aliases(self._settings.under(aliases.STORED_ALIASES.prefix).items())
-            if alias.target.lower() in targets
+            for alias in aliases.aliases_with_targets(self._settings, names)
         )
 
     def manages(self, key: bytes) -> bool:

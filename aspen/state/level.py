@@ -80,6 +80,8 @@ ALIAS_PLACEHOLDER_LEVEL: Final = 7
 list it as an ordinary record, and leave it behind when it deletes the ALIAS."""
 ALIAS_APPROVAL_LEVEL: Final = 8
 """The level from which an ALIAS notes the zones that its author may read."""
+ALIAS_LIMIT_LEVEL: Final = 8
+"""The level of the layer `AliasLimit`."""
 NEGATED_NETWORKS_LEVEL: Final = 8
 """From this level on, views and a zone's ACLs may have negated networks. An older member can't parse them."""
 ZONE_ONLY_LEVEL: Final = 8
@@ -116,7 +118,10 @@ def required_level(command: Command) -> int:
     if isinstance(command, Audited) and command.command is not None:
         return max(level, required_level(command.command))
     if isinstance(command, Wrapper):  # An outer wrapper is newer than the one inside it.
-        return max(level, _own_level(unwrap(command).requested))
+        change = unwrap(command)
+        if change.alias_limit is not None:
+            level = max(level, ALIAS_LIMIT_LEVEL)
+        return max(level, _own_level(change.requested))
     return level
 
 

@@ -14,6 +14,7 @@ import msgspec
 
 from aspen.errors import CommandError
 from aspen.limits.format import SETTING_NAME_BYTES, SETTING_VALUE_BYTES
+from aspen.state.alias_index import ALIAS_PREFIX, AliasIndex
 from aspen.state.apply import ApplyContext
 from aspen.state.store.environment import StoreReader, TableStore, Txn, pairs_under
 
@@ -78,10 +79,13 @@ def apply_setting(context: ApplyContext, command: SettingCommand) -> SettingResu
         return _apply_swap(context, command)
     name = command.name.encode()
     table = context.store.tables["settings"]
+    old = context.txn.get(name, db=table)
     if isinstance(command, SettingPut):
         changed = context.txn.put(name, command.value, overwrite=not command.only_if_absent, db=table)
     else:
         changed = context.txn.delete(name, db=table)
+    if name.startswith(ALIAS_PREFIX):
+        AliasIndex(context.store, context.txn).update(name, old, context.txn.get(name, db=table))
     context.dns_changed |= changed
     return SettingResult(changed)
 

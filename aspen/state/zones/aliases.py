@@ -17,9 +17,11 @@ from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName, split_view
-from aspen.limits import ALIASES
+from aspen.limits import ALIASES, SETTING_NAME_BYTES
+from aspen.state.alias_index import ALIAS_PREFIX, AliasIndex
 from aspen.state.setting_kinds import SettingKind, json_codec
-from aspen.state.settings import SettingDelete, SettingPut
+from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
+from aspen.state.store.environment import TableStore, Txn
 
 
 class _StoredAlias(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -30,7 +32,7 @@ class _StoredAlias(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 STORED_ALIASES: Final = SettingKind(
-    "alias/", json_codec(_StoredAlias), is_bookkeeping=True, skips_undecodable=True
+    ALIAS_PREFIX.decode(), json_codec(_StoredAlias), is_bookkeeping=True, skips_undecodable=True
 )
 """The audit log records an ALIAS with the change to its zone."""
 
@@ -94,6 +96,20 @@ def alias_owner(setting: str) -> bytes:
 def variant_aliases_prefix(apex: bytes) -> str:
     """Return a prefix of the settings that hold the aliases in all variants of a zone."""
     return STORED_ALIASES.name(f"{name_to_text(apex)}.")
+
+
+def get_alias(store: TableStore, txn: Txn, apex: bytes, owner: bytes, view: str) -> Alias | None:
+    """Return the alias that a zone or variant itself has at a name."""
+    name = alias_setting(apex, owner, view)
+    value = txn.get(name.encode(), db=store.tables["settings"]) if len(name) <= SETTING_NAME_BYTES else None
+    return None if value is None else _read_alias(name, value)
+
+
+def aliases_with_targets(settings: LmdbSettings, targets: Iterable[str]) -> Iterator[Alias]:
+    """Return the aliases of all zones whose target is one of these absolute names."""
+    with settings.store.read() as txn:
+        stored = AliasIndex(settings.store, txn).with_targets({target.lower() for target in targets})
+    return read_aliases(stored)
 
 
 def read_aliases(settings: Iterable[tuple[str, bytes]]) -> Iterator[Alias]:

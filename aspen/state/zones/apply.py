@@ -99,6 +99,7 @@ EXISTS: Final = ZoneResult(ZoneStatus.EXISTS, reason="the zone already exists")
 TOO_MANY_ZONES: Final = ZoneResult(
     ZoneStatus.LIMIT, reason=f"the cluster has reached the limit of {ZONES} zones"
 )
+ALIAS_LIMIT_RULE: Final = "alias-limit"
 TOO_MANY_ANNOTATIONS: Final = ZoneResult(
     ZoneStatus.LIMIT,
     reason=f"a zone can have at most {ANNOTATION_ZONE_BYTES} bytes of comments and disabled records",
@@ -109,6 +110,11 @@ IMPORT_LOST: Final = ZoneResult(
 ANNOTATIONS_CHANGED: Final = ZoneResult(
     ZoneStatus.PREREQUISITE, rule="revision", reason="comments or disabled records were changed concurrently"
 )
+
+
+def too_many_aliases(limit: int) -> ZoneResult:
+    reason = f"the cluster has reached the limit of {limit} ALIAS records"
+    return ZoneResult(ZoneStatus.LIMIT, rule=ALIAS_LIMIT_RULE, reason=reason)
 
 
 def serial_mismatch(expected: int, serial: int) -> ZoneResult:

@@ -11,6 +11,7 @@ from typing import Final
 
 from aspen.dns.zones.annotation import fingerprint
 from aspen.limits.format import ANNOTATION_ZONE_BYTES
+from aspen.state.alias_index import AliasIndex
 from aspen.state.apply import ApplyContext
 from aspen.state.settings import apply_setting
 from aspen.state.zones import apply, recording, secondary, signed, update
@@ -23,9 +24,10 @@ from aspen.state.zones.apply import (
     require_zone,
     serial_conflict,
     serial_mismatch,
+    too_many_aliases,
     wrap_handlers,
 )
-from aspen.state.zones.change import ZoneChange, apex_of, unwrap
+from aspen.state.zones.change import ZoneChange, apex_of, exists_after, unwrap
 from aspen.state.zones.commands import (
     AnnotationChanges,
     VariantAction,
@@ -74,6 +76,7 @@ def _apply_to_zone(context: ApplyContext, tables: ZoneTables, change: ZoneChange
     old_serial = recorder.old_counters.serial
     _check_serial(tables, apex, change.serial)
     _check_annotations(tables, apex, recorder.old, change.annotations)
+    _check_alias_limit(context, change)
 
     if change.is_only_annotations and recorder.old is not None:
         result = ZoneResult(ZoneStatus.DONE, old_serial)
@@ -107,6 +110,7 @@ def _apply_to_variant(
     zone = require_zone(tables, apex)
     old_serial = tables.serial(zone.zone_id)
     _check_serial(tables, apex, change.serial)
+    _check_alias_limit(context, change)
     if edited.changes_answers or change.aliases or command != ZoneEdit(apex, ()):
         result = _INNER_HANDLERS[type(command)](context, command)
         if result.status is not ZoneStatus.DONE:
@@ -149,6 +153,13 @@ def _check_serial(tables: ZoneTables, apex: bytes, expected: int | None) -> None
             raise Refused(serial_mismatch(expected, serial))
 
 
+def _check_alias_limit(context: ApplyContext, change: ZoneChange) -> None:
+    if change.alias_limit is not None:
+        limit = change.alias_limit.count
+        if AliasIndex(context.store, context.txn).excess(exists_after(change.aliases), limit):
+            raise Refused(too_many_aliases(limit))
+
+
 def _check_annotations(
     tables: ZoneTables, apex: bytes, zone: ZoneInfo | None, annotations: AnnotationChanges | None
 ) -> None:
@@ -178,6 +189,8 @@ def _prepare_variants(
 
 def _change_aliases(context: ApplyContext, change: ZoneChange) -> ChangedAliases:
     """Apply the alias changes, and return those that had an effect in the format of `Entry.aliases`."""
+    if change.alias_limit is not None:
+        AliasIndex(context.store, context.txn).create()
     changed = []
     table = context.store.tables["settings"]
     for command in change.aliases:

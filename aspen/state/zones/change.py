@@ -11,6 +11,7 @@ from typing import NamedTuple
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.state.settings import SettingDelete, SettingPut
 from aspen.state.zones.commands import (
+    AliasLimit,
     AnnotationChanges,
     AttributableCommand,
     Author,
@@ -43,6 +44,7 @@ class ZoneChange(NamedTuple):
     """The address records that new ALIAS records overwrite, which the history keeps for undo."""
     annotations: AnnotationChanges | None = None
     variants: tuple[VariantChanges, ...] = ()
+    alias_limit: AliasLimit | None = None
 
     @property
     def requested(self) -> ZoneCommand:
@@ -65,19 +67,24 @@ class ZoneChange(NamedTuple):
         command = self.command
         if self.author is not None and isinstance(command, AttributableCommand):
             command = ZoneAttributed(command, self.author, self.serial, self.aliases, self.displaced)
+        layers: tuple[VariantChanges | AliasLimit, ...] = self.variants
+        if self.alias_limit is not None and isinstance(command, ZoneAttributed):
+            layers = (*layers, self.alias_limit)
         if self.annotations is not None and isinstance(command, ZoneAttributed | ZoneChunk):
-            return ZoneLayers(command, (self.annotations, *self.variants))
-        if self.variants and isinstance(command, ZoneAttributed | ZoneEdit | ZoneSignedDiff | ZoneSign):
-            return ZoneLayers(command, self.variants)
+            return ZoneLayers(command, (self.annotations, *layers))
+        if layers and isinstance(command, ZoneAttributed | ZoneEdit | ZoneSignedDiff | ZoneSign):
+            return ZoneLayers(command, layers)
         return command
 
 
 def unwrap(command: ZoneCommand) -> ZoneChange:
     annotations = None
+    alias_limit = None
     variants: tuple[VariantChanges, ...] = ()
     if isinstance(command, ZoneLayers):
         annotations = next((layer for layer in command.layers if isinstance(layer, AnnotationChanges)), None)
         variants = tuple(layer for layer in command.layers if isinstance(layer, VariantChanges))
+        alias_limit = next((layer for layer in command.layers if isinstance(layer, AliasLimit)), None)
         command = command.command
     if isinstance(command, ZoneAttributed):
         return ZoneChange(
@@ -88,10 +95,21 @@ def unwrap(command: ZoneCommand) -> ZoneChange:
             command.displaced,
             annotations,
             variants,
+            alias_limit,
         )
     if isinstance(command, ZoneCatalogMember):
         return ZoneChange(command.command, command.author)
-    return ZoneChange(command, annotations=annotations, variants=variants)
+    return ZoneChange(command, annotations=annotations, variants=variants, alias_limit=alias_limit)
+
+
+def exists_after(changes: AliasChanges) -> dict[str, bool]:
+    """Map the setting of each changed alias to whether it exists afterwards."""
+    return {change.name: isinstance(change, SettingPut) for change in changes}
+
+
+def alias_bytes(changes: AliasChanges) -> int:
+    value_bytes = sum(len(change.value) for change in changes if isinstance(change, SettingPut))
+    return value_bytes + sum(len(change.name) for change in changes)
 
 
 def apex_of(tables: ZoneTables, command: ZoneCommand) -> bytes | None:

@@ -454,6 +454,13 @@ class VariantChanges(msgspec.Struct, frozen=True, tag=2, array_like=True, forbid
         return sum(node.size for node in nodes) + sum(map(record_bytes, self.annotations))
 
 
+class AliasLimit(msgspec.Struct, frozen=True, tag=3, array_like=True, forbid_unknown_fields=True):
+    """A precondition for the ALIAS changes of a `ZoneAttributed` (see `aspen.state.alias_index`)."""
+
+    count: int
+    """The command fails with `LIMIT` if it raises the number of aliases in the cluster to more than this."""
+
+
 class ZoneLayers(msgspec.Struct, frozen=True, tag=74, array_like=True, forbid_unknown_fields=True):
     """Apply a command and change layers of the same zone atomically.
 
@@ -470,7 +477,7 @@ class ZoneLayers(msgspec.Struct, frozen=True, tag=74, array_like=True, forbid_un
     """
 
     command: ZoneAttributed | ZoneChunk | ZoneEdit | ZoneSignedDiff | ZoneSign
-    layers: tuple[AnnotationChanges | VariantChanges, ...]
+    layers: tuple[AnnotationChanges | VariantChanges | AliasLimit, ...]
     """The changes, with one item for each layer."""
 
 

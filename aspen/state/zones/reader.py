@@ -37,7 +37,7 @@ from aspen.dns.zones.zone import (
 from aspen.errors import ZoneError
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore, Txn, pairs_under
-from aspen.state.zones.aliases import Alias, alias_setting, read_aliases
+from aspen.state.zones.aliases import Alias, alias_setting, get_alias, read_aliases
 from aspen.state.zones.annotation_table import annotations_id, as_annotations
 from aspen.state.zones.catalog_apex import CATALOG_APEX
 from aspen.state.zones.content import (
@@ -175,6 +175,9 @@ class LmdbZone:
         if not self.annotation_revision:
             return self.walk(after)
         return merge_nodes(self.walk(after), self.walk_annotations(after))
+
+    def alias(self, owner: bytes) -> Alias | None:
+        return get_alias(self._store, self._txn, self.apex, owner, self.view)
 
     def aliases(self) -> dict[bytes, Alias]:
         """Return the ALIAS records by owner name."""

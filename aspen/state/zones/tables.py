@@ -9,6 +9,7 @@
                   "s" ‖ stage id           → StageInfo: an import in progress
                   "g" ‖ content id u64     → (empty): an unused content that awaits deletion
                   "v" ‖ version u64        → apex: the zone that changed at this recent `zones_version`
+                  "l" ‖ …, "t" ‖ …         → see `aspen.state.alias_index`
     zone_changes  zone id u64 ‖ number u64 → ZoneDifference: the most recent diffs of each zone
                   0xFF ‖ …                 → see `aspen.state.zones.history`
 

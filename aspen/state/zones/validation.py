@@ -10,10 +10,11 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import CommandError, CommandTooLarge
 from aspen.limits import format
-from aspen.state.settings import SettingPut, validate_setting_command
-from aspen.state.zones.change import ZoneChange, unwrap
+from aspen.state.settings import validate_setting_command
+from aspen.state.zones.change import ZoneChange, alias_bytes, unwrap
 from aspen.state.zones.commands import (
     STAGE_ID_BYTES,
+    AliasLimit,
     AnnotationChanges,
     LayerChanges,
     VariantAction,
@@ -106,10 +107,9 @@ def _check_attributed(wrapper: ZoneAttributed) -> None:
     if not 1 <= len(wrapper.author.who) <= format.HISTORY_AUTHOR_CHARS:
         raise CommandError(f"an author's name must be 1 to {format.HISTORY_AUTHOR_CHARS} characters")
     command = wrapper.command
-    size = sum(map(record_bytes, wrapper.displaced))
+    size = sum(map(record_bytes, wrapper.displaced)) + alias_bytes(wrapper.aliases)
     for alias in wrapper.aliases:
         validate_setting_command(alias)
-        size += len(alias.name) + (len(alias.value) if isinstance(alias, SettingPut) else 0)
     if isinstance(command, ZoneEdit):
         size += sum(map(record_bytes, command.changes))
     else:
@@ -132,7 +132,10 @@ def _check_catalog_member(member: ZoneCatalogMember) -> None:
 def _check_layers(wrapper: ZoneLayers) -> None:
     validate_zone_command(wrapper.command)
     change = unwrap(wrapper)
-    if not wrapper.layers or len(wrapper.layers) - len(change.variants) > 1:
+    limit_count = sum(isinstance(layer, AliasLimit) for layer in wrapper.layers)
+    if limit_count > 1 or (limit_count and change.author is None):
+        raise CommandError("only an attributed command can have a limit for ALIAS records, and only one")
+    if not wrapper.layers or len(wrapper.layers) - len(change.variants) - limit_count > 1:
         raise CommandError("the command must change the layer of annotations exactly once")
     if change.annotations is not None:
         if change.author is None and not isinstance(change.command, ZoneChunk):

@@ -198,13 +198,21 @@ class VariantZone(LmdbZone):
     def walk_annotations(self, after: bytes | None = None) -> Iterator[tuple[bytes, Node]]:
         return _shown_annotations(self, after)
 
+    def alias(self, owner: bytes) -> Alias | None:
+        own = self.own
+        alias = own.alias(owner)
+        if alias is None and self._inherits_alias(own, owner):
+            return self.base.alias(owner)
+        return alias
+
+    def _inherits_alias(self, own: LmdbZone, owner: bytes) -> bool:
+        return inherits(self.base.node(owner) or {}, own.node(owner) or {}, ALIAS, is_apex=owner == self.apex)
+
     def aliases(self) -> dict[bytes, Alias]:
         own = self.own
         shown: dict[bytes, Alias] = {}
         for owner, alias in self.base.aliases().items():
-            if inherits(
-                self.base.node(owner) or {}, own.node(owner) or {}, ALIAS, is_apex=owner == self.apex
-            ):
+            if self._inherits_alias(own, owner):
                 shown[owner] = alias
         shown.update(own.aliases())
         return shown

@@ -12,12 +12,19 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from aspen import limits
+from aspen.base.tasks import Pace
 from aspen.dns.wire.message import AAAA, CNAME, A
-from aspen.dns.wire.name import name_to_text
+from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import InputError
 from aspen.state.settings import LmdbSettings
-from aspen.state.zones.aliases import STORED_ALIASES, Alias, alias_deletion, alias_setting, read_aliases
+from aspen.state.zones.aliases import (
+    Alias,
+    alias_deletion,
+    alias_setting,
+    get_alias,
+    read_aliases,
+)
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.change import AliasChanges
 from aspen.state.zones.commands import UNSPECIFIED_TTL, ChangeKind, RecordUpdate
@@ -49,36 +56,44 @@ class AliasEdit:
         self._view = zones.view
         self._zones = without_view(zones)
         self._audiences = Audiences(self._zones)
-        self._settings = LmdbSettings(zones.store)
         self.before = current_aliases(zones, apex)
         self.after = dict(self.before)
-        self._other_aliases: list[Alias] | None = None
-        """The aliases of all other zones and variants, loaded on first use."""
+        self._in_other_zones: dict[bytes, Alias | None] = {}
+        """The results of `_find`, which are kept because many aliases of an import share a target."""
 
     def set(self, owner: bytes, target: bytes, ttl: int) -> None:
-        """Add or replace an ALIAS. Raises `InputError` if it would form a loop or exceed a limit."""
-        if self._other_aliases is None:
-            all_aliases = read_aliases(self._settings.under(STORED_ALIASES.prefix).items())
-            own = (self._apex, self._view)
-            self._other_aliases = [alias for alias in all_aliases if (alias.apex, alias.view) != own]
-        in_same_view = (alias for alias in self._other_aliases if alias.view in ("", self._view))
-        aliases = (*(alias for alias in in_same_view if alias.apex != self._apex), *self.after.values())
-        by_owner = {alias.owner: alias for alias in aliases}
-        # Follow the chain of aliases from the target. Each link is removed once used, so this terminates.
-        next_name = target.lower()
-        while next_name != owner and next_name in by_owner:
-            next_name = by_owner.pop(next_name).canonical_target
-        if next_name == owner:
+        """Add or replace an ALIAS. Raises `InputError` if it would form a loop, or its name is too long."""
+        if self._leads_to(target.lower(), owner):
             raise InputError("an ALIAS can't point to itself, directly or through other ALIAS records")
         if len(alias_setting(self._apex, owner, self._view).encode()) > limits.SETTING_NAME_BYTES:
             raise InputError("the name is too long for an ALIAS")
-        if owner not in self.after and len(self._other_aliases) + len(self.after) >= limits.ALIASES:
-            raise InputError(f"the cluster has reached the limit of {limits.ALIASES} ALIAS records")
         if ttl == UNSPECIFIED_TTL:
             ttl = limits.ALIAS_TTL_S
         alias = Alias(self._apex, owner, name_to_text(target), ttl, self._view)
         approved = approvals(self._zones, self._audiences, alias, self.before.get(owner))
         self.after[owner] = replace(alias, approved=approved)
+
+    def _leads_to(self, name: bytes, owner: bytes) -> bool:
+        """Return True if the chain of aliases that starts at `name` reaches `owner`."""
+        for _ in range(limits.ALIAS_LOOP_LINKS):
+            if name == owner or (link := self.after.get(name) or self._find(name)) is None:
+                break
+            name = link.canonical_target
+        return name == owner
+
+    def _find(self, owner: bytes) -> Alias | None:
+        """Return the ALIAS that another zone has at a name. The closest zone and its variant come first."""
+        if owner not in self._in_other_zones:
+            store = self._zones.store
+            with store.read() as txn:
+                candidates = (
+                    get_alias(store, txn, owner[offset:], owner, view)
+                    for offset in label_offsets(owner)
+                    if owner[offset:] != self._apex
+                    for view in dict.fromkeys((self._view, ""))
+                )
+                self._in_other_zones[owner] = next(filter(None, candidates), None)
+        return self._in_other_zones[owner]
 
     def inherit_unchanged(self) -> None:
         """Let a variant go on inheriting the aliases that were set again with the same target and TTL."""
@@ -86,9 +101,9 @@ class AliasEdit:
             if owner in self.after and self.after[owner].record == alias.record:
                 self.after[owner] = alias
 
-    def apply(self, entries: Iterable[DraftEntry]) -> None:
+    async def apply(self, entries: Iterable[DraftEntry]) -> None:
         """Apply the effect that entries have on the aliases. Raises `InputError`."""
-        for entry in entries:
+        async for [entry] in Pace().batches(entries, 1):
             if isinstance(entry, RecordEntry):
                 if deletes_alias(entry.update):
                     self.after.pop(entry.update.owner, None)

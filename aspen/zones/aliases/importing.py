@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from aspen import limits
+from aspen.base.tasks import Pace
 from aspen.dns.wire.message import CNAME
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.import_checks import ImportRemark
@@ -15,12 +17,13 @@ from aspen.errors import InputError, ZoneError
 from aspen.state.zones.commands import UNSPECIFIED_TTL
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.aliases.edit import AliasEdit
+from aspen.zones.aliases.limit import count_excess, limit_error
 from aspen.zones.aliases.placeholders import records_to_stage
 from aspen.zones.transaction.draft import ZoneDraft
 from aspen.zones.transaction.staging import Stage
 
 
-def imported_aliases(
+async def imported_aliases(
     zones: LmdbZones, apex: bytes, stage_id: bytes, aliases: Sequence[RecordChange], exact: bool
 ) -> tuple[AliasEdit, list[ImportRemark]]:
     """Return the effect of an imported file on the zone's aliases, and any warnings.
@@ -40,7 +43,7 @@ def imported_aliases(
             ImportRemark(0, f"the zone keeps its ALIAS at {names}, which the import doesn't mention")
         )
     first_targets: dict[bytes, str] = {}
-    for alias in aliases:
+    async for [alias] in Pace().batches(aliases, 1):
         owner = name_from_text(alias.name).lower()
         if CNAME in (zones.staged(stage_id, owner) or ()):
             raise ZoneError.RuleBroken(
@@ -59,7 +62,24 @@ def imported_aliases(
                 raise
             warnings.append(ImportRemark(0, f"the ALIAS at {alias.name} was skipped: {error}"))
     edit.inherit_unchanged()
+    if aliases and not exact:
+        warnings += _skip_excess(zones, edit)
     return edit, warnings
+
+
+def _skip_excess(zones: LmdbZones, edit: AliasEdit) -> list[ImportRemark]:
+    """Drop the file's last new aliases if the cluster has no room for them, and return the warnings."""
+    excess = count_excess(zones.store, edit.changes())
+    if not excess:
+        return []
+    stored = {owner for owner, alias in edit.before.items() if alias.view == zones.view}
+    new = [owner for owner, alias in edit.after.items() if alias.view == zones.view and owner not in stored]
+    error = limit_error(zones.store)
+    warnings = []
+    for owner in new[-excess:]:
+        del edit.after[owner]
+        warnings.append(ImportRemark(0, f"the ALIAS at {name_to_text(owner)} was skipped: {error}"))
+    return warnings
 
 
 async def stage_alias_records(
@@ -67,7 +87,9 @@ async def stage_alias_records(
 ) -> list[ZoneRecord]:
     """Stage and return the records that keep names with an ALIAS in the zone (see `records_to_stage`)."""
     stage_id = stage.staged.stage_id
-    records = records_to_stage(zones, apex, stage_id, aliases.after, keeps_addresses=keeps_addresses)
+    records: list[ZoneRecord] = []
+    async for owners in Pace().batches(aliases.after, limits.ZONE_SLICE):
+        records += records_to_stage(zones, apex, stage_id, owners, keeps_addresses=keeps_addresses)
     for record in records:
         await stage.add(ZoneFileRecord(line=0, record=record))
     await stage.flush()

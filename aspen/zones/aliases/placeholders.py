@@ -24,9 +24,9 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
 from aspen.state.level import ALIAS_PLACEHOLDER_LEVEL, cluster_level
 from aspen.state.settings import LmdbSettings
+from aspen.state.zones.aliases import alias_setting
 from aspen.state.zones.commands import ChangeKind, RecordUpdate
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.aliases.edit import current_aliases
 from aspen.zones.transaction.draft import AliasEntry, ZoneDraft
 
 _RELEVANT_TYPES: Final = (*ADDRESS_TYPES, HINFO, CNAME)
@@ -69,8 +69,7 @@ def placeholder_updates(
     apex = draft.apex
     found = PlaceholderUpdates(removals=[], additions=[])
     settings = LmdbSettings(zones.store)
-    stored_aliases = current_aliases(zones, apex)
-    if not (stored_aliases or aliased_after):
+    if not (aliased_after or zones.view or settings.any_under(alias_setting(apex))):
         return found
     by_owner: dict[bytes, list[RecordUpdate]] = {}
     for entry in draft.entries:
@@ -83,7 +82,7 @@ def placeholder_updates(
         if zone is None:
             return found
         for owner, own_updates in by_owner.items():
-            had_alias = owner in stored_aliases
+            had_alias = zone.alias(owner) is not None
             has_alias = had_alias if aliased_after is None else owner in aliased_after
             if not (had_alias or has_alias):
                 continue

@@ -64,7 +64,7 @@ async def _edit_aliases(draft: ZoneDraft) -> AliasEdit:
     alias_entries = [entry for entry in draft.entries if isinstance(entry, AliasEntry)]
     with draft.read() as zone:
         check_editable(zone)
-        aliases.apply(draft.entries)
+        await aliases.apply(draft.entries)
         _check_cnames(zone, updates, {entry.owner for entry in alias_entries if entry.target is not None})
         draft.aliases = aliases.changes()
         draft.displaced = aliases.displaced(zone, updates)
@@ -132,11 +132,10 @@ def _delete_all(draft: ZoneDraft) -> None:
     draft.aliases = (*alias_deletions(draft.zones, draft.apex), *in_variants)
 
 
-def restore_aliases(draft: ZoneDraft, deletion: Entry) -> None:
+async def restore_aliases(draft: ZoneDraft, deletion: Entry) -> None:
     """Add the ALIAS records that were deleted with a zone, including those of its variants."""
     aliases = AliasEdit(draft.zones, draft.apex)
-    for record in deletion.removed:
-        aliases.set(record.owner, record.rdata, record.ttl)
+    await aliases.apply(AliasEntry(record.owner, record.rdata, record.ttl) for record in deletion.removed)
     prefix = variant_aliases_prefix(draft.apex)
     in_variants = (
         STORED_ALIASES.restore(STORED_ALIASES.key(name), value)

@@ -3,6 +3,7 @@
 A caller fills a `ZoneDraft`, and these stages follow:
 
 1. `aliases.stage` derives the changes to ALIAS records, their addresses and their placeholders.
+   `aliases.limit` adds the precondition that limits their number.
 2. `variants.stage` reduces a change in a view to what the variant stores.
 3. `signing.stage` adds the DNSSEC records.
 4. `transaction.downgrade` encodes the change for the cluster's feature level, and proposes it.
@@ -29,6 +30,7 @@ from aspen.state.zones.apply import Refused
 from aspen.state.zones.commands import Author, ZoneEdit, ZoneResult, ZoneStatus, ZoneUpdate
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import zones_in_view
+from aspen.zones.aliases.limit import check_alias_result, limit_aliases
 from aspen.zones.aliases.stage import derive_alias_changes
 from aspen.zones.edit.delegations import Delegations, ZoneBefore
 from aspen.zones.edit.rewrite import rewrite_zone
@@ -119,10 +121,12 @@ class ZoneChanges:
             with draft.read() as zone:
                 return ZoneResult(ZoneStatus.DONE, zone.serial)
         await derive_alias_changes(draft)
+        limit_aliases(draft)
         # The state machine counts only records. To a user, an ALIAS and a comment are changes too.
         annotations = () if draft.annotations is None else draft.annotations.records
         other_count = len(draft.aliases) + len(annotations) if draft.is_edit else 0
         result = await (self._variants.submit(draft) if draft.name.view else self._submit_to_zone(draft))
+        check_alias_result(result)
         record_count = max(0, result.changed - draft.derived_count)
         return msgspec.structs.replace(result, changed=record_count + other_count)
 

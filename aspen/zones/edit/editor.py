@@ -142,7 +142,7 @@ class ZoneEditor:
 
         async def build(draft: ZoneDraft) -> None:
             draft.command = ZoneRestore(apex, deletion.number)
-            restore_aliases(draft, deletion)
+            await restore_aliases(draft, deletion)
 
         with ZoneHistory(self.zones.store, apex) as history:
             retained = history.retained_copy(deletion)

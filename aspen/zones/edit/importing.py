@@ -146,7 +146,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         """
         stage = self.record_stage
         zones, scope, warnings = find_import_scope(changes.zones, name, stage)
-        aliases, alias_warnings = imported_aliases(
+        aliases, alias_warnings = await imported_aliases(
             zones, name.apex, stage.staged.stage_id, self.aliases, exact_aliases
         )
         warnings += alias_warnings

@@ -193,7 +193,7 @@ class _RecordUndo:
 
     async def _add_import(self, draft: ZoneDraft, zone: LmdbZone, change: PastChange) -> None:
         aliases = AliasEdit(draft.zones, draft.apex)
-        aliases.apply(self._reversal.aliases)
+        await aliases.apply(self._reversal.aliases)
         draft.aliases = aliases.changes()
         copy = await draft.upload(change.reverted_nodes())
         await stage_alias_records(draft.zones, draft.apex, copy, aliases, keeps_addresses=False)

@@ -2,6 +2,7 @@
 
 | Below level | This command | Becomes |
 |---|---|---|
+| 8 | `ZoneLayers` with an `AliasLimit` | The same change without that precondition |
 | 7 | `ZoneReconfigure` | `ZoneConfigure`, which may overwrite a concurrent change |
 | 5 | `ZoneAttributed` | The bare command, followed by its ALIAS changes |
 | 2 | `ZoneEdit` | A strict `ZoneUpdate` |
@@ -45,6 +46,8 @@ async def propose_change(proposer: Proposer, change: ZoneChange) -> ZoneResult:
         try:
             return await propose_zone(proposer, wrapped)
         except LevelTooLow:
+            if change.alias_limit is not None:
+                return await propose_change(proposer, change._replace(alias_limit=None))
             if change.serial is not None or isinstance(wrapped, ZoneLayers) or _is_too_large(change.command):
                 raise
     result = await _propose_bare(proposer, change.command)

@@ -27,6 +27,7 @@ from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.change import AliasChanges, ZoneChange
 from aspen.state.zones.commands import (
     UNSPECIFIED_TTL,
+    AliasLimit,
     AnnotationChanges,
     Author,
     Prerequisite,
@@ -106,6 +107,7 @@ class ZoneDraft:
 
     # What is committed with it. See `ZoneChange`.
     aliases: AliasChanges = ()
+    alias_limit: AliasLimit | None = None
     displaced: tuple[ZoneRecord, ...] = ()
     annotations: AnnotationChanges | None = None
 
@@ -190,7 +192,15 @@ class ZoneDraft:
         command = self.command or self.to_edit()
         if self.prerequisites is not None and isinstance(command, ZoneEdit):
             command = ZoneUpdate(self.apex, self.prerequisites, command.changes)
-        return ZoneChange(command, self.author, self.serial, self.aliases, self.displaced, self.annotations)
+        return ZoneChange(
+            command,
+            self.author,
+            self.serial,
+            self.aliases,
+            self.displaced,
+            self.annotations,
+            alias_limit=self.alias_limit,
+        )
 
 
 Build = Callable[[ZoneDraft], Awaitable[None]]

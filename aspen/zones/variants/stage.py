@@ -107,7 +107,15 @@ class VariantStage:
             displaced = tuple(record for record in draft.displaced if _has_record(zone.own, record))
             serial = zone.serial if draft.prerequisites else draft.serial  # Prerequisites read the zone too.
             command, variants = await self._encode(draft, zone, plan, large)
-        change = ZoneChange(command, draft.author, serial, plan.aliases, displaced, variants=variants)
+        change = ZoneChange(
+            command,
+            draft.author,
+            serial,
+            plan.aliases,
+            displaced,
+            variants=variants,
+            alias_limit=draft.alias_limit,
+        )
         result = await propose_change(draft.proposer, change)
         if result.status is not ZoneStatus.DONE:
             return result
