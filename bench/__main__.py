@@ -25,6 +25,7 @@ NAMES: Final = (
     "relay",
     "storm",
     "renewals",
+    "aliases",
     "backup",
     "commands",
     "dns",

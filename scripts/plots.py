@@ -62,6 +62,7 @@ SECTIONS: Final = {
     "kv": "Key-value reads",
     "net": "Connections between nodes",
     "learners": "Learners",
+    "aliases": "ALIAS records",
     "snapshot": "Snapshot transfer",
     "backup": "Backup and restore",
 }
@@ -85,6 +86,7 @@ INTRODUCTIONS: Final = {
     "net": "Members use TCP for Raft traffic when they can, and QUIC otherwise. The comparison is with "
     "plain TCP, which has no encryption.",
     "learners": "The table shows the leader's CPU use in a cluster with three voters.",
+    "aliases": "All aliases follow one service. The nodes and the client share the machine's cores.",
     "snapshot": "A member receives a snapshot of a million packets.",
     "backup": "The store contains a million packets.",
 }
@@ -161,6 +163,18 @@ def _learner_rows(count: int) -> dict[str, str]:
         f"{prefix}_cpu_ms_per_write": f"{count} learners: CPU time per write (ms)",
     }
 
+
+ALIAS_FIGURE: Final = re.compile(r"aliases_(\d+)_in_(\d+)_(\d+)node_(.+)")
+ALIAS_LABELS: Final = {
+    "without_cpu_percent": "Idle leader without the aliases (% of a core)",
+    "with_cpu_percent": "Idle leader with the aliases (% of a core)",
+    "without_mib": "Leader's memory without the aliases (MiB)",
+    "with_mib": "Leader's memory with the aliases (MiB)",
+    "unsigned_failover_s": "Failover of unsigned zones (s)",
+    "unsigned_dns_ms": "Maximum DNS latency meanwhile (ms)",
+    "signed_failover_s": "Failover of signed zones (s)",
+    "signed_dns_ms": "Maximum DNS latency meanwhile (ms)",
+}
 
 RENEWAL_FIGURE: Final = re.compile(r"renewal_(?P<rate>[\d.]+)_per_s_(?P<part>disk|live|merge)_bytes")
 RENEWAL_LABELS: Final = {
@@ -410,10 +424,27 @@ def table(results: dict[str, Any]) -> str:
 def section_table(name: str, figures: list[dict[str, Any]]) -> list[str]:
     if name == "storm":
         return storm_table(figures)
+    if name == "aliases":
+        return alias_table(figures)
     if name in ("endpoints", "learners", "snapshot", "backup"):  # These have nothing to compare with.
         rows = [f"| {get_label(figure['name'])} | {_figure(figure['aspen'])} |" for figure in figures]
         return ["| Measurement | Aspen |", "|---|---|", *rows]
     return [*HEAD, *(_row(figure, get_label(figure["name"])) for figure in figures)]
+
+
+def alias_table(figures: list[dict[str, Any]]) -> list[str]:
+    """Returns a table with a column for each size and cluster."""
+    columns: dict[str, dict[str, str]] = {}
+    for figure in figures:
+        [(aliases, zones, nodes, row)] = ALIAS_FIGURE.findall(figure["name"])
+        cluster = "1 node" if nodes == "1" else f"{nodes} nodes"
+        heading = f"{int(aliases):,} in {int(zones):,} zones, {cluster}"
+        columns.setdefault(heading, {})[row] = _figure(figure["aspen"])
+    lines = [f"| Measurement | {' | '.join(columns)} |", "|---" * (1 + len(columns)) + "|"]
+    for row, label in ALIAS_LABELS.items():
+        cells = (column.get(row, "not measured") for column in columns.values())
+        lines.append(f"| {label} | {' | '.join(cells)} |")
+    return lines
 
 
 def storm_table(figures: list[dict[str, Any]]) -> list[str]:
