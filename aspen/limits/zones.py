@@ -109,6 +109,10 @@ ALIAS_LOOKUP_LATE_MS: Final = 2_000
 ALIAS_LOOKUPS: Final = 16
 ALIAS_PROBE_MS: Final = 3_500
 
+# The query for a resolver's DNS64 prefixes may take this long, and its result is cached for this long.
+ALIAS_DNS64_QUERY_MS: Final = 2_000
+ALIAS_DNS64_CACHE_MS: Final = 10_000
+
 # When its target loses all addresses, an ALIAS keeps them for the zone's negative TTL, up to this maximum.
 ALIAS_GRACE_MAX_MS: Final = 3_600_000
 # For an external target, it keeps them for at least this long, which allows for a second lookup.

@@ -7,22 +7,27 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from typing import NamedTuple
+from ipaddress import ip_address
+from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary
 
 import structlog
 
 from aspen import limits
 from aspen.dns.client import DnsClient
 from aspen.dns.text.presentation import check_rdata
-from aspen.dns.wire.message import CNAME, FLAG_TC, FLAGS_OFFSET, SOA, Rcode
+from aspen.dns.wire.message import AAAA, CNAME, FLAG_TC, FLAGS_OFFSET, SOA, A, Rcode
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.wire.splice import alias_targets, parse_response
-from aspen.dns.zones.placeholder import ADDRESS_TYPES
 from aspen.dns.zones.zone import negative_ttl
 from aspen.errors import DnsWireError, NetworkError, ZoneRuleError
+from aspen.zones.aliases.dns64 import DISCOVERY_NAME, Dns64Filter
 
 log = structlog.get_logger("aspen.dns.aliases")
+
+_UNSPECIFIED: Final = {ip_address(text).packed: text for text in ("0.0.0.0", "::", "::ffff:0.0.0.0")}  # noqa: S104
+_DNS64_FILTERS: Final[WeakKeyDictionary[DnsClient, Dns64Filter]] = WeakKeyDictionary()
 
 
 class Lookup(NamedTuple):
@@ -49,24 +54,45 @@ class _Answer(NamedTuple):
 
 async def look_up(client: DnsClient, name: bytes) -> Lookup:
     """Look up the A and AAAA records of a lower-cased name. Failures are reported in the result."""
-    results = await asyncio.gather(*(_query(client, name, rrtype) for rrtype in ADDRESS_TYPES))
-    answers = {
-        rrtype: result
-        for rrtype, result in zip(ADDRESS_TYPES, results, strict=True)
-        if isinstance(result, _Answer)
-    }
-    error = next((result for result in results if isinstance(result, str)), "")
+    ipv4, ipv6 = await asyncio.gather(_query(client, name, A), _query(client, name, AAAA))
+    if reason := _describe_blocking(ipv4) or _describe_blocking(ipv6):
+        # A filtering resolver may answer the other type with NODATA, which is just as untrue.
+        ipv4 = ipv6 = reason
+    if isinstance(ipv6, _Answer):
+        ipv6 = await _drop_synthesized(client, ipv6, ipv4)
+    results = {A: ipv4, AAAA: ipv6}
+    answers = {rrtype: result for rrtype, result in results.items() if isinstance(result, _Answer)}
+    error = next((result for result in results.values() if isinstance(result, str)), "")
     ttl_s = 0 if error else min(answer.ttl_s for answer in answers.values())
     contradicted_type = 0
     if any(answer.addresses for answer in answers.values()):
         contradicted_type = next((rrtype for rrtype, answer in answers.items() if answer.is_nxdomain), 0)
     return Lookup(
-        {rrtype: answer.addresses for rrtype, answer in answers.items()},
+        {rrtype: answer.addresses[: limits.ALIAS_EXTERNAL_ADDRESSES] for rrtype, answer in answers.items()},
         error,
         chain=max((answer.chain for answer in answers.values()), key=len, default=()),
         interval_ms=min(max(1_000 * ttl_s, limits.ALIAS_LOOKUP_MIN_MS), limits.ALIAS_LOOKUP_MAX_MS),
         contradicted_type=contradicted_type,
     )
+
+
+def _describe_blocking(result: _Answer | str) -> str:
+    """Return a reason if an answer has an unspecified address, with which resolvers block a name."""
+    if isinstance(result, _Answer):
+        for address, text in _UNSPECIFIED.items():
+            if address in result.addresses:
+                return f"the resolver returned the unspecified address {text}, so it may be blocking the name"
+    return ""
+
+
+async def _drop_synthesized(client: DnsClient, ipv6: _Answer, ipv4: _Answer | str) -> _Answer | str:
+    async def discover() -> tuple[bytes, ...] | str:
+        result = await _query(client, DISCOVERY_NAME, AAAA)
+        return result if isinstance(result, str) else result.addresses
+
+    dns64 = _DNS64_FILTERS.setdefault(client, Dns64Filter())
+    real = await dns64.keep_real(ipv6.addresses, None if isinstance(ipv4, str) else ipv4.addresses, discover)
+    return real if isinstance(real, str) else ipv6._replace(addresses=real)
 
 
 async def _query(client: DnsClient, name: bytes, rrtype: int) -> _Answer | str:
@@ -99,7 +125,6 @@ def _read_answer(reply_untrusted: bytes, name: bytes, rrtype: int) -> _Answer:
         if records.rrtype == rrtype and records.owner.lower() == names[-1]
     ]
     addresses = sorted({rdata for records in rrsets for rdata in records.rdatas})
-    del addresses[limits.ALIAS_EXTERNAL_ADDRESSES :]
     for rdata in addresses:
         check_rdata(rrtype, rdata)
     ttls = [records.ttl for records in response.answer if records.rrtype in (rrtype, CNAME)]
