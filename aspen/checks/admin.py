@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -12,6 +12,7 @@ import structlog
 from aspen import limits
 from aspen.checks.core.config import ServiceCheck, validate_config, validate_load
 from aspen.checks.core.decision import AddressRecord
+from aspen.checks.core.verdicts import Votes
 from aspen.checks.leader import plan_update, read_registrations
 from aspen.checks.store import CHECK_CONFIGS, CheckStore
 from aspen.errors import CheckError, InputError
@@ -25,7 +26,8 @@ from aspen.operations.checks import (
     CheckSummary,
     CheckWritten,
 )
-from aspen.state.ports import Consistency, Proposer, propose_setting
+from aspen.state.kv.commands import KvDelete
+from aspen.state.ports import Consistency, Proposer, propose_kv, propose_setting
 
 log = structlog.get_logger("aspen.checks")
 
@@ -37,6 +39,8 @@ class CheckAdmin:
     store: CheckStore
     proposer: Proposer
     voters: Callable[[], Sequence[int]]
+    current_votes: Callable[[], Votes]
+    """Returns the votes that this node knows to be current."""
     require_level: Callable[[], Awaitable[None]]
     """Raises `LevelTooLow` unless all members can run checks."""
     origins: Sequence[str]
@@ -60,6 +64,8 @@ class CheckAdmin:
             if changed and not dry_run:
                 await propose_setting(self.proposer, CHECK_CONFIGS.put(service, config))
                 log.info("check_configured", service=service, addresses=len(check.targets))
+                if previous is not None:
+                    await self._remove_drains(service, previous.targets.keys() - check.targets.keys())
         before = {} if previous is None else previous.targets
         return CheckWritten(
             service=service,
@@ -93,7 +99,15 @@ class CheckAdmin:
             await propose_setting(self.proposer, CHECK_CONFIGS.delete(service))
             log.info("check_removed", service=service)
             await _poll(lambda: self._has_ended(check), limits.CHECK_REMOVE_MS)
+            await self._remove_drains(service, check.targets)
         return CheckRemoved(service, tuple(target.address for target in check.targets.values()), dry_run)
+
+    async def _remove_drains(self, service: str, address_ids: Iterable[str]) -> None:
+        """Delete the drain markers of removed addresses, which would otherwise apply to a later check."""
+        keys = (registry.service_key(service, address_id) + registry.DRAINED for address_id in address_ids)
+        markers = tuple(key for key in keys if self.store.kv.get(key) is not None)
+        for start in range(0, len(markers), limits.KV_BATCH_KEYS):
+            await propose_kv(self.proposer, KvDelete(markers[start : start + limits.KV_BATCH_KEYS]))
 
     def _has_ended(self, check: ServiceCheck) -> bool:
         """Return True if a removed check's instances are gone, and the voters have stopped its probes."""
@@ -134,7 +148,7 @@ class CheckAdmin:
         # Test this first, so that the rest of the status is at least as recent.
         is_settled = self._is_settled(check)
         decision = self.store.decision(service).value
-        votes = self.store.votes(self.voters())
+        votes = self.current_votes()
         drained = read_registrations(service, self.store.service_entries(service), set(check.targets)).drained
         addresses = []
         for target in check.targets.values():
@@ -166,7 +180,7 @@ class CheckAdmin:
         )
 
     def _is_settled(self, check: ServiceCheck) -> bool:
-        votes = self.store.votes(self.voters())
+        votes = self.current_votes()
         if not all(votes.is_complete(target.probe_id) for target in check.targets.values()):
             return False
         previous = self.store.decision(check.service).value

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -15,6 +16,7 @@ from aspen.state.kv.reader import LmdbKv
 from aspen.state.ports import Proposer, propose_kv
 
 _RENEWALS_PER_TTL: Final = 4
+_GRANTS_IN_FLIGHT: Final = 4
 
 
 class BallotPublisher:
@@ -22,6 +24,9 @@ class BallotPublisher:
 
     The key is written only when a verdict changes, and the lease is renewed in the leader's memory. A voter
     whose verdicts stay the same therefore adds nothing to the log.
+
+    Call `publish` and `renew` from separate tasks, so that the lease doesn't expire during a slow write. Both
+    take the time of a monotonic clock, and raise `ProposalError` or `KeyValueStoreError`.
     """
 
     def __init__(
@@ -32,27 +37,51 @@ class BallotPublisher:
         self._proposer = proposer
         self._renew = renew
         self._lease = 0
+        self._granted_values: deque[bytes] = deque(maxlen=_GRANTS_IN_FLIGHT)
+        """The last ballots that were proposed together with a new lease."""
         self._renewed_ms = 0
+        self.outdated_since_ms: int | None = None
+        """The time since which the stored ballot has been out of date, or None if it isn't."""
 
-    async def publish(self, ballot: Ballot | None, now_ms: int) -> None:
-        """Bring the stored ballot up to date, or delete it if this node has nothing to probe.
+    def _own_lease(self) -> int:
+        """Return the lease of the stored ballot, or 0 if this voter didn't create it.
 
-        `now_ms` is from a monotonic clock. Raises `ProposalError` or `KeyValueStoreError`.
+        The lease is read from the replica, because a write that has timed out may still be committed.
         """
         entry = self._kv.get(self._key)
+        if entry is None:
+            return 0
+        if entry.value in self._granted_values:
+            self._lease = entry.lease
+        return self._lease if entry.lease == self._lease else 0
+
+    async def publish(self, ballot: Ballot | None, now_ms: int) -> None:
+        """Bring the stored ballot up to date, or delete it if this node has nothing to probe."""
+        entry = self._kv.get(self._key)
         if ballot is None:
+            self.outdated_since_ms = None
             if entry is not None:
                 await propose_kv(self._proposer, KvDelete((self._key,)))
             return
         value = msgspec.json.encode(ballot)
+        lease = self._own_lease()
+        if entry is None or entry.value != value or not lease:
+            if self.outdated_since_ms is None:
+                self.outdated_since_ms = now_ms
+            await self._write(value, lease)
+        self.outdated_since_ms = None
+
+    async def _write(self, value: bytes, lease: int) -> None:
         pairs = ((self._key, value),)
-        if entry is None or not self._lease or entry.lease != self._lease:
-            written, _ = await propose_kv(self._proposer, KvSet(pairs, ttl_ms=limits.CHECK_LEASE_MS))
-            self._lease = written.lease
-            self._renewed_ms = now_ms
-            return
-        if entry.value != value:
-            await propose_kv(self._proposer, KvSet(pairs, self._lease))
-        if now_ms - self._renewed_ms >= limits.CHECK_LEASE_MS // _RENEWALS_PER_TTL:
-            await self._renew(self._lease)
+        if lease:
+            await propose_kv(self._proposer, KvSet(pairs, lease))
+        else:
+            self._granted_values.append(value)
+            await propose_kv(self._proposer, KvSet(pairs, ttl_ms=limits.CHECK_LEASE_MS))
+
+    async def renew(self, now_ms: int) -> None:
+        """Renew the lease if that is due."""
+        is_due = now_ms - self._renewed_ms >= limits.CHECK_LEASE_MS // _RENEWALS_PER_TTL
+        if is_due and (lease := self._own_lease()):
+            await self._renew(lease)
             self._renewed_ms = now_ms

@@ -4,25 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
 import socket
 import ssl
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final
 
-import aiohttp
 import structlog
-from aiohttp.http import HttpProcessingError
 
-from aspen import __version__, limits
+from aspen import limits
 from aspen.base.tasks import Tasks
-from aspen.checks.core.config import Probe, ServiceCheck, Target, address_family, is_local
+from aspen.checks.core.config import ServiceCheck, Target, address_family, is_local
+from aspen.checks.core.contact import ContactFilter
 from aspen.checks.core.verdicts import Ballot, ProbeResult, VerdictTracker
 from aspen.checks.store import CheckStore
-from aspen.client.probes import describe_timeout, probe_http, probe_tcp
-from aspen.identity import format_address
+from aspen.client.probes import HttpProber, describe_error, probe_tcp
+from aspen.client.services import describe_timeout
+from aspen.operations.checks import AddressState
 
 log = structlog.get_logger("aspen.checks")
 
@@ -31,16 +31,32 @@ _LOCAL_ERRORS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, err
 _ROUTING_ERRORS: Final = frozenset({errno.ENETUNREACH, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
 
 
-class _RunningProbe(NamedTuple):
-    task: asyncio.Task[None]
-    tracker: VerdictTracker
+@dataclass(slots=True)
+class _RunningProbe:
+    target: Target
+    counted: VerdictTracker
+    """The verdict for the ballot, from the results that count."""
+    observed: VerdictTracker
+    """The verdict from all results, which a node without a quorum shows to the operator."""
+    task: asyncio.Task[None] = field(init=False)
+    discarded_since_ms: int | None = None
+    """The time since which no result has counted, or None if the last one has."""
 
 
 class Prober:
-    def __init__(self, store: CheckStore, wall_ms: Callable[[], int], *, allow_local: bool) -> None:
+    def __init__(
+        self,
+        store: CheckStore,
+        monotonic_ms: Callable[[], int],
+        wall_ms: Callable[[], int],
+        *,
+        allow_local: bool,
+    ) -> None:
+        self.contact: ContactFilter[tuple[_RunningProbe, ProbeResult]] = ContactFilter(0)
         self.results: Counter[str] = Counter()
         """The number of probes that this node has run, by result."""
         self._store = store
+        self._monotonic_ms = monotonic_ms
         self._wall_ms = wall_ms
         self._allow_local = allow_local
         self._tasks = Tasks()
@@ -49,8 +65,13 @@ class Prober:
         self._owners: dict[str, ServiceCheck] = {}
         """For each probe, one of the checks that need it."""
         self._next_start_s = 0.0
-        self._tls: ssl.SSLContext | None = None
-        self._tls_lock = asyncio.Lock()
+        self._to_repeat: set[str] = set()
+        """The probes whose last result was discarded. They run again as soon as there is contact."""
+        self._http = {insecure: HttpProber(insecure=insecure) for insecure in (False, True)}
+
+    def wake(self) -> None:
+        """Start tracking the contact, which nobody does while the cluster has no checks."""
+        self.contact = ContactFilter(self._monotonic_ms())
 
     async def stop(self) -> None:
         await self._tasks.stop()
@@ -59,8 +80,55 @@ class Prober:
         """Return this node's verdicts, or None if it has nothing to probe."""
         if not self._running:
             return None
-        verdicts = ((probe_id, running.tracker.current) for probe_id, running in self._running.items())
+        verdicts = ((probe_id, running.counted.current) for probe_id, running in self._running.items())
         return {probe_id: verdict for probe_id, verdict in verdicts if verdict is not None}
+
+    def observations(self) -> Ballot:
+        """Return the verdicts that this node would have if all results counted."""
+        verdicts = ((probe_id, running.observed.current) for probe_id, running in self._running.items())
+        return {probe_id: verdict for probe_id, verdict in verdicts if verdict is not None}
+
+    def is_starved(self) -> bool:
+        """Return True if gaps in the contact have kept a probe's results from counting for too long."""
+        latest_ms = self._monotonic_ms() - limits.WORK_OVERDUE_MS
+        times_ms = (running.discarded_since_ms for running in self._running.values())
+        return any(since_ms is not None and since_ms <= latest_ms for since_ms in times_ms)
+
+    def count_results(self, contact_ms: int | None, max_silence_ms: float) -> None:
+        """Count or discard the recent results, given the time of the last contact with a quorum."""
+        now_ms = self._monotonic_ms()
+        if self.contact.observe(contact_ms, now_ms, max_silence_ms) and self._running:
+            log.info("check_verdicts_discarded", probes=len(self._running))
+            checks = self._checks
+            self.configure({})
+            self.configure(checks)
+        for (running, result), counts in self.contact.release():
+            probe_id = running.target.probe_id
+            if self._running.get(probe_id) is not running:
+                continue
+            if counts or running.counted.is_confirmed_by(result):
+                self._record(running, result)
+                self._to_repeat.discard(probe_id)
+                running.discarded_since_ms = None
+            else:
+                self._to_repeat.add(probe_id)
+                running.discarded_since_ms = running.discarded_since_ms or now_ms
+        if self.contact.has_contact:
+            for running in filter(None, map(self._running.get, self._to_repeat)):
+                running.task.cancel()
+                self._start(running)
+            self._to_repeat.clear()
+
+    def _record(self, running: _RunningProbe, result: ProbeResult) -> None:
+        log_at_level = log.debug if running.counted.current is None else log.info
+        if running.counted.record(result, self._wall_ms()):
+            log_at_level(
+                "check_verdict_changed",
+                address=running.target.probe.address,
+                port=running.target.probe.endpoint.port,
+                verdict=result.verdict,
+                reason=result.output,
+            )
 
     def configure(self, checks: Mapping[str, ServiceCheck]) -> None:
         """Start the probes that `checks` need, and stop all others."""
@@ -74,13 +142,20 @@ class Prober:
                 owners.setdefault(target.probe_id, check)
                 if target.probe_id not in self._running:
                     record = records.get(target.id)
-                    tracker = VerdictTracker(target.probe, "pending" if record is None else record.state)
-                    task = self._tasks.start(self._repeat(target, tracker, self._reserve_start()), "probe")
-                    self._running[target.probe_id] = _RunningProbe(task, tracker)
+                    agreed: AddressState = "pending" if record is None else record.state
+                    running = _RunningProbe(
+                        target, VerdictTracker(target.probe, agreed), VerdictTracker(target.probe, agreed)
+                    )
+                    self._start(running)
+                    self._running[target.probe_id] = running
         for probe_id in self._running.keys() - owners.keys():
             self._running.pop(probe_id).task.cancel()
+            self._to_repeat.discard(probe_id)
         self._owners = owners
         self._checks = checks
+
+    def _start(self, running: _RunningProbe) -> None:
+        running.task = self._tasks.start(self._repeat(running, self._reserve_start()), "probe")
 
     def _reserve_start(self) -> float:
         """Return the time for a new probe's first run. Spacing these out also spreads all later runs.
@@ -94,11 +169,13 @@ class Prober:
         batch_s = limits.CHECK_BATCH_MS / 1_000
         return start_s - start_s % batch_s
 
-    async def _repeat(self, target: Target, tracker: VerdictTracker, due_s: float) -> None:
+    async def _repeat(self, running: _RunningProbe, due_s: float) -> None:
+        target = running.target
         loop = asyncio.get_running_loop()
         interval_s = target.probe.every_ms / 1_000
         while True:
             await asyncio.sleep(due_s - loop.time())
+            started_ms = self._monotonic_ms()
             try:
                 result = await self._run(target)
             except Exception:
@@ -107,16 +184,8 @@ class Prober:
                 result = ProbeResult("abstaining", "internal error: see the node's log")
             self.results[result.verdict] += 1
             result = result._replace(output=result.output[: limits.CHECK_OUTPUT_CHARS])
-            is_first = tracker.current is None
-            if tracker.record(result, self._wall_ms()):
-                log_at_level = log.debug if is_first else log.info
-                log_at_level(
-                    "check_verdict_changed",
-                    address=target.probe.address,
-                    port=target.probe.endpoint.port,
-                    verdict=result.verdict,
-                    reason=result.output,
-                )
+            running.observed.record(result, self._wall_ms())
+            self.contact.hold((running, result), started_ms, self._monotonic_ms())
             # Skip the runs that a stall has caused this task to miss, but stay in the same phase.
             missed_runs = max((loop.time() - due_s) // interval_s - 1, 0)
             due_s += (1 + missed_runs) * interval_s
@@ -125,41 +194,31 @@ class Prober:
         probe = target.probe
         if not self._allow_local and is_local(probe.address):
             return ProbeResult("abstaining", "this node doesn't have the setting check_local")
-        verifies = probe.endpoint.scheme == "https" and not probe.insecure
-        tls = await self._tls_context() if verifies else False
+        if probe.endpoint.scheme == "https":
+            await self._http[probe.insecure].load_tls_context()  # This must not use up the server's time.
         timeout_s = probe.timeout_ms / 1_000
         try:
             async with asyncio.timeout(timeout_s):
-                failure = await _connect(probe, tls)
+                failure = await self._connect(target)
         except TimeoutError:
             failure = describe_timeout(timeout_s)
-        except aiohttp.ClientConnectorCertificateError as error:
-            detail = getattr(error.certificate_error, "verify_message", "verification failed")
-            failure = f"invalid certificate: {detail}"
-        except aiohttp.ClientSSLError:
-            failure = "the TLS handshake failed"
         except OSError as error:
             return self._classify(target, error)
-        except aiohttp.ServerDisconnectedError:
-            failure = "the server closed the connection"
-        except (aiohttp.ClientError, HttpProcessingError):
-            failure = "invalid HTTP response"  # The error's own message would quote the response.
         return ProbeResult("passing") if failure is None else ProbeResult("failing", failure)
 
-    async def _tls_context(self) -> ssl.SSLContext:
-        async with self._tls_lock:
-            if self._tls is None:
-                # Loading the system's CA certificates takes too long for the event loop.
-                self._tls = await asyncio.to_thread(ssl.create_default_context)
-            return self._tls
+    async def _connect(self, target: Target) -> str | None:
+        """Run a probe. Return None if it passes, or else the reason."""
+        probe = target.probe
+        if probe.endpoint.scheme == "tcp":
+            await probe_tcp(probe.address, probe.endpoint.port)
+            return None
+        url = self._owners[target.probe_id].config.check
+        return await self._http[probe.insecure].probe(url, address=probe.address, contains=probe.contains)
 
     def _classify(self, target: Target, error: OSError) -> ProbeResult:
-        # aiohttp wraps a TLS error after the handshake, and copies a code from it that is not an errno.
-        cause = error.__cause__ or error
-        if isinstance(cause, ssl.SSLError):
-            detail = getattr(cause, "reason", None) or "unknown"
-            return ProbeResult("failing", f"TLS error: {detail.lower().replace('_', ' ')}")
-        reason = os.strerror(error.errno).lower() if error.errno else "the connection failed"
+        reason = describe_error(error)
+        if isinstance(error, ssl.SSLError):  # Its code is not an errno.
+            return ProbeResult("failing", reason)
         if error.errno in _LOCAL_ERRORS:
             return ProbeResult("abstaining", f"this node can't open a connection: {reason}")
         family = address_family(target.probe.address)
@@ -179,28 +238,6 @@ class Prober:
         others = (other.probe.address for other in reversed(list(targets)))
         same_family = (other for other in others if address_family(other) == address_family(address))
         return [address, *islice(same_family, limits.CHECK_ROUTE_LOOKUPS)]
-
-
-async def _connect(probe: Probe, tls: ssl.SSLContext | bool) -> str | None:
-    """Run a probe. Return None if it passes, or else the reason."""
-    endpoint = probe.endpoint
-    if endpoint.scheme == "tcp":
-        await probe_tcp(probe.address, endpoint.port)
-        return None
-    # The host in the check's URL is never resolved or connected to, even if it is an address.
-    return await probe_http(
-        f"{endpoint.scheme}://{format_address((probe.address, endpoint.port))}{endpoint.path}",
-        follow_redirects=False,
-        headers={
-            "Host": endpoint.authority,
-            "User-Agent": f"aspen-check/{__version__}",
-            "Accept-Encoding": "identity",
-            "Connection": "close",
-        },
-        tls=tls,
-        server_name=endpoint.host if endpoint.scheme == "https" else None,
-        contains=probe.contains,
-    )
 
 
 def _has_route(address: str) -> bool:

@@ -246,6 +246,9 @@ def _warn_about_problems(status: CheckStatus) -> None:
         warn(_describe_problem(address))
     if len(problems) > limits.CHECK_LISTED_ADDRESSES:
         warn(f"{len(problems)} addresses don't pass; see `aspen service list {status.service}`")
+    if drained := [address.address for address in status.addresses if address.drained]:
+        command = f"aspen service undrain {status.service} {drained[0]}"
+        warn(f"a drain keeps {_list_addresses(drained)} out of DNS; to end it, run `{command}`")
     if explanation := _explain_mode(status):
         warn(explanation)
 
@@ -448,6 +451,8 @@ def print_checked_addresses(output: Output, status: CheckStatus, addresses: Sequ
         print_table(None, ("id", "in DNS", "passes for", "since", "last failure"), rows)
     if explanation := _explain_mode(status):
         output.note(explanation)
+    if any(address.state != "pending" and not _has_majority_reported(address) for address in addresses):
+        warn("this node has no current verdicts from a majority of the voters, which a failover needs")
 
 
 def _describe_presence(address: CheckedAddress) -> str:

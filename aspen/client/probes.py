@@ -1,60 +1,190 @@
 """TCP and HTTP health probes. Instances that register themselves use them, and so do the voters.
 
-The imports are inside the functions, because they are slow and most commands never run a probe.
+A probe has no timeout of its own, so the caller must set one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+import asyncio
+import os
+import socket
+import ssl
+import string
+from base64 import b64encode
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote, unquote_to_bytes, urljoin, urlsplit
 
-from aspen.limits import CHECK_BODY_BYTES
+from aspen import __version__, limits
+from aspen.base.happy_eyeballs import DIAL_NEXT_S
+from aspen.client.probe_response import ProbeFailed, ResponseReader
 
-if TYPE_CHECKING:
-    from ssl import SSLContext
-
-
-def describe_timeout(timeout_s: float) -> str:
-    return f"no answer within {timeout_s:g} s"
+_DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+_REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 
 
-async def probe_tcp(host: str, port: int, **options: Any) -> None:
-    """Open a connection and close it again. `options` are those of `create_connection`. Raises `OSError`."""
-    import asyncio
+class _Origin(NamedTuple):
+    scheme: str
+    host: str
+    port: int
 
-    transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, host, port, **options)
+    @property
+    def authority(self) -> str:
+        host = f"[{self.host.partition('%')[0]}]" if ":" in self.host else self.host
+        return host if self.port == _DEFAULT_PORTS[self.scheme] else f"{host}:{self.port}"
+
+
+def describe_error(error: OSError) -> str:
+    """Return the reason why a probe's connection has failed."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"invalid certificate: {error.verify_message}"
+    if isinstance(error, ssl.SSLError):
+        detail = getattr(error, "reason", None) or "unknown"
+        return f"TLS error: {detail.lower().replace('_', ' ')}"
+    if isinstance(error, socket.gaierror):
+        return f"the host name can't be resolved: {error.strerror}"
+    if error.errno:
+        return os.strerror(error.errno).lower()
+    return str(error) or "the server closed the connection"
+
+
+async def probe_tcp(host: str, port: int) -> None:
+    """Open a connection and close it again. Raises `OSError`."""
+    transport = await _connect(asyncio.Protocol(), host, port)
     transport.close()
 
 
-async def probe_http(
-    url: str,
-    *,
-    follow_redirects: bool,
-    headers: Mapping[str, str] | None = None,
-    tls: SSLContext | bool = True,
-    server_name: str | None = None,
-    contains: str = "",
-) -> str | None:
-    """Send a GET request on a new connection. Return None if it is answered with 2xx, or else the reason.
+async def _connect(protocol: asyncio.Protocol, host: str, port: int, **options: Any) -> asyncio.Transport:
+    loop = asyncio.get_running_loop()
+    is_address = ":" in host or host.replace(".", "").isdigit()
+    if not is_address and isinstance(loop, asyncio.BaseEventLoop):  # uvloop lacks this option.
+        options["happy_eyeballs_delay"] = DIAL_NEXT_S
+    transport, _ = await loop.create_connection(lambda: protocol, host, port, **options)
+    return transport
 
-    `tls` is the context with which the certificate is verified, or False to accept any certificate. The start
-    of the body must contain the text `contains`. Raises `aiohttp.ClientError` or `OSError`.
-    """
-    import aiohttp
 
-    async with (
-        aiohttp.ClientSession() as session,
-        session.get(
-            url, allow_redirects=follow_redirects, headers=headers, ssl=tls, server_hostname=server_name
-        ) as response,
-    ):
-        if not 200 <= response.status < 300:
-            return f"status {response.status}"
-        expected = contains.encode()
-        body = b""
-        while expected not in body:
-            chunk = await response.content.read(CHECK_BODY_BYTES - len(body))
-            if not chunk:
-                return "the response doesn't contain the expected text"
-            body += chunk
+class HttpProber:
+    """Sends GET requests, each on a new connection. With `insecure`, it accepts any certificate."""
+
+    def __init__(self, *, insecure: bool = False, follow_redirects: bool = False) -> None:
+        self._insecure = insecure
+        self._follow_redirects = follow_redirects
+        self._tls: asyncio.Future[ssl.SSLContext] | None = None
+
+    async def load_tls_context(self) -> ssl.SSLContext:
+        if self._tls is None:
+            # Loading the system's CA certificates takes too long for the event loop.
+            self._tls = asyncio.get_running_loop().run_in_executor(None, self._build_tls_context)
+        return await asyncio.shield(self._tls)
+
+    def _build_tls_context(self) -> ssl.SSLContext:
+        """Accept the same certificates and ciphers as curl. Python's defaults are stricter."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.set_ciphers("DEFAULT")
+        context.set_alpn_protocols(["http/1.1"])
+        if self._insecure:
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
+        else:
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+            context.load_default_certs()
+        return context
+
+    async def probe(self, url: str, *, address: str = "", contains: str = "") -> str | None:
+        """Return None if `url` is answered with 2xx, or else the reason. Raises `OSError`.
+
+        If `address` is given, the URL's host is never resolved or connected to. The start of the body must
+        contain the text `contains`. Without that, only the status line is read.
+        """
+        try:
+            await self._fetch(url, address, contains.encode())
+        except ProbeFailed as failure:
+            return str(failure)
         return None
+
+    async def _fetch(self, url: str, address: str, text: bytes) -> None:
+        # A redirect must not reveal one server's password or cookies to another.
+        credentials: dict[_Origin, bytes] = {}
+        cookies: defaultdict[str, dict[bytes, bytes]] = defaultdict(dict)
+        for _ in range(limits.CHECK_REDIRECTS + 1):
+            origin = _parse_origin(url)
+            credentials[origin] = _parse_credentials(url) or credentials.get(origin, b"")
+            request = _build_request(url, origin, credentials[origin], cookies[origin.host].values())
+            response = ResponseReader()
+            transport = await self._open(response, origin, address)
+            try:
+                if not transport.is_closing():
+                    transport.write(request)
+                status = await response.read_status()
+                if status // 100 == 2:
+                    if text:
+                        await response.require_text(status, text)
+                    return
+                if not self._follow_redirects or status not in _REDIRECTS:
+                    raise ProbeFailed(f"status {status}")
+                headers = await response.read_headers()
+            finally:
+                transport.abort()  # With TLS, `close` would wait for the server.
+            if not headers[b"location"]:
+                raise ProbeFailed(f"status {status} without a Location header")
+            url = _resolve_redirect(url, headers[b"location"][0])
+            for header in headers[b"set-cookie"]:
+                cookie = header.partition(b";")[0]
+                cookies[origin.host][cookie.partition(b"=")[0]] = cookie
+        raise ProbeFailed(f"more than {limits.CHECK_REDIRECTS} redirects")
+
+    async def _open(self, response: ResponseReader, origin: _Origin, address: str) -> asyncio.Transport:
+        options = {}
+        if origin.scheme == "https":
+            options = {"ssl": await self.load_tls_context(), "server_hostname": origin.host.removesuffix(".")}
+        return await _connect(response, address or origin.host, origin.port, **options)
+
+
+def _parse_origin(url_untrusted: str) -> _Origin:
+    try:
+        url = urlsplit(url_untrusted)
+        host = (url.hostname or "").encode("idna").decode()
+        port = url.port
+    except ValueError:
+        raise ProbeFailed("the URL has an invalid host or port") from None
+    if not host or url.scheme not in _DEFAULT_PORTS:
+        raise ProbeFailed("the URL must start with http:// or https:// and a host")
+    return _Origin(url.scheme, host, _DEFAULT_PORTS[url.scheme] if port is None else port)
+
+
+def _parse_credentials(url: str) -> bytes:
+    parts = urlsplit(url)
+    return b"" if parts.username is None else unquote_to_bytes(f"{parts.username}:{parts.password or ''}")
+
+
+def _resolve_redirect(url: str, location_untrusted: bytes) -> str:
+    try:
+        target = urljoin(url, _escape(location_untrusted))
+        _parse_origin(target)
+    except (ValueError, ProbeFailed):
+        raise ProbeFailed("the redirect doesn't lead to a valid HTTP or HTTPS URL") from None
+    return target
+
+
+def _escape(text: bytes) -> str:
+    """Percent-encode only what a request can't contain: spaces, control characters and non-ASCII bytes."""
+    return quote(text, safe=string.punctuation)
+
+
+def _build_request(url: str, origin: _Origin, credentials: bytes, cookies: Iterable[bytes]) -> bytes:
+    location, separator, query = url.partition("#")[0].partition("?")
+    target = (urlsplit(location).path or "/") + separator + query
+    lines = [
+        f"GET {_escape(target.encode(errors='surrogateescape'))} HTTP/1.1",
+        f"Host: {origin.authority}",
+        f"User-Agent: aspen-check/{__version__}",
+        "Accept: */*",
+        "Accept-Encoding: identity",
+        "Connection: close",
+    ]
+    if credentials:
+        lines.append(f"Authorization: Basic {b64encode(credentials).decode()}")
+    if cookie := "; ".join(map(_escape, cookies)):
+        lines.append(f"Cookie: {cookie}")
+    return "\r\n".join([*lines, "", ""]).encode()

@@ -14,9 +14,7 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import asdict, replace
 
-from aspen.base.happy_eyeballs import DIAL_NEXT_S
 from aspen.client.calls import KvCalls
-from aspen.client.probes import describe_timeout, probe_http, probe_tcp
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.limits import CLIENT_REQUEST_MS, DNS_LABEL_BYTES, SERVICE_OUTPUT_CHARS, SERVICE_TTL_MS
 from aspen.operations import checks, services
@@ -234,6 +232,11 @@ class Services:
                     # TTL is long enough to outlast a leader election.
                     if is_first_attempt:
                         raise
+                    if not passes and registered is not None and registered.passing:
+                        # The same outage may have failed the check, so repeat that once the cluster is back.
+                        await self._wait_for_cluster(service, interval_s)
+                        next_check_at = 0.0
+                        streak = streak - 1 if current.passing else successes
                 except ClientError as error:
                     if error.code != "taken":
                         raise
@@ -265,6 +268,21 @@ class Services:
                 with suppress(ClientNotFound):  # It has already been removed, or wasn't the successor.
                     await self.remove(service, instance_id, owner=owner)
 
+    async def _wait_for_cluster(self, service: str, interval_s: float) -> None:
+        """Return once a node answers a consistent read, even if it denies it."""
+        import asyncio
+
+        while True:
+            try:
+                async with asyncio.timeout(interval_s):
+                    await self.instances(service)
+            except (ClientUnavailable, ClientOutcomeUnknown, TimeoutError):
+                await asyncio.sleep(interval_s / _RETRIES_PER_RENEWAL)
+            except ClientError:
+                return
+            else:
+                return
+
 
 def process_label() -> str:
     """Return a unique label for this process, made of the host name, the PID and a random suffix."""
@@ -275,6 +293,10 @@ def process_label() -> str:
 
 
 # --- health checks --------------------------------------------------------------------------------
+
+
+def describe_timeout(timeout_s: float) -> str:
+    return f"no answer within {timeout_s:g} s"
 
 
 async def check_with_timeout(check: Check, timeout_s: float) -> str | None:
@@ -306,28 +328,35 @@ def parse_check(text: str, instance: ServiceInstance) -> Check:
         host = parts.hostname
         port = parts.port
         if host and parts.scheme in ("http", "https"):
-            return lambda: _check_http(text)
+            return _build_http_check(text)
         if host and port and parts.scheme == "tcp":
             return lambda: _check_tcp(host, port)
     raise InputError(f"a check must be tcp, tcp://HOST:PORT, http://…, https://… or a command, not {text!r}")
 
 
 async def _check_tcp(host: str, port: int) -> str | None:
+    from aspen.client.probes import probe_tcp  # This import is slow, and most commands run no probe.
+
     try:
-        await probe_tcp(host, port, happy_eyeballs_delay=DIAL_NEXT_S)
+        await probe_tcp(host, port)
     except OSError as error:
         return f"{host} port {port}: {error.strerror or error}"
     return None
 
 
-async def _check_http(url: str) -> str | None:
-    import aiohttp
+def _build_http_check(url: str) -> Check:
+    from aspen.client.probes import HttpProber, describe_error
 
-    try:
-        failure = await probe_http(url, follow_redirects=True)
-    except (aiohttp.ClientError, OSError, ValueError) as error:
-        return f"{url}: {error or type(error).__name__}"
-    return None if failure is None else f"{url}: {failure}"
+    prober = HttpProber(follow_redirects=True)
+
+    async def check() -> str | None:
+        try:
+            failure = await prober.probe(url)
+        except OSError as error:
+            failure = describe_error(error)
+        return None if failure is None else f"{url}: {failure}"
+
+    return check
 
 
 async def _check_command(command: str) -> str | None:

@@ -33,6 +33,16 @@ CHECK_BATCH_MS: Final = 200
 
 # A probe searches this much of a response body for the expected text.
 CHECK_BODY_BYTES: Final = 65_536
+# It reads at most this much of a response. That leaves room for the 300 KiB of headers that curl accepts.
+CHECK_RESPONSE_BYTES: Final = 524_288
+# It yields to the event loop after this many lines of a response.
+CHECK_BATCH_LINES: Final = 200
+# The check of an instance that registers itself follows at most this many redirects.
+CHECK_REDIRECTS: Final = 10
+# A probe doesn't count if it overlaps a silence of the quorum that exceeds both this time and two heartbeats.
+CHECK_SILENCE_MS: Final = 1_000
+# After a silence of this length, a node reports that failover has stopped, and its verdicts are void.
+CHECK_OUTAGE_MS: Final = 10_000
 # The reason for a failure is truncated to this length.
 CHECK_OUTPUT_CHARS: Final = 100
 # A voter without a route to an address looks up the routes to this many of the service's other addresses, to

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -16,6 +17,8 @@ from prometheus_client.metrics_core import Metric
 from aspen import limits
 from aspen.checks.admin import CheckAdmin
 from aspen.checks.ballot import BallotPublisher
+from aspen.checks.core.contact import last_quorum_contact_ms
+from aspen.checks.core.verdicts import Votes
 from aspen.checks.leader import DecisionTask
 from aspen.checks.prober import Prober
 from aspen.checks.routes import CheckRoutes
@@ -37,7 +40,7 @@ class NodeChecks(Part):
         super().__init__(node)
         allow_local = node.config.check_local
         self._store = kv.check_store
-        self._prober = Prober(self._store, node.clock.wall_ms, allow_local=allow_local)
+        self._prober = Prober(self._store, self._now_ms, node.clock.wall_ms, allow_local=allow_local)
         self._publisher = BallotPublisher(node.node_id, node.kv, node.proposer, kv.lease_keeper.renew)
         self._decision_task = DecisionTask(self._store, node.proposer, self._voters)
         self._in_use = asyncio.Event()
@@ -49,10 +52,15 @@ class NodeChecks(Part):
             store=self._store,
             proposer=node.proposer,
             voters=self._voters,
+            current_votes=self._current_votes,
             require_level=partial(node.proposer.require_level, CHECKED_ADDRESSES_LEVEL, "checks addresses"),
             origins=node.config.dns_server.all_origins,
             allow_local=allow_local,
         )
+
+    def _now_ms(self) -> int:
+        """Return the time on the monotonic clock with which Raft timestamps the messages of its peers."""
+        return self.node.consensus.driver.now_ms()
 
     def _voters(self) -> tuple[int, ...]:
         """Return the voters. During a joint membership change, these are the new ones."""
@@ -60,9 +68,10 @@ class NodeChecks(Part):
 
     async def start(self) -> None:
         self.resources.push_async_callback(self._prober.stop)
-        # These are separate tasks, so that probes start and stop even while a write waits for a leader.
+        # These are separate tasks, so that neither the probes nor the lease wait for a write.
         self.run_in_background(self._repeat(self._configure_probes), "check probes")
         self.run_in_background(self._repeat(self._publish_ballot), "check ballot")
+        self.run_in_background(self._repeat(self._renew_ballot), "check lease")
 
     def on_progress(self) -> None:
         generation = self.node.settings_generation
@@ -74,6 +83,7 @@ class NodeChecks(Part):
             if not self._store.is_in_use():
                 return
         self._in_use.set()
+        self._prober.wake()
         self._decision_task.interval_ms = limits.CHECK_POLL_MS
         self.node.leader_task_runner.wake(self._decision_task)
 
@@ -90,6 +100,7 @@ class NodeChecks(Part):
                 log.exception("check_task_failed")
 
     async def _configure_probes(self) -> None:
+        self._count_results()
         is_voter = self.node.node_id in self._voters() and not self.node.consensus.removed
         checks = self._store.checks()
         self._prober.configure(checks if is_voter else {})
@@ -98,9 +109,38 @@ class NodeChecks(Part):
             self._seen_generation = None
             self._decision_task.interval_ms = limits.CHECK_IDLE_POLL_MS
 
+    def _count_results(self) -> None:
+        node = self.node
+        voters = self._voters()
+        heard_ms = node.consensus.shell.last_message_ms
+        now_ms = self._now_ms()
+        contact_ms = last_quorum_contact_ms(node.node_id, node.consensus.leader_id, voters, heard_ms, now_ms)
+        max_silence_ms = max(limits.CHECK_SILENCE_MS, 2 * node.config.heartbeat_interval_ms)
+        self._prober.count_results(contact_ms, math.inf if voters == (node.node_id,) else max_silence_ms)
+
     async def _publish_ballot(self) -> None:
+        if not self.node.consensus.removed and self._prober.contact.has_contact:
+            await self._publisher.publish(self._prober.ballot(), self._now_ms())
+
+    async def _renew_ballot(self) -> None:
         if not self.node.consensus.removed:
-            await self._publisher.publish(self._prober.ballot(), self.node.clock.monotonic_ms())
+            await self._publisher.renew(self._now_ms())
+
+    def _is_ballot_overdue(self) -> bool:
+        since_ms = self._publisher.outdated_since_ms
+        return since_ms is not None and self._now_ms() - since_ms >= limits.WORK_OVERDUE_MS
+
+    def _is_cut_off(self) -> bool:
+        """Return True if this node has been without a quorum or a leader for longer than an election."""
+        contact = self._prober.contact
+        is_outage = not contact.has_contact and contact.is_outage(self._now_ms())
+        return is_outage or self.node.consensus.since_contact_ms() > limits.CHECK_OUTAGE_MS
+
+    def _current_votes(self) -> Votes:
+        """Return the votes to report. On a node that is cut off, stored ballots neither change nor expire."""
+        if self._is_cut_off():
+            return Votes(self._voters(), {self.node.node_id: self._prober.observations()})
+        return self._store.votes(self._voters())
 
     def routes(self, http: HttpServer) -> None:
         CheckRoutes(self.admin).add_routes(http.router)
@@ -120,13 +160,24 @@ class NodeChecks(Part):
             }
         return self._undecidable
 
+    def _describe_voting_problem(self) -> str:
+        if self._is_cut_off():
+            return "failover has stopped on this node, because it has no contact with a quorum and its leader"
+        if self._prober.is_starved():
+            return "failover may be delayed: this node keeps losing the quorum, so its probes don't count"
+        if self._is_ballot_overdue():
+            return "failover may be delayed: this node's verdicts aren't being committed"
+        return ""
+
     def checks(self) -> Iterator[Check]:
         name = "address_checks"
         try:
             undecidable = self._count_undecidable()
         except (StorageError, lmdb.Error):
             return  # The store is switching to a new LMDB environment.
-        if count := sum(undecidable.values()):
+        if undecidable and (problem := self._describe_voting_problem()):
+            yield Check(name, HealthState.DEGRADED, problem, PUBLIC)
+        elif count := sum(undecidable.values()):
             subject = "1 checked address" if count == 1 else f"{count} checked addresses"
             reason = f"too few voters can probe {subject} to reach a majority: see `aspen service list`"
             yield Check(name, HealthState.DEGRADED, reason, PUBLIC)
@@ -140,7 +191,7 @@ class NodeChecks(Part):
         passing_votes = GaugeMetricFamily("aspen_check_passing_votes", help_text, labels=["service", "id"])
         help_text = "1 for the current mode of a service with checked addresses."
         modes = GaugeMetricFamily("aspen_check_mode", help_text, labels=["service", "mode"])
-        votes = self._store.votes(self._voters())
+        votes = self._current_votes()
         for service, check in self._store.checks().items():
             decision = self._store.decision(service).value
             for mode in get_args(Mode):

@@ -86,6 +86,7 @@ def test_drain_accepts_an_address(check):
     check(f"{FIRST} {SECOND}")
     sh(f"service drain web {FIRST}")
     assert table()[1][:2] == ["127-0-43-1", "drained"]
+    assert f"a drain keeps {FIRST} out of DNS" in check(f"{FIRST} {SECOND}").stderr
     sh(f"service undrain web {FIRST}")
 
 

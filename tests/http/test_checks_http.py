@@ -13,7 +13,8 @@ from aiohttp import web
 
 from aspen.api import CheckClient, CheckConfig, KvClient, WriteCommand
 from aspen.client import NodeClient, Services
-from aspen.errors import CheckError, ClientError, ClientNotFound, HttpError
+from aspen.errors import CheckError, ClientError, ClientNotFound, HttpError, OutcomeUnknown
+from aspen.state.kv.commands import KvSet
 from tests.support.e2e.load import in_background
 from tests.support.e2e.ports import free_port
 from tests.support.lab.failover import make_certificate
@@ -50,7 +51,7 @@ class Site:
 
     async def answer(self, request: web.BaseRequest) -> web.Response:
         address = request.get_extra_info("sockname")[0]
-        self.hits[request.path] += 1
+        self.hits[request.raw_path] += 1
         self.seen.add((address, request.host))
         if request.path == "/moved":
             return web.Response(status=302, headers={"Location": f"http://{A}:{self.port}/"})
@@ -148,6 +149,11 @@ async def test_http_probe(services, site, path, fields, failure):
     assert status.addresses[0].last_failure == failure
 
 
+async def test_url_is_sent_as_written(services, site):
+    await check(services, site.url("/a/../%7e?b=%2F"), A, **PATIENT)
+    assert list(site.hits) == ["/a/../%7e?b=%2F"]
+
+
 async def test_tcp_probe(services, site):
     await check(services, f"tcp:{site.port}", A, **FAST)
     await wait_served(services, A)
@@ -169,7 +175,7 @@ async def test_invalid_responses_are_not_quoted(services):
     async with await asyncio.start_server(answer, A, 0) as server:
         port = server.sockets[0].getsockname()[1]
         status = await check(services, f"http://www.example.com:{port}/", A, **PATIENT)
-    assert status.addresses[0].last_failure == "invalid HTTP response"
+    assert status.addresses[0].last_failure == "the response doesn't start with an HTTP/1 status line"
 
 
 async def test_https_probe_verifies_the_name(services, site, tmp_path, monkeypatch):
@@ -216,6 +222,44 @@ async def test_drain_brings_in_the_backup(services, site):
     await wait_served(services, SPARE)
     await services.undrain("web", "127-0-0-1")
     await wait_served(services, A)
+
+
+async def test_a_drain_ends_when_its_address_is_removed(services, site):
+    await check(services, site.url(), A, B, **PATIENT)
+    await services.drain("web", "127-0-0-1")
+    await services.drain("web", "127-0-0-2")
+    await check(services, site.url(), A, **PATIENT)
+    status = await check(services, site.url(), A, B, **PATIENT)
+    assert [address.drained for address in status.addresses] == [True, False]
+    await services.uncheck("web")
+    await check(services, site.url(), A, B, **PATIENT)
+    await wait_served(services, A, B)
+
+
+async def test_a_ballot_keeps_its_lease_while_writes_time_out(nodes, check_node, services, site, monkeypatch):
+    node = check_node.node
+    propose = node.proposer.propose
+    ballots = []
+
+    async def slow_propose(command):
+        if not isinstance(command, KvSet):
+            return await propose(command)
+        ballots.append(command)
+        if site.broken:
+            await asyncio.Event().wait()
+        await propose(command)
+        raise OutcomeUnknown("no quorum confirmed the write in time")
+
+    monkeypatch.setattr(node.proposer, "propose", slow_propose)
+    await check(services, site.url(), A, **FAST)
+    await wait_served(services, A)
+    site.broken = {A}
+    await eventually(lambda: b"failing" in ballots[-1].pairs[0][1])
+    nodes.limit(CHECK_LEASE_MS=100, WORK_OVERDUE_MS=0)  # The existing lease keeps its TTL.
+    renewals = node.lease_keeper.renewals.total()
+    await eventually(lambda: node.lease_keeper.renewals.total() > renewals + 1)
+    assert sum(bool(ballot.ttl_ms) for ballot in ballots) == 1
+    assert any("verdicts aren't being committed" in reason for reason in node.health.health().reasons)
 
 
 async def test_a_new_list_replaces_the_old_one(services, site):

@@ -13,7 +13,7 @@ import pytest
 
 from aspen.client.calls import HttpResponse, KvCalls
 from aspen.client.services import ServiceInstance, Services, check_with_timeout, parse_check
-from aspen.errors import ClientNotFound
+from aspen.errors import ClientNotFound, ClientUnavailable
 from aspen.limits import KV_SCAN_MAX, SERVICE_INSTANCES
 from tests.support.http.node_helpers import set_keys, write_keys
 from tests.support.waiting import eventually
@@ -253,6 +253,37 @@ async def test_instance_health_follows_the_check_thresholds(failures, successes,
     with pytest.raises(RuntimeError):  # The 404 on deregistration must not mask this error.
         await keeping
     assert cluster.in_dns == in_dns
+
+
+@pytest.mark.parametrize("failures", [1, 2])
+async def test_checks_that_fail_during_an_outage_are_discarded(failures):
+    class InterruptedCluster(FakeCluster):
+        calls = 0
+
+        @property
+        def is_down(self) -> bool:
+            return 1 <= self.calls < 30
+
+        async def call(self, method: str, *arguments: Any, **options: Any) -> HttpResponse:
+            was_down = self.is_down
+            self.calls += 1
+            if was_down:
+                raise ClientUnavailable(503, "no_leader", "no leader is known")
+            if method == "GET":
+                return HttpResponse(b'{"service":"web","revision":1,"instances":[]}', 1)
+            return await super().call(method, *arguments, **options)
+
+    cluster = InterruptedCluster()
+
+    async def check() -> str | None:
+        if len(cluster.in_dns) >= 3:
+            raise EOFError
+        return "network is unreachable" if cluster.is_down else None
+
+    instance = ServiceInstance(("192.0.2.7",))
+    with pytest.raises(EOFError):
+        await Services(cluster).keep("web", "a", instance, check, ttl_ms=3, failures=failures, successes=3)
+    assert cluster.in_dns == "+++"
 
 
 @pytest.mark.parametrize("ends", ["exit 0", "sleep 60"])

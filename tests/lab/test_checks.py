@@ -78,3 +78,42 @@ def test_voters_abstain_without_a_route_for_the_family(checks_lab):
 def test_a_missing_route_to_one_address_is_a_failure(checks_lab):
     _, unrouted = checks_lab.check("withdrawn", SERVER, "198.51.100.80", every_ms=5_000)
     assert (unrouted["state"], unrouted["last_failure"]) == ("failing", "network is unreachable")
+
+
+def test_working_servers_stay_after_an_outage_of_the_voters(checks_lab):
+    first = checks_lab.nodes[0]
+
+    def status(consistency: str = "consistent") -> dict:
+        return first.request("GET", f"/v1/checks/outage?consistency={consistency}").json
+
+    def verdicts(consistency: str = "consistent") -> list[str]:
+        addresses = status(consistency).get("addresses", ())
+        return [vote["verdict"] for address in addresses for vote in address["votes"]]
+
+    config = {"check": "http://www.example.com/outage", "addresses": [SERVER], "when_all_fail": "none"}
+    config |= {"every_ms": 1_000, "timeout_ms": 1_000, "failures": 4}
+    assert first.request("PUT", "/v1/checks/outage", json.dumps(config).encode()).status == 200
+    wait_until(lambda: verdicts() == ["passing"] * 3 and status()["settled"], "the address passes")
+    changes = status()["changes"]
+    instance = "/v1/services/leased/one?ttl_ms=10000"
+    lease = first.request("PUT", instance, b'{"addresses":["192.0.2.7"]}').json["lease"]
+
+    rules = "add table inet cut; add chain inet cut input { type filter hook input priority 0; policy drop; }"
+    for node in checks_lab.nodes:
+        node.on.run("nft", f"{rules}; add rule inet cut input iif lo accept")
+    try:
+        wait_until(
+            lambda: verdicts("stale") == ["failing", "unknown", "unknown"], "only its own vote shows", 60
+        )
+        assert "failover has stopped" in " ".join(first.request("GET", "/health").json["reasons"])
+        metrics = first.request("GET", "/metrics").body
+        assert b'aspen_check_passing_votes{id="192-0-2-80",service="outage"} 0.0' in metrics
+    finally:
+        for node in checks_lab.nodes:
+            node.on.run("nft", "delete table inet cut")
+
+    wait_until(lambda: first.request("POST", f"/v1/leases/{lease}").status == 200, "the lease is renewed", 60)
+    enough = requests_for(checks_lab.server, "outage") + 6
+    wait_until(lambda: requests_for(checks_lab.server, "outage") >= enough, "the voters probe again")
+    wait_until(lambda: verdicts() == ["passing"] * 3, "the voters agree", 60)
+    assert status("stale")["changes"] == changes

@@ -50,9 +50,12 @@ class VerdictTracker:
         """The number of consecutive results that contradict the verdict in the same way."""
         self._is_streak_passing = False
 
+    def is_confirmed_by(self, result: ProbeResult) -> bool:
+        return self.current is not None and result.verdict == self.current.verdict
+
     def record(self, result: ProbeResult, now_ms: int) -> bool:
         """Take a result into account, and return True if the verdict has changed."""
-        if self.current is not None and result.verdict == self.current.verdict:
+        if self.is_confirmed_by(result):
             self._streak = 0
             return False
         is_passing = result.verdict == "passing"

@@ -66,6 +66,7 @@ class Voter:
         self.decision_task = DecisionTask(self.store, member.proposer, lambda: world.node_ids)
         self.tasks = Tasks()
         self.tasks.start(self._repeat(self._publish))
+        self.tasks.start(self._repeat(lambda: self.publisher.renew(world.now_ms)))
         self.tasks.start(self._repeat(self._lead))
 
     def states(self) -> dict[str, str]:
