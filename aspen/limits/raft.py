@@ -69,6 +69,26 @@ RAFT_READ_MS: Final = 4_000
 # An unanswered ReadIndex request is retried after this long.
 RAFT_READ_RETRY_MS: Final = 500
 
+# --- Lag behind a working majority ---------------------------------------------------------------
+
+# Members ask each other for their progress at this interval.
+LAG_POLL_MS: Final = 1_000
+
+# A member's report, and the news that a majority works, count for this long.
+LAG_EVIDENCE_MS: Final = 5_000
+
+# A node is behind if it lacks an entry that another member has had for `LAG_ALLOWED_MS`, plus the time that
+# `LAG_ALLOWED_WRITES` writes take on that member. Its slowest write in `LAG_WRITE_SAMPLES` polls counts.
+LAG_ALLOWED_MS: Final = 6_000
+LAG_ALLOWED_WRITES: Final = 4
+LAG_WRITE_SAMPLES: Final = 30
+
+# A node remembers when each member reported its latest applied indexes, up to this many.
+LAG_MILESTONES: Final = 300
+
+# Evidence must survive being passed on, but must expire before an election has used up the allowance.
+assert 3 * LAG_POLL_MS < LAG_EVIDENCE_MS < LAG_ALLOWED_MS
+
 # --- The disk and the writer thread --------------------------------------------------------------
 
 # The disk counts as stalled when a write or fsync takes `DISK_STALL_ELECTIONS` times the minimum election

@@ -21,6 +21,7 @@ from prometheus_client.metrics_core import Metric
 from aspen import limits
 from aspen.cluster.duties import LeaderTask
 from aspen.cluster.early_start import bind_dns_sockets, dns_settings
+from aspen.cluster.lag import LagCause
 from aspen.dns.answer.cluster_records import MemberRecords, PacketSource, PacketsWithMembers, PublishedNode
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.response_stats import LATENCY_BOUNDS_NS, ResponseTally
@@ -48,6 +49,7 @@ from aspen.identity import Address
 from aspen.node.base import NodeBase, Part
 from aspen.node.pkarr import Dht
 from aspen.node.upstream import NodeUpstream
+from aspen.raft.node.disk_faults import DiskFault
 from aspen.state.kv.reader import LmdbKvSource
 from aspen.state.packets.table import LmdbRecords
 from aspen.state.store.status_page import HEARTBEAT_COUNTER
@@ -290,6 +292,32 @@ class NodeDns(Part):
         return self.node.clock.monotonic_ms() - self._last_contact_at_ms
 
     @property
+    def is_behind(self) -> bool:
+        """Whether addresses that may be dead are withheld, because the node is behind a working majority."""
+        return self.context.status.is_behind
+
+    def set_behind(self, is_behind: bool) -> None:
+        if is_behind == self.is_behind:
+            return
+        self.context.status.is_behind = is_behind
+        self._page.dns_behind = int(is_behind)  # Workers read this once per second.
+        self._reload_in_process_context()
+        if is_behind:
+            log.warning("dns_withholding_started", reason=self.lag_cause())
+        else:
+            log.info("dns_withholding_ended")
+
+    def lag_cause(self) -> LagCause | None:
+        """Return why this node is behind, or None if it isn't."""
+        if not self.is_behind:
+            return None
+        consensus = self.node.consensus
+        if (fault := consensus.shell.disk_faults.by_member.get(consensus.node_id)) is not None:
+            return LagCause.DISK_FULL if fault is DiskFault.FULL else LagCause.DISK_STALLED
+        has_contact = 0 <= consensus.since_contact_ms() <= 1_000 * consensus.driver.election_timeout_s
+        return LagCause.CATCHING_UP if has_contact else LagCause.LEADER_UNREACHABLE
+
+    @property
     def is_rejecting_queries(self) -> bool:
         """Whether queries are being rejected because this node's data is missing or may be stale."""
         return self.context.status.staleness in (Staleness.STALE_FAILING, Staleness.NO_DATA)
@@ -376,6 +404,9 @@ class NodeDns(Part):
                     latencies.add_metric(label_values, buckets, tally.sums_ns[code] / _NS_PER_S)
         yield queries
         yield latencies
+        help_text = "1 while the node is behind a working majority, and withholds addresses that may be dead."
+        causes = {cause.value: int(cause is self.lag_cause()) for cause in LagCause}
+        yield gauges("aspen_dns_withholding", help_text, "reason", causes)
         for name, help_text, metric in _UDP_METRICS:
             yield counter(name, help_text, udp[metric])
         cookies = {status: udp[metric] for status, metric in _COOKIE_METRICS.items()}

@@ -17,6 +17,7 @@ import lmdb
 import structlog
 
 from aspen import limits
+from aspen.cluster.lag import LagCause
 from aspen.errors import StorageError
 from aspen.http.admin.health import PUBLIC, Check, Health, HealthState, add_health
 from aspen.http.permissions import may_know
@@ -58,6 +59,12 @@ _CHECK_ORDER: Final = (
     "aliases",
 )
 """The order in which checks are listed. Any others come last."""
+_LAG_CAUSES: Final = {
+    LagCause.DISK_FULL: "its disk is full",
+    LagCause.DISK_STALLED: "its disk is stalled",
+    LagCause.LEADER_UNREACHABLE: "it can't reach the leader",
+    LagCause.CATCHING_UP: "it is still catching up",
+}
 
 
 def check_writer(shell: NodeShell) -> Check:
@@ -92,12 +99,23 @@ def check_leader(consensus: Consensus) -> Check:
 
 
 def check_replica(
-    consensus: Consensus, without_contact_ms: int, max_stale_ms: int, *, is_syncing: bool = False
+    consensus: Consensus,
+    without_contact_ms: int,
+    max_stale_ms: int,
+    *,
+    is_syncing: bool = False,
+    lag_cause: LagCause | None = None,
 ) -> Check:
     """Check that the replica is up to date. `without_contact_ms` is the time since contact with a leader."""
     driver = consensus.driver
     if is_syncing:
         return Check("replica", _DEGRADED, "this node has not received the cluster's data yet", PUBLIC)
+    if lag_cause is not None:
+        reason = (
+            f"this node is behind a working majority because {_LAG_CAUSES[lag_cause]}: "
+            "it answers SERVFAIL for addresses that can fail over"
+        )
+        return Check("replica", _DEGRADED, reason, PUBLIC)
     lag_entries = driver.raw.commit_index - driver.applied_index
     if lag_entries > limits.RAFT_READY_LAG_ENTRIES:
         return Check("replica", _DEGRADED, f"catching up: {lag_entries} entries behind", PUBLIC)
@@ -203,7 +221,11 @@ class NodeHealth(Part):
         without_contact_ms = 0 if self._dns is None else self._dns.without_contact_ms()
         is_syncing = self.node.early_start.initial_sync.is_pending
         yield check_replica(
-            consensus, without_contact_ms, config.dns_server.max_stale_ms, is_syncing=is_syncing
+            consensus,
+            without_contact_ms,
+            config.dns_server.max_stale_ms,
+            is_syncing=is_syncing,
+            lag_cause=None if self._dns is None else self._dns.lag_cause(),
         )
         yield check_disk(config.data_path, consensus.driver)
         yield check_map(self.node.store)

@@ -33,6 +33,8 @@ No Raft message starts with it, because Raft messages are MessagePack, in which 
 """
 CLOCK_FRAME: Final = _NOT_RAFT + b"clock"
 """The prefix of clock probes (`aspen.node.clock`)."""
+LAG_FRAME: Final = _NOT_RAFT + b"lag"
+"""The prefix of the frames with which members compare their progress (`aspen.node.lag`)."""
 
 
 class Network(Part):

@@ -38,6 +38,7 @@ from aspen.node.join import Report
 from aspen.node.join_server import JoinServer
 from aspen.node.joining_http import JoiningHttp
 from aspen.node.kv import NodeKv
+from aspen.node.lag import NodeLag
 from aspen.node.membership import Membership
 from aspen.node.metrics import NodeMetrics
 from aspen.node.network import Network, TcpPort
@@ -154,6 +155,7 @@ class Node(NodeBase):
             pkarr,
             dns,
             encrypted_dns,
+            NodeLag(self, network, dns),
             self.status_source,
             NodeMetrics(self, dns),
             self.rotation,

@@ -88,6 +88,8 @@ ZONE_ONLY_LEVEL: Final = 8
 """The level of the resource `zone-only:NAME`, to which an older member would deny all access."""
 FORWARD_RULES_LEVEL: Final = 8
 """From this level on, there may be forwarding rules. An older member would ask the general resolvers."""
+LAG_REPORT_LEVEL: Final = 8
+"""From this level on, members report their progress. Older members would log the request as malformed."""
 AUDIT_LEVEL: Final = LEVELS[Audited]
 """From this level on, changes are recorded in the audit log."""
 SIGNING_ALGORITHM_LEVELS: Final = {10: 7, 14: 7}

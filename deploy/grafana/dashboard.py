@@ -41,6 +41,12 @@ def rate(name: str, by: str) -> str:
     return f"sum by ({by}) (rate({name}{{ALL}}[$__rate_interval]))"
 
 
+def newest(name: str, by: str = "job") -> str:
+    """Return a replicated value from the members that have applied the most. The others may be behind."""
+    applied = "aspen_raft_applied_index{ALL}"
+    return f"max by ({by}) ({name}{{ALL}} and on (instance) {applied} == scalar(max({applied})))"
+
+
 def quantiles(name: str, by: str = "instance") -> tuple[Query, ...]:
     """Return the queries for the median and the 99th percentile of a histogram."""
     buckets = f"sum by (le, {by}) (rate({name}_bucket{{{ALL}}}[$__rate_interval]))"
@@ -55,14 +61,14 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
         Panel("Nodes up", series('sum(up{job="$job"})'), kind="stat", width=4),
         Panel(
             "Leader",
-            series("max(aspen_raft_leader_id{ALL})"),
+            series(newest("aspen_raft_leader_id")),
             kind="stat",
             width=4,
             description="The leader's node ID, or 0 if there is no leader.",
         ),
-        Panel("Members", series("max(aspen_raft_members{ALL})"), kind="stat", width=4),
-        Panel("Packets", series("max(aspen_packets{ALL})"), kind="stat", width=4),
-        Panel("Zones", series("max(aspen_zones{ALL})"), kind="stat", width=4),
+        Panel("Members", series(newest("aspen_raft_members")), kind="stat", width=4),
+        Panel("Packets", series(newest("aspen_packets")), kind="stat", width=4),
+        Panel("Zones", series(newest("aspen_zones")), kind="stat", width=4),
         Panel(
             "Certificate expires in",
             series("min(aspen_tls_certificate_not_after_timestamp_seconds{ALL}) - time()"),
@@ -119,16 +125,21 @@ ROWS: Final[dict[str, tuple[Panel, ...]]] = {
             description="The ten busiest zones, estimated from samples. Requires query_log_every.",
         ),
         Panel("UDP worker restarts", series("increase(aspen_dns_worker_restarts_total{ALL}[1h])")),
+        Panel(
+            "Nodes that withhold addresses",
+            series("aspen_dns_withholding{ALL} > 0", "{{instance}} {{reason}}"),
+            description="A node that is behind answers SERVFAIL for addresses that can fail over.",
+        ),
     ),
     "Health-checked addresses": (
         Panel(
             "Passing addresses",
-            series("sum by (service) (max by (service, id) (aspen_check_passing{ALL}))", "{{service}}"),
+            series(f"sum by (service) ({newest('aspen_check_passing', 'service, id')})", "{{service}}"),
             description="The addresses that pass according to a majority of the voters, including backups.",
         ),
         Panel(
             "Voters that reach each address",
-            series("max by (service, id) (aspen_check_passing_votes{ALL})", "{{service}} {{id}}"),
+            series(newest("aspen_check_passing_votes", "service, id"), "{{service}} {{id}}"),
             description="If only some voters reach an address, the others probably have a bad route.",
         ),
         Panel(

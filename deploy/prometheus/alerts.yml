@@ -125,6 +125,15 @@ groups:
           summary: "{{ $labels.instance }} is answering DNS queries from stale data."
           description: The node has had no contact with a leader for over a minute, or never if the value is -1. It marks or refuses its answers, depending on stale_answers.
 
+      - alert: AspenDnsWithholding
+        expr: max by (job, instance) (aspen_dns_withholding{job="aspen"}) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is behind its cluster, and answers SERVFAIL for addresses that can fail over."
+          description: Resolvers get these addresses from the other nodes. Run aspen health on this node to see the cause.
+
       - alert: AspenDnsFails
         expr: |
           sum by (instance) (rate(aspen_dns_queries_total{job="aspen", rcode="SERVFAIL"}[5m]))
@@ -336,9 +345,14 @@ groups:
           description: Run aspen health to identify the catalog, and aspen zone show to see the reason.
 
   - name: aspen-checks
+    # A member that is behind reports old results. These rules therefore read the members that have applied the most.
     rules:
       - alert: AspenCheckFailing
-        expr: max by (job, service, id) (aspen_check_passing{job="aspen"}) == 0
+        expr: |
+          max by (job, service, id) (
+            aspen_check_passing{job="aspen"} and on (job, instance)
+              aspen_raft_applied_index == on (job) group_left max by (job) (aspen_raft_applied_index)
+          ) == 0
         for: 1m
         labels:
           severity: warning
@@ -347,7 +361,11 @@ groups:
           description: Run aspen service list with the name of the service to see the reason.
 
       - alert: AspenCheckAllFailing
-        expr: max by (job, service) (aspen_check_mode{job="aspen", mode="all_failing"}) == 1
+        expr: |
+          max by (job, service) (
+            aspen_check_mode{job="aspen", mode="all_failing"} and on (job, instance)
+              aspen_raft_applied_index == on (job) group_left max by (job) (aspen_raft_applied_index)
+          ) == 1
         for: 1m
         labels:
           severity: critical
@@ -356,7 +374,11 @@ groups:
           description: Either the service is down, or its check is wrong. Run aspen service list with the name of the service.
 
       - alert: AspenCheckUndecidable
-        expr: max by (job, service) (aspen_check_undecidable{job="aspen"}) > 0
+        expr: |
+          max by (job, service) (
+            aspen_check_undecidable{job="aspen"} and on (job, instance)
+              aspen_raft_applied_index == on (job) group_left max by (job) (aspen_raft_applied_index)
+          ) > 0
         for: 5m
         labels:
           severity: warning

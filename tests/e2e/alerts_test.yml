@@ -168,6 +168,8 @@ tests:
   - name: Checked addresses fail one after the other
     interval: 1m
     input_series:
+      - {series: 'aspen_raft_applied_index{job="aspen", instance="a"}', values: "7x30"}
+      - {series: 'aspen_raft_applied_index{job="aspen", instance="b"}', values: "7x30"}
       - {series: 'aspen_check_passing{job="aspen", instance="a", service="web", id="192-0-2-1"}', values: "1x9 0x20"}
       - {series: 'aspen_check_passing{job="aspen", instance="b", service="web", id="192-0-2-1"}', values: "1x9 0x20"}
       - {series: 'aspen_check_mode{job="aspen", instance="a", service="web", mode="all_failing"}', values: "0x19 1x10"}
@@ -187,6 +189,42 @@ tests:
           - {labels: '{alertname="AspenCheckFailing"}', value: 1}
           - {labels: '{alertname="AspenCheckAllFailing"}', value: 1}
           - {labels: '{alertname="AspenCheckUndecidable"}', value: 1}
+
+  - name: A member that is behind hides no failure, whichever other member was scraped last
+    interval: 1m
+    input_series:
+      - {series: 'aspen_raft_applied_index{job="aspen", instance="a"}', values: "10x8 30 30"}
+      - {series: 'aspen_raft_applied_index{job="aspen", instance="b"}', values: "20x9 40"}
+      - {series: 'aspen_raft_applied_index{job="aspen", instance="c"}', values: "7x10"}
+      - {series: 'aspen_check_passing{job="aspen", instance="a", service="web", id="192-0-2-1"}', values: "0x10"}
+      - {series: 'aspen_check_passing{job="aspen", instance="b", service="web", id="192-0-2-1"}', values: "0x10"}
+      - {series: 'aspen_check_passing{job="aspen", instance="c", service="web", id="192-0-2-1"}', values: "1x10"}
+      - {series: 'aspen_dns_withholding{job="aspen", instance="a", reason="disk_full"}', values: "0x10"}
+      - {series: 'aspen_dns_withholding{job="aspen", instance="c", reason="disk_full"}', values: "1x10"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname=~"AspenCheck.*|AspenDnsWithholding"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="AspenCheckFailing"}', value: 1}
+          - {labels: '{alertname="AspenDnsWithholding"}', value: 1}
+
+  - name: A member that is behind hides no recovery
+    interval: 1m
+    input_series:
+      - {series: 'aspen_raft_applied_index{job="aspen", instance="a"}', values: "10+1x10"}
+      - {series: 'aspen_raft_applied_index{job="aspen", instance="c"}', values: "7x10"}
+      - {series: 'aspen_check_passing{job="aspen", instance="a", service="web", id="192-0-2-1"}', values: "1x10"}
+      - {series: 'aspen_check_passing{job="aspen", instance="c", service="web", id="192-0-2-1"}', values: "0x10"}
+      - {series: 'aspen_check_mode{job="aspen", instance="a", service="web", mode="all_failing"}', values: "0x10"}
+      - {series: 'aspen_check_mode{job="aspen", instance="c", service="web", mode="all_failing"}', values: "1x10"}
+      - {series: 'aspen_check_undecidable{job="aspen", instance="a", service="db"}', values: "0x10"}
+      - {series: 'aspen_check_undecidable{job="aspen", instance="c", service="db"}', values: "1x10"}
+      - {series: 'aspen_dns_withholding{job="aspen", instance="c", reason="catching_up"}', values: "1x10"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname=~"AspenCheck.*|AspenDnsWithholding"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="AspenDnsWithholding"}', value: 1}
 
   - name: Resolvers fail, and forwarded queries are slow
     interval: 1m

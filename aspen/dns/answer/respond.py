@@ -39,6 +39,7 @@ from aspen.dns.answer.lookup import (
 from aspen.dns.answer.packet_answers import Outcome, PrecomputedAnswer
 from aspen.dns.answer.settings import Staleness
 from aspen.dns.answer.views import NO_VIEWS, Subnet, ViewTable
+from aspen.dns.answer.withholding import Withholding
 from aspen.dns.wire.message import (
     ANY,
     AXFR,
@@ -134,6 +135,7 @@ _EDE_STALE: Final = extended_error(EDE_STALE_ANSWER)
 _EDE_STALE_NXDOMAIN: Final = extended_error(EDE_STALE_NXDOMAIN)
 _EDE_ISOLATED: Final = extended_error(EDE_NO_REACHABLE_AUTHORITY)
 _EDE_NOT_READY: Final = extended_error(EDE_NOT_READY)
+_EDE_BEHIND: Final = extended_error(EDE_NOT_READY, "this node is behind its cluster")
 _EDE_DHT_FAILED: Final = extended_error(EDE_NO_REACHABLE_AUTHORITY, "the DHT lookup failed")
 _EDE_CANNOT_SIGN: Final = extended_error(EDE_OTHER, "this node can't decrypt the origin's signing key")
 _EDE_INVALID_TYPE: Final = extended_error(EDE_INVALID_QUERY_TYPE)
@@ -305,6 +307,11 @@ def _answer(
     if resolution.zone_expired:
         reply = _empty_reply(message, query, Rcode.SERVFAIL, _EDE_INVALID_DATA)
         return Reply(reply, resolution.consistency, is_shared)
+    if context.status.is_behind:
+        withholding = Withholding(context, resolution, client, key)
+        if withholding.must_fail(query.name, query.qtype):
+            return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_BEHIND), is_cacheable=False)
+        withholding.trim_additional()
     options = _reply_options(query, context, resolution.rcode)
     if query.qtype == SOA and isinstance(source, ServedZone) and _asks_for_expiry(query, source):
         options += expire_option(seconds_until_expiry(source.base, context.status.now_s))

@@ -99,10 +99,12 @@ class Staleness(Enum):
 class ReplicaStatus:
     """The current time and staleness of a node. All copies of a view share this object."""
 
-    __slots__ = ("now_s", "staleness")
+    __slots__ = ("is_behind", "now_s", "staleness")
 
     def __init__(self) -> None:
         self.staleness = Staleness.FRESH
+        self.is_behind = False
+        """True while the node is behind a working majority (see `withholding`)."""
         self.now_s = 0
         """The Unix time, used to check signature expiry. It may lag by a few seconds."""
 

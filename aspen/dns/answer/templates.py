@@ -54,6 +54,7 @@ Queries that fall back to the pipeline
 - In zones: aliases, delegations, wildcard matches, and types whose RDATA may contain names.
 - Queries that are subject to an ACL or need a consistent read, and all queries while the node's data may be
   stale.
+- Names in zones, while the node is behind its cluster (see `withholding`).
 - With forwarding enabled, names under the pkarr origin `.` that aren't public keys, and the names that a
   forwarding rule takes out of a zone.
 - Replies that exceed the client's UDP payload size.
@@ -648,7 +649,7 @@ class Templates:
             self._zone_lookups.clear()
         lookup = _ZoneLookup(edition, self._generation)
         self._zone_lookups[parent] = lookup
-        if not 0 < len(parent) <= _MAX_PARENT_BYTES:
+        if self._context.status.is_behind or not 0 < len(parent) <= _MAX_PARENT_BYTES:
             return lookup
         source = locate(self._context, parent, qtype=0)
         # Packets and the key-value store can change without the zone's edition changing. A cached lookup

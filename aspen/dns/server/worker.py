@@ -223,8 +223,7 @@ class Worker:
         self._context = AnswerContext.build(
             records, settings, zones, self._members, kv_store, self._online, registry, views
         )
-        self._context.status.staleness = Staleness(self._status_page.dns_staleness)
-        self._context.status.now_s = self._status_page.wall_ms() // 1_000
+        self._read_status()
         if old_store is None:
             self._answers = UdpAnswers(
                 self._context,
@@ -255,13 +254,19 @@ class Worker:
             self._sampler.tick()
         self._reload_members()
         self._update_signing_keys()
-        self._context.status.now_s = self._status_page.wall_ms() // 1_000
-        staleness = Staleness(self._status_page.dns_staleness)
-        if staleness is not self._context.status.staleness:
-            self._context.status.staleness = staleness
+        if self._read_status():
             self._answers.replace_context(self._context)
         if os.getppid() != self._options.parent_pid:  # The node process has died.
             raise SystemExit(0)
+
+    def _read_status(self) -> bool:
+        """Copy the replica's status from the status page. Return True if that outdates cached replies."""
+        status = self._context.status
+        previous = (status.staleness, status.is_behind)
+        status.now_s = self._status_page.wall_ms() // 1_000
+        status.staleness = Staleness(self._status_page.dns_staleness)
+        status.is_behind = bool(self._status_page.dns_behind)
+        return (status.staleness, status.is_behind) != previous
 
     def _reload_members(self) -> None:
         """Reload the list of cluster members if the node process has changed it."""

@@ -161,6 +161,13 @@ class SignedZone(SearchableZone, Protocol):
         ...
 
 
+class AliasRecord(Protocol):
+    """An ALIAS. Its addresses are stored in the zone as ordinary records."""
+
+    @property
+    def canonical_target(self) -> bytes: ...
+
+
 class ZoneReader(SearchableZone, Protocol):
     """A snapshot of a zone, which does not change while it is being read."""
 
@@ -197,6 +204,10 @@ class ZoneReader(SearchableZone, Protocol):
         it has no records of this type. It is None if the caller must use `node` instead, for example because
         the name has an NS or CNAME record.
         """
+        ...
+
+    def alias(self, owner: bytes) -> AliasRecord | None:
+        """Return the ALIAS at a name, if it has one."""
         ...
 
     def walk(self) -> Iterator[tuple[bytes, Node]]:
@@ -353,6 +364,9 @@ class MemoryZone:
         header = _RECORD_HEADER.pack(_QNAME_POINTER, rrtype, CLASS_IN, rrset.ttl)
         records = [header + len(rdata).to_bytes(2, "big") + rdata for rdata in rrset.rdatas]
         return len(records), b"".join(records)
+
+    def alias(self, owner: bytes) -> AliasRecord | None:
+        return None
 
     def walk(self) -> Iterator[tuple[bytes, Node]]:
         for owner in sorted(self._nodes, key=canonical_order):

@@ -47,6 +47,8 @@ CLOCK_OFFSET: Final = 7
 """The cluster time minus the monotonic clock, in milliseconds. It is 0 until the node first writes it."""
 PACKET_CUTOFF: Final = 8
 """Packets that were last published before this time have expired."""
+DNS_BEHIND: Final = 9
+"""1 while the node is behind a working majority (`cluster.lag`), and otherwise 0."""
 
 _RING_START: Final = 64
 CHANGE_MARK_BYTES: Final = 8
@@ -89,6 +91,7 @@ class StatusPage:
     generation = _word_property(GENERATION)
     epoch = _word_property(EPOCH)
     dns_staleness = _word_property(DNS_STALENESS)
+    dns_behind = _word_property(DNS_BEHIND)
     members_version = _word_property(MEMBERS_VERSION)
     clock_offset_ms = _word_property(CLOCK_OFFSET)
     packet_cutoff_ms = _word_property(PACKET_CUTOFF)

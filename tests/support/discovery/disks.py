@@ -1,0 +1,53 @@
+"""Full and stalled disks for nodes in this process."""
+
+import errno
+import os
+import threading
+from pathlib import Path
+
+import pytest
+
+
+class Disks:
+    """Injects faults into the writes and syncs of a node's Raft log."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self._faults: dict[Path, str] = {}
+        self._healed = threading.Event()
+        real_pwrite = os.pwrite
+        real_fdatasync = os.fdatasync
+
+        def pwrite(descriptor: int, data: bytes, offset: int) -> int:
+            if self._fault_of(descriptor) == "full":
+                raise OSError(errno.ENOSPC, "No space left on device")
+            return real_pwrite(descriptor, data, offset)
+
+        def fdatasync(descriptor: int) -> None:
+            if self._fault_of(descriptor) == "stalled":
+                self._healed.wait()
+            real_fdatasync(descriptor)
+
+        monkeypatch.setattr(os, "pwrite", pwrite)
+        monkeypatch.setattr(os, "fdatasync", fdatasync)
+
+    def _fault_of(self, descriptor: int) -> str | None:
+        path = Path(f"/proc/self/fd/{descriptor}").readlink()
+        return self._faults.get(path.parent) if path.name.startswith("log-") else None
+
+    def fail(self, node, fault: str) -> None:
+        self._faults[node.store.path] = fault
+
+    def heal(self) -> None:
+        self._faults.clear()
+        self._healed.set()
+
+
+@pytest.fixture
+def disks(monkeypatch, nodes):
+    """Inject disk faults. Depending on `nodes` ensures that the disks are healed before the nodes stop."""
+    monkeypatch.setattr("aspen.limits.DISK_STALL_MIN_MS", 0)
+    monkeypatch.setattr("aspen.raft.node.writer.DISK_PROBE_MS", 50)
+    monkeypatch.setattr("aspen.raft.node.writer.RAFT_DISK_FULL_RETRY_MS", 20)
+    injector = Disks(monkeypatch)
+    yield injector
+    injector.heal()
