@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable
-from contextlib import suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Hashable, Iterable
+from contextlib import asynccontextmanager, suppress
 from itertools import islice
 from typing import Any, Self, TypeVar
+from weakref import WeakValueDictionary
 
 from aspen.limits import PACE_MAX_SLEEP_MS, PACE_SLICE_MS
 
@@ -68,6 +69,24 @@ async def accept(listener: socket.socket) -> tuple[socket.socket, Any]:
             accepted, address = listener.accept()
             accepted.setblocking(False)
             return accepted, address
+
+
+class FairSlots:
+    """A semaphore with `total` slots, of which one owner can hold or queue for only `per_owner`.
+
+    An owner's other requests wait in a queue of their own, so they never get ahead of another owner.
+    """
+
+    def __init__(self, total: int, per_owner: int) -> None:
+        self._shared = asyncio.Semaphore(total)
+        self._per_owner = per_owner
+        self._by_owner: WeakValueDictionary[Hashable, asyncio.Semaphore] = WeakValueDictionary()
+
+    @asynccontextmanager
+    async def hold(self, owner: Hashable) -> AsyncIterator[None]:
+        own = self._by_owner.setdefault(owner, asyncio.Semaphore(self._per_owner))
+        async with own, self._shared:
+            yield
 
 
 class Pace:

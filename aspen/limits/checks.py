@@ -52,6 +52,10 @@ CHECK_ROUTE_LOOKUPS: Final = 4
 CHECK_POLL_MS: Final = 200
 # While no address is checked, the leader looks for the leftovers of removed checks at this interval.
 CHECK_IDLE_POLL_MS: Final = 60_000
+# Every node compares the services with the verdicts at this interval.
+CHECK_COMPARE_MS: Final = 1_000
+# The leader updates this many services concurrently.
+CHECK_CONCURRENT_SERVICES: Final = 16
 # A voter's verdicts expire this long after it last renewed them.
 CHECK_LEASE_MS: Final = 10_000
 # The time allowed for a voter's verdict to reach the answers of all nodes, including the update of an ALIAS.

@@ -68,6 +68,13 @@ WORK_RETRY_MAX_MS: Final = 60_000
 WORK_REASON_CHARS: Final = 200
 # A task waits this long for slow items, and then leaves them to finish in the background.
 WORK_PATIENCE_MS: Final = 1_000
+# This many slow items of a task don't count towards its concurrency.
+WORK_SLOW_ITEMS: Final = 8
+# The extra time for a step that may take long, such as scanning all zones or querying other servers.
+WORK_LONG_STEP_MS: Final = 600_000
+# The leader replicates its report of overdue work at most this often, and lists this many items in it.
+WORK_REPORT_MS: Final = 5_000
+WORK_REPORTED_ITEMS: Final = 100
 
 # --- The service manager (systemd) -------------------------------------------------------------
 

@@ -141,8 +141,9 @@ ALIAS_TTL_S: Final = 60
 # Changes within this time are coalesced into one NOTIFY.
 NOTIFY_DELAY_MS: Final = 200
 
-# At most this many NOTIFY messages await a response at any time.
+# At most this many NOTIFY messages await a response at any time, and as many retransmissions.
 NOTIFY_IN_FLIGHT: Final = 64
+NOTIFY_IN_FLIGHT_PER_TARGET: Final = NOTIFY_IN_FLIGHT // 2
 
 # An unanswered NOTIFY is retransmitted with exponential backoff (RFC 1996 §3.6).
 NOTIFY_RETRY_MIN_MS: Final = 1_000
@@ -398,10 +399,6 @@ CATALOG_RESERVE_BYTES: Final = 4 * 1024**3
 CATALOG_TRANSFERS: Final = 8
 CATALOG_TRANSFERS_IN_ALL: Final = 64
 CATALOG_AXFR_SLOTS: Final = 1
-
-# The first transfer of a member is retried with exponential backoff.
-CATALOG_RETRY_MIN_MS: Final = 1_000
-CATALOG_RETRY_MAX_MS: Final = 60_000
 
 # If this many zones leave a catalog at once, and they are most of its zones, their removal must be confirmed.
 CATALOG_MASS_REMOVAL: Final = 5

@@ -8,6 +8,7 @@ from aspen.checks.store import CHECK_CONFIGS
 from aspen.http.grants import GRANTS
 from aspen.http.tokens import STORED_TOKENS
 from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
+from aspen.state.overdue_work import OVERDUE_WORK
 from aspen.state.setting_kinds import Declaration
 from aspen.state.zones.aliases import STORED_ALIASES
 from aspen.state.zones.catalog_apex import CATALOG_APEX
@@ -32,6 +33,7 @@ AUDITED_SETTINGS: Final[tuple[Declaration[Any], ...]] = (
     KEPT_DELEGATIONS,
     FORWARD_RULES,
     GRANTS,
+    OVERDUE_WORK,
     STORED_ALIASES,
     STORED_TOKENS,
     STORED_TSIG_KEYS,

@@ -22,6 +22,7 @@ from prometheus_client.metrics_core import Metric
 
 from aspen.audit.auditor import Auditor
 from aspen.audit.membership import MembershipAudit
+from aspen.base.backlog import Backlog
 from aspen.base.networks import Networks
 from aspen.base.tasks import start_task
 from aspen.cluster.clock_file import load_clock
@@ -80,6 +81,10 @@ class Part:
 
     def leader_tasks(self) -> Iterable[LeaderTask]:
         """Return the periodic tasks to run while this node is the leader."""
+        return ()
+
+    def backlogs(self) -> Iterable[Backlog[Any]]:
+        """Return the backlogs whose overdue items are reported in health, metrics and zone checks."""
         return ()
 
     def metrics(self) -> Iterable[Metric]:

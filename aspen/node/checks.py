@@ -15,11 +15,12 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
+from aspen.base.backlog import Backlog
 from aspen.checks.admin import CheckAdmin
 from aspen.checks.ballot import BallotPublisher
 from aspen.checks.core.contact import last_quorum_contact_ms
 from aspen.checks.core.verdicts import Votes
-from aspen.checks.leader import DecisionTask
+from aspen.checks.leader import DecisionTask, ServiceWatch
 from aspen.checks.prober import Prober
 from aspen.checks.routes import CheckRoutes
 from aspen.cluster.duties import LeaderTask
@@ -43,6 +44,7 @@ class NodeChecks(Part):
         self._prober = Prober(self._store, self._now_ms, node.clock.wall_ms, allow_local=allow_local)
         self._publisher = BallotPublisher(node.node_id, node.kv, node.proposer, kv.lease_keeper.renew)
         self._decision_task = DecisionTask(self._store, node.proposer, self._voters)
+        self._watch = ServiceWatch(self._store, self._voters, self._decision_task.writes)
         self._in_use = asyncio.Event()
         """The periodic tasks run only while this is set, so a cluster without checks doesn't poll."""
         self._seen_generation: int | None = None
@@ -72,6 +74,7 @@ class NodeChecks(Part):
         self.run_in_background(self._repeat(self._configure_probes), "check probes")
         self.run_in_background(self._repeat(self._publish_ballot), "check ballot")
         self.run_in_background(self._repeat(self._renew_ballot), "check lease")
+        self.run_in_background(self._repeat(self._compare_services), "check comparison")
 
     def on_progress(self) -> None:
         generation = self.node.settings_generation
@@ -106,6 +109,7 @@ class NodeChecks(Part):
         self._prober.configure(checks if is_voter else {})
         if not checks and not self._store.is_in_use():
             self._in_use.clear()
+            self._watch.backlog.cancel_all()
             self._seen_generation = None
             self._decision_task.interval_ms = limits.CHECK_IDLE_POLL_MS
 
@@ -141,6 +145,12 @@ class NodeChecks(Part):
         if self._is_cut_off():
             return Votes(self._voters(), {self.node.node_id: self._prober.observations()})
         return self._store.votes(self._voters())
+
+    async def _compare_services(self) -> None:
+        await self._watch.compare(self.node.clock.wall_ms())
+
+    def backlogs(self) -> Iterator[Backlog[str]]:
+        yield self._watch.backlog
 
     def routes(self, http: HttpServer) -> None:
         CheckRoutes(self.admin).add_routes(http.router)

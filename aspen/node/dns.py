@@ -19,6 +19,7 @@ from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
+from aspen.base.backlog import Backlog
 from aspen.cluster.duties import LeaderTask
 from aspen.cluster.early_start import bind_dns_sockets, dns_settings
 from aspen.cluster.lag import LagCause
@@ -218,6 +219,9 @@ class NodeDns(Part):
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         yield CookieSecretRotation(self.node.proposer, self.node.settings)
+
+    def backlogs(self) -> Iterator[Backlog[bytes]]:
+        yield self.notifier.backlog
 
     def checks(self) -> Iterator[Check]:
         if self._upstream is not None:

@@ -39,12 +39,13 @@ from aspen.node.join_server import JoinServer
 from aspen.node.joining_http import JoiningHttp
 from aspen.node.kv import NodeKv
 from aspen.node.lag import NodeLag
+from aspen.node.leader_tasks import LeaderTasks
 from aspen.node.membership import Membership
 from aspen.node.metrics import NodeMetrics
 from aspen.node.network import Network, TcpPort
 from aspen.node.pkarr import Pkarr, PkarrDiscovery
 from aspen.node.profiles import NodeProfiles
-from aspen.node.replication import LeaderTasks, Replication
+from aspen.node.replication import Replication
 from aspen.node.status import NodeStatus
 from aspen.node.tls import EncryptedDns, Tls
 from aspen.node.zones import Zones

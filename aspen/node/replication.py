@@ -1,4 +1,4 @@
-"""Runs Raft, notifies the other parts of its progress, and runs their periodic leader tasks."""
+"""Runs Raft, and notifies the other parts of its progress."""
 
 from __future__ import annotations
 
@@ -148,15 +148,3 @@ class Replication(Part):
     def _on_failure(self, error: Exception) -> None:
         log.critical("node_halting", error=str(error))
         self.node.parts.close_soon()
-
-
-class LeaderTasks(Part):
-    """Runs the periodic leader tasks of all parts."""
-
-    async def start(self) -> None:
-        self.node.leader_task_runner.start(
-            task for part in self.node.parts.all for task in part.leader_tasks()
-        )
-
-    async def close(self) -> None:
-        await self.node.leader_task_runner.stop()

@@ -6,12 +6,14 @@ import math
 from collections.abc import Iterator, Sequence
 from functools import partial
 from heapq import nsmallest
+from typing import Any
 
 import lmdb
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
+from aspen.base.backlog import Backlog
 from aspen.cluster.duties import ConditionalLeaderTask, LeaderTask, ZoneGarbageCollection
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.errors import InputError, StorageError
@@ -76,9 +78,12 @@ class Zones(Part):
             node.consensus.leading_term,
             [name_from_text(origin) for origin in node.config.dns_server.all_origins],
         )
+        self._catalog_producer = CatalogTask(node.dnssec.changes, self._unlisted_zones)
+        self._history_expiry = HistoryExpiry(
+            node.proposer, node.zones.store, node.cluster_clock.expiry_cutoff_ms
+        )
 
     async def start(self) -> None:
-        self.resources.push_async_callback(self._catalog_consumer.close)
         self._refresher.start()
         self.resources.push_async_callback(self._refresher.close)
 
@@ -140,9 +145,19 @@ class Zones(Part):
         )
         yield node.dnssec.reencryption
         yield ZoneGarbageCollection(node.proposer, node.zones)
-        yield HistoryExpiry(node.proposer, node.zones.store, clock.expiry_cutoff_ms)
-        yield CatalogTask(node.dnssec.changes, self._unlisted_zones)
+        yield self._history_expiry
+        yield self._catalog_producer
         yield self._catalog_consumer
+
+    def backlogs(self) -> Iterator[Backlog[Any]]:
+        dnssec = self.node.dnssec
+        yield from dnssec.renewal.backlogs
+        yield from dnssec.rollovers.backlogs
+        yield from dnssec.reencryption.backlogs
+        yield from self._history_expiry.backlogs
+        yield from self._catalog_producer.backlogs
+        yield from self._catalog_consumer.reported_backlogs
+        yield self._refresher.backlog
 
     def _unlisted_zones(self) -> set[bytes]:
         """Return the consumed catalogs, and the zones that can't be transferred because of online signing."""

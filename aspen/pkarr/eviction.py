@@ -139,6 +139,7 @@ class PacketEviction:
     """The periodic leader task that evicts packets."""
 
     name: Final = "packet eviction"
+    has_long_runs: Final = True
 
     def __init__(
         self,

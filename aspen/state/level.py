@@ -90,6 +90,8 @@ FORWARD_RULES_LEVEL: Final = 8
 """From this level on, there may be forwarding rules. An older member would ask the general resolvers."""
 LAG_REPORT_LEVEL: Final = 8
 """From this level on, members report their progress. Older members would log the request as malformed."""
+OVERDUE_WORK_LEVEL: Final = 8
+"""From this level on, the leader replicates its report of overdue work."""
 AUDIT_LEVEL: Final = LEVELS[Audited]
 """From this level on, changes are recorded in the audit log."""
 SIGNING_ALGORITHM_LEVELS: Final = {10: 7, 14: 7}

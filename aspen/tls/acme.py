@@ -315,6 +315,7 @@ class AcmeRenewalTask:
     """The periodic leader task that orders the certificate and renews it before it expires."""
 
     name = "acme"
+    has_long_runs = True
     interval_ms = limits.ACME_CHECK_MS
 
     _https: HttpsConfig

@@ -90,7 +90,7 @@ class Producer:
 async def producer(request, tmp_path, monkeypatch):
     """The optional parameter is the node's `dns_server` settings."""
     monkeypatch.setattr("aspen.zones.secondary.catalog_consumer.CatalogConsumer.interval_ms", 5)
-    set_limit(monkeypatch, "CATALOG_RETRY_MIN_MS", 10)
+    set_limit(monkeypatch, "WORK_RETRY_MS", 10)
     producer = Producer()
     dns_settings = getattr(request, "param", None)
     async with scripted(producer.answer) as producer.address, real_node(tmp_path, dns=dns_settings) as node:

@@ -18,6 +18,7 @@ PASSED_CHECKS: Final = {
     "memory": "the store is locked in memory",
     "files": f"less than {FILES_WARN_PERCENT:g}% of the file descriptors are in use",
     "certificate": "no TLS certificate is about to expire",
+    "tasks": "no background work is overdue",
     "signatures": "no DNSSEC signature is about to expire",
     "followed": "no secondary zone is failing to refresh",
     "aliases": "no ALIAS is failing to update",

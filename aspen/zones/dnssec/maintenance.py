@@ -19,6 +19,7 @@ import msgspec
 import structlog
 
 from aspen import limits
+from aspen.base.backlog import Backlog
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.keys import Role, ZoneKey, build_ds, ds_matches_key
 from aspen.dns.dnssec.parent_problems import UNKNOWN_SERVERS
@@ -45,15 +46,16 @@ from aspen.dns.zones.zone import negative_ttl, soa_timers
 from aspen.errors import (
     CommandTooLarge,
     NetworkError,
-    Overloaded,
     ProposalError,
     SigningKeyUnusable,
     ZoneError,
 )
+from aspen.state.settings import SettingPut
 from aspen.state.zones.apply import SEALED_RINGS
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.secondary_access import SecondaryAccess
 from aspen.state.zones.tables import LayeredDifference
+from aspen.zones.backlog import zone_backlog
 from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
 from aspen.zones.dnssec.signers import Signer, Signers
 from aspen.zones.edit.commit import ZoneChanges
@@ -81,24 +83,41 @@ class KeyReencryption:
     def __init__(self, changes: ZoneChanges) -> None:
         self._changes = changes
         self._zones = changes.zones
+        self._apexes: dict[str, bytes] = {}
+        """The signed zones, by the name of the setting with their keys."""
+        self._backlog = Backlog[str](
+            self.name,
+            lambda setting: name_to_text(self._apexes[setting]) if setting in self._apexes else setting,
+            zone_of=lambda setting: self._apexes.get(setting, b""),
+            log_error=lambda zone, reason: log.error("zone_key_not_encrypted", zone=zone, reason=reason),
+        )
+        self.backlogs = (self._backlog,)
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         commands = {command.name: command for command in self._changes.signing.keys.reencrypt_old_keys()}
+        self._backlog.keep_only(commands)
         if not commands:
             return False
-        for apex in self._zones.signed():
-            zone = self._zones.info(apex)
-            if zone is None or commands.pop(SEALED_RINGS.name(zone.zone_id), None) is None:
-                continue
-            try:
-                # Store the keys through a zone change that leaves the key ring as it is. Such a change is
-                # conditional on the serial, so it can't overwrite the keys of a concurrent rollover.
-                await self._changes.signing.renew_signatures(apex, change=lambda keys: keys.ring)
-            except (SigningKeyUnusable, Overloaded, ZoneError) as error:
-                log.error("zone_key_not_encrypted", zone=name_to_text(apex), reason=str(error))
-        for command in commands.values():  # The keys of origins, and of zones that are no longer signed.
-            await self._changes.proposer.propose(command)
+        infos = self._zones.infos()
+        self._apexes = {
+            SEALED_RINGS.name(infos[apex].zone_id): apex for apex in self._zones.signed() if apex in infos
+        }
+        await self._backlog.work_through(commands, lambda setting: self._reencrypt(commands[setting]))
         return False
+
+    async def _reencrypt(self, command: SettingPut) -> None:
+        setting = command.name
+        settings = self._changes.signing.keys.settings
+        old_value = settings.get(setting)
+        self._backlog.mark_due(setting)
+        if setting in self._apexes:
+            # Store the keys through a zone change that leaves the key ring as it is. Such a change is
+            # conditional on the serial, so it can't overwrite the keys of a concurrent rollover.
+            await self._changes.signing.renew_signatures(self._apexes[setting], change=lambda keys: keys.ring)
+        else:  # These are the keys of an origin, or of a zone that is no longer signed.
+            await self._changes.proposer.propose(command)
+        if settings.get(setting) != old_value:
+            self._backlog.mark_done(setting)
 
 
 class _Scan(NamedTuple):
@@ -114,10 +133,11 @@ class SignatureRenewal:
     """Periodic leader task that renews signatures before they expire, in batches of names.
 
     Expiration times are spread out (see `aspen.dns.dnssec.signer`), so only a fraction of a zone is due on
-    any given day.
+    any given day. A zone isn't overdue while its renewal advances, unless its signatures are about to expire.
     """
 
     name: Final = "renewal of signatures"
+    has_long_runs: Final = True
 
     def __init__(self, changes: ZoneChanges) -> None:
         self._changes = changes
@@ -125,8 +145,15 @@ class SignatureRenewal:
         self._scans: dict[bytes, _Scan] = {}
         """The last scan of each zone, keyed by apex."""
         self._has_run = False
-        self.failed = 0
-        """The number of zones whose due signatures couldn't be renewed in the last run."""
+        self._backlog = zone_backlog(
+            self.name, lambda zone, reason: log.error("signatures_not_renewed", zone=zone, reason=reason)
+        )
+        self.backlogs = (self._backlog,)
+
+    @property
+    def failed(self) -> int:
+        """The number of zones whose due signatures couldn't be renewed."""
+        return len(self._backlog.errors())
 
     @property
     def interval_ms(self) -> int:
@@ -145,22 +172,17 @@ class SignatureRenewal:
         now_s = now_ms // 1_000
         signed = dict.fromkeys(self._zones.signed())
         self._scans = {apex: scan for apex, scan in self._scans.items() if apex in signed}
-        failed = 0
+        self._backlog.keep_only(signed)
         pace = Pace()
-        for apex in signed:
-            await pace.throttle()
-            try:
-                await self.renew(apex, now_s, pace)
-            except (SigningKeyUnusable, Overloaded, ZoneError) as error:
-                failed += 1
-                log.error("signatures_not_renewed", zone=name_to_text(apex), reason=str(error))
-        self.failed = failed
+        await self._backlog.work_through(signed, lambda apex: self.renew(apex, now_s, pace))
         return False
 
     async def renew(self, apex: bytes, now_s: int, pace: Pace) -> None:
+        await pace.throttle()
         with self._zones.reading(apex) as zone:
             if zone is not None:
                 await self._renew(zone, now_s, pace)
+        self._backlog.mark_done(apex)
 
     async def _renew(self, zone: LmdbZone, now_s: int, pace: Pace) -> None:
         apex = zone.apex
@@ -176,19 +198,25 @@ class SignatureRenewal:
         next_due_in_s = _EARLIEST_RENEWAL_S
         due: list[bytes] = []
         renewed = 0
+        is_expiring = False
         async for batch in pace.batches(zone.walk_stored_dnssec(), limits.DNSSEC_SCAN_NAMES):
+            if not is_expiring:
+                self._backlog.extend(apex)
             for owner, node in batch:
                 rrsigs = node[RRSIG].rdatas
                 due_in_s = [seconds_left(rrsig, now_s) - limits.DNSSEC_REFRESH_S for rrsig in rrsigs]
                 is_outdated = node[NSEC].ttl != nsec_ttl or not keys.have_signed(node)
                 if is_outdated or any(needs_renewal(rrsig, now_s) for rrsig in rrsigs):
                     due.append(owner)
+                    is_expiring |= any(seconds_left(rrsig, now_s) < limits.DNSSEC_WARN_S for rrsig in rrsigs)
                 # Signatures that aren't renewed now determine when the next scan is needed.
                 remaining_s = [seconds for seconds in due_in_s if seconds >= limits.DNSSEC_RENEW_AHEAD_S]
                 next_due_in_s = min([next_due_in_s, *remaining_s])
             if len(due) >= limits.DNSSEC_RENEW_NAMES:
                 renewed += await self._sign(apex, due)
                 due = []
+                if not is_expiring:
+                    self._backlog.mark_done(apex)  # The renewal advances, so any earlier error is over.
         if due:
             with pace:
                 renewed += await self._sign(apex, due)
@@ -213,6 +241,7 @@ class KeyRollovers:
     """
 
     name: Final = "rollovers of zone keys"
+    has_long_runs: Final = True
 
     def __init__(self, signers: Signers, checker: ServerChecker) -> None:
         self._signers = signers
@@ -223,12 +252,24 @@ class KeyRollovers:
         """The backoff state for queries to other servers, keyed by zone and stage: the key ring at the last
         query, the time of the next query, and the current interval."""
         self._has_run = False
-        self.waiting = 0
-        """The number of signers that are waiting for their parent zone to add, replace or remove a DS."""
+        self._waiting: set[bytes] = set()
         self._next_ds_check_ms = 0
         self._zones_with_ds: set[bytes] = set()
         """The zones without a rollover whose parent had the correct DS at this node's last check."""
         self._slots = asyncio.Semaphore(limits.DNSSEC_PARENT_ZONES)
+        """Limits the steps that operators request."""
+        self._ds_check_slots = asyncio.Semaphore(limits.DNSSEC_PARENT_ZONES)
+        self._rollovers = zone_backlog(self.name, _log_standstill)
+        self._ds_checks = zone_backlog("DS checks", _log_standstill)
+        self._delegations = zone_backlog(
+            "delegations", lambda zone, reason: log.error("zone_not_delegated", zone=zone, reason=reason)
+        )
+        self.backlogs = (self._rollovers, self._ds_checks, self._delegations)
+
+    @property
+    def waiting(self) -> int:
+        """The number of signers that are waiting for their parent zone to add, replace or remove a DS."""
+        return len(self._waiting)
 
     @property
     def interval_ms(self) -> int:
@@ -241,34 +282,75 @@ class KeyRollovers:
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         self._has_run = True
         now_s = now_ms // 1_000
-        busy: list[Signer] = []
-        idle: list[Signer] = []
-        async for (signer,) in Pace().batches(self._signers.signed(), 1):
-            if _needs_rollover_work(signer, now_s):
-                busy.append(signer)
-            else:
-                idle.append(signer)
-        await self._changes.delegations.repair(signer.apex for signer in (*busy, *idle))
-        busy_zones = {signer.apex for signer in busy}
+        signers = {signer.apex: signer for signer in self._signers.signed()}
+        busy: dict[bytes, Signer] = {}
+        idle: dict[bytes, Signer] = {}
+        async for (signer,) in Pace().batches(signers.values(), 1):
+            with self._rollovers.attempt(signer.apex):
+                group = busy if _needs_rollover_work(signer, now_s) else idle
+                group[signer.apex] = signer
+        self._rollovers.keep_only(signers.keys() - idle.keys())
+        self._waiting.intersection_update(busy)
+        await self._repair_delegations(signers)
         self._query_backoff = {
-            (apex, stage): backoff
-            for (apex, stage), backoff in self._query_backoff.items()
-            if apex in busy_zones
+            (apex, stage): backoff for (apex, stage), backoff in self._query_backoff.items() if apex in busy
         }
-        await asyncio.gather(*(self._run_step(signer, self.advance(signer, now_s)) for signer in busy))
-        # Check the DS records when the interval has passed, or if the clock has jumped backwards.
+        await self._rollovers.work_through(
+            busy, lambda apex: self._roll(busy[apex], now_s), concurrency=limits.DNSSEC_PARENT_ZONES
+        )
+        self._start_ds_checks(idle, now_ms)
+        return False
+
+    async def _repair_delegations(self, parents: Collection[bytes]) -> None:
+        pace = Pace()
+
+        async def repair(child: bytes) -> None:
+            await pace.throttle()
+            self._delegations.mark_due(child)
+            with pace:
+                await self._changes.delegations.repair(child)
+            self._delegations.mark_done(child)
+
+        children = await self._changes.delegations.children(parents)
+        self._delegations.keep_only(children)
+        await self._delegations.work_through(children, repair)
+
+    async def _roll(self, signer: Signer, now_s: int) -> None:
+        """Take the steps that are possible. A rollover that waits for caches or other servers isn't due."""
+        self._rollovers.extend(signer.apex, limits.WORK_LONG_STEP_MS)
+        try:
+            await self.advance(signer, now_s)
+        finally:
+            self._waiting.discard(signer.apex)
+            if _waits_for_parent(signer):
+                self._waiting.add(signer.apex)
+        self._rollovers.mark_done(signer.apex)
+
+    def _start_ds_checks(self, signers: dict[bytes, Signer], now_ms: int) -> None:
+        """Check DS records in the background, so that silent parents don't delay the next rollover step."""
+
+        async def check(apex: bytes) -> None:
+            async with self._ds_check_slots:
+                self._ds_checks.extend(apex, limits.WORK_LONG_STEP_MS)
+                with suppress(SigningKeyUnusable):  # `SignatureRenewal` reports this error.
+                    await self._check_ds(signers[apex])
+            self._ds_checks.mark_done(apex)
+
+        self._ds_checks.keep_only(signers)
+        apexes = list(self._ds_checks.errors())
+        # Check all zones when the interval has passed, or if the clock has jumped backwards.
         if not 0 < self._next_ds_check_ms - now_ms <= limits.DNSSEC_DS_CHECK_MS:
             self._next_ds_check_ms = now_ms + limits.DNSSEC_DS_CHECK_MS
-            await asyncio.gather(*(self._run_step(signer, self._check_ds(signer)) for signer in idle))
-        self.waiting = sum(map(_waits_for_parent, busy))
-        return False
+            apexes = list(signers)
+        for apex in apexes:
+            self._ds_checks.start(apex, check)
 
     async def _run_step(self, signer: Signer, step: Awaitable[None]) -> None:
         async with self._slots:
             try:
                 await step
             except (ProposalError, ZoneError) as error:
-                log.error("rollover_stands_still", zone=signer.name, reason=str(error))
+                _log_standstill(signer.name, str(error))
 
     async def _check_ds(self, signer: Signer) -> None:
         """Check that the parent zone still has the DS. If not, return to the `JOIN` stage.
@@ -279,7 +361,7 @@ class KeyRollovers:
         """
         apex = signer.apex
         keys = signer.keys()
-        if keys is None:
+        if keys is None or keys.ring.rollovers:  # One may have begun while this check was queued.
             return
         is_local = self._editable_parent(apex) is not None
         if is_local:
@@ -303,10 +385,10 @@ class KeyRollovers:
         if some_server_has_ds:
             self._zones_with_ds.add(apex)
         elif problems and apex in self._zones_with_ds:
-            self._zones_with_ds.remove(apex)
             log.warning("ds_lost", zone=name_to_text(apex), reason=problems[0])
             lost = Rollover(Stage.JOIN, remote_ttl_s=limits.DNSSEC_DS_TTL_S, waits_for=problems[0])
             await _compare_and_swap(signer, keys.ring, msgspec.structs.replace(keys.ring, rollovers=(lost,)))
+            self._zones_with_ds.discard(apex)
 
     def _editable_parent(self, apex: bytes) -> bytes | None:
         """Return the apex of the parent zone if it is in this cluster and editable."""
@@ -636,6 +718,10 @@ class KeyRollovers:
         return replace_rollover(
             ring, rollover, await self._with_deadlines(parent_apex, rollover, rollover.remote_ttl_s, now_s)
         )
+
+
+def _log_standstill(zone: str, reason: str) -> None:
+    log.error("rollover_stands_still", zone=zone, reason=reason)
 
 
 def _is_editable(zone: LmdbZone) -> bool:

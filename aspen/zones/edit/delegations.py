@@ -179,20 +179,27 @@ class Delegations:
         """
         return await self._update(self._zones.below(apex), signing=apex)
 
-    async def repair(self, parents: Iterable[bytes]) -> None:
-        """Update the delegations below `parents`, and those of all zones in views. Failures are logged."""
+    async def children(self, parents: Iterable[bytes]) -> Collection[bytes]:
+        """Return the zones below `parents`, and all zones whose delegations depend on views."""
         children = dict.fromkeys(kept.child for kept in KEPT_DELEGATIONS.all(self._keys.settings).values())
         async for (parent,) in Pace().batches(parents, 1):
             children |= dict.fromkeys(self._zones.below(parent))
-        try:
-            _log_rejections(await self._update(children))
-        except (ProposalError, ZoneError) as error:
-            log.error("zones_not_delegated", reason=str(error))
+        return children
+
+    async def repair(self, child: bytes) -> None:
+        """Bring a zone's delegations up to date. Raises `ZoneError` or `ProposalError`."""
+        for _, rejection in await self._update([child], is_repair=True):
+            check_result(rejection)
 
     # --- moving delegations -------------------------------------------------------------------
 
     async def _update(
-        self, children: Iterable[bytes], previous: Sequence[ZoneName] = (), signing: bytes = b""
+        self,
+        children: Iterable[bytes],
+        previous: Sequence[ZoneName] = (),
+        signing: bytes = b"",
+        *,
+        is_repair: bool = False,
     ) -> _Rejections:
         """Add the missing delegations, and only then remove those in the wrong place.
 
@@ -214,7 +221,10 @@ class Delegations:
             for child in batch:
                 try:
                     with_new_variants |= await self._update_variants(placement, child, previous, signing)
-                except ZoneError as error:  # Whoever changes the parent may not be allowed to know the child.
+                except ZoneError as error:
+                    if is_repair:
+                        raise
+                    # Whoever changes the parent may not be allowed to know the child.
                     log.error("zone_not_delegated", zone=name_to_text(child), reason=str(error))
         for parent in with_new_variants:  # Their clients no longer get the delegations of a wider view.
             await self._update(self._zones.below(parent), signing=signing)

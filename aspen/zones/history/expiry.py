@@ -11,6 +11,7 @@ from aspen.state.ports import Cutoff, Proposer
 from aspen.state.store.environment import TableStore
 from aspen.state.zones.commands import ChangeChannel, ZoneTrimHistory
 from aspen.state.zones.history import HistoryTable, Kind, RetainedCopy, Span
+from aspen.zones.backlog import zone_backlog
 
 
 class _Cutoffs(NamedTuple):
@@ -22,10 +23,20 @@ class _Cutoffs(NamedTuple):
     """A timestamp later than this can only have come from a wrong clock."""
 
 
+class _Plan(NamedTuple):
+    commands: dict[bytes, list[ZoneTrimHistory]]
+    errors: dict[bytes, Exception]
+    """The histories that can't be read. Planning runs in a thread, so it can't use the backlog."""
+
+    def add(self, command: ZoneTrimHistory) -> None:
+        self.commands.setdefault(command.apex, []).append(command)
+
+
 class HistoryExpiry:
     """Periodic leader task that removes expired history entries and retained zone copies."""
 
     name: Final = "history expiry"
+    has_long_runs: Final = True
     interval_ms: ClassVar[int] = limits.HISTORY_CHECK_MS
 
     def __init__(self, proposer: Proposer, store: TableStore, cutoff_ms: Cutoff) -> None:
@@ -33,6 +44,8 @@ class HistoryExpiry:
         self._proposer = proposer
         self._store = store
         self._compute_cutoff_ms = cutoff_ms
+        self._backlog = zone_backlog(self.name)
+        self.backlogs = (self._backlog,)
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         """Trim the histories. Always return False, because no work is left for an immediate second run."""
@@ -43,17 +56,32 @@ class HistoryExpiry:
             # exempt an entry from the size limits.
             latest_ms=now_ms + limits.HISTORY_COPY_RETENTION_MS,
         )
-        for command in await asyncio.to_thread(self._expiry_commands, cutoffs):
-            await self._proposer.propose(command)
+        plan = await asyncio.to_thread(self._plan, cutoffs)
+        apexes = dict.fromkeys([*plan.commands, *plan.errors])
+        self._backlog.keep_only(apexes)
+        await self._backlog.work_through(apexes, lambda apex: self._trim(apex, plan))
         return False
 
-    def _expiry_commands(self, cutoffs: _Cutoffs) -> list[ZoneTrimHistory]:
-        """Return the commands that bring all histories within the per-zone and cluster-wide limits."""
+    async def _trim(self, apex: bytes, plan: _Plan) -> None:
+        for command in plan.commands.get(apex, ()):
+            self._backlog.extend(apex)
+            await self._proposer.propose(command)
+        if apex in plan.errors:
+            raise plan.errors[apex]
+        self._backlog.mark_done(apex)
+
+    def _plan(self, cutoffs: _Cutoffs) -> _Plan:
+        """Find the commands that bring all histories within the per-zone and cluster-wide limits."""
+        plan = _Plan({}, {})
         with self._store.read() as txn:
             table = HistoryTable(self._store, txn)
-            spans = {apex: _trim_to_zone_limits(table, apex, span, cutoffs) for apex, span in table.spans()}
+            spans = {}
+            for apex, span in table.spans():
+                try:
+                    spans[apex] = _trim_to_zone_limits(table, apex, span, cutoffs)
+                except Exception as error:
+                    plan.errors[apex] = error
             max_size = _fair_share(span.size for span in spans.values())
-            commands: list[ZoneTrimHistory] = []
             for apex, span in spans.items():
                 while span.size > max_size:
                     span = _without_oldest(table, apex, span)
@@ -61,12 +89,11 @@ class HistoryExpiry:
                 # only a limited number of entries, so split the difference into steps. Counting backwards
                 # makes the last step end exactly at `span.first`.
                 stored_span = table.span(apex)
-                boundaries = range(span.first, stored_span.first, -limits.HISTORY_TRIM_ENTRIES)
-                commands += [
-                    ZoneTrimHistory(apex, entries_before=number, copies_before=0)
-                    for number in reversed(boundaries)
-                ]
-            return [*commands, *_evict_copies(table, cutoffs)]
+                for number in reversed(range(span.first, stored_span.first, -limits.HISTORY_TRIM_ENTRIES)):
+                    plan.add(ZoneTrimHistory(apex, entries_before=number, copies_before=0))
+            for command in _evict_copies(table, cutoffs):
+                plan.add(command)
+        return plan
 
 
 def _trim_to_zone_limits(table: HistoryTable, apex: bytes, span: Span, cutoffs: _Cutoffs) -> Span:

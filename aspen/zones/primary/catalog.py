@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import structlog
 
+from aspen.base.backlog import Backlog
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import PTR
 from aspen.dns.wire.name import name_to_text, relative_to
@@ -29,6 +30,7 @@ from aspen.state.zones.secondary_access import SecondaryAccess
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.editor import ZoneEditor
+from aspen.zones.transaction.proposing import check_result
 
 log = structlog.get_logger("aspen.dns.catalog")
 
@@ -58,6 +60,7 @@ class CatalogTask:
     """Periodic leader task that keeps the catalog zone in sync with the cluster's zones."""
 
     name: Final = "catalog zone"
+    has_long_runs: Final = True
     interval_ms: Final = CATALOG_CHECK_MS
 
     def __init__(self, changes: ZoneChanges, unlisted: Callable[[], Collection[bytes]]) -> None:
@@ -66,32 +69,66 @@ class CatalogTask:
         self._submit = changes.submit
         self._proposer = changes.proposer
         self._zones = changes.zones
-        self._synced_version: object = None
+        self._is_synced = False
+        self._compared_version: object = None
+        self._catalog = b""
+        self._backlog = Backlog[bytes](
+            self.name, name_to_text, zone_of=lambda _: self._catalog, log_error=self._log_error
+        )
+        """The items are the owner names of member entries, and the apex for errors that affect them all."""
+        self.backlogs = (self._backlog,)
+
+    def _log_error(self, _owner: str, reason: str) -> None:
+        log.warning("catalog_not_changed", zone=name_to_text(self._catalog), reason=reason)
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         """Update the catalog. Return True if changes remain that didn't fit in one command."""
         catalog = self._zones.catalog(existing=False)  # The setting may name a zone that has been deleted.
         views = LmdbSettings(self._zones.store).under(VIEW_DEFINITIONS.prefix)
         version = (catalog, self._zones.version(), set(self._unlisted()), views)
-        if version == self._synced_version:
+        backlog = self._backlog
+        if catalog is None:
+            backlog.cancel_all()
             return False
-        if catalog is not None:
-            members_suffix = ZONES_LABEL + catalog
-            members = await self._read_members(catalog, members_suffix)
-            if members is None:
-                await propose_setting(self._proposer, CATALOG_APEX.delete())
-                return False
-            changes = self._member_updates(catalog, members_suffix, members)
-            if changes:
-                batch = tuple(update for member in changes[:CATALOG_CHANGES] for update in member)
-                result = await self._submit(ZoneEdit(catalog, batch))
-                if result.status is not ZoneStatus.DONE:
-                    log.warning("catalog_not_changed", zone=name_to_text(catalog), reason=result.reason)
-                    return False
-                if len(changes) > CATALOG_CHANGES:
-                    return True
-        self._synced_version = version
+        is_backing_off = bool(backlog.due) and not any(map(backlog.may_attempt, backlog.due))
+        if version == self._compared_version and (self._is_synced or is_backing_off):
+            return False
+        self._catalog = catalog
+        self._compared_version = version
+        self._is_synced = False
+        with backlog.attempt(catalog):
+            has_more = await self._update(catalog)
+            backlog.mark_done(catalog)
+            return has_more
         return False
+
+    async def _update(self, catalog: bytes) -> bool:
+        members_suffix = ZONES_LABEL + catalog
+        members = await self._read_members(catalog, members_suffix)
+        if members is None:
+            await propose_setting(self._proposer, CATALOG_APEX.delete())
+            return False
+        changes = {each[0].owner: each for each in self._member_updates(catalog, members_suffix, members)}
+        self._backlog.keep_only({catalog, *changes})
+        self._is_synced = not changes
+        ready = [updates for owner, updates in changes.items() if self._backlog.may_attempt(owner)]
+        if ready:
+            await self._write(catalog, ready[:CATALOG_CHANGES])
+        return len(ready) > CATALOG_CHANGES
+
+    async def _write(self, catalog: bytes, members: list[list[RecordUpdate]]) -> None:
+        """Update entries in one command. If it is rejected, bisect to find those that are at fault."""
+        result = await self._submit(ZoneEdit(catalog, tuple(update for each in members for update in each)))
+        if result.status is ZoneStatus.DONE:
+            for updates in members:
+                self._backlog.mark_due(updates[0].owner)  # The next comparison confirms the change.
+        elif len(members) > 1:
+            middle = len(members) // 2
+            await self._write(catalog, members[:middle])
+            await self._write(catalog, members[middle:])
+        else:
+            with self._backlog.attempt(members[0][0].owner):
+                check_result(result)
 
     async def _read_members(self, catalog: bytes, members_suffix: bytes) -> dict[bytes, Node] | None:
         """Return the catalog's member entries by owner name, or None if the catalog zone was deleted."""

@@ -26,7 +26,7 @@ from functools import partial
 import structlog
 
 from aspen import limits
-from aspen.base.tasks import Pace, Tasks
+from aspen.base.tasks import FairSlots, Pace, Tasks
 from aspen.dns.answer.transfer import get_soa_record
 from aspen.dns.exchange import sign_request, udp_exchange, udp_socket
 from aspen.dns.wire.message import Rcode, is_reply
@@ -39,6 +39,7 @@ from aspen.state.ports import Proposer
 from aspen.state.zones.commands import ZoneSecondaryStatus
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.secondary_access import SecondaryAccess
+from aspen.zones.backlog import WHOLE_TASK, zone_backlog
 from aspen.zones.primary.request import read_rcode
 from aspen.zones.transaction.proposing import propose_zone
 
@@ -59,7 +60,13 @@ class Notifier:
 
     def __post_init__(self) -> None:
         self._state_changed = asyncio.Event()
-        self._slots = asyncio.Semaphore(limits.NOTIFY_IN_FLIGHT)
+        # A silent secondary holds its slots for long, so retransmissions have slots of their own.
+        self._first_slots = FairSlots(limits.NOTIFY_IN_FLIGHT, limits.NOTIFY_IN_FLIGHT_PER_TARGET)
+        self._retry_slots = FairSlots(limits.NOTIFY_IN_FLIGHT, limits.NOTIFY_IN_FLIGHT_PER_TARGET)
+        self.backlog = zone_backlog(
+            "NOTIFY", lambda zone, reason: log.error("zones_not_compared", zone=zone, reason=reason)
+        )
+        """The zones whose NOTIFY couldn't be started. Whether a secondary answers isn't up to this node."""
         self._task_group = Tasks()
         self.close = self._task_group.stop
         self._term: int | None = None
@@ -93,12 +100,12 @@ class Notifier:
             # changes, since a secondary may request the transfer from any node.
             await asyncio.sleep(limits.NOTIFY_DELAY_MS / 1_000)
             self._state_changed.clear()
-            try:
-                with pace:
-                    self._notify_changed_zones()
-            except Exception:
-                log.exception("zones_not_compared")
+            with pace, self.backlog.attempt(WHOLE_TASK):
+                self._notify_changed_zones()
+                self.backlog.mark_done(WHOLE_TASK)
             await pace.throttle(limits.ZONE_SCAN_IDLE_FACTOR)
+            if self.backlog.due:
+                self._state_changed.set()
 
     def _notify_changed_zones(self) -> None:
         term = self._leading_term()
@@ -106,28 +113,35 @@ class Notifier:
             self._term = term
             self._seen_change_counter = None
             self._notified_zones.clear()
+            self.backlog.cancel_all()
             for task in self._tasks.values():
                 task.cancel()
         if term is None:
             return
         change_counter = self._zones.change_counter()
-        if change_counter == self._seen_change_counter:
+        if change_counter == self._seen_change_counter and not any(
+            map(self.backlog.may_attempt, self.backlog.due)
+        ):
             return
-        self._seen_change_counter = change_counter
         access = SecondaryAccess(self._zones)
         before = self._notified_zones
         self._notified_zones = {zone.apex: zone for zone in self._zones.notifying_zones()}
+        self._seen_change_counter = change_counter
+        self.backlog.keep_only(self._notified_zones)
         for apex in before.keys() - self._notified_zones.keys():
             self._cancel(apex, before[apex].targets)
         for apex, zone in self._notified_zones.items():
             # A zone that wasn't listed before has no old targets, so all of its targets are notified.
             old = before.get(apex) or NotifyingZone(apex, targets=(), serial=zone.serial)
-            if old is zone or old == zone:  # The identity check is only a shortcut.
+            has_failed = apex in self.backlog.due
+            if not has_failed and (old is zone or old == zone):  # The identity check is only a shortcut.
                 continue  # The common case: the zone is unchanged.
             self._cancel(apex, set(old.targets) - set(zone.targets))
-            for target in access.notify_targets(apex):
-                if old.serial != zone.serial or target not in old.targets:
-                    self._start_notify(apex, target)
+            with self.backlog.attempt(apex):
+                for target in access.notify_targets(apex):
+                    if has_failed or old.serial != zone.serial or target not in old.targets:
+                        self._start_notify(apex, target)
+                self.backlog.mark_done(apex)
 
     def _cancel(self, apex: bytes, targets: Iterable[str]) -> None:
         for target in targets:
@@ -158,8 +172,9 @@ class Notifier:
             log.warning("notify_target_unusable", zone=zone, error=str(error))
             return
         timeout_s = limits.NOTIFY_RETRY_MIN_MS / 1_000
-        for _ in range(limits.NOTIFY_TRIES):
-            async with self._slots:
+        for retries in range(limits.NOTIFY_TRIES):
+            slots = self._retry_slots if retries else self._first_slots
+            async with slots.hold((target.host, target.port)):
                 rcode = await self._send(apex, target, timeout_s)
             if rcode is not None:
                 self.answered += 1

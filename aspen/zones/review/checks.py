@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.zones.review import access, aliases, delegations, variants
+from aspen.zones.review import access, aliases, delegations, overdue, variants
 from aspen.zones.review.subject import Check, Subject
 
 SETTINGS_CHECKS: Final[tuple[Check, ...]] = (
@@ -38,4 +38,6 @@ def run_checks(checks: Iterable[Check], subject: Subject) -> Iterator[ZoneFindin
 
 def all_findings(subject: Subject) -> Iterator[ZoneFinding | None]:
     """Yield the findings for a zone check."""
-    return run_checks(SETTINGS_CHECKS + RECORD_CHECKS if subject.names is None else RECORD_CHECKS, subject)
+    if subject.names is not None:
+        return run_checks(RECORD_CHECKS, subject)
+    return run_checks((overdue.check_overdue_work, *SETTINGS_CHECKS, *RECORD_CHECKS), subject)

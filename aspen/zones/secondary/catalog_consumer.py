@@ -13,21 +13,22 @@ a slow or failing primary doesn't delay other catalogs.
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from typing import Final, NamedTuple
 
 import msgspec
 import structlog
 
 from aspen import limits
-from aspen.base.tasks import Tasks
+from aspen.base.backlog import Backlog
+from aspen.base.tasks import FairSlots
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.catalog import Catalog
-from aspen.errors import ProposalError, ZoneError
+from aspen.errors import ZoneError
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import (
     Author,
@@ -39,6 +40,7 @@ from aspen.state.zones.commands import (
     ZoneSetPrimaries,
 )
 from aspen.state.zones.reader import LmdbZones
+from aspen.zones.backlog import zone_backlog
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.catalog_plan import CatalogPlan, CatalogPlanner, MemberChange
 from aspen.zones.secondary.catalog_state import (
@@ -48,7 +50,7 @@ from aspen.zones.secondary.catalog_state import (
     MemberNote,
     read_catalog,
 )
-from aspen.zones.secondary.sharing import FairSlots, check_free_space
+from aspen.zones.secondary.sharing import check_free_space
 from aspen.zones.secondary.transfer_client import TransferClient
 from aspen.zones.transaction.proposing import check_result, propose_zone
 
@@ -67,10 +69,15 @@ class _CatalogVersion(NamedTuple):
     error: str = ""
 
 
+def _describe(change: MemberChange) -> str:
+    return name_to_text(change.apex)
+
+
 class CatalogConsumer:
     """The periodic leader task that processes consumed catalogs."""
 
     name: Final = "consumed catalogs"
+    has_long_runs: Final = True
     interval_ms: Final = limits.CATALOG_CHECK_MS
 
     def __init__(
@@ -88,31 +95,57 @@ class CatalogConsumer:
         self._origins = origins
         self._catalogs = ConsumedCatalogs(proposer, zones)
         self._admin = SecondaryZoneAdmin(proposer, zones, transfers)
-        self._task_group = Tasks()
-        self.close = self._task_group.stop
         self._versions: dict[bytes, _CatalogVersion] = {}
         self._clashing_parents: set[bytes] = set()
-        self._transfers: dict[MemberChange, asyncio.Task[None]] = {}
-        self._errors: dict[MemberChange, str] = {}
-        """The last error of each transfer that is being retried."""
+        self._wanted_transfers: dict[MemberChange, None] = {}
+        self._processing = zone_backlog(self.name)
+        self._edits = Backlog[MemberChange](self.name, _describe, zone_of=lambda change: change.apex)
+        self._transfers = Backlog[MemberChange](self.name, _describe)
+        self.backlogs = (self._processing, self._edits, self._transfers)
+        self.reported_backlogs = (self._processing, self._edits)
+        """Failed transfers are reported in the status of their catalog instead."""
         self._processed: object = None
         """The inputs of the last complete run."""
         self._transfer_slots = FairSlots(limits.CATALOG_TRANSFERS_IN_ALL, limits.CATALOG_TRANSFERS)
         self._store_slots = FairSlots(limits.CATALOG_AXFR_SLOTS, limits.CATALOG_AXFR_SLOTS)
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        if not (self._catalogs.configs() or self._transfers) or self._inputs() == self._processed:
-            return False
+        if self._needs_comparison():
+            await self._compare()
+        for change in filter(self._transfers.may_attempt, self._wanted_transfers):
+            self._transfers.start(change, self._transfer)
+        return False
+
+    def _needs_comparison(self) -> bool:
+        if any(map(self._processing.may_attempt, self._processing.due)):
+            return True
+        if any(map(self._edits.may_attempt, self._edits.due)):
+            return True
+        return (
+            bool(self._catalogs.configs() or self._versions or self._wanted_transfers)
+            and self._inputs() != self._processed
+        )
+
+    async def _compare(self) -> None:
         await self._proposer.barrier(Consistency.CONSISTENT)  # A new leader's replica may lag.
         inputs = self._inputs()
         configs = await self._load_catalogs()
         usable = {apex: each.content for apex, each in self._versions.items() if each.content is not None}
         planner = CatalogPlanner(self._zones, self._origins, configs.values(), usable)
-        plans = [await self._process(planner, zone_id, config) for zone_id, config in configs.items()]
-        self._schedule_transfers([change for plan in plans for change in plan.transfers])
+        plans = []
+        for zone_id, config in configs.items():
+            if config.apex in self._versions:
+                with self._processing.attempt(config.apex):
+                    plans.append(await self._process(planner, zone_id, config))
+                    self._processing.mark_done(config.apex)
+        self._processing.keep_only({config.apex for config in configs.values()})
+        self._edits.keep_only({change for plan in plans for change in (*plan.updates, *plan.removals)})
+        wanted = dict.fromkeys(change for plan in plans for change in plan.transfers)
+        for change in self._wanted_transfers.keys() - wanted.keys():
+            self._transfers.cancel(change)
+        self._wanted_transfers = wanted
         self._clashing_parents = {parent for plan in plans for parent in plan.clashing_parents}
         self._processed = inputs
-        return False
 
     def _inputs(self) -> object:
         """Return a value that changes whenever the result of a run may."""
@@ -122,7 +155,8 @@ class CatalogConsumer:
             with self._zones.reading(apex) as zone:
                 editions[apex] = None if zone is None else zone.edition
         statuses = self._catalogs.statuses()
-        return self._leading_term(), self._zones.version(), configs, statuses, editions, dict(self._errors)
+        errors = self._transfers.errors()
+        return self._leading_term(), self._zones.version(), configs, statuses, editions, errors
 
     # --- reading catalogs ---------------------------------------------------------------------
 
@@ -131,12 +165,14 @@ class CatalogConsumer:
         configs = {}
         versions = {}
         for zone_id, config in self._catalogs.configs().items():
-            version = await self._load_catalog(zone_id, config.apex)
-            if version is None:
-                await self._catalogs.remove(zone_id)
-            else:
-                configs[zone_id] = config
-                versions[config.apex] = version
+            configs[zone_id] = config
+            with self._processing.attempt(config.apex):
+                version = await self._load_catalog(zone_id, config.apex)
+                if version is None:
+                    await self._catalogs.remove(zone_id)
+                    del configs[zone_id]
+                else:
+                    versions[config.apex] = version
         self._versions = versions
         return configs
 
@@ -183,18 +219,20 @@ class CatalogConsumer:
             plan.hold_removals()
         status = self._status(version, len(version.content.labels), plan)
         await self._report(zone_id, config.apex, previous, status)
-        for change in plan.updates:
+        for change in filter(self._edits.may_attempt, plan.updates):
             await self._apply(change, ZoneSetPrimaries(change.apex, change.membership.primaries))
-        for change in plan.removals[: limits.CATALOG_REMOVALS]:  # Deleting a zone triggers the next run.
+        removals = filter(self._edits.may_attempt, plan.removals)
+        for change in islice(removals, limits.CATALOG_REMOVALS):  # Deleting a zone triggers the next run.
             if self._catalogs.is_consumed(zone_id):
                 await self._apply(change, ZoneDelete(change.apex))
         return plan
 
     def _status(self, version: _CatalogVersion, members: int, plan: CatalogPlan) -> ConsumerStatus:
+        errors = self._transfers.errors()
         failures = [
-            MemberNote(name_to_text(change.apex), "failed", self._errors[change])
+            MemberNote(name_to_text(change.apex), "failed", errors[change])
             for change in plan.transfers
-            if change in self._errors
+            if change in errors
         ]
         notes = sorted([*failures, *plan.notes], key=lambda note: (note.state == "detached", note.zone))
         counts = Counter(note.state for note in notes)
@@ -234,7 +272,7 @@ class CatalogConsumer:
 
     async def _apply(self, change: MemberChange, command: ZoneSetPrimaries | ZoneDelete) -> None:
         """Propose a change that needs no transfer. If the zone has changed meanwhile, another run follows."""
-        with suppress(ZoneError.PrerequisiteFailed):
+        with self._edits.attempt(change), suppress(ZoneError.PrerequisiteFailed):
             await self._propose(change, command)
 
     async def _propose(self, change: MemberChange, command: ZoneSetPrimaries | ZoneDelete) -> ZoneResult:
@@ -250,18 +288,7 @@ class CatalogConsumer:
             log.info("catalog_member_transferred", catalog=catalog, zone=zone, reset=change.zone_id != 0)
         return result
 
-    def _schedule_transfers(self, wanted: list[MemberChange]) -> None:
-        """Make sure that exactly the wanted transfers have a task."""
-        for change in self._transfers.keys() - set(wanted):
-            self._transfers.pop(change).cancel()
-            self._errors.pop(change, None)
-        for change in wanted:
-            task = self._transfers.get(change)
-            if task is None or task.done():
-                self._transfers[change] = self._task_group.start(self._transfer(change), "catalog member")
-
     async def _transfer(self, change: MemberChange) -> None:
-        """Transfer a member, and retry with exponential backoff for as long as this node is the leader."""
         catalog = change.membership.catalog
         primaries = change.membership.primaries
         store_slot = partial(self._store_slots.hold, catalog)
@@ -270,22 +297,12 @@ class CatalogConsumer:
             self._check_room(change)  # Other members may have been added during the transfer.
             return await self._propose(change, ZoneSetPrimaries(change.apex, primaries, content))
 
-        delay_ms = limits.CATALOG_RETRY_MIN_MS
-        while True:
-            is_retry = change in self._errors  # Retries get separate slots, so they can't starve new members.
-            try:
-                async with self._transfer_slots.hold((catalog, is_retry)):
-                    if self._leading_term() is None:
-                        return
-                    self._check_room(change)
-                    await self._admin.transfer_in_full(
-                        change.apex, primaries, commit, store_slot, is_member=True
-                    )
-                    return
-            except (ZoneError, ProposalError) as error:
-                self._errors[change] = str(error)[: limits.ZONE_REFRESH_ERROR_CHARS]
-            await asyncio.sleep(delay_ms / 1_000)
-            delay_ms = min(2 * delay_ms, limits.CATALOG_RETRY_MAX_MS)
+        is_retry = change in self._transfers.due  # Retries get separate slots, so they can't starve others.
+        async with self._transfer_slots.hold((catalog, is_retry)):
+            self._check_room(change)
+            await self._admin.transfer_in_full(change.apex, primaries, commit, store_slot, is_member=True)
+        self._transfers.mark_done(change)
+        self._wanted_transfers.pop(change, None)
 
     def _check_room(self, change: MemberChange) -> None:
         """Raise `ZoneError.Limit` if a member would take room that is reserved for other zones."""

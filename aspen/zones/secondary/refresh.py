@@ -42,7 +42,8 @@ from typing import NamedTuple
 import structlog
 
 from aspen import limits
-from aspen.base.tasks import Pace, Tasks
+from aspen.base.backlog import describe_error
+from aspen.base.tasks import FairSlots, Pace, Tasks
 from aspen.dns.answer.transfer import TransferKind, get_soa_record, may_be_newer
 from aspen.dns.text.presentation import check_rdata
 from aspen.dns.wire.name import name_to_text
@@ -62,9 +63,10 @@ from aspen.state.zones.commands import (
     ZoneStatus,
 )
 from aspen.state.zones.reader import LmdbZones, SecondaryZone
+from aspen.zones.backlog import WHOLE_TASK, zone_backlog
 from aspen.zones.secondary.admin import require_secondary, stage_transfer
 from aspen.zones.secondary.catalog_state import active_membership
-from aspen.zones.secondary.sharing import FairSlots, check_free_space
+from aspen.zones.secondary.sharing import check_free_space
 from aspen.zones.secondary.transfer_client import Difference, IncomingTransfer, TransferClient, parse_primary
 from aspen.zones.transaction.downgrade import propose_change
 from aspen.zones.transaction.proposing import propose_zone
@@ -162,6 +164,8 @@ class ZoneRefresher:
         self._secondary_zones: list[SecondaryZone] = []
         self._refreshes: dict[bytes, asyncio.Task[None]] = {}
         self._failures: dict[bytes, _RetrySchedule] = {}
+        self.backlog = zone_backlog("refresh of secondary zones")
+        """The refreshes that fail because of this cluster. A primary's failure is stored with the zone."""
         self.results: Counter[str] = Counter()
         """The number of refreshes with each result: `axfr`, `ixfr`, `current` or `failed`."""
 
@@ -185,8 +189,12 @@ class ZoneRefresher:
             try:
                 with pace:
                     self._start_due_refreshes()
-            except Exception:
+                self.backlog.mark_done(WHOLE_TASK)
+            except Exception as error:
                 log.exception("followed_zones_not_read")
+                self.backlog.record_error(WHOLE_TASK, describe_error(error))
+                self._seen_version = None
+                self._next_due_ms = self._wall_ms() + limits.ZONE_REFRESH_RETRY_MS
             # Every refresh triggers a scan of all zones, so limit the rate.
             await pace.throttle(limits.ZONE_SCAN_IDLE_FACTOR)
 
@@ -199,6 +207,7 @@ class ZoneRefresher:
             self._term = term
             self._seen_version = None
             self._failures.clear()
+            self.backlog.cancel_all()
             for task in self._refreshes.values():
                 task.cancel()
         if term is None:
@@ -216,6 +225,8 @@ class ZoneRefresher:
         if version != self._seen_version:
             self._seen_version = version
             self._secondary_zones = self._zones.secondary_zones()
+            if self.backlog.due:
+                self.backlog.keep_only({WHOLE_TASK, *(zone.apex for zone in self._secondary_zones)})
         self._next_due_ms = _NEVER
         for zone in self._secondary_zones:
             if zone.apex in self._refreshes:
@@ -244,6 +255,7 @@ class ZoneRefresher:
         self._state_changed.set()
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("refresh_failed", zone=name_to_text(apex), error=repr(error))
+            self.backlog.record_error(apex, describe_error(error))
 
     def _postpone(self, zone: SecondaryZone, delay_ms: float, notify_delay_ms: float = 0.0) -> None:
         """Schedule a retry after `delay_ms`, or after `notify_delay_ms` if another NOTIFY arrives."""
@@ -270,8 +282,10 @@ class ZoneRefresher:
                     raise
             try:
                 await attempt
+                self.backlog.mark_done(zone.apex)
             except (ProposalError, ZoneError) as error:  # The zone may have been deleted or promoted.
                 log.info("refresh_postponed", zone=name_to_text(zone.apex), reason=str(error))
+                self.backlog.record_error(zone.apex, describe_error(error))
                 self._postpone(zone, limits.ZONE_REFRESH_RETRY_MS)
 
     async def _try_primaries(self, zone: SecondaryZone) -> None:

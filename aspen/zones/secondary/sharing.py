@@ -6,33 +6,11 @@ same primaries. Limits on a single zone are therefore not enough.
 
 from __future__ import annotations
 
-import asyncio
 import shutil
-from collections.abc import AsyncIterator, Hashable
-from contextlib import asynccontextmanager
-from weakref import WeakValueDictionary
 
 from aspen import limits
 from aspen.errors import ZoneError
 from aspen.state.store.environment import Store, TableStore
-
-
-class FairSlots:
-    """A semaphore with `total` slots, of which one owner can hold or queue for only `per_owner`.
-
-    An owner's other requests wait in a queue of their own, so they never get ahead of another owner.
-    """
-
-    def __init__(self, total: int, per_owner: int) -> None:
-        self._shared = asyncio.Semaphore(total)
-        self._per_owner = per_owner
-        self._by_owner: WeakValueDictionary[Hashable, asyncio.Semaphore] = WeakValueDictionary()
-
-    @asynccontextmanager
-    async def hold(self, owner: Hashable) -> AsyncIterator[None]:
-        own = self._by_owner.setdefault(owner, asyncio.Semaphore(self._per_owner))
-        async with own, self._shared:
-            yield
 
 
 def check_free_space(store: TableStore, *, is_member: bool) -> None:

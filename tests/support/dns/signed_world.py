@@ -168,6 +168,8 @@ class SignedWorld(OneMember):
             for duty in self._duties[: 3 if seal or self._origins else 2]:
                 with suppress(ProposalError):  # the housekeeper ignores these too
                     await duty.run(int(self.now_s * 1_000), 0)
+                for backlog in duty.backlogs:
+                    await backlog.wait()
         self.unrenewed = self._duties[0].failed
         self.waiting = self._duties[1].waiting
 

@@ -1,0 +1,94 @@
+"""Runs the periodic leader tasks of all parts, and reports the work that is overdue."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final
+
+import lmdb
+from prometheus_client.metrics_core import Metric
+
+from aspen import limits
+from aspen.base.backlog import Backlog
+from aspen.cluster.duties import LeaderTask
+from aspen.errors import StorageError
+from aspen.http.admin.health import Check, HealthState
+from aspen.http.permissions import ALL_ZONES
+from aspen.node.base import NodeBase, Part
+from aspen.state.level import OVERDUE_WORK_LEVEL, cluster_level
+from aspen.state.overdue_work import OVERDUE_WORK, OverdueWork, find_overdue_work
+from aspen.state.ports import propose_setting
+from aspen.telemetry.metrics import gauges
+
+
+class LeaderTasks(Part):
+    async def start(self) -> None:
+        self.node.leader_task_runner.start(
+            task for part in self.node.parts.all for task in part.leader_tasks()
+        )
+
+    async def close(self) -> None:
+        await self.node.leader_task_runner.stop()
+
+    def on_progress(self) -> None:
+        self.node.leader_task_runner.follow_leadership()
+
+    def leader_tasks(self) -> Iterator[LeaderTask]:
+        yield OverdueReporter(self.node, self._all_backlogs)
+
+    def backlogs(self) -> Iterable[Backlog[Any]]:
+        return self.node.leader_task_runner.backlogs()
+
+    def _all_backlogs(self) -> list[Backlog[Any]]:
+        return [backlog for part in self.node.parts.started for backlog in part.backlogs()]
+
+    def _overdue_work(self) -> OverdueWork:
+        local = find_overdue_work(self._all_backlogs())
+        if self.node.consensus.is_leader:
+            return local
+        try:
+            reported = OVERDUE_WORK.get(self.node.settings)
+        except (StorageError, lmdb.Error):
+            return local  # The store is switching to a new LMDB environment.
+        return local if reported is None else reported.with_local(local)
+
+    def checks(self) -> Iterator[Check]:
+        yield _check_tasks(self._overdue_work())
+
+    def metrics(self) -> Iterator[Metric]:
+        counts = {backlog.task: 0 for backlog in self._all_backlogs()} | self._overdue_work().counts
+        help_text = "Items, such as zones or services, for which a background task is overdue."
+        yield gauges("aspen_work_overdue", help_text, "task", counts)
+
+
+def _check_tasks(work: OverdueWork) -> Check:
+    name = "tasks"
+    if not work.items:
+        return Check(name)
+    first = work.items[0]
+    reason = f"{first.summary()}: {first.reason}"
+    if others := sum(work.counts.values()) - 1:
+        reason += f" (and {others} more)"
+    # An error may quote any zone, including a private one.
+    return Check(name, HealthState.DEGRADED, reason, ALL_ZONES, (first.apex,) if first.apex else ())
+
+
+class OverdueReporter:
+    """The periodic leader task that replicates the report of overdue work whenever it has changed."""
+
+    name: Final = "report of overdue work"
+
+    def __init__(self, node: NodeBase, backlogs: Callable[[], Iterable[Backlog[Any]]]) -> None:
+        self.interval_ms = limits.WORK_REPORT_MS
+        self._node = node
+        self._backlogs = backlogs
+
+    async def run(self, now_ms: int, led_for_ms: int) -> bool:
+        settings = self._node.settings
+        if cluster_level(settings) < OVERDUE_WORK_LEVEL:
+            return False  # A successor with an older version would never withdraw the report.
+        work = find_overdue_work(backlog for backlog in self._backlogs() if backlog.task != self.name)
+        if work != (OVERDUE_WORK.get(settings) or OverdueWork()):
+            command = OVERDUE_WORK.put(work) if work.items else OVERDUE_WORK.delete()
+            await propose_setting(self._node.proposer, command)
+        return False
