@@ -137,7 +137,7 @@ class RateLimited(CertificateError):
 
 
 class CannotSign(AspenError):
-    """Online signing of a response is not possible at the moment (see `aspen.dns.dnssec.online`)."""
+    """A response (see `aspen.dns.dnssec.online`) or a zone can't be signed at the moment."""
 
 
 # --- invalid input --------------------------------------------------------------------------------

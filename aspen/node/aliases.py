@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from typing import Any
 
 import lmdb
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
+from aspen.base.backlog import Backlog
 from aspen.cluster.duties import LeaderTask
 from aspen.config import DnsServerConfig
 from aspen.config.forwarding import parse_resolver
@@ -44,7 +46,6 @@ class NodeAliases(Part):
 
     async def start(self) -> None:
         self.resources.push_async_callback(self._watch.close)
-        self.resources.push_async_callback(self._updater.writes.reset)
         self.run_in_background(self._keep_watching(), "alias watch")
 
     async def _keep_watching(self) -> None:
@@ -57,6 +58,9 @@ class NodeAliases(Part):
     def leader_tasks(self) -> Iterator[LeaderTask]:
         yield self._updater
         yield AliasReporter(self.reader, self._watch)
+
+    def backlogs(self) -> Iterator[Backlog[Any]]:
+        yield self._watch.comparisons
 
     def checks(self) -> Iterator[Check]:
         """A cluster without aliases has no such check."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, islice, zip_longest
 from typing import Any, Final
 
 import lmdb
@@ -16,7 +17,7 @@ from aspen.http.admin.health import Check, HealthState
 from aspen.http.permissions import ALL_ZONES
 from aspen.node.base import NodeBase, Part
 from aspen.state.level import OVERDUE_WORK_LEVEL, cluster_level
-from aspen.state.overdue_work import OVERDUE_WORK, OverdueWork, find_overdue_work
+from aspen.state.overdue_work import OVERDUE_WORK, OverdueItem, OverdueWork
 from aspen.state.ports import propose_setting
 from aspen.telemetry.metrics import gauges
 
@@ -59,6 +60,25 @@ class LeaderTasks(Part):
         counts = {backlog.task: 0 for backlog in self._all_backlogs()} | self._overdue_work().counts
         help_text = "Items, such as zones or services, for which a background task is overdue."
         yield gauges("aspen_work_overdue", help_text, "task", counts)
+
+
+def find_overdue_work(backlogs: Iterable[Backlog[Any]]) -> OverdueWork:
+    counts: dict[str, int] = {}
+    by_backlog = []
+    for backlog in backlogs:
+        if overdue := backlog.overdue():
+            counts[backlog.task] = counts.get(backlog.task, 0) + len(overdue)
+            oldest = islice(overdue, limits.WORK_REPORTED_ITEMS)
+            by_backlog.append([_describe(backlog, item) for item in oldest])
+    # The backlogs take turns, so that a long one doesn't hide the others.
+    items = filter(None, chain.from_iterable(zip_longest(*by_backlog)))
+    return OverdueWork(counts, tuple(islice(items, limits.WORK_REPORTED_ITEMS)))
+
+
+def _describe(backlog: Backlog[Any], item: object) -> OverdueItem:
+    name = backlog.describe(item)[: limits.WORK_REASON_CHARS]
+    reason = backlog.due[item].error or backlog.default_reason
+    return OverdueItem(backlog.task, name, reason, backlog.zone_of(item))
 
 
 def _check_tasks(work: OverdueWork) -> Check:

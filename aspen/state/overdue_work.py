@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from itertools import chain, islice, zip_longest
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
-from aspen import limits
-from aspen.base.backlog import Backlog
 from aspen.state.setting_kinds import Setting, json_codec
 
 
@@ -42,22 +38,3 @@ class OverdueWork(msgspec.Struct, frozen=True):
 OVERDUE_WORK: Final = Setting(
     "overdue-work", json_codec(OverdueWork), is_bookkeeping=True, skips_undecodable=True
 )
-
-
-def find_overdue_work(backlogs: Iterable[Backlog[Any]]) -> OverdueWork:
-    counts: dict[str, int] = {}
-    by_backlog = []
-    for backlog in backlogs:
-        if overdue := backlog.overdue():
-            counts[backlog.task] = counts.get(backlog.task, 0) + len(overdue)
-            oldest = islice(overdue, limits.WORK_REPORTED_ITEMS)
-            by_backlog.append([_describe(backlog, item) for item in oldest])
-    # The backlogs take turns, so that a long one doesn't hide the others.
-    items = filter(None, chain.from_iterable(zip_longest(*by_backlog)))
-    return OverdueWork(counts, tuple(islice(items, limits.WORK_REPORTED_ITEMS)))
-
-
-def _describe(backlog: Backlog[Any], item: object) -> OverdueItem:
-    name = backlog.describe(item)[: limits.WORK_REASON_CHARS]
-    reason = backlog.due[item].error or backlog.default_reason
-    return OverdueItem(backlog.task, name, reason, backlog.zone_of(item))

@@ -318,6 +318,14 @@ groups:
           summary: "The signatures of a presigned zone expire in {{ $value | humanizeDuration }}."
           description: Run aspen health to identify the zone. Re-sign it with your external signer and import it again.
 
+      - alert: AspenWorkOverdue
+        expr: max by (job, task) (aspen_work_overdue{job="aspen"}) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The background task '{{ $labels.task }}' is overdue for {{ $value }} items."
+          description: Run aspen health to see the zone or service, and the reason.
+
       - alert: AspenSignaturesNotRenewed
         expr: aspen_zones_not_renewed{job="aspen"} > 0
         for: 30m

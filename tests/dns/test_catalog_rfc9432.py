@@ -12,6 +12,7 @@ from aspen.limits import CATALOG_TRANSFERS_IN_ALL
 from aspen.state.zones.commands import ZoneCatalogMember, ZoneDelete
 from tests.support.dns.scripted_primary import SOA, answer_with, scripted
 from tests.support.node_handle import NodeHandle, zone_commands
+from tests.support.overdue import break_commands, report_quickly, wait_overdue, wait_recovered
 from tests.support.real_node import level_raised, real_node, set_limit
 from tests.support.state.zone_helpers import change_records, create_zone, op
 from tests.support.waiting import eventually
@@ -349,3 +350,26 @@ async def test_own_catalog_lists_members_but_not_their_catalog(producer):
     zones = producer.node.zones
     listed = await eventually(lambda: zones.records("own.example", rrtype="PTR"), "the catalog has members")
     assert [rrset.data for rrset in listed] == [("a.example.",)]
+
+
+async def test_member_that_cant_be_removed_holds_up_no_other(producer, monkeypatch):
+    await producer.publish(members("broken", "fine", "kept"))
+    report_quickly(monkeypatch)
+    with break_commands(producer.node.node):
+        await producer.publish(members("kept", "new"))
+        await producer.wait_deleted("fine.example")
+        await wait_overdue(producer.node, "consumed catalogs", "broken.example.")
+    await producer.wait_deleted("broken.example")
+    await wait_recovered(producer.node)
+
+
+async def test_catalog_that_cant_be_processed_holds_up_no_other(producer, monkeypatch):
+    report_quickly(monkeypatch)
+    await create_zone(producer.node, "broken.example")
+    await producer.publish(members("a"))
+    with break_commands(producer.node.node, "SettingPut"):  # the catalog's new status
+        await producer.publish(members("a", "broken"), serial=producer.serial)
+        await producer.publish(members("b"), OTHER_CATALOG)
+        await wait_overdue(producer.node, "consumed catalogs", CATALOG)
+    await producer.status(clashes=1)
+    await wait_recovered(producer.node)

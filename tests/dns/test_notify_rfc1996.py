@@ -143,3 +143,13 @@ def test_target_syntax():
     for wrong in ("", "ns.example", "[::1]x", "[::1]:a", *("192.0.2.1" + end for end in ends)):
         with pytest.raises(ConfigError):
             parse_target(wrong)
+
+
+async def test_silent_secondary_holds_up_no_other(parties):
+    leader, silent, other = parties
+    patch.multiple("aspen.limits", NOTIFY_IN_FLIGHT=2, NOTIFY_IN_FLIGHT_PER_TARGET=1).start()
+    silent.silent = 100
+    targets = (silent.address, f"{silent.address}#missing-key", other.address)
+    leader.has_secondaries(*targets, retry_min_ms=600_000)
+    leader.wake()
+    await eventually(lambda: other.received)

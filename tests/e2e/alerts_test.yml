@@ -28,6 +28,7 @@ tests:
       - {series: 'aspen_store_disk_bytes{job="aspen", instance="a"}', values: "100x240"}
       - {series: 'aspen_tls_certificate_not_after_timestamp_seconds{job="aspen", instance="a"}', values: "7776000x240"}
       - {series: 'aspen_zones_presigned_not_after_timestamp_seconds{job="aspen", instance="a"}', values: "7776000x240"}
+      - {series: 'aspen_work_overdue{task="delegations", job="aspen", instance="a"}', values: "0x240"}
       - {series: 'aspen_zones_not_renewed{job="aspen", instance="a"}', values: "0x240"}
       - {series: 'aspen_aliases_failing{job="aspen", instance="a"}', values: "0x240"}
       - {series: 'aspen_catalogs_failing{job="aspen", instance="a"}', values: "0x240"}
@@ -123,6 +124,7 @@ tests:
       - {series: 'process_max_fds{job="aspen", instance="a"}', values: "1000x240"}
       - {series: 'aspen_tls_certificate_not_after_timestamp_seconds{job="aspen", instance="a"}', values: "86400x240"}
       - {series: 'aspen_zones_presigned_not_after_timestamp_seconds{job="aspen", instance="a"}', values: "86400x240"}
+      - {series: 'aspen_work_overdue{task="delegations", job="aspen", instance="a"}', values: "1x240"}
       - {series: 'aspen_zones_not_renewed{job="aspen", instance="a"}', values: "1x240"}
       - {series: 'aspen_aliases_failing{job="aspen", instance="a"}', values: "1x240"}
       - {series: 'aspen_catalogs_failing{job="aspen", instance="a"}', values: "1x240"}
@@ -159,6 +161,7 @@ tests:
           - {labels: '{alertname="AspenFilesNearlyAllOpen"}', value: 1}
           - {labels: '{alertname="AspenCertificateExpires"}', value: 1}
           - {labels: '{alertname="AspenSignaturesExpire"}', value: 1}
+          - {labels: '{alertname="AspenWorkOverdue"}', value: 1}
           - {labels: '{alertname="AspenSignaturesNotRenewed"}', value: 1}
           - {labels: '{alertname="AspenAliasesFailing"}', value: 1}
           - {labels: '{alertname="AspenCatalogFails"}', value: 1}

@@ -21,6 +21,7 @@ ALLOWED = {
         raft.node.commit_notices raft.node.transport""",
     "the rules by which members agree on the time": "cluster.clock",
     "the rules by which a member knows that it is behind": "cluster.lag",
+    "the rules by which background work is retried and overdue": "base.backlog cluster.duties",
     "the rules by which voters decide on checked addresses": "checks.core.*",
     "the rules by which members admit clients": """base.networks dns.answer.views dns.zones.acl
         dns.zones.audience dns.zones.views""",

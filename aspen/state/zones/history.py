@@ -132,6 +132,14 @@ def variant_history_name(zone_id: int, view: str) -> bytes:
     return _VARIANT + zone_id.to_bytes(_NUMBER_BYTES, "big") + view.encode() + b"\0"
 
 
+def parse_variant_history_name(name: bytes) -> tuple[int, str] | None:
+    """Return the zone ID and the view, or None if the name is the apex of a zone."""
+    if not name.startswith(_VARIANT):
+        return None
+    fields = name.removeprefix(_VARIANT)
+    return int.from_bytes(fields[:_NUMBER_BYTES], "big"), fields[_NUMBER_BYTES:-1].decode()
+
+
 def _key(prefix: bytes, apex: bytes, number: int) -> bytes:
     return prefix + apex + number.to_bytes(_NUMBER_BYTES, "big")
 

@@ -33,6 +33,7 @@ class AliasUpdater:
         self._watch = watch
         self._commit = commit
         self.writes = Backlog[ZoneName](self.name, clock=watch.clock)
+        self.backlogs = (self.writes,)
         self._term: int | None = None
         self._quiet_until_ms: dict[bytes, int] = {}
         """For each zone that external targets have changed recently, when they may change it again."""

@@ -44,6 +44,7 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import negative_ttl, soa_timers
 from aspen.errors import (
+    CannotSign,
     CommandTooLarge,
     NetworkError,
     ProposalError,
@@ -214,15 +215,28 @@ class SignatureRenewal:
                 next_due_in_s = min([next_due_in_s, *remaining_s])
             if len(due) >= limits.DNSSEC_RENEW_NAMES:
                 renewed += await self._sign(apex, due)
+                self._require_renewed(apex, due, now_s)
                 due = []
                 if not is_expiring:
                     self._backlog.mark_done(apex)  # The renewal advances, so any earlier error is over.
         if due:
             with pace:
                 renewed += await self._sign(apex, due)
+                self._require_renewed(apex, due, now_s)
         scans[apex] = _Scan(state, now_s + next_due_in_s)
         if renewed:
             log.info("signatures_renewed", zone=name_to_text(apex), names=renewed)
+
+    def _require_renewed(self, apex: bytes, owners: Sequence[bytes], now_s: int) -> None:
+        """Raise `CannotSign` if the stored signatures are still due, although signing seemed to succeed."""
+        with self._zones.reading(apex) as zone:
+            if zone is None or not zone.signatures_id or zone.presigned is not None:
+                return
+            for owner in owners:
+                node = zone.dnssec_node(owner)
+                rrsigs = node[RRSIG].rdatas if RRSIG in node else ()
+                if any(seconds_left(rrsig, now_s) < limits.DNSSEC_REFRESH_S for rrsig in rrsigs):
+                    raise CannotSign(f"{name_to_text(owner)} still has its old signatures")
 
     async def _sign(self, apex: bytes, due: Sequence[bytes]) -> int:
         """Re-sign the names, splitting them across commands if necessary. Return how many were signed."""
@@ -308,7 +322,7 @@ class KeyRollovers:
             await pace.throttle()
             self._delegations.mark_due(child)
             with pace:
-                await self._changes.delegations.repair(child)
+                await self._changes.delegations.repair_child(child)
             self._delegations.mark_done(child)
 
         children = await self._changes.delegations.children(parents)
@@ -349,7 +363,7 @@ class KeyRollovers:
         async with self._slots:
             try:
                 await step
-            except (ProposalError, ZoneError) as error:
+            except (CannotSign, ProposalError, ZoneError) as error:
                 _log_standstill(signer.name, str(error))
 
     async def _check_ds(self, signer: Signer) -> None:

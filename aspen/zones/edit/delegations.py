@@ -186,9 +186,16 @@ class Delegations:
             children |= dict.fromkeys(self._zones.below(parent))
         return children
 
-    async def repair(self, child: bytes) -> None:
+    async def repair(self, parents: Iterable[bytes]) -> None:
+        """Update the delegations of all `children` during a request. Failures are logged."""
+        try:
+            _log_rejections(await self._update(await self.children(parents)))
+        except (ProposalError, ZoneError) as error:
+            log.error("zones_not_delegated", reason=str(error))
+
+    async def repair_child(self, child: bytes) -> None:
         """Bring a zone's delegations up to date. Raises `ZoneError` or `ProposalError`."""
-        for _, rejection in await self._update([child], is_repair=True):
+        for _, rejection in await self._update([child], raises_all=True):
             check_result(rejection)
 
     # --- moving delegations -------------------------------------------------------------------
@@ -199,7 +206,7 @@ class Delegations:
         previous: Sequence[ZoneName] = (),
         signing: bytes = b"",
         *,
-        is_repair: bool = False,
+        raises_all: bool = False,
     ) -> _Rejections:
         """Add the missing delegations, and only then remove those in the wrong place.
 
@@ -222,7 +229,7 @@ class Delegations:
                 try:
                     with_new_variants |= await self._update_variants(placement, child, previous, signing)
                 except ZoneError as error:
-                    if is_repair:
+                    if raises_all:
                         raise
                     # Whoever changes the parent may not be allowed to know the child.
                     log.error("zone_not_delegated", zone=name_to_text(child), reason=str(error))

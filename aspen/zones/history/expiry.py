@@ -7,11 +7,12 @@ from collections.abc import Iterable, Iterator
 from typing import ClassVar, Final, NamedTuple
 
 from aspen import limits
+from aspen.base.backlog import Backlog
+from aspen.dns.wire.name import name_to_text
 from aspen.state.ports import Cutoff, Proposer
 from aspen.state.store.environment import TableStore
 from aspen.state.zones.commands import ChangeChannel, ZoneTrimHistory
-from aspen.state.zones.history import HistoryTable, Kind, RetainedCopy, Span
-from aspen.zones.backlog import zone_backlog
+from aspen.state.zones.history import HistoryTable, Kind, RetainedCopy, Span, parse_variant_history_name
 
 
 class _Cutoffs(NamedTuple):
@@ -44,7 +45,7 @@ class HistoryExpiry:
         self._proposer = proposer
         self._store = store
         self._compute_cutoff_ms = cutoff_ms
-        self._backlog = zone_backlog(self.name)
+        self._backlog = Backlog[bytes](self.name, _describe, zone_of=_zone_of)
         self.backlogs = (self._backlog,)
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
@@ -94,6 +95,18 @@ class HistoryExpiry:
             for command in _evict_copies(table, cutoffs):
                 plan.add(command)
         return plan
+
+
+def _describe(history_name: bytes) -> str:
+    variant = parse_variant_history_name(history_name)
+    if variant is None:
+        return name_to_text(history_name)
+    zone_id, view = variant
+    return f"the variant `{view}` of the zone with ID {zone_id}"
+
+
+def _zone_of(history_name: bytes) -> bytes:
+    return b"" if parse_variant_history_name(history_name) else history_name
 
 
 def _trim_to_zone_limits(table: HistoryTable, apex: bytes, span: Span, cutoffs: _Cutoffs) -> Span:

@@ -96,11 +96,11 @@ class CatalogTask:
         self._catalog = catalog
         self._compared_version = version
         self._is_synced = False
+        has_more = False
         with backlog.attempt(catalog):
             has_more = await self._update(catalog)
             backlog.mark_done(catalog)
-            return has_more
-        return False
+        return has_more
 
     async def _update(self, catalog: bytes) -> bool:
         members_suffix = ZONES_LABEL + catalog

@@ -142,7 +142,10 @@ class CatalogConsumer:
         self._edits.keep_only({change for plan in plans for change in (*plan.updates, *plan.removals)})
         wanted = dict.fromkeys(change for plan in plans for change in plan.transfers)
         for change in self._wanted_transfers.keys() - wanted.keys():
-            self._transfers.cancel(change)
+            if change.membership.catalog in self._processing.due:
+                wanted[change] = None  # The catalog has no new plan, so its last one stands.
+            else:
+                self._transfers.cancel(change)
         self._wanted_transfers = wanted
         self._clashing_parents = {parent for plan in plans for parent in plan.clashing_parents}
         self._processed = inputs

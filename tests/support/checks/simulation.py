@@ -69,6 +69,10 @@ class Voter:
         self.tasks.start(self._repeat(lambda: self.publisher.renew(world.now_ms)))
         self.tasks.start(self._repeat(self._lead))
 
+    async def stop(self) -> None:
+        await self.tasks.stop()
+        await self.decision_task.writes.reset()
+
     def states(self) -> dict[str, str]:
         records = self.store.decision("web").value.addresses
         return {name: records[name].state if name in records else "pending" for name in IDS}
@@ -98,6 +102,7 @@ class Voter:
     async def _lead(self) -> None:
         if self.member.leading_term() is not None:
             await self.decision_task.run(self.world.now_ms, 0)
+            await self.decision_task.writes.wait()
 
     async def _repeat(self, step) -> None:
         while True:
@@ -180,7 +185,7 @@ class CheckSimulation:
         elif fault == "mend":
             self.bad_routes = {route: view for route, view in self.bad_routes.items() if route[1] != name}
         elif fault == "crash" and victim in self.voters:
-            await self.voters.pop(victim).tasks.stop()
+            await self.voters.pop(victim).stop()
             self.cluster.crash(victim)
             self.disturbed_ms = self.now_ms
         elif fault == "cut":
@@ -273,6 +278,6 @@ async def simulate(seed: int, size: int, duration_ms: int) -> Counter[str]:
             assert world.cluster.leader.last_index == last_index, "the log grows while nothing changes"
     finally:
         for voter in world.voters.values():
-            await voter.tasks.stop()
+            await voter.stop()
         world.counts["terms"] = max(member.term for member in world.cluster)
     return world.counts

@@ -42,6 +42,7 @@ from aspen.errors import ProposalError, ZoneError
 from aspen.identity import ClusterSecrets
 from aspen.identity.key_encryption import KeyEncryptor
 from aspen.limits import DNSSEC_CLOCK_SKEW_S, DNSSEC_DNSKEY_TTL_S, DNSSEC_REFRESH_S
+from aspen.node.leader_tasks import find_overdue_work
 from aspen.node.tls import AcmeRecords
 from aspen.state.commands import Command, Result
 from aspen.state.level import CLUSTER_SETTING, LEVEL
@@ -172,6 +173,11 @@ class SignedWorld(OneMember):
                     await backlog.wait()
         self.unrenewed = self._duties[0].failed
         self.waiting = self._duties[1].waiting
+
+    def overdue(self) -> dict[tuple[str, str], str]:
+        """Return the reasons for overdue work, by task and zone."""
+        work = find_overdue_work(backlog for duty in self._duties for backlog in duty.backlogs)
+        return {(item.task, item.item): item.reason for item in work.items}
 
     async def create(self, *records: str, zone=ZONE, servers=("ns1",), ns1="192.0.2.53") -> None:
         fields = [_RECORD.findall(line)[0] for line in (f"ns1 A {ns1}", *records)]

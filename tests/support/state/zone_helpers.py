@@ -150,6 +150,7 @@ async def expire_history(handle: NodeHandle, days: float = 0) -> None:
     now_ms = handle.node.clock.wall_ms() + int(days * 86_400_000)
     duty = HistoryExpiry(handle.node.proposer, handle.node.zones.store, lambda life_ms: now_ms - life_ms)
     await duty.run(now_ms, 0)
+    await duty.backlogs[0].wait()
 
 
 async def update_catalog(handle: NodeHandle) -> None:
