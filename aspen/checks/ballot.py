@@ -4,19 +4,36 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 
 from aspen import limits
 from aspen.checks.core.verdicts import Ballot
 from aspen.checks.store import ballot_key
+from aspen.errors import OutcomeUnknown
 from aspen.state.kv.commands import KvDelete, KvSet
 from aspen.state.kv.reader import LmdbKv
 from aspen.state.ports import Proposer, propose_kv
 
 _RENEWALS_PER_TTL: Final = 4
 _GRANTS_IN_FLIGHT: Final = 4
+
+
+class Member(Protocol):
+    """The local member of the cluster. `aspen.raft.node.member.ClusterMember` implements it."""
+
+    @property
+    def node_id(self) -> int: ...
+
+    @property
+    def term(self) -> int: ...
+
+    @property
+    def last_index(self) -> int: ...
+
+    @property
+    def applied_index(self) -> int: ...
 
 
 class BallotPublisher:
@@ -30,9 +47,10 @@ class BallotPublisher:
     """
 
     def __init__(
-        self, node_id: int, kv: LmdbKv, proposer: Proposer, renew: Callable[[int], Awaitable[object]]
+        self, member: Member, kv: LmdbKv, proposer: Proposer, renew: Callable[[int], Awaitable[object]]
     ) -> None:
-        self._key = ballot_key(node_id)
+        self._member = member
+        self._key = ballot_key(member.node_id)
         self._kv = kv
         self._proposer = proposer
         self._renew = renew
@@ -40,8 +58,19 @@ class BallotPublisher:
         self._granted_values: deque[bytes] = deque(maxlen=_GRANTS_IN_FLIGHT)
         """The last ballots that were proposed together with a new lease."""
         self._renewed_ms = 0
-        self.outdated_since_ms: int | None = None
-        """The time since which the stored ballot has been out of date, or None if it isn't."""
+        self._term = 0
+        self._awaited_index = 0
+        """The end of the log when a write last timed out. The write is repeated only once this is applied."""
+        self._outdated_since_ms: int | None = None
+        """The time in this term since which the stored ballot has been out of date, or None if it isn't."""
+        self._slow_until_ms = 0
+
+    def is_slow(self, now_ms: int) -> bool:
+        """Return True while commits take so long that a failover may be late."""
+        return self._delay_ms(now_ms) >= limits.CHECK_SLOW_BALLOT_MS or now_ms < self._slow_until_ms
+
+    def _delay_ms(self, now_ms: int) -> int:
+        return 0 if self._outdated_since_ms is None else now_ms - self._outdated_since_ms
 
     def _own_lease(self) -> int:
         """Return the lease of the stored ballot, or 0 if this voter didn't create it.
@@ -57,19 +86,31 @@ class BallotPublisher:
 
     async def publish(self, ballot: Ballot | None, now_ms: int) -> None:
         """Bring the stored ballot up to date, or delete it if this node has nothing to probe."""
+        if self._term != self._member.term:
+            self._term = self._member.term
+            self._awaited_index = 0
+            self._outdated_since_ms = None
         entry = self._kv.get(self._key)
         if ballot is None:
-            self.outdated_since_ms = None
+            self._outdated_since_ms = None
             if entry is not None:
                 await propose_kv(self._proposer, KvDelete((self._key,)))
             return
         value = msgspec.json.encode(ballot)
         lease = self._own_lease()
+        if (delay_ms := self._delay_ms(now_ms)) >= limits.CHECK_SLOW_BALLOT_MS:
+            self._slow_until_ms = now_ms + min(3 * delay_ms, limits.CHECK_SLOW_REPORT_MS)
         if entry is None or entry.value != value or not lease:
-            if self.outdated_since_ms is None:
-                self.outdated_since_ms = now_ms
-            await self._write(value, lease)
-        self.outdated_since_ms = None
+            if self._outdated_since_ms is None:
+                self._outdated_since_ms = now_ms
+            if self._member.applied_index < self._awaited_index:
+                return
+            try:
+                await self._write(value, lease)
+            except OutcomeUnknown:
+                self._awaited_index = self._member.last_index
+                raise
+        self._outdated_since_ms = None
 
     async def _write(self, value: bytes, lease: int) -> None:
         pairs = ((self._key, value),)

@@ -58,6 +58,10 @@ CHECK_COMPARE_MS: Final = 1_000
 CHECK_CONCURRENT_SERVICES: Final = 16
 # A voter's verdicts expire this long after it last renewed them.
 CHECK_LEASE_MS: Final = 10_000
+# Health reports a ballot that takes this long to commit. A failover needs two more commits, so the report
+# outlasts the ballot by three times its delay, up to the second time.
+CHECK_SLOW_BALLOT_MS: Final = 4_000
+CHECK_SLOW_REPORT_MS: Final = 30_000
 # The time allowed for a voter's verdict to reach the answers of all nodes, including the update of an ALIAS.
 CHECK_PROPAGATION_MS: Final = 3_000
 # This many recent changes are kept for each service.

@@ -42,7 +42,7 @@ class NodeChecks(Part):
         allow_local = node.config.check_local
         self._store = kv.check_store
         self._prober = Prober(self._store, self._now_ms, node.clock.wall_ms, allow_local=allow_local)
-        self._publisher = BallotPublisher(node.node_id, node.kv, node.proposer, kv.lease_keeper.renew)
+        self._publisher = BallotPublisher(node.consensus, node.kv, node.proposer, kv.lease_keeper.renew)
         self._decision_task = DecisionTask(self._store, node.proposer, self._voters)
         self._watch = ServiceWatch(self._store, self._voters, self._decision_task.writes)
         self._in_use = asyncio.Event()
@@ -130,10 +130,6 @@ class NodeChecks(Part):
         if not self.node.consensus.removed:
             await self._publisher.renew(self._now_ms())
 
-    def _is_ballot_overdue(self) -> bool:
-        since_ms = self._publisher.outdated_since_ms
-        return since_ms is not None and self._now_ms() - since_ms >= limits.WORK_OVERDUE_MS
-
     def _is_cut_off(self) -> bool:
         """Return True if this node has been without a quorum or a leader for longer than an election."""
         contact = self._prober.contact
@@ -175,8 +171,8 @@ class NodeChecks(Part):
             return "failover has stopped on this node, because it has no contact with a quorum and its leader"
         if self._prober.is_starved():
             return "failover may be delayed: this node keeps losing the quorum, so its probes don't count"
-        if self._is_ballot_overdue():
-            return "failover may be delayed: this node's verdicts aren't being committed"
+        if self._publisher.is_slow(self._now_ms()):
+            return "failover may be delayed: this node's verdicts aren't being committed in time"
         return ""
 
     def checks(self) -> Iterator[Check]:

@@ -255,7 +255,7 @@ async def test_a_ballot_keeps_its_lease_while_writes_time_out(nodes, check_node,
     await wait_served(services, A)
     site.broken = {A}
     await eventually(lambda: b"failing" in ballots[-1].pairs[0][1])
-    nodes.limit(CHECK_LEASE_MS=100, WORK_OVERDUE_MS=0)  # The existing lease keeps its TTL.
+    nodes.limit(CHECK_LEASE_MS=100, CHECK_SLOW_BALLOT_MS=1)  # The existing lease keeps its TTL.
     renewals = node.lease_keeper.renewals.total()
     await eventually(lambda: node.lease_keeper.renewals.total() > renewals + 1)
     assert sum(bool(ballot.ttl_ms) for ballot in ballots) == 1

@@ -62,7 +62,7 @@ class Voter:
         }
         self.results = {name: [] for name in IDS}
         self.due_ms = {name: world.now_ms + world.rng.randrange(STEP_MS * 4) for name in IDS}
-        self.publisher = BallotPublisher(node_id, member.kv, member.proposer, member.lease_keeper.renew)
+        self.publisher = BallotPublisher(member, member.kv, member.proposer, member.lease_keeper.renew)
         self.decision_task = DecisionTask(self.store, member.proposer, lambda: world.node_ids)
         self.tasks = Tasks()
         self.tasks.start(self._repeat(self._publish))
