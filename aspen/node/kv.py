@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any, Final
 
 import lmdb
@@ -12,7 +13,7 @@ from prometheus_client.metrics_core import Metric
 
 from aspen.checks.store import CheckStore
 from aspen.cluster.duties import LeaderTask
-from aspen.errors import StorageError
+from aspen.errors import NoLeader, StorageError
 from aspen.http.server.listeners import HttpServer
 from aspen.kv.folder_routes import FolderRoutes
 from aspen.kv.folders import Folders
@@ -27,6 +28,7 @@ from aspen.node.base import NodeBase, Part
 from aspen.node.network import Network
 from aspen.raft.node.member import ClusterMember
 from aspen.state.commands import encode_command
+from aspen.state.kv.commands import LeaseExpire
 from aspen.state.kv.leases import LmdbLeases
 from aspen.state.level import MEMORY_RENEWAL_LEVEL, cluster_level
 from aspen.telemetry.metrics import counters, gauge
@@ -110,6 +112,11 @@ class LeaseExpiry:
         """Propose the commands that are due. Return True to be run again immediately."""
         term = self._member.term
         commands, has_more = self._keeper.collect_due()
+        if any(isinstance(command, LeaseExpire) for command in commands):
+            # A leader that is cut off gets no renewals, and an expiry in its log could be committed after the
+            # outage. Such a leader steps down during the barrier, whereas one that is merely slow goes on.
+            with suppress(NoLeader):
+                await self._member.read_barrier()
         for command in commands:
             result: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
             self._member.propose_in_term(encode_command(command), term, result)

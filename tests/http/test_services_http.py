@@ -224,6 +224,24 @@ async def test_prometheus_discovery_lists_every_instance(empty_node):
     assert others == [(["192.0.2.7"], "failing"), (["192.0.2.7"], "drained")]
 
 
+async def test_an_instance_expires_only_after_a_quorum_confirms_the_leader(nodes, monkeypatch):
+    node = await nodes.start()
+    is_asked = asyncio.Event()
+    is_confirmed = asyncio.Event()
+
+    async def read_barrier(**_) -> None:
+        is_asked.set()
+        await is_confirmed.wait()
+
+    monkeypatch.setattr(node.node.consensus, "read_barrier", read_barrier)
+    await store(node, {"web/a": INSTANCE}, ttl_ms=1_000)
+    await eventually(is_asked.is_set)
+    await store(node, {"web/b": INSTANCE})  # An expiry would precede this write in the log.
+    assert node.node.kv.get(b"aspen/services/web/a") is not None
+    is_confirmed.set()
+    await eventually(lambda: node.node.kv.get(b"aspen/services/web/a") is None)
+
+
 class FakeCluster(KvCalls):
     """A fake cluster that accepts every registration and answers the final DELETE with 404."""
 
