@@ -297,6 +297,7 @@ CHECK: Final = _zone_or_variant(
     parameters=(
         _ONLY_NAME,
         Parameter("signatures", "Verify DNSSEC signatures. This is the slowest check.", bool, default=True),
+        Parameter("overdue", "Report only failing ALIAS records and overdue work, which is fast.", bool),
         Parameter("as", "Check the zone as a client at this address sees it.", right=Permission.ALL_ZONES),
         CONSISTENCY,
     ),

@@ -21,6 +21,7 @@ import {
 import { formatDateTime, pluralize, visibleText } from "../format.js";
 import { live } from "../live.js";
 import { zonePage } from "../zones/hosts.js";
+import { serviceWarnings } from "../zones/overdue.js";
 import { callout } from "../zones/wording.js";
 import {
   checkRoute,
@@ -141,9 +142,10 @@ export function mount(root, { signal, go, rest: service }) {
   const state = head.querySelector(".state");
   const actions = head.querySelector(".buttons");
   const body = h("div", null, loadingState());
-  show(root, breadcrumbs(["Services", "#/services"]), head, body);
   let status = null;
   let isLoading = false;
+  const overdue = serviceWarnings(() => status?.aliases ?? [], signal);
+  show(root, breadcrumbs(["Services", "#/services"]), head, overdue, body);
 
   const edit = async () => {
     if (await editCheck(await json(checkRoute(service), { signal }), signal)) await load();

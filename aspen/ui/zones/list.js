@@ -26,6 +26,7 @@ import { asciiName, isReverseZone, zonePage, zoneRoute } from "./hosts.js";
 import { NetworkFilter } from "./networks.js";
 import * as forwarding from "./forwarding.js";
 import * as newZone from "./new.js";
+import { clusterWarnings } from "./overdue.js";
 import { sortKey, toUnicode } from "./records/names.js";
 import * as registrar from "./registrar.js";
 import { fullName } from "./views/names.js";
@@ -131,7 +132,7 @@ async function mountList(root, { signal, query, go }) {
   const restriction = !mayCreate && "Creating a zone requires write permission for all zones.";
   const mayEditAnyZone = identity.admin || identity.write.some((resource) => resource.startsWith("zone"));
   const replace = mayEditAnyZone && button("Replace address…", () => replaceAddress(() => go(location.hash)));
-  const top = [heading("Zones", restriction, replace, viewsLink, rulesLink, create)];
+  const top = [heading("Zones", restriction, replace, viewsLink, rulesLink, create), clusterWarnings(signal)];
   show(root, top, loadingState());
   const zones = await allZones(signal).catch((error) => error);
   if (zones instanceof Error)

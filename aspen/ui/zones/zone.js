@@ -17,6 +17,7 @@ import { stripDot } from "../format.js";
 import { live } from "../live.js";
 import { zoneRoute } from "./hosts.js";
 import { restoreButton, variantMenu, zoneMenu } from "./menu.js";
+import { zoneWarnings } from "./overdue.js";
 import { Draft } from "./records/draft.js";
 import { mountHistory } from "./records/history.js";
 import { parseOwner, toUnicode } from "./records/names.js";
@@ -70,7 +71,8 @@ export async function mount(root, { signal: pageSignal, go, rest, query }) {
   const links = Object.entries(tabTitles).map(([tabName, text]) => [text, href(tabName)]);
   const tabs = tabLinks(`Sections of ${stripDot(name)}`, links, href(tab));
   const body = h("div", null, loadingState());
-  show(root, breadcrumbs(["Zones", "#/zones"]), head, tabs, body);
+  const warnings = zoneWarnings(fullName({ name, view }), pageSignal);
+  show(root, breadcrumbs(["Zones", "#/zones"]), head, warnings, tabs, body);
   let tabController = new AbortController();
 
   /** Reload the zone and remount the current tab. */

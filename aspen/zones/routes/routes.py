@@ -44,6 +44,7 @@ from aspen.zones.dnssec.status import SigningStatus
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.importing import ImportResult
 from aspen.zones.review.change import as_message
+from aspen.zones.review.overdue_check import check_overdue
 from aspen.zones.review.zone_check import ZoneChecked, ZoneChecker
 from aspen.zones.routes import types
 from aspen.zones.routes.callers import reader_for, user_for
@@ -332,7 +333,11 @@ class ZoneRoutes:
             raise bad_query(
                 f"`as` selects the view itself, so it applies only to the zone {name_to_text(apex)}"
             )
+        if query.get("overdue") and query.keys() & {"name", "as"}:
+            raise bad_query("`overdue` can't be combined with `name` or `as`")
         await call.wait_for_consistency(self._proposer)
+        if query.get("overdue"):
+            return await check_overdue(self._zones, self._aliases, zone_name, reader_for(call.caller))
         match = None
         variants: tuple[str, ...] = ()
         with self._zones.existing(apex) as zone:
