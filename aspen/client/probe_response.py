@@ -12,7 +12,7 @@ import re
 import zlib
 from collections import defaultdict
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from aspen import limits
 
@@ -29,11 +29,17 @@ Headers = defaultdict[bytes, list[bytes]]
 """The values of each header, by its lower-cased name."""
 
 
+class Request(NamedTuple):
+    authority: str
+    target: str
+    headers: dict[str, str]
+
+
 class ProbeFailed(Exception):
     """The server doesn't pass. The message is the reason."""
 
 
-class _TextSearch:
+class TextSearch:
     """Searches the start of a body for a text, both as it was sent and after decompression."""
 
     def __init__(self, text: bytes, codings: bytes) -> None:
@@ -83,6 +89,11 @@ class ResponseReader(asyncio.Protocol):
         self._has_ended = False
         self._error: Exception | None = None
         self._has_news = asyncio.Event()
+
+    def send(self, transport: asyncio.Transport, request: Request) -> None:
+        headers = {"Host": request.authority, **request.headers, "Connection": "close"}
+        lines = [f"GET {request.target} HTTP/1.1", *(f"{name}: {value}" for name, value in headers.items())]
+        transport.write("\r\n".join([*lines, "", ""]).encode())
 
     def data_received(self, data: bytes) -> None:
         accepted = data[: self._room_bytes]
@@ -157,7 +168,7 @@ class ResponseReader(asyncio.Protocol):
         """Read the headers, and then the body until `text` appears in it."""
         headers = await self.read_headers()
         transfer_codings = b",".join(headers[b"transfer-encoding"]).lower()
-        search = _TextSearch(text, b",".join([*headers[b"content-encoding"], transfer_codings]).lower())
+        search = TextSearch(text, b",".join([*headers[b"content-encoding"], transfer_codings]).lower())
         if status == _NO_CONTENT:
             raise ProbeFailed(search.describe_failure())
         if b"chunked" in transfer_codings:
@@ -169,13 +180,13 @@ class ResponseReader(asyncio.Protocol):
         if not search.is_found:
             raise ProbeFailed(search.describe_failure())
 
-    async def _search_bytes(self, search: _TextSearch, size: int) -> None:
+    async def _search_bytes(self, search: TextSearch, size: int) -> None:
         while size and not search.is_finished and (self._buffer or await self._receive()):
             data = self._take(min(size, limits.CHECK_BODY_BYTES))
             search.feed(data)
             size -= len(data)
 
-    async def _search_chunks(self, search: _TextSearch) -> None:
+    async def _search_chunks(self, search: TextSearch) -> None:
         while not search.is_finished and (line := await self._read_line()):
             if line.isspace():  # This ends the previous chunk.
                 continue

@@ -12,15 +12,19 @@ import ssl
 import string
 from base64 import b64encode
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable
+from contextlib import ExitStack, asynccontextmanager, suppress
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote, unquote_to_bytes, urljoin, urlsplit
 
 from aspen import __version__, limits
 from aspen.base.happy_eyeballs import DIAL_NEXT_S
-from aspen.client.probe_response import ProbeFailed, ResponseReader
+from aspen.client.probe_response import ProbeFailed, Request, ResponseReader
 
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+_FIRST_ERROR_STATUS: Final = 400
+_HTTP1: Final = "http/1.1"
+_HTTP2: Final = "h2"
 _REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 
 
@@ -70,19 +74,21 @@ class HttpProber:
     def __init__(self, *, insecure: bool = False, follow_redirects: bool = False) -> None:
         self._insecure = insecure
         self._follow_redirects = follow_redirects
-        self._tls: asyncio.Future[ssl.SSLContext] | None = None
+        self._tls: dict[str, asyncio.Future[ssl.SSLContext]] = {}
 
-    async def load_tls_context(self) -> ssl.SSLContext:
-        if self._tls is None:
+    async def load_tls_context(self, protocol: str = _HTTP1) -> ssl.SSLContext:
+        if protocol not in self._tls:
             # Loading the system's CA certificates takes too long for the event loop.
-            self._tls = asyncio.get_running_loop().run_in_executor(None, self._build_tls_context)
-        return await asyncio.shield(self._tls)
+            self._tls[protocol] = asyncio.get_running_loop().run_in_executor(
+                None, self._build_tls_context, protocol
+            )
+        return await asyncio.shield(self._tls[protocol])
 
-    def _build_tls_context(self) -> ssl.SSLContext:
+    def _build_tls_context(self, protocol: str) -> ssl.SSLContext:
         """Accept the same certificates and ciphers as curl. Python's defaults are stricter."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.set_ciphers("DEFAULT")
-        context.set_alpn_protocols(["http/1.1"])
+        context.set_alpn_protocols([protocol])
         if self._insecure:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
@@ -111,12 +117,7 @@ class HttpProber:
             origin = _parse_origin(url)
             credentials[origin] = _parse_credentials(url) or credentials.get(origin, b"")
             request = _build_request(url, origin, credentials[origin], cookies[origin.host].values())
-            response = ResponseReader()
-            transport = await self._open(response, origin, address)
-            try:
-                if not transport.is_closing():
-                    transport.write(request)
-                status = await response.read_status()
+            async with self._request(request, origin, address) as (response, status):
                 if status // 100 == 2:
                     if text:
                         await response.require_text(status, text)
@@ -124,8 +125,6 @@ class HttpProber:
                 if not self._follow_redirects or status not in _REDIRECTS:
                     raise ProbeFailed(f"status {status}")
                 headers = await response.read_headers()
-            finally:
-                transport.abort()  # With TLS, `close` would wait for the server.
             if not headers[b"location"]:
                 raise ProbeFailed(f"status {status} without a Location header")
             url = _resolve_redirect(url, headers[b"location"][0])
@@ -134,11 +133,70 @@ class HttpProber:
                 cookies[origin.host][cookie.partition(b"=")[0]] = cookie
         raise ProbeFailed(f"more than {limits.CHECK_REDIRECTS} redirects")
 
-    async def _open(self, response: ResponseReader, origin: _Origin, address: str) -> asyncio.Transport:
+    @asynccontextmanager
+    async def _request(
+        self, request: Request, origin: _Origin, address: str
+    ) -> AsyncIterator[tuple[ResponseReader, int]]:
+        """Send a request, and yield the response with its status.
+
+        HTTP/1.1 comes first. If that fails, and the server hasn't agreed to it in the TLS handshake, it may
+        speak only HTTP/2. Such servers abort the handshake, close the connection, or send an error status.
+        """
+        with ExitStack() as connections:
+            response = ResponseReader()
+            may_need_http2 = origin.scheme == "https"
+            try:
+                transport = await self._open(connections, response, origin, address, _HTTP1)
+                may_need_http2 = may_need_http2 and _agreed_protocol(transport) != _HTTP1
+                status = await _exchange(transport, response, request)
+                if status >= _FIRST_ERROR_STATUS:
+                    raise ProbeFailed(f"status {status}")
+            except (ConnectionRefusedError, ssl.SSLCertVerificationError):
+                raise
+            except (ProbeFailed, ssl.SSLError, ConnectionError):
+                connections.close()
+                opened = await self._open_http2(connections, origin, address) if may_need_http2 else None
+                if opened is None:
+                    raise
+                transport, response = opened
+                status = await _exchange(transport, response, request)
+            yield response, status
+
+    async def _open_http2(
+        self, connections: ExitStack, origin: _Origin, address: str
+    ) -> tuple[asyncio.Transport, ResponseReader] | None:
+        from aspen.client.probe_http2 import Http2ResponseReader  # Few servers need it.
+
+        response = Http2ResponseReader()
+        with suppress(OSError):
+            transport = await self._open(connections, response, origin, address, _HTTP2)
+            if _agreed_protocol(transport) == _HTTP2:
+                return transport, response
+        return None
+
+    async def _open(
+        self, connections: ExitStack, response: ResponseReader, origin: _Origin, address: str, protocol: str
+    ) -> asyncio.Transport:
         options = {}
         if origin.scheme == "https":
-            options = {"ssl": await self.load_tls_context(), "server_hostname": origin.host.removesuffix(".")}
-        return await _connect(response, address or origin.host, origin.port, **options)
+            options = {
+                "ssl": await self.load_tls_context(protocol),
+                "server_hostname": origin.host.removesuffix("."),
+            }
+        transport = await _connect(response, address or origin.host, origin.port, **options)
+        connections.callback(transport.abort)  # With TLS, `close` would wait for the server.
+        return transport
+
+
+def _agreed_protocol(transport: asyncio.Transport) -> str | None:
+    tls: ssl.SSLObject | None = None if transport.is_closing() else transport.get_extra_info("ssl_object")
+    return None if tls is None else tls.selected_alpn_protocol()
+
+
+async def _exchange(transport: asyncio.Transport, response: ResponseReader, request: Request) -> int:
+    if not transport.is_closing():
+        response.send(transport, request)
+    return await response.read_status()
 
 
 def _parse_origin(url_untrusted: str) -> _Origin:
@@ -172,19 +230,12 @@ def _escape(text: bytes) -> str:
     return quote(text, safe=string.punctuation)
 
 
-def _build_request(url: str, origin: _Origin, credentials: bytes, cookies: Iterable[bytes]) -> bytes:
+def _build_request(url: str, origin: _Origin, credentials: bytes, cookies: Iterable[bytes]) -> Request:
     location, separator, query = url.partition("#")[0].partition("?")
     target = (urlsplit(location).path or "/") + separator + query
-    lines = [
-        f"GET {_escape(target.encode(errors='surrogateescape'))} HTTP/1.1",
-        f"Host: {origin.authority}",
-        f"User-Agent: aspen-check/{__version__}",
-        "Accept: */*",
-        "Accept-Encoding: identity",
-        "Connection: close",
-    ]
+    headers = {"User-Agent": f"aspen-check/{__version__}", "Accept": "*/*", "Accept-Encoding": "identity"}
     if credentials:
-        lines.append(f"Authorization: Basic {b64encode(credentials).decode()}")
+        headers["Authorization"] = f"Basic {b64encode(credentials).decode()}"
     if cookie := "; ".join(map(_escape, cookies)):
-        lines.append(f"Cookie: {cookie}")
-    return "\r\n".join([*lines, "", ""]).encode()
+        headers["Cookie"] = cookie
+    return Request(origin.authority, _escape(target.encode(errors="surrogateescape")), headers)

@@ -2,6 +2,7 @@
 
 import asyncio
 import gzip
+import subprocess
 import zlib
 from contextlib import closing, suppress
 
@@ -112,7 +113,17 @@ async def server():
 
 
 async def curl(url: str) -> tuple[int, bytes]:
-    options = ("-q", "--silent", "--noproxy", "*", "--globoff", "--path-as-is", "--write-out", "%{http_code}")
+    options = (
+        "-q",
+        "--silent",
+        "--insecure",
+        "--noproxy",
+        "*",
+        "--globoff",
+        "--path-as-is",
+        "--write-out",
+        "%{http_code}",
+    )
     process = await asyncio.create_subprocess_exec("curl", *options, url, stdout=asyncio.subprocess.PIPE)
     output, _ = await process.communicate()
     return int(output[-3:]), output[:-3]
@@ -196,3 +207,33 @@ async def test_passwords_and_cookies_follow_redirects_only_to_the_same_server(se
 async def test_bad_redirects_fail(server, response, reason):
     server.responses = [response]
     assert await registered_check(server.url) == reason
+
+
+HTTP2_SERVER = """
+const pem = require("fs").readFileSync(process.argv[1]);
+const server = require("http2").createSecureServer({ key: pem, cert: pem }, (request, response) => {
+  response.writeHead(request.url === "/?a=%2F" ? 200 : 503);
+  response.end(" ".repeat(60000) + "ready");
+});
+server.listen(0, "127.0.0.1", () => console.log(String(server.address().port)));
+"""
+
+
+@pytest.fixture
+def http2_url(tmp_path):
+    options = "req -x509 -newkey ed25519 -nodes -subj /CN=test -keyout -"
+    pem = tmp_path / "server.pem"
+    pem.write_bytes(subprocess.check_output(["openssl", *options.split()]))
+    with subprocess.Popen(["node", "-e", HTTP2_SERVER, pem], stdout=subprocess.PIPE) as process:
+        yield f"https://127.0.0.1:{int(process.stdout.readline())}/?a=%2F"
+        process.kill()
+
+
+@needs("curl", "node", "openssl")
+async def test_a_server_that_speaks_only_http2_passes(http2_url):
+    prober = HttpProber(insecure=True)
+    assert (await curl(http2_url))[0] == 200
+    assert await prober.probe(http2_url) is None
+    assert await prober.probe(http2_url, contains="ready") is None
+    assert await prober.probe(http2_url, contains="absent") == MISSING
+    assert await prober.probe(http2_url + "x") == "status 503"

@@ -22,13 +22,15 @@ ALLOWED = {
     "the rules by which members agree on the time": "cluster.clock",
     "the rules by which a member knows that it is behind": "cluster.lag",
     "the rules by which background work is retried and overdue": "base.backlog cluster.duties",
+    "the rules by which an ALIAS is examined and reported": """zones.aliases.external zones.aliases.failures
+        zones.aliases.watch""",
     "the rules by which voters decide on checked addresses": "checks.core.*",
     "the rules by which members admit clients": """base.networks dns.answer.views dns.zones.acl
         dns.zones.audience dns.zones.views""",
     "text of records": """dns.text.* dns.zones.zone_file dns.zones.record_input dns.dnssec.records
         dns.dnssec.key_files dns.dnssec.keys""",
     "replicated commands, and what they contain": """state.commands state.*.commands state.level
-        state.state_hash state.settings dns.zones.rules dns.zones.zone dns.dnssec.rollover
+        state.state_hash state.settings state.zones.change dns.zones.rules dns.zones.zone dns.dnssec.rollover
         dns.dnssec.parent_problems""",
     "formats on disk and between processes": """raft.node.log_files raft.node.storage state.store.*
         dns.answer.packet_answers dns.answer.packet_zone dns.server.members_file dns.server.udp_answers""",
