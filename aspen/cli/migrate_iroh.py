@@ -75,7 +75,8 @@ def _report_lines(report: IrohReport) -> Iterator[str]:
     yield _indented("Equivalent settings for aspen.toml:", settings)
     yield _problem_list(report.problems)
     for zone in report.zones:
-        yield _indented(f"Zone {zone.name} {zone.result}.", zone.problems)
+        result = "would be created" if report.dry_run and zone.result == "created" else zone.result
+        yield _indented(f"Zone {zone.name} {result}.", zone.problems)
     for origin in report.unserved_origins:
         yield f'The node serves no packets under "{origin}": add it to dns_server.origins on every node.'
     yield from _packet_lines(report.packets, dry_run=report.dry_run)

@@ -137,7 +137,9 @@ def test_rejected_packets_are_reported(old, tmp_path):
 
 
 def test_dry_run_counts_the_packets(old, empty_node):
-    assert "71 to copy, 1 unpublished.\nDry run" in old.migrate(empty_node, "--dry-run").stdout
+    output = old.migrate(empty_node, "--dry-run").stdout
+    assert "71 to copy, 1 unpublished.\nDry run" in output
+    assert output.count("created") == output.count("would be created") == 1
     old.edit("40years", "7days")
     assert "1 to copy, 71 expired." in old.migrate(empty_node, "--dry-run").stdout
 
