@@ -15,7 +15,11 @@ TCP_GATE_QUEUE: Final = 512
 # The queue is then checked at this interval, until it has been short for this long.
 TCP_GATE_CHECK_MS: Final = 20
 TCP_GATE_LINGER_MS: Final = 5_000
-# Without a socket filter, each check takes at most this many connections from the backlog, and this share of
+# Once the queue is short again, this share of the other clients can connect. It doubles at every check.
+TCP_GATE_FIRST_SHARE: Final = 1 / 32
+# The backlog of the second socket that health checkers get if the kernel forbids socket filters.
+TCP_GATE_SIDE_BACKLOG: Final = 128
+# Without that socket too, each check takes at most this many connections from the backlog, and this share of
 # the queue is reserved for health checkers.
 TCP_GATE_SHED_BATCH: Final = 512
 TCP_GATE_RESERVED_SHARE: Final = 1 / 8

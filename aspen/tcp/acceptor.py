@@ -22,6 +22,7 @@ from aspen.tcp.transport import TcpTransport
 log = structlog.get_logger("aspen.tcp")
 
 _RETRY_S: Final = 0.5
+_DEVICE_NAME_BYTES: Final = 16
 _NO_RESOURCES: Final = "out of file descriptors or memory"
 
 
@@ -101,16 +102,19 @@ class Acceptor:
             if self._pause_reasons or not self.accept_one():
                 return
 
-    def accept_one(self, only_from: Container[str] | None = None) -> bool:
+    def accept_one(
+        self, only_from: Container[str] | None = None, sibling: socket.socket | None = None
+    ) -> bool:
         """Accept a connection, even while paused. Return False if there is no point in trying again now.
 
-        With `only_from`, a connection from any other host is closed unread.
+        With `only_from`, a connection from any other host is closed unread. With a `sibling` from
+        `open_sibling`, the connection is taken from its backlog.
         """
         poller = self._poller
         if self.listening_socket is None or poller is None or _NO_RESOURCES in self._pause_reasons:
             return False
         try:
-            sock, peer = self.listening_socket.accept()
+            sock, peer = (sibling or self.listening_socket).accept()
         except BlockingIOError:
             return False
         except ConnectionError:
@@ -129,6 +133,27 @@ class Acceptor:
         protocol = self._make_protocol() if readers is None else readers.protocol_for(peer)
         TcpTransport(poller, sock, peer, protocol).start()
         return True
+
+
+def open_sibling(listener: socket.socket, backlog: int) -> socket.socket:
+    """Listen on the same address with another socket. Raises `OSError`, as for another user's listener."""
+    sibling = socket.socket(listener.family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    try:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        sibling.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        sibling.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if listener.family == socket.AF_INET6:
+            is_v6_only = listener.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
+            sibling.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, is_v6_only)
+        if device := listener.getsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, _DEVICE_NAME_BYTES):
+            sibling.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device)
+        _set_inherited_options(sibling)
+        sibling.bind(listener.getsockname())
+        sibling.listen(backlog)
+    except OSError:
+        sibling.close()
+        raise
+    return sibling
 
 
 def _set_inherited_options(server_socket: socket.socket) -> None:

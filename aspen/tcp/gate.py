@@ -9,53 +9,38 @@ that share the socket share the gate. A process whose queue is full stops accept
 up in the backlog, the other processes are full too, so it shuts the gate and empties the backlog. Any process
 that has worked off half of its queue opens the gate again.
 
+The gate opens gradually: it admits a random share of the SYNs, which doubles at every check. In a large
+storm, the backlog would otherwise fill up before the next check, and health checks would wait behind it.
+
 Some kernels allow a filter on a TCP socket only with `CAP_NET_ADMIN`, which a node normally lacks. Clients
-then wait in the backlog. If the listener has health checkers, though, the backlog must keep moving, so the
-connections that don't fit into the queue are closed unread.
+then wait in the backlog, and health checkers get a *side door*: a second socket on the same port, with its
+own backlog. Each overloaded process opens one, and the kernel steers the health checkers to one of them.
+
+A socket that systemd owns can't have a side door. As a last resort, the backlog is kept moving for the health
+checkers, by closing the connections that don't fit into the queue unread.
 """
 
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import socket
 import struct
 import time
-from collections.abc import Callable, Iterable
-from contextlib import suppress
-from ipaddress import ip_address
+from collections.abc import Callable
 from typing import Final
 
 import structlog
 
 from aspen import limits
-from aspen.tcp.acceptor import Acceptor
+from aspen.tcp import bpf
+from aspen.tcp.acceptor import Acceptor, open_sibling
 from aspen.tcp.clients import Clients
 
 log = structlog.get_logger("aspen.tcp")
 
 _QUEUE_IS_FULL: Final = "the queue is full"
-_SO_ATTACH_FILTER: Final = 26
-_SO_DETACH_FILTER: Final = 27
 _BACKLOG_LENGTH: Final = struct.Struct("=24xI")
 """Extracts `tcpi_unacked` from `tcp_info`. For a listening socket, it counts the waiting connections."""
-
-_INSTRUCTION: Final = struct.Struct("=HBBI")
-"""An opcode, the numbers of instructions to skip if a test is true and if it is false, and an operand."""
-_LOAD_WORD: Final = 0x20
-_LOAD_BYTE: Final = 0x30
-_SKIP: Final = 0x05
-_TEST_EQUAL: Final = 0x15
-_TEST_BITS: Final = 0x45
-_PASS: Final = (0x06, 0, 0, 0xFFFF_FFFF)
-_DROP: Final = (0x06, 0, 0, 0)
-
-_TCP_FLAGS: Final = 13
-_SYN: Final = 0x02
-_IP_HEADER: Final = 0xFFF0_0000  # SKF_NET_OFF
-_IPV6_VERSION_BIT: Final = 0x20
-_IPV4_SOURCE: Final = _IP_HEADER + 12
-_IPV6_SOURCE_END: Final = _IP_HEADER + 20
 
 
 class Gate:
@@ -78,6 +63,9 @@ class Gate:
         self._timer: asyncio.TimerHandle | None = None
         self._busy_at_s = 0.0
         self._has_filter = True
+        self._side_door: socket.socket | None = None
+        self._has_tried_side_door = False
+        self._next_share = limits.TCP_GATE_FIRST_SHARE
 
     def on_enqueued(self) -> None:
         if self._queue_length() >= self._full_length:
@@ -90,46 +78,90 @@ class Gate:
             self._timer.cancel()
             self._timer = None
             open_gate(self._acceptor)
+            self._close_side_door()
+            self._has_tried_side_door = False
 
     def _check_later(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(limits.TCP_GATE_CHECK_MS / 1_000, self._check)
 
     def _check(self) -> None:
         self._check_later()
+        if self._side_door is not None:
+            self._serve_side_door(self._side_door)
         length = self._queue_length()
         if length >= self._full_length:
-            self._shut_and_empty_backlog()
+            self._make_way_for_health_checks()
         else:
             self._acceptor.resume(_QUEUE_IS_FULL)
         if length > self._full_length // 2:
             self._busy_at_s = time.monotonic()
+            self._next_share = limits.TCP_GATE_FIRST_SHARE
         elif time.monotonic() - self._busy_at_s < limits.TCP_GATE_LINGER_MS / 1_000:
-            open_gate(self._acceptor)  # Do so repeatedly, because a busier process may shut it again.
+            self._open_further()  # Do so repeatedly, because a busier process may shut it again.
         else:
             self.stop()
 
-    def _shut_and_empty_backlog(self) -> None:
+    def _open_further(self) -> None:
+        listener = self._acceptor.listening_socket
+        was_restricted = open_gate(self._acceptor)
+        if listener is None or not was_restricted or self._next_share >= 1:
+            return
+        try:
+            bpf.attach_filter(listener, self._clients.likely_health_checkers(), self._next_share)
+        except OSError as error:
+            self._give_up_filter(error)
+        self._next_share *= 2
+
+    def _give_up_filter(self, error: OSError) -> None:
+        log.warning("socket_filter_unavailable", reason=str(error))
+        self._has_filter = False
+
+    def _make_way_for_health_checks(self) -> None:
         listener = self._acceptor.listening_socket
         if listener is None:
             return
         if self._has_filter:
             self._shut_with_filter(listener)
-        elif self._clients.health_checkers:
+        if self._has_filter or not self._clients.health_checkers:
+            return
+        if not self._has_tried_side_door:
+            self._open_side_door(listener)
+        if self._side_door is None:
             self._shed_backlog()
 
     def _shut_with_filter(self, listener: socket.socket) -> None:
         try:
-            info = listener.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BACKLOG_LENGTH.size)
-            (waiting,) = _BACKLOG_LENGTH.unpack(info)
+            waiting = _backlog_length(listener)
             if waiting:
-                _attach(listener, _program(self._clients.likely_health_checkers()))
+                bpf.attach_filter(listener, self._clients.likely_health_checkers(), share=0)
         except OSError as error:
-            log.warning("socket_filter_unavailable", reason=str(error))
-            self._has_filter = False
+            self._give_up_filter(error)
             return
         for _ in range(min(waiting, self._room())):
             if not self._acceptor.accept_one():
                 break
+
+    def _open_side_door(self, listener: socket.socket) -> None:
+        self._has_tried_side_door = True
+        try:
+            self._side_door = open_sibling(listener, limits.TCP_GATE_SIDE_BACKLOG)
+            bpf.steer(listener, self._clients.likely_health_checkers())
+        except OSError as error:
+            log.warning("health_check_socket_unavailable", reason=str(error))
+            self._close_side_door()
+
+    def _serve_side_door(self, side_door: socket.socket) -> None:
+        for _ in range(max(1, self._room())):
+            if not self._acceptor.accept_one(sibling=side_door):
+                return
+        if _backlog_length(side_door) >= limits.TCP_GATE_SIDE_BACKLOG:
+            # The storm itself comes from a health checker, such as a proxy. All processes must share it.
+            self._close_side_door()
+
+    def _close_side_door(self) -> None:
+        if self._side_door is not None:
+            self._side_door.close()
+            self._side_door = None
 
     def _shed_backlog(self) -> None:
         """Queue as many connections as fit, but keep the last places for health checkers."""
@@ -145,33 +177,12 @@ class Gate:
         return self._max_length - self._queue_length()
 
 
-def open_gate(acceptor: Acceptor) -> None:
-    if acceptor.listening_socket is not None:
-        with suppress(OSError):  # The gate is open already.
-            acceptor.listening_socket.setsockopt(socket.SOL_SOCKET, _SO_DETACH_FILTER, 0)
+def open_gate(acceptor: Acceptor) -> bool:
+    """Open the gate completely. Return False if it was open already."""
+    return acceptor.listening_socket is not None and bpf.detach_filter(acceptor.listening_socket)
 
 
-def _program(exempt_hosts: Iterable[str]) -> bytes:
-    """Return a filter that drops the SYNs of all other hosts.
-
-    It compares only the last 32 bits of an address. A false match merely lets another client wait in line.
-    """
-    instructions = [
-        (_LOAD_BYTE, 0, 0, _TCP_FLAGS),
-        (_TEST_BITS, 1, 0, _SYN),
-        _PASS,
-        (_LOAD_BYTE, 0, 0, _IP_HEADER),
-        (_TEST_BITS, 2, 0, _IPV6_VERSION_BIT),
-        (_LOAD_WORD, 0, 0, _IPV4_SOURCE),
-        (_SKIP, 0, 0, 1),
-        (_LOAD_WORD, 0, 0, _IPV6_SOURCE_END),
-    ]
-    for host in exempt_hosts:
-        instructions += [(_TEST_EQUAL, 0, 1, int(ip_address(host)) & 0xFFFF_FFFF), _PASS]
-    return b"".join(_INSTRUCTION.pack(*instruction) for instruction in (*instructions, _DROP))
-
-
-def _attach(listener: socket.socket, program: bytes) -> None:
-    buffer = ctypes.create_string_buffer(program)
-    sock_fprog = struct.pack("HP", len(program) // _INSTRUCTION.size, ctypes.addressof(buffer))
-    listener.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, sock_fprog)
+def _backlog_length(listener: socket.socket) -> int:
+    info = listener.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BACKLOG_LENGTH.size)
+    length: int = _BACKLOG_LENGTH.unpack(info)[0]
+    return length

@@ -4,6 +4,7 @@ import asyncio
 import socket
 import ssl
 from contextlib import suppress
+from pathlib import Path
 
 from tests.support.http.http_fakes import Connection, get
 from tests.support.waiting import eventually
@@ -75,11 +76,43 @@ async def test_a_full_listener_makes_clients_wait_but_admits_health_checkers(nod
     assert listener.handshakes.refused == 0
 
 
-async def test_health_checker_gets_through_if_socket_filters_are_forbidden(nodes, monkeypatch):
-    def forbid(*_: object) -> None:
-        raise PermissionError("Operation not permitted")
+def forbid(*_: object, **__: object) -> None:
+    raise PermissionError("Operation not permitted")
 
-    monkeypatch.setattr("aspen.tcp.gate._attach", forbid)
+
+def count_listening_sockets(port: int) -> int:
+    return Path("/proc/net/tcp").read_text().count(f":{port:04X} 00000000:0000 0A")
+
+
+async def test_health_checker_bypasses_the_backlog_if_socket_filters_are_forbidden(nodes, monkeypatch):
+    monkeypatch.setattr("aspen.tcp.bpf.attach_filter", forbid)
+    node = await nodes.start_https(TCP_GATE_QUEUE=2, TCP_GATE_LINGER_MS=0, TLS_HANDSHAKE_MS=600_000)
+    options = {"ssl": trusting_context(node), "server_hostname": "localhost", "local_addr": ("127.2.0.1", 0)}
+    check = await Connection.open(node.https_address, **options)
+    await check.send(get("/healthz"))
+    assert (await check.response()).status == 200
+    handshakes = node.node.http.tls.handshakes
+    _, port = node.https_address
+
+    nodes.limit(TLS_NEW_BATCH=0)
+    clients = [await first_flight(node, f"127.1.0.{number}") for number in (1, 2)]
+    await eventually(lambda: sum(handshake.queue is not None for handshake in handshakes) == 2)
+    clients.append(await first_flight(node, "127.1.0.3"))
+    await eventually(lambda: count_listening_sockets(port) == 2)
+    clients += [await first_flight(node, source) for source in ("127.1.0.4", "127.1.0.5", "127.2.0.1")]
+    await eventually(lambda: len(handshakes) > 2)
+    assert [handshake.host for handshake in handshakes] == ["127.1.0.1", "127.1.0.2", "127.2.0.1"]
+
+    nodes.limit(TLS_NEW_BATCH=1)
+    for conn in clients:
+        assert await conn.reader.read(1)
+    await eventually(lambda: count_listening_sockets(port) == 1)
+    assert await (await first_flight(node, "127.2.0.1")).reader.read(1)
+
+
+async def test_health_checker_gets_through_without_a_filter_or_a_second_socket(nodes, monkeypatch):
+    monkeypatch.setattr("aspen.tcp.bpf.attach_filter", forbid)
+    monkeypatch.setattr("aspen.tcp.gate.open_sibling", forbid)
     # The queue has eight places, one of which is reserved.
     node = await nodes.start_https(TCP_GATE_QUEUE=2, TLS_HANDSHAKES=16, TLS_HANDSHAKE_MS=600_000)
     options = {"ssl": trusting_context(node), "server_hostname": "localhost", "local_addr": ("127.2.0.1", 0)}
