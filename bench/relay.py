@@ -47,7 +47,8 @@ CLIENTS: Final = 64
 RENEWAL_CLIENTS: Final = 1_024
 """Aspen lets renewals wait up to half a second to share a disk write, so 64 clients would leave it idle."""
 WARM_UP_PUTS: Final = 500
-MIN_PUTS_PER_CLIENT: Final = 3
+MIN_PUTS_PER_CLIENT: Final = 8
+"""The last renewals of a run wait for that half second too, which would distort the rate of a shorter run."""
 SETTLE_S: Final = 0.2
 """Time for a server to close connections and write packets after its last response, which also costs CPU."""
 IDLE_CONNECTIONS: Final = 5_000

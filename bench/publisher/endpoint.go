@@ -58,6 +58,10 @@ type endpoint struct {
 	// latest is the packet that publish sends. acknowledged is the last one that a relay accepted.
 	latest       packet
 	acknowledged packet
+	// began is the time from which the latency of the latest packet counts.
+	began time.Time
+	// beforeConnect, if it is set, is called once, when the endpoint has its first socket.
+	beforeConnect func()
 }
 
 func newEndpoint(number int) *endpoint {
@@ -81,7 +85,7 @@ func (e *endpoint) connect(candidates []*relay, deadline time.Time) (err error) 
 		connecting <- struct{}{}
 		defer func() { <-connecting }()
 	}
-	dialer := net.Dialer{Deadline: deadline, LocalAddr: &net.TCPAddr{IP: e.address}, Control: deferPortChoice}
+	dialer := net.Dialer{Deadline: deadline, LocalAddr: &net.TCPAddr{IP: e.address}, Control: e.prepareSocket}
 	start := rand.Intn(len(candidates))
 	for i := range candidates {
 		to := candidates[(start+i)%len(candidates)]
@@ -99,8 +103,17 @@ func (e *endpoint) connect(candidates []*relay, deadline time.Time) (err error) 
 	return err
 }
 
+func (e *endpoint) prepareSocket(_, _ string, socket syscall.RawConn) error {
+	err := deferPortChoice(socket)
+	if wait := e.beforeConnect; wait != nil {
+		e.beforeConnect = nil
+		wait()
+	}
+	return err
+}
+
 // deferPortChoice lets connect choose the local port. bind's search slows down as a storm opens more sockets.
-func deferPortChoice(_, _ string, socket syscall.RawConn) (err error) {
+func deferPortChoice(socket syscall.RawConn) (err error) {
 	const ipBindAddressNoPort = 24 // ip(7)
 	if failure := socket.Control(func(descriptor uintptr) {
 		err = syscall.SetsockoptInt(int(descriptor), syscall.IPPROTO_IP, ipBindAddressNoPort, 1)
@@ -180,6 +193,11 @@ func (e *endpoint) roundTrip(candidates []*relay, request []byte) (result reply,
 
 // publish sends the latest packet with reqwest's headers, records the outcome, and returns whether it succeeded.
 func (e *endpoint) publish(results *tally, began time.Time) bool {
+	e.began = began
+	return e.attempt(results)
+}
+
+func (e *endpoint) attempt(results *tally) bool {
 	const format = "PUT /pkarr/%s HTTP/1.1\r\naccept: */*\r\nhost: localhost\r\ncontent-length: %d\r\n\r\n%s"
 	result := e.send(relays, fmt.Appendf(nil, format, e.name, len(e.latest), []byte(e.latest)))
 	if result.status/100 != 2 {
@@ -187,7 +205,7 @@ func (e *endpoint) publish(results *tally, began time.Time) bool {
 		return false
 	}
 	e.acknowledged = e.latest
-	results.addSuccess(time.Since(began), result.resumed)
+	results.addSuccess(time.Since(e.began), result.resumed)
 	return true
 }
 

@@ -85,19 +85,34 @@ func spawn(group *sync.WaitGroup, work func()) {
 // until its packet is acknowledged, and then holds its connection. Latency counts from the scheduled arrival, to
 // avoid coordinated omission. There is one report after the last arrival, and another when all endpoints have
 // been served or -drain has passed.
+//
+// The endpoints get their goroutines and sockets beforehand, because creating them takes CPU time from the relays.
 func openLoop(endpoints []*endpoint) {
 	signAll(endpoints)
-	results := newTally(ready())
-	var requests sync.WaitGroup
+	results := newTally(time.Now())
+	arrivals := make([]chan time.Time, len(endpoints))
+	var prepared, requests sync.WaitGroup
+	prepared.Add(len(endpoints))
 	for i := range endpoints {
 		each := endpoints[i]
-		arrival := results.began.Add(*duration / time.Duration(len(endpoints)) * time.Duration(i))
-		time.Sleep(time.Until(arrival.Truncate(arrivalTick).Add(arrivalTick)))
+		arrival := make(chan time.Time, 1)
+		arrivals[i] = arrival
+		each.beforeConnect = func() {
+			prepared.Done()
+			each.began = <-arrival
+		}
 		spawn(&requests, func() {
-			for failures := 1; !each.publish(results, arrival); failures++ {
+			for failures := 1; !each.attempt(results); failures++ {
 				each.idleUntil(retryTime(failures))
 			}
 		})
+	}
+	prepared.Wait()
+	results.began = ready()
+	for i, arrival := range arrivals {
+		due := results.began.Add(*duration / time.Duration(len(endpoints)) * time.Duration(i))
+		time.Sleep(time.Until(due.Truncate(arrivalTick).Add(arrivalTick)))
+		arrival <- due
 	}
 	results.report(false)
 	served := make(chan struct{})
