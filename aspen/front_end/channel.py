@@ -89,6 +89,10 @@ class Channel:
         if sock is not None:
             datagram.sockets.append(sock)
 
+    def unsent_count(self) -> int:
+        """Return the number of messages in the datagram that is being filled."""
+        return len(self._unsent[-1].messages) if self._unsent else 0
+
     def flush(self) -> None:
         """Send the queued messages without waiting for the end of this iteration of the event loop."""
         while self._unsent:

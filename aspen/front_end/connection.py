@@ -56,7 +56,7 @@ class PutService:
         self._held: list[Put] = []
         self._timer: asyncio.TimerHandle | None = None
 
-    def submit(self, connection: PutConnection, request: bytes, received_s: float) -> int:
+    def submit(self, connection: PutConnection, put: FastPut, public_key: bytes, received_s: float) -> int:
         """Send a verified PUT to the node, and return its ID."""
         self._last_put_id += 1
         put_id = self._last_put_id
@@ -65,12 +65,23 @@ class PutService:
         is_busy = len(self.unanswered) + handshakes >= limits.FRONT_END_BUSY_CLIENTS
         is_held = is_busy and not connection.is_reused
         expects_more = is_held and handshakes > 0
-        self._held.append(Put(put_id, connection.port, connection.host, request, received_s, expects_more))
-        if put_id % limits.PKARR_VERIFY_BATCH == 0:
+        self._held.append(
+            Put(
+                put_id,
+                connection.port,
+                connection.host,
+                put.path,
+                put.head,
+                public_key,
+                put.body_untrusted,
+                received_s,
+                expects_more,
+            )
+        )
+        if not is_held or put_id % limits.PKARR_VERIFY_BATCH == 0:
             self.send_held()
-            self.channel.flush()  # The node can replicate these while the next ones are verified.
-        elif not is_held:
-            self.send_held()
+            if self.channel.unsent_count() >= limits.FRONT_END_FLUSH_PUTS:
+                self.channel.flush()  # The node can replicate these while the next ones are verified.
         elif self._timer is None:
             self._timer = self._loop.call_later(limits.FRONT_END_HOLD_MS / 1_000, self.send_held)
         return put_id
@@ -167,9 +178,9 @@ class PutConnection:
     def _read_request(self) -> None:
         received_s = time.monotonic()
         put = read_put(self._received)
-        if put is not None and _is_valid(put):
+        if put is not None and (public_key := _verified_key(put)) is not None:
             self._request_bytes = len(self._received)
-            self._put_id = self._service.submit(self, self._received, received_s)
+            self._put_id = self._service.submit(self, put, public_key, received_s)
         elif self._eof_received or not lacks_only_body(self._received):
             self._pass_on()
 
@@ -241,13 +252,12 @@ class PutConnection:
         self._transport.abort()
 
 
-def _is_valid(put: FastPut) -> bool:
-    """Return True if the body is a valid packet for the key at the end of the path."""
+def _verified_key(put: FastPut) -> bytes | None:
+    """Return the key at the end of the path, if the body is a valid packet for it."""
     directory, _, key_untrusted = put.path.rpartition("/")
     if directory not in ("/pkarr", ""):
-        return False
+        return None
     try:
-        verify_packet(parse_key(key_untrusted), put.body_untrusted)
+        return verify_packet(parse_key(key_untrusted), put.body_untrusted).public_key
     except PacketError:
-        return False
-    return True
+        return None

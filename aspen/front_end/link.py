@@ -13,7 +13,7 @@ from aspen.front_end import messages
 from aspen.front_end.channel import Channel
 from aspen.front_end.tunnel import Tunnel, Tunnels
 from aspen.http.server.listeners import Listener
-from aspen.http.server.put_fast_path import read_put
+from aspen.http.server.put_fast_path import FastPut
 from aspen.tcp.acceptor import Acceptor
 from aspen.tls.listener import TlsListener
 
@@ -79,9 +79,10 @@ class Link:
 
     def _start_put(self, message: messages.Put) -> None:
         listener = self._ports[message.port].http
-        put = read_put(message.request, is_verified=True, expects_more=message.expects_more)
         assert listener is not None
-        assert put is not None
+        put = FastPut(message.path, message.head, message.payload)
+        put.verified_key = message.public_key
+        put.expects_more = message.expects_more
         in_flight = len(self.puts)
         client = self.puts[message.put_id] = _PutClient(self, message.put_id)
         if not listener.start_fast_put(
@@ -112,8 +113,6 @@ class Link:
 
 class _PutClient:
     """The `RequestClient` of a PUT whose connection is in the worker."""
-
-    __slots__ = ("_has_closed", "_link", "_may_be_reading", "_put_id")
 
     def __init__(self, link: Link, put_id: int) -> None:
         self._link = link

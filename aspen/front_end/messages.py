@@ -63,6 +63,8 @@ class Listen(WithSocket):
 class Poll(_Message):
     max_connections: int
     """The worker's share of the connections that the node isn't using itself."""
+    client_limits: dict[str, int]
+    """The same share of the limit per client, for the clients that have the most connections to the node."""
     health_checkers: list[str]
 
 
@@ -98,7 +100,10 @@ class Put(_Message):
     put_id: int
     port: str
     host: str
-    request: bytes
+    path: str
+    head: bytes
+    public_key: bytes
+    payload: bytes
     received_s: float
     """A value of `time.monotonic`, which is the same clock in all processes."""
     expects_more: bool

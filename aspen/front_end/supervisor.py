@@ -180,7 +180,10 @@ class Supervisor:
         pool = self._http.pool
         https = self._http.tls
         health_checkers = [] if https is None else https.clients.health_checkers
-        link.channel.send(messages.Poll((pool.capacity - len(pool)) // self.count, health_checkers))
+        max_connections = (pool.capacity - len(pool)) // self.count
+        rooms = pool.room_by_client(limits.FRONT_END_POLL_CLIENTS)
+        client_limits = {client: room // self.count for client, room in rooms.items()}
+        link.channel.send(messages.Poll(max_connections, client_limits, health_checkers))
 
     def _on_report(self, link: Link, report: messages.Report) -> None:
         self._http.pool.evicted += report.evicted_connections

@@ -132,6 +132,7 @@ class Worker:
         for host in poll.health_checkers:
             self._service.clients.record_health_check(host)
         self._service.pool.resize(poll.max_connections)
+        self._service.pool.set_client_limits(poll.client_limits)
         self._service.sweep()
         self.channel.send(self._take_report())
 

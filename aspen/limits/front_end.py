@@ -43,6 +43,10 @@ FRONT_END_WINDOW_BYTES: Final = 65_536
 FRONT_END_BUSY_CLIENTS: Final = 12
 # A busy worker collects the PUTs of new connections for this long before it sends them to the node.
 FRONT_END_HOLD_MS: Final = 10
+# PUTs that aren't held are sent at the end of an iteration of the event loop, or once there are this many.
+FRONT_END_FLUSH_PUTS: Final = 8
+# A poll lowers the workers' limit per client for at most this many clients.
+FRONT_END_POLL_CLIENTS: Final = 1_024
 # If the body of a PUT takes longer than this to arrive, the connection is passed on to the node.
 FRONT_END_BODY_MS: Final = 1_000
 # A worker waits for at most this many clients to close a connection that the node has closed.

@@ -13,6 +13,7 @@ memory, so there is a separate limit on their number (`TCP_ACTIVE_CONNECTIONS`).
 
 from __future__ import annotations
 
+import heapq
 import time
 from collections import OrderedDict
 from collections.abc import Iterator
@@ -44,6 +45,7 @@ class ConnectionPool(Generic[C]):
     def __init__(self, capacity: int, per_client: int) -> None:
         self.capacity = capacity
         self._per_client = per_client
+        self._client_limits: dict[str, int] = {}
         self._new: OrderedDict[C, float] = OrderedDict()
         self._active: OrderedDict[C, float] = OrderedDict()
         self._idle: OrderedDict[C, float] = OrderedDict()
@@ -80,6 +82,23 @@ class ConnectionPool(Generic[C]):
         self.capacity = capacity
         while len(self._client_of) > capacity and self._idle:
             self._evict(next(iter(self._idle)))
+
+    def room_by_client(self, count: int) -> dict[str, int]:
+        """Return how many more connections the `count` clients with the most connections may open."""
+        usage = [(len(connections), client) for client, connections in self._by_client.items()]
+        return {client: self._per_client - used for used, client in heapq.nlargest(count, usage)}
+
+    def set_client_limits(self, client_limits: dict[str, int]) -> None:
+        """Override the limit of these clients, and evict their excess idle or stalled connections."""
+        self._client_limits = client_limits
+        for client, limit in client_limits.items():
+            connections = self._by_client.get(client, [])
+            excess = len(connections) - limit
+            if excess > 0:
+                waiting = [connection for connection in connections if connection.waits_for_client()]
+                waiting.sort(key=lambda connection: connection not in self._idle)
+                for connection in waiting[:excess]:
+                    self._evict(connection)
 
     def admit(self, connection: C, client: str | None) -> bool:
         """Add a connection, evicting another if necessary. Return False if there is no room.
@@ -124,7 +143,8 @@ class ConnectionPool(Generic[C]):
 
     def _make_room(self, client: str | None) -> bool:
         client_connections = self._by_client.get(client, []) if client is not None else []
-        if len(client_connections) >= self._per_client:
+        limit = self._per_client if client is None else self._client_limits.get(client, self._per_client)
+        if len(client_connections) >= limit:
             idle = [connection for connection in client_connections if connection in self._idle]
             return self._evict(min(idle, key=self._idle.__getitem__, default=None))
         if len(self._client_of) < self.capacity:

@@ -185,6 +185,17 @@ async def test_limits_apply_to_the_real_client(nodes):
     assert await metric_value(node, "http_connections_evicted_total") == 1
     assert await metric_value(node, "http_connections") >= node.connections + 2
 
+    # A client's connections to the node and to the workers count towards the same limit.
+    in_node = await through_balancer(proxy_header("192.0.2.3"))
+    assert await status_of(in_node, get("/healthz")) == 200
+    second = await through_balancer(proxy_header("192.0.2.3"))
+    await second.send(new_key(5))
+
+    async def has_evicted_another() -> bool:
+        return await metric_value(node, "http_connections_evicted_total") == 2
+
+    await eventually(has_evicted_another)
+
 
 async def test_full_worker_passes_a_connection_on_with_its_request(nodes):
     node = await start_with_workers(nodes, proxy_from=["127.0.0.9"], HTTP_CONNECTIONS_PER_CLIENT=1)

@@ -10,7 +10,7 @@ import pytest
 from aspen.api import Consistency
 from aspen.errors import NoLeader
 from aspen.identity import Identity
-from aspen.limits import PKARR_CACHE_MIN_MS, PKARR_FUTURE_MS, PKARR_REASON_BYTES
+from aspen.limits import PKARR_CACHE_MIN_MS, PKARR_FUTURE_MS, PKARR_PUT_BATCH, PKARR_REASON_BYTES
 from aspen.pkarr.core.krpc import item_fields
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.packets.commands import PacketDelete, PacketPut, PacketsEvict, PacketsPut
@@ -169,6 +169,16 @@ async def test_renewals_of_one_interval_share_an_entry(turn_clock, start, monkey
         await wait_verified(client, number)
     turn_clock(20)
     assert [(await conn.response()).status for conn in conns] == [204] * 3
+    assert len(client.commands) == 3
+
+
+async def test_renewals_that_fill_an_entry_do_not_wait(start, monkeypatch):
+    set_limit(monkeypatch, "PKARR_RENEWAL_BATCH_MS", 600_000)
+    client = await start()
+    client.later_ms = -(NOW_US // 1_000) % 600_000 + 1
+    assert await statuses(client, later(1), later(2)) == [204, 204]
+    conns = [await client.connect(put(later(3))) for _ in range(PKARR_PUT_BATCH)]
+    assert {(await conn.response()).status for conn in conns} == {204}
     assert len(client.commands) == 3
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 from ipaddress import IPv6Address
-from typing import Final, NamedTuple
+from typing import Final
 
 from multidict import CIMultiDict
 
@@ -33,15 +33,24 @@ _HARMLESS_HEADERS: Final = re.compile(
 """The headers that the fast path accepts with any value. Any other header sends the request to aiohttp."""
 
 
-class FastPut(NamedTuple):
-    path: str
-    headers: CIMultiDict[str]
-    """These are cached and shared between requests, so don't modify them."""
-    body_untrusted: bytes
-    is_verified: bool
-    """Whether a front-end worker has found the body to be a valid packet for the key in the path."""
-    expects_more: bool
-    """Whether that worker is about to receive more PUTs."""
+class FastPut:
+    """A request for the fast path. In compiled code, a plain class is much cheaper than a named tuple."""
+
+    def __init__(self, path: str, head: bytes, body_untrusted: bytes) -> None:
+        self.path = path
+        self.head = head
+        """The header lines."""
+        self.body_untrusted = body_untrusted
+        self.verified_key: bytes | None = None
+        """The key in the path, if a front-end worker has found the body to be a valid packet for it."""
+        self.expects_more = False
+        """Whether that worker is about to receive more PUTs."""
+
+    @property
+    def headers(self) -> CIMultiDict[str]:
+        """These are cached and shared between requests, so don't modify them."""
+        headers, _ = _read_headers(self.head)
+        return headers
 
 
 def is_valid_host(header_untrusted: str) -> bool:
@@ -63,15 +72,13 @@ def _is_ipv6(text: str) -> bool:
     return True
 
 
-def read_put(
-    data_untrusted: bytes | bytearray, *, is_verified: bool = False, expects_more: bool = False
-) -> FastPut | None:
+def read_put(data_untrusted: bytes | bytearray) -> FastPut | None:
     """Parse the data as exactly one PUT request. Return None if it doesn't qualify for the fast path."""
     path, head, body = _split_request(data_untrusted)
-    headers, length = _read_headers(head)
+    _, length = _read_headers(head)
     if length == 0 or length != len(body):
         return None
-    return FastPut(path, headers, body, is_verified, expects_more)
+    return FastPut(path, head, body)
 
 
 def lacks_only_body(data_untrusted: bytes) -> bool:

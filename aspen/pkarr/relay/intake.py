@@ -19,7 +19,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
 from functools import partial
-from typing import NamedTuple, Protocol, cast
+from typing import Protocol, cast
 
 from aspen import errors, limits
 from aspen.base.tasks import Tasks
@@ -101,23 +101,36 @@ class PacketAge(Enum):
     OLDER = auto()
 
 
-class Put(NamedTuple):
+class Put:
     """A PUT request on its way through the pipeline."""
 
-    public_key: bytes
-    payload_untrusted: bytes
-    address: str
-    """The client's IP address. Behind a trusted proxy, this is the forwarded address."""
-    client: str | None
-    """The key for per-client rate limits, or None if the client is exempt."""
-    conditions: Conditions
-    trace: Trace
-    respond: Callable[[Exception | None], None]
-    """Called once, in a later event loop iteration, with an error or with None if the packet is stored."""
-    is_verified: bool = False
-    """Whether a front-end worker has verified the payload."""
-    expects_more: bool = False
-    """Whether that worker is about to receive more PUTs, so that it pays to wait for them."""
+    def __init__(
+        self,
+        public_key: bytes,
+        payload_untrusted: bytes,
+        address: str,
+        client: str | None,
+        conditions: Conditions,
+        trace: Trace,
+        respond: Callable[[Exception | None], None],
+        *,
+        is_verified: bool = False,
+        expects_more: bool = False,
+    ) -> None:
+        self.public_key = public_key
+        self.payload_untrusted = payload_untrusted
+        self.address = address
+        """The client's IP address. Behind a trusted proxy, this is the forwarded address."""
+        self.client = client
+        """The key for per-client rate limits, or None if the client is exempt."""
+        self.conditions = conditions
+        self.trace = trace
+        self.respond = respond
+        """Called once, in a later event loop iteration, with an error or with None for a stored packet."""
+        self.is_verified = is_verified
+        """Whether a front-end worker has verified the payload."""
+        self.expects_more = expects_more
+        """Whether that worker is about to receive more PUTs, so that it pays to wait for them."""
 
 
 _Verified = tuple[Put, SignedPacket]
@@ -153,6 +166,7 @@ class Intake:
         self._new_packets: list[_Verified] = []
         self._renewals: list[_Verified] = []
         """Packets with unchanged records that are waiting to share a log entry (see `RenewalDelay`)."""
+        self._has_renewal_task = False
         self._has_entry_in_flight = False
         """Whether a log entry with new packets has been proposed, but not applied yet."""
         self._timer: asyncio.TimerHandle | None = None
@@ -195,9 +209,14 @@ class Intake:
         now_s = time.monotonic()
         now_us = self.wall_us()
         can_batch = self._has_leader()
-        has_renewal_task = bool(self._renewals)
         delay_ms = 0
-        has_lists: bool | None = None  # Whether there are allow or deny lists. It is read once per batch.
+        try:
+            has_lists = self.policy.has_lists()
+            stored = self._packets.get_many([put.public_key for put in puts])
+        except Exception as error:
+            for put in puts:
+                self._reject(put, error)
+            return
         for put, packet in zip(puts, packets, strict=True):
             trace = put.trace
             self.stages["receive"].observe(trace.received_s - trace.began_s)
@@ -206,9 +225,7 @@ class Intake:
                     raise packet
                 trace.verified_s = now_s
                 self.stages["verify"].observe(now_s - trace.received_s)
-                if has_lists is None:
-                    has_lists = self.policy.has_lists()
-                age = self._admit(put, packet, now_us, has_lists)
+                age = self._admit(put, packet, stored.get(put.public_key), now_us, has_lists)
             except Exception as error:
                 self._reject(put, error)
                 continue
@@ -224,8 +241,11 @@ class Intake:
                 self._new_packets.append((put, packet))
             else:
                 self._tasks.start(self._publish_alone(put, packet, age))
-        if self._renewals and not has_renewal_task:
-            self._tasks.start(self._publish_renewals(delay_ms))
+        while len(self._renewals) >= limits.PKARR_PUT_BATCH:
+            self._publish_renewals(limits.PKARR_PUT_BATCH)  # Waiting can't make this log entry any fuller.
+        if self._renewals and not self._has_renewal_task:
+            self._has_renewal_task = True
+            self._tasks.start(self._publish_renewals_later(delay_ms))
         self._publish_new_or_wait()
 
     def _publish_new_or_wait(self) -> None:
@@ -245,11 +265,15 @@ class Intake:
             wait_ms = limits.PKARR_FILL_WAIT_MS if is_filling else limits.PKARR_ENTRY_WAIT_MS
             self._timer = asyncio.get_running_loop().call_later(wait_ms / 1_000, self._publish_new)
 
-    async def _publish_renewals(self, delay_ms: int) -> None:
+    async def _publish_renewals_later(self, delay_ms: int) -> None:
         """Propose all renewals that have arrived by the end of the delay, so that they share one write."""
         await asyncio.sleep(delay_ms / 1_000)
-        group = self._renewals
-        self._renewals = []
+        self._has_renewal_task = False
+        self._publish_renewals(len(self._renewals))
+
+    def _publish_renewals(self, count: int) -> None:
+        group = self._renewals[:count]
+        del self._renewals[:count]
         batchable: list[_Verified] = []
         for put, packet in group:
             if self._has_leader() and _is_batchable(put, packet):
@@ -276,10 +300,11 @@ class Intake:
         for start in range(0, len(group), limits.PKARR_PUT_BATCH):
             self._publish(group[start : start + limits.PKARR_PUT_BATCH], PacketAge.NEWER)
 
-    def _admit(self, put: Put, packet: SignedPacket, now_us: int, has_lists: bool) -> PacketAge:
+    def _admit(
+        self, put: Put, packet: SignedPacket, stored: PacketRecord | None, now_us: int, has_lists: bool
+    ) -> PacketAge:
         """Apply the publishing policy and return the packet's age. Raises `AspenError` to reject the PUT."""
         self._check_future(packet, now_us)
-        stored = self._packets.get(put.public_key)
         age = PacketAge.NEWER if stored is None else self._compare(packet, stored, now_us // 1_000)
         # Conditions with entity tags must be checked against the cluster's current state. The replica may
         # lag, so such a PUT is never rejected here.

@@ -109,7 +109,7 @@ class Relay:
         if not is_fast_path or len(put.body_untrusted) > limits.PKARR_PAYLOAD_BYTES:
             return False
         try:
-            key = parse_key(key_untrusted)
+            key = put.verified_key or parse_key(key_untrusted)
         except errors.PacketError:
             return False
         address = self._policy.addresses.from_headers(host, put.headers)
@@ -129,8 +129,8 @@ class Relay:
                     NO_CONDITIONS,
                     trace,
                     respond,
-                    put.is_verified,
-                    put.expects_more,
+                    is_verified=put.verified_key is not None,
+                    expects_more=put.expects_more,
                 )
             )
         return True

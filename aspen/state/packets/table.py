@@ -361,6 +361,10 @@ class LmdbPackets:
         """Return the record for a key, even if it has expired or is a tombstone."""
         return _current_record(self._store, public_key)
 
+    def get_many(self, public_keys: list[bytes]) -> dict[bytes, PacketRecord]:
+        """Like `get`, but read all keys in one transaction. Keys without a record are omitted."""
+        return {key: decode_record(key, value) for key, value in self._store.renewals.get_many(public_keys)}
+
     def payloads(self, after: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Return (public key, payload) for up to `limit` packets whose keys sort after `after`.
 

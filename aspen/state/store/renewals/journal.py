@@ -46,6 +46,16 @@ class RenewalJournal:
                 return None
             return LogicalPackets(txn, self._tables, self._index).logical_value(public_key, stored)
 
+    def get_many(self, public_keys: list[bytes]) -> list[tuple[bytes, bytes]]:
+        """Return the keys that are in `packets`, each with its current logical value."""
+        with self._lock, self._begin() as txn:
+            table = self._tables["packets"]
+            found = [(key, stored) for key in public_keys if (stored := txn.get(key, db=table)) is not None]
+            if not found:
+                return []
+            packets = LogicalPackets(txn, self._tables, self._index)
+            return [(key, packets.logical_value(key, stored)) for key, stored in found]
+
     @contextmanager
     def read(self) -> Iterator[LogicalPackets]:
         """Provide the current logical state. Keep the block short, because it blocks the writer."""
