@@ -72,6 +72,10 @@ class AliasIndex:
             candidates = [(name, self._value(name) or b"") for name in sorted(names)]
         return [(name.decode(), value) for name, value in candidates if _target(value) in targets]
 
+    def settings(self) -> dict[str, bytes]:
+        """Return the settings of all aliases."""
+        return {name.decode(): value for name, value in self._scan()}
+
     def version(self) -> int | None:
         """Return a counter that increases whenever an alias changes, or None if there is no index yet."""
         counters = self._counters()

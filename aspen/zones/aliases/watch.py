@@ -23,7 +23,8 @@ from aspen.base.backlog import Backlog, monotonic_ms
 from aspen.base.tasks import Pace
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.placeholder import ADDRESS_TYPES
-from aspen.state.zones.aliases import STORED_ALIASES, Alias, read_aliases
+from aspen.state.alias_index import AliasIndex
+from aspen.state.zones.aliases import Alias, read_aliases
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import in_view
 from aspen.zones.aliases.changes import CLUSTER, ChangeCounters, Source, SourceChanges
@@ -71,6 +72,7 @@ class AliasWatch:
         self._graph = AliasGraph()
         self._changes: SourceChanges | None = None
         self._stored: dict[str, bytes] = {}
+        self._stored_version: int | None = None
         self._stored_counter: int | None = None
         self._stale_targets: set[Target] = set()
         self._stale_aliases: set[TrackedAlias] = set()
@@ -112,17 +114,28 @@ class AliasWatch:
         counter = self._counters().settings
         if counter == self._stored_counter:
             return
-        stored = self._aliases.settings.under(STORED_ALIASES.prefix)
-        if stored != self._stored:
-            pace = Pace()
-            async for pairs in pace.batches(self._stored.items(), limits.ZONE_SLICE):
-                for alias in read_aliases((name, value) for name, value in pairs if name not in stored):
-                    self._forget(alias)
-            async for pairs in pace.batches(stored.items(), limits.ZONE_SLICE):
-                for alias in read_aliases(pair for pair in pairs if pair not in self._stored.items()):
-                    self._track(alias, is_new=True)
-            self._stored = stored
+        store = self._zones.store
+        with store.read() as txn:
+            index = AliasIndex(store, txn)
+            version = index.version()
+            changed = index.changed_since(self._stored_version)
+            if changed is None:
+                changed = dict.fromkeys(self._stored) | index.settings()
+        async for pairs in Pace().batches(changed.items(), limits.ZONE_SLICE):
+            for name, value in pairs:
+                if value != self._stored.get(name):
+                    self._load_alias(name, value)
+        self._stored_version = version
         self._stored_counter = counter
+
+    def _load_alias(self, name: str, value: bytes | None) -> None:
+        if name in self._stored:
+            for alias in read_aliases([(name, self._stored.pop(name))]):
+                self._forget(alias)
+        if value is not None:
+            for alias in read_aliases([(name, value)]):
+                self._track(alias, is_new=True)
+            self._stored[name] = value
 
     def _pattern(self, alias: Alias) -> Alias:
         info = self._zones.info(alias.apex)
