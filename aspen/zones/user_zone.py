@@ -87,8 +87,7 @@ class UserZone:
 
     def rrsets(self, owner: bytes | None = None) -> Iterator[UserRRset]:
         """Yield all RRsets, or those of one name, with ALIAS records last. Some may have no served data."""
-        aliases = sorted(self.alias_rrsets(owner), key=lambda rrset: rrset.name)
-        return chain(self.ordinary_rrsets(owner), aliases)
+        return chain(self.ordinary_rrsets(owner), self._aliases_at(self._alias_names(owner)))
 
     def ordinary_rrsets(self, owner: bytes | None = None, rrtype: int | None = None) -> Iterator[UserRRset]:
         """Yield the RRsets that `alias_rrsets` doesn't."""
@@ -111,10 +110,16 @@ class UserZone:
         """Yield the ALIAS records that are in effect, with their annotations. A view's additions are last."""
         if rrtype not in (None, ALIAS):
             return
-        names = sorted(self.aliases, key=name_to_text) if owner is None else [owner]
+        names = self._alias_names(owner)
         if owner is None and isinstance(self.reader, VariantZone):
             in_zone = self.reader.base.aliases()
             names.sort(key=lambda name: name not in in_zone)
+        yield from self._aliases_at(names)
+
+    def _alias_names(self, owner: bytes | None) -> list[bytes]:
+        return sorted(self.aliases, key=name_to_text) if owner is None else [owner]
+
+    def _aliases_at(self, names: Iterable[bytes]) -> Iterator[UserRRset]:
         for name in names:
             if alias := self.aliases.get(name):
                 node = {**self.reader.annotated_node(name), ALIAS: RRset(alias.ttl, (alias.record.rdata,))}

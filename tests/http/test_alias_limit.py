@@ -6,7 +6,15 @@ import pytest
 
 from tests.support.node_handle import quiet_node
 from tests.support.real_node import set_limit
-from tests.support.state.zone_helpers import HEAD, ZONE, change_records, create_zone, lower_level, op
+from tests.support.state.zone_helpers import (
+    HEAD,
+    ZONE,
+    change_records,
+    create_zone,
+    follow_aliases,
+    lower_level,
+    op,
+)
 from tests.support.waiting import eventually
 
 LIMIT = 3
@@ -127,3 +135,18 @@ async def test_change_with_too_many_bytes_of_aliases_says_so(node, monkeypatch):
     set_limit(monkeypatch, "ZONE_STEP_BYTES", 150)
     answer = await change_records(node, *map(alias, "abc"))
     assert "the 3 ALIAS records that this change affects have more than 150 bytes" in answer.json["reason"]
+
+
+@pytest.mark.parametrize("log_length", [1, 1_000])
+async def test_leader_notices_changed_aliases_even_if_the_index_has_forgotten_them(
+    node, monkeypatch, log_length
+):
+    monkeypatch.setattr("aspen.state.alias_index.ZONE_CHANGES", log_length)
+    await change(node, *map(alias, "ab"))
+    await follow_aliases(node)
+    await change(node, op("set", "web", "A", "192.0.2.7"), op("delete", "a", "ALIAS"))
+    await change(node, alias("b", "web.example.com."), alias("c"))
+    await follow_aliases(node)
+    listed = await node.get_json(f"{ZONE}/records?type=A")
+    addresses = {rrset["name"].split(".")[0]: rrset["data"] for rrset in listed["records"]}
+    assert [addresses.get(name) for name in "abc"] == [None, ["192.0.2.7"], ["192.0.2.53"]]

@@ -28,7 +28,7 @@ The `machine` table holds these counters:
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 import msgspec
@@ -256,6 +256,10 @@ def is_newer(serial: int, than: int) -> bool:
     return 0 < (serial - than) & _SERIAL_MASK < _SERIAL_HALF
 
 
+def counters_key(zone_id: int) -> bytes:
+    return _COUNTERS + _U64.pack(zone_id)
+
+
 class ZoneTables:
     """Reads and writes the zone tables within one transaction."""
 
@@ -306,7 +310,7 @@ class ZoneTables:
         """Delete a zone with its counters and journal. `ZoneCollect` deletes its contents later."""
         self.clear_journal(info.zone_id, self.counters(info.zone_id))
         self._txn.delete(zone_key(apex), db=self.zones)
-        self._txn.delete(_COUNTERS + _U64.pack(info.zone_id), db=self.zones)
+        self._txn.delete(counters_key(info.zone_id), db=self.zones)
         self._txn.delete(_SECONDARY_STATE + _U64.pack(info.zone_id), db=self.zones)
         self._txn.delete(_MEMBERSHIP + _U64.pack(info.zone_id), db=self.zones)
         self._add_to_counter(_ZONE_COUNT, -1)
@@ -336,18 +340,22 @@ class ZoneTables:
 
     def counters(self, zone_id: int) -> ZoneCounters:
         """Return a zone's counters. They are all 0 for a zone that doesn't exist yet."""
-        value = self._txn.get(_COUNTERS + _U64.pack(zone_id), db=self.zones)
+        value = self._txn.get(counters_key(zone_id), db=self.zones)
         if value is None:
             return _ZERO_COUNTERS
         return ZoneCounters(*_COUNTERS_FORMAT.unpack(value))
 
+    def encoded_counters(self, keys: Iterable[bytes]) -> dict[bytes, bytes]:
+        """Read the counters of many zones in one call, given the `counters_key` of each."""
+        return dict(self._txn.cursor(db=self.zones).getmulti(keys))
+
     def put_counters(self, zone_id: int, counters: ZoneCounters) -> None:
-        self._txn.put(_COUNTERS + _U64.pack(zone_id), _COUNTERS_FORMAT.pack(*counters), db=self.zones)
+        self._txn.put(counters_key(zone_id), _COUNTERS_FORMAT.pack(*counters), db=self.zones)
         self._add_to_counter(SERIALS_VERSION, 1)
 
     def serial(self, zone_id: int) -> int:
         """Return a zone's serial. This is three times as fast as decoding all of its counters."""
-        value = self._txn.get(_COUNTERS + _U64.pack(zone_id), None, self.zones)
+        value = self._txn.get(counters_key(zone_id), None, self.zones)
         return 0 if value is None else int.from_bytes(value[:_SERIAL_BYTES], "big")
 
     def annotation_counters(self, content_id: int) -> AnnotationCounters:

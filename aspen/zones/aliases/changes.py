@@ -26,8 +26,8 @@ from aspen.state.level import cluster_level
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.audiences import Audiences
+from aspen.state.zones.change_detector import ZoneChangeDetector
 from aspen.state.zones.reader import LmdbZones
-from aspen.state.zones.tables import ZoneTables
 from aspen.zones.aliases.sources import AliasSources
 
 Kind = Literal["cluster", "zone", "service", "packet", "lookup"]
@@ -110,7 +110,7 @@ class SourceChanges:
         self._audiences = Audiences(zones)
         self._services = _Versions("service", self._service_version)
         self._packets = _Versions("packet", self._packet_version)
-        self._zone_versions: dict[bytes, object] = {}
+        self._zone_changes = ZoneChangeDetector(zones)
         self._cluster_version: object = None
         self._settings_counter: int | None = None
 
@@ -133,26 +133,12 @@ class SourceChanges:
         if counters.settings != self._settings_counter:
             self._settings_counter = counters.settings
             self._audiences = Audiences(self._zones)
-            changed |= await self._poll_zones()
+            changed.update(("zone", apex) for apex in self._zone_changes.poll())
         version = (self._audiences.views, self._served.members.nodes, cluster_level(LmdbSettings(store)))
         if version != self._cluster_version:
             self._cluster_version = version
             changed.add(CLUSTER)
         return changed
-
-    async def _poll_zones(self) -> set[Source]:
-        store = self._zones.store
-        previous = self._zone_versions
-        self._zone_versions = {}
-        changed = []
-        async for infos in Pace().batches(self._zones.infos().items(), limits.ZONE_SLICE):
-            with store.read() as txn:
-                tables = ZoneTables(store, txn)
-                for apex, info in infos:
-                    version = self._zone_versions[apex] = (info, tables.serial(info.zone_id))
-                    if previous.pop(apex, None) != version:
-                        changed.append(apex)
-        return {("zone", apex) for apex in (*changed, *previous)}
 
     def _service_version(self, service: bytes) -> object:
         if service == _ANY_SERVICE:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import takewhile
+from itertools import islice, takewhile
 from typing import Final
 
 import structlog
@@ -134,13 +134,12 @@ class AliasReporter:
         self._watch = watch
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        for tracked in self._watch.failing():
-            if not tracked.has_logged_failure:
-                tracked.has_logged_failure = True
-                reason = self._watch.describe(tracked).reason
-                log.warning(
-                    "alias_update_failed", name=str(tracked), target=tracked.alias.target, reason=reason
-                )
+        # Logging thousands of aliases at once would hold up the very writes that they are waiting for.
+        unlogged = (tracked for tracked in self._watch.failing() if not tracked.has_logged_failure)
+        for tracked in islice(unlogged, limits.ALIAS_REPORTED_FAILURES):
+            tracked.has_logged_failure = True
+            reason = self._watch.describe(tracked).reason
+            log.warning("alias_update_failed", name=str(tracked), target=tracked.alias.target, reason=reason)
         failures = self._watch.failures()
         # Below the feature level of placeholders, an older leader would leave the report in place forever.
         if failures != self._aliases.leaders_report() and may_write_placeholders(self._aliases.settings):

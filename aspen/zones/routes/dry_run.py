@@ -191,7 +191,8 @@ async def _report_differences(
     old_aliases = {} if zone is None else zone.aliases
     new_aliases = {} if new_zone is None else new_zone.aliases
     report.records = 0 if zone is None else zone.record_count()
-    for owner in sorted({*old_aliases, *new_aliases}, key=canonical_order):
+    changed_owners = {owner for owner, _ in old_aliases.items() ^ new_aliases.items()}
+    async for [owner] in Pace().batches(sorted(changed_owners, key=canonical_order), 1):
         _add_difference(report, _alias_rrset(old_aliases.get(owner)), _alias_rrset(new_aliases.get(owner)))
     changes = compare(_compared_nodes(zone, names), _compared_nodes(new_zone, names))
     async for batch in Pace().batches(changes, limits.ZONE_SLICE):

@@ -35,7 +35,7 @@ class RecordListing:
     async def page(self, owner: bytes | None, after: bytes | None, limit: int) -> RecordList:
         """List one name, or up to `limit` names that follow `after`. The first page has all ALIAS records."""
         reader = self._reader
-        rrsets = self._aliases(owner) if after is None and self._rrtype in (None, ALIAS) else []
+        rrsets = await self._aliases(owner) if after is None and self._rrtype in (None, ALIAS) else []
         more = False
         if owner is not None:
             rrsets += self._rrsets_of(owner, reader.annotated_node(owner))
@@ -46,9 +46,10 @@ class RecordListing:
             more = await self._fill(rrsets, reader.walk_annotations(after), limit)
         return RecordList(str(ZoneName(reader.apex, reader.view)), reader.serial, tuple(rrsets), more)
 
-    def _aliases(self, owner: bytes | None) -> list[UserRRset]:
-        shown = self._zone.alias_rrsets(owner)
-        return list(shown) if self._variant is None else self._variant.describe_aliases(shown, owner)
+    async def _aliases(self, owner: bytes | None) -> list[UserRRset]:
+        batches = Pace().batches(self._zone.alias_rrsets(owner), limits.ZONE_SLICE)
+        shown = [rrset async for batch in batches for rrset in batch]
+        return shown if self._variant is None else self._variant.describe_aliases(shown, owner)
 
     def _rrsets_of(self, owner: bytes, node: Node) -> list[UserRRset]:
         rrsets = self._zone.rrsets_of(owner, node, self._rrtype)
