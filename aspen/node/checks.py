@@ -31,7 +31,7 @@ from aspen.node.base import NodeBase, Part
 from aspen.node.kv import NodeKv
 from aspen.operations.checks import Mode
 from aspen.state.level import CHECKED_ADDRESSES_LEVEL
-from aspen.telemetry.metrics import counters, gauges
+from aspen.telemetry.metrics import counters, gauge, gauges
 
 log = structlog.get_logger("aspen.checks")
 
@@ -210,6 +210,10 @@ class NodeChecks(Part):
         yield from (passing, passing_votes, modes)
         help_text = "Checked addresses for which too many voters abstain to reach a majority."
         yield gauges("aspen_check_undecidable", help_text, "service", self._count_undecidable())
+        help_text = "1 while this node's verdicts on checked addresses can't be counted in time."
+        yield gauge(
+            "aspen_check_delayed", help_text, bool(self._store.checks() and self._describe_voting_problem())
+        )
         help_text = "Probes of checked addresses that this node has run, by result."
         results = ("passing", "failing", "abstaining")
         yield counters("aspen_check_probes", help_text, "verdict", self._prober.results, results)

@@ -381,6 +381,14 @@ groups:
           summary: "No address of {{ $labels.service }} passes its health check."
           description: Either the service is down, or its check is wrong. Run aspen service list with the name of the service.
 
+      - alert: AspenCheckDelayed
+        expr: aspen_check_delayed{job="aspen"} == 1
+        labels:
+          severity: warning
+        annotations:
+          summary: "Failover is delayed or has stopped on {{ $labels.instance }}."
+          description: The node lacks a quorum, or its writes are slow. Run aspen health on it to see which.
+
       - alert: AspenCheckUndecidable
         expr: |
           max by (job, service) (

@@ -269,3 +269,14 @@ tests:
           - {labels: '{alertname="AspenCertificateExpires"}', value: 1}
           - {labels: '{alertname="AspenAcmeOrderFails"}', value: 1}
           - {labels: '{alertname="AspenCertificateLacksNames"}', value: 1}
+
+  - name: The verdicts of one voter are delayed
+    interval: 15s
+    input_series:
+      - {series: 'aspen_check_delayed{job="aspen", instance="a"}', values: "0 0"}
+      - {series: 'aspen_check_delayed{job="aspen", instance="b"}', values: "0 1"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname=~"AspenCheck.*"})
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="AspenCheckDelayed"}', value: 1}

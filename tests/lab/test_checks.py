@@ -108,6 +108,7 @@ def test_working_servers_stay_after_an_outage_of_the_voters(checks_lab):
         assert "failover has stopped" in " ".join(first.request("GET", "/health").json["reasons"])
         metrics = first.request("GET", "/metrics").body
         assert b'aspen_check_passing_votes{id="192-0-2-80",service="outage"} 0.0' in metrics
+        assert b"aspen_check_delayed 1.0" in metrics
     finally:
         for node in checks_lab.nodes:
             node.on.run("nft", "delete table inet cut")
