@@ -592,6 +592,23 @@ async def test_override_in_a_view_does_not_capture_a_public_alias(alias_node):
     assert await served(alias_node) == [ONE]
 
 
+async def test_former_leader_forgets_that_a_target_was_only_private(alias_node, resolver):
+    await create_private(alias_node, IN_VIEW)
+    await alias(alias_node, target="office.lan.")
+    assert await served(alias_node) == [PRIVATE]
+    former = alias_tasks(alias_node)
+    former.term = None
+    await former.compare(0)
+
+    resolver.publish(f"office.lan. A {ONE}")
+    successor = type(former)(alias_node.node)
+    await successor.run(0)
+    assert await served(alias_node) == [ONE]
+    await former.compare(1)
+    await former.compare(30)
+    assert former.watch.failures().oldest == ()
+
+
 @each_kind
 async def test_alias_follows_a_service_under_a_private_origin(tmp_path, settings):
     async with quiet_node(tmp_path, dns={"origins": ["aspen.test"]}) as node:

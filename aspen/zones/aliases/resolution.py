@@ -68,7 +68,9 @@ def _exists_only_privately(
     if lookups is None:
         return True
     lookup = lookups(resolution.upstream_name)
-    if lookup is None or lookup.error:
+    if lookup is None:
+        return False  # Only the leader can tell, and what a former leader knew may be out of date.
+    if lookup.error:
         return previous.is_hidden  # A resolver's failure changes nothing.
     return not lookup.chain and not any(lookup.addresses.values())
 
