@@ -104,8 +104,8 @@ ALIAS_LOOKUP_MAX_MS: Final = 3_600_000
 # A lookup counts as failed from this long after it was due until it has an answer.
 ALIAS_LOOKUP_LATE_MS: Final = 2_000
 
-# The leader looks up at most this many external targets at a time. Each node may also look up this many for
-# waiting clients, which wait for at most the following time.
+# The leader looks up at most this many external targets at a time, and as many whose last lookup has failed.
+# Each node may also look up this many for waiting clients, which wait for at most the following time.
 ALIAS_LOOKUPS: Final = 16
 ALIAS_PROBE_MS: Final = 3_500
 

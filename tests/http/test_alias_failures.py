@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from aspen.dns.wire.name import name_from_text
-from aspen.errors import Overloaded, SigningKeyUnusable
+from aspen.errors import NetworkError, Overloaded, SigningKeyUnusable
 from aspen.state.zones.change import unwrap
 from aspen.state.zones.commands import ZoneResult, ZoneStatus
 from aspen.zones.aliases import watch
@@ -17,6 +17,7 @@ from tests.support.node_handle import quiet_node
 from tests.support.real_node import set_limit
 from tests.support.state.signed_packets import NOW_US, packet
 from tests.support.state.zone_helpers import NS1, alias_tasks, change_records, create_zone, follow_aliases, op
+from tests.support.waiting import eventually
 
 OLD = "192.0.2.1"
 NEW = "192.0.2.2"
@@ -233,4 +234,24 @@ async def test_lookup_that_hangs_counts_as_failed():
     targets.track({name}, (), 2_000)
     assert targets.take_changed() == {name}
     assert "overdue" in targets.results[name].error
+    await targets.reset()
+
+
+async def test_targets_that_keep_timing_out_delay_no_others():
+    dead = {name_from_text(f"dead{number}.example.") for number in range(100)}
+    client = Mock(query=AsyncMock(side_effect=NetworkError("dns_unreachable", "timed out")))
+    targets = ExternalTargets(client, lambda: True)
+    targets.track(dead, dead, 0)
+    await targets.wait()
+    asked = set()
+
+    async def hang(name, *_):
+        asked.add(name)
+        await asyncio.Event().wait()
+
+    client.query = hang
+    targets.track(dead, (), 10_000)
+    await eventually(lambda: asked)
+    targets.track({*dead, name_from_text("lb.example.")}, (), 10_500)
+    await eventually(lambda: name_from_text("lb.example.") in asked)
     await targets.reset()

@@ -4,11 +4,20 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
 
 from aspen import limits
 from aspen.base.tasks import Tasks
 from aspen.dns.client import DnsClient
 from aspen.zones.aliases.targets import Lookup, look_up
+
+
+@dataclass(slots=True)
+class _Lane:
+    """A queue of names, with workers of its own."""
+
+    queue: deque[bytes] = field(default_factory=deque)
+    worker_count: int = 0
 
 
 class ExternalTargets:
@@ -24,10 +33,11 @@ class ExternalTargets:
         self._waiting_since_ms: dict[bytes, int] = {}
         """When each lookup that is queued or running became due."""
         self._changed: set[bytes] = set()
-        self._queue: deque[bytes] = deque()
+        self._regular = _Lane()
+        self._retries = _Lane()
+        """Lookups that time out occupy their workers for long, so they are kept apart from the others."""
         self._now_ms = 0
         self._workers = Tasks()
-        self._worker_count = 0
 
     def track(self, names: Collection[bytes], urgent: Collection[bytes], now_ms: int) -> None:
         """Set the names to keep up to date, and start the lookups that are due. This never waits.
@@ -40,23 +50,26 @@ class ExternalTargets:
             del self._due_ms[name]
             self.results.pop(name, None)
             self._waiting_since_ms.pop(name, None)
-        self._queue = deque(name for name in self._queue if name in names)
         new_names = [name for name in names if name not in self._due_ms]
         for position, name in enumerate(new_names):
             if name in urgent:
                 self._due_ms[name] = None
-                self._queue.appendleft(name)
+                self._regular.queue.appendleft(name)
             else:
                 self._due_ms[name] = now_ms + limits.ALIAS_LOOKUP_MIN_MS * position // len(new_names)
         for name, due_ms in self._due_ms.items():
             if due_ms is not None and due_ms <= now_ms:
                 self._due_ms[name] = None
-                self._queue.append(name)
+                has_failed = name in self.results and self.results[name].error
+                lane = self._retries if has_failed else self._regular
+                lane.queue.append(name)
             if self._due_ms[name] is None:
                 self._note_waiting(name)
-        for _ in range(min(len(self._queue), limits.ALIAS_LOOKUPS - self._worker_count)):
-            self._worker_count += 1
-            self._workers.start(self._work(), "ALIAS lookups")
+        for lane in (self._regular, self._retries):
+            lane.queue = deque(name for name in lane.queue if name in names)
+            for _ in range(min(len(lane.queue), limits.ALIAS_LOOKUPS - lane.worker_count)):
+                lane.worker_count += 1
+                self._workers.start(self._work(lane), "ALIAS lookups")
 
     def _note_waiting(self, name: bytes) -> None:
         """Count a lookup that is late as failed, because the last result has expired."""
@@ -82,16 +95,16 @@ class ExternalTargets:
     async def reset(self) -> None:
         """Cancel all lookups, and forget all names."""
         await self._workers.stop()
-        self._worker_count = 0
-        self._queue.clear()
+        self._regular = _Lane()
+        self._retries = _Lane()
         self._due_ms.clear()
         self._waiting_since_ms.clear()
         self.results.clear()
 
-    async def _work(self) -> None:
+    async def _work(self, lane: _Lane) -> None:
         try:
-            while self._queue and self._is_leader():
-                name = self._queue.popleft()
+            while lane.queue and self._is_leader():
+                name = lane.queue.popleft()
                 lookup = await look_up(self._client, name)
                 if name in self._due_ms:
                     due_ms = self._waiting_since_ms.pop(name, self._now_ms)
@@ -99,7 +112,7 @@ class ExternalTargets:
                     self._due_ms[name] = (due_ms if lookup.error else self._now_ms) + lookup.interval_ms
                     self._set_result(name, _without_first_contradiction(lookup, self.results.get(name)))
         finally:
-            self._worker_count -= 1
+            lane.worker_count -= 1
 
 
 def _without_first_contradiction(lookup: Lookup, previous: Lookup | None) -> Lookup:
