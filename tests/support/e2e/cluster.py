@@ -107,7 +107,7 @@ class NodeProcess:
 
     def environment(self) -> dict[str, str]:
         return environment_without_aspen() | {
-            "ASPEN_COOKIE": self.cookie,
+            **({} if self.cookie is None else {"ASPEN_COOKIE": self.cookie}),
             "ASPEN_PROFILE": self.profile,
             **(RAFT_TIMING_VARIABLES if self.profile == "lan" else {}),
             "ASPEN_PEERS": ",".join(self.peers),

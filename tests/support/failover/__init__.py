@@ -1,0 +1,1 @@
+"""The site, the faults and the oracle of tests/faults/failover.py."""
