@@ -188,6 +188,33 @@ async def test_follower_reports_without_the_leaders_help(node):
     await assert_reported(node, "hasn't committed", count=2)
 
 
+@pytest.fixture
+async def waiting_chain(node):
+    """a.test follows b.test, which has been outdated for 14 seconds."""
+    await change(node, "a.test", op("set", "@", "ALIAS", "b.test."))
+    await follow_aliases(node)
+    await move_target(node)
+    tasks = alias_tasks(node)
+    await tasks.compare(0)
+    await tasks.compare(14)
+    await assert_reported(node, "can't follow", count=2)
+    return tasks
+
+
+async def test_time_of_a_chain_counts_from_the_first_change(node, waiting_chain):
+    await waiting_chain.run(15)
+    assert (await addresses(node), await addresses(node, "b.test")) == ([OLD], [NEW])
+    await assert_reported(node, "hasn't committed")
+    await waiting_chain.run(16)
+    assert (await health(node))["status"] == "healthy"
+
+
+async def test_chain_recovers_if_the_change_is_reverted(node, waiting_chain):
+    await move_target(node, OLD)
+    await waiting_chain.compare(15)
+    assert (await health(node))["status"] == "healthy"
+
+
 async def test_report_of_an_older_leader_counts_by_age(node):
     failure = AliasFailure("a.test.", TARGET, int(node.node.now_s()) - 20, "no answer")
     await node.node.aliases.reader.report_failures(AliasFailures(0, (failure,)))

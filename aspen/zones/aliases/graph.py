@@ -47,6 +47,8 @@ class TrackedAlias:
     since_s: int = 0
     """The Unix time at which the difference began."""
     has_logged_failure: bool = False
+    is_outdated: bool = False
+    """True if it needed a write at the last comparison, or an alias that it leads to did."""
 
     @property
     def zone(self) -> ZoneName:
@@ -120,6 +122,19 @@ class AliasGraph:
         for source in sources:
             self.dependents.setdefault(source, set()).add(target)
         self.external_names.update(name for kind, name in sources if kind == "lookup")
+
+    def followers(self, names: Collection[tuple[bytes, bytes]]) -> Iterator[TrackedAlias]:
+        """Yield the aliases whose addresses come from one of these pairs of an apex and an owner name."""
+        for apex in {apex for apex, _ in names}:
+            for target in self.dependents.get(("zone", apex), ()):
+                if target.resolved.answered_by in names:
+                    yield from target.aliases
+
+    def has_outdated_target(self, tracked: TrackedAlias) -> bool:
+        """Return True if an alias has its addresses from another one, which is outdated."""
+        answered_by = tracked.target.resolved.answered_by
+        other = None if answered_by is None else self.find(*answered_by, tracked.alias.view)
+        return other is not None and other.is_outdated and not self.leads_into_loop(tracked)
 
     def leads_into_loop(self, start: TrackedAlias) -> bool:
         """Return True if an alias leads into a loop of aliases, where addresses would circulate forever."""

@@ -42,6 +42,7 @@ log = structlog.get_logger("aspen.dns.aliases")
 _REFRESH: Final = "the list of aliases"
 _NO_DNS: Final = Resolved({}, "the leader doesn't serve DNS: make another node the leader")
 _NOT_FOLLOWED: Final = f"the cluster doesn't serve the target: {ENABLE_HINT}"
+_TARGET_OUTDATED: Final = "the target is an ALIAS that is outdated"
 
 
 class AliasWatch:
@@ -76,6 +77,8 @@ class AliasWatch:
         self._stored_counter: int | None = None
         self._stale_targets: set[Target] = set()
         self._stale_aliases: set[TrackedAlias] = set()
+        self._changed_links: set[tuple[bytes, bytes]] = set()
+        """The apex and owner name of each alias that has become outdated, or has stopped being so."""
         self._audit: Iterator[TrackedAlias] = iter(())
 
     async def close(self) -> None:
@@ -149,6 +152,7 @@ class AliasWatch:
         tracked = self._graph.find(alias.apex, alias.owner, alias.view)
         if tracked is not None:
             tracked.difference = NO_DIFFERENCE  # The updater may still have it in its queue.
+            self._set_outdated(tracked, is_outdated=False)
             self._graph.remove(tracked)
             self.backlog.mark_done(tracked)
 
@@ -184,6 +188,8 @@ class AliasWatch:
 
     def _add_rechecks(self) -> None:
         """Add what must be examined although it hasn't changed."""
+        self._stale_aliases.update(self._graph.followers(self._changed_links))
+        self._changed_links.clear()
         now_ms = self.clock()
         for tracked in self.backlog.due:
             recheck_at_ms = tracked.difference.recheck_at_ms
@@ -268,10 +274,25 @@ class AliasWatch:
         tracked.addresses = addresses
         if resolved.addresses and not difference.updates:
             tracked.is_new = False
+        if (
+            difference == NO_DIFFERENCE
+            and stored.settings.enabled
+            and self._graph.has_outdated_target(tracked)
+        ):
+            # Each link of a chain takes one write. Its time must count from the start, not from its own turn.
+            difference = Difference(delay=_TARGET_OUTDATED)
         self._set_difference(tracked, difference, wall_s)
+
+    def _set_outdated(self, tracked: TrackedAlias, *, is_outdated: bool) -> None:
+        if is_outdated != tracked.is_outdated:
+            tracked.is_outdated = is_outdated
+            self._changed_links.add((tracked.alias.apex, tracked.alias.owner))
 
     def _set_difference(self, tracked: TrackedAlias, difference: Difference, wall_s: int) -> None:
         tracked.difference = difference
+        self._set_outdated(
+            tracked, is_outdated=bool(difference.updates) or difference.delay == _TARGET_OUTDATED
+        )
         if difference.updates or difference.error or difference.delay or difference.is_replaced:
             if tracked not in self.backlog.due:
                 tracked.since_s = wall_s
