@@ -215,6 +215,16 @@ async def test_chain_recovers_if_the_change_is_reverted(node, waiting_chain):
     assert (await health(node))["status"] == "healthy"
 
 
+@pytest.mark.parametrize("query", ["", "?overdue=true"])
+async def test_variant_reports_an_alias_that_it_inherits(node, query):
+    await node.send("PUT", "/v1/views/internal", {})
+    await change(node, "a.test..internal", op("set", "other", "A", OLD))
+    await move_target(node)
+    for at_s in (0, 14):
+        await alias_tasks(node).compare(at_s)
+    assert "alias-failing" in str(await node.get_json(f"/v1/zones/a.test..internal/check{query}"))
+
+
 async def test_report_of_an_older_leader_counts_by_age(node):
     failure = AliasFailure("a.test.", TARGET, int(node.node.now_s()) - 20, "no answer")
     await node.node.aliases.reader.report_failures(AliasFailures(0, (failure,)))

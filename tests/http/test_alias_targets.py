@@ -20,6 +20,7 @@ from aspen.migrate.core.content import read_zone_file
 from aspen.migrate.core.description import ServerDescription, ZoneDescription
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.settings import SettingPut
+from aspen.zones.aliases.failures import AliasFailure, AliasFailures
 from tests.support.dns.forwarding import ScriptedResolver
 from tests.support.node_handle import NodeHandle, quiet_node
 from tests.support.real_node import set_limit, url_of
@@ -224,6 +225,19 @@ async def test_failure_is_reported_once_it_is_overdue(alias_node, resolver):
     assert b"aspen_aliases_failing 1" in (await alias_node.send("GET", "/metrics")).body
     resolver.rcode = None
     await follow_aliases(alias_node, 360)
+    assert (await health(alias_node))["status"] == "healthy"
+
+
+async def test_failure_stays_reported_after_an_election(alias_node, resolver):
+    await alias(alias_node)
+    failure = AliasFailure("app.example.com.", "lb.test.", int(alias_node.node.now_s()) - 20, "no answer")
+    await alias_node.node.aliases.reader.report_failures(AliasFailures(1, (failure,)))
+    resolver.rcode = dns.rcode.SERVFAIL
+    alias_tasks(alias_node).term += 1
+    await follow_aliases(alias_node, 1)
+    assert "SERVFAIL" in (await health(alias_node))["reason"]
+    resolver.rcode = None
+    await follow_aliases(alias_node, 11)
     assert (await health(alias_node))["status"] == "healthy"
 
 

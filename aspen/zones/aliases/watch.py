@@ -21,7 +21,7 @@ import structlog
 from aspen import limits
 from aspen.base.backlog import Backlog, monotonic_ms
 from aspen.base.tasks import Pace
-from aspen.dns.wire.name import name_to_text
+from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
 from aspen.dns.zones.placeholder import ADDRESS_TYPES
 from aspen.state.alias_index import AliasIndex
 from aspen.state.zones.aliases import Alias, read_aliases
@@ -41,7 +41,7 @@ log = structlog.get_logger("aspen.dns.aliases")
 
 _REFRESH: Final = "the list of aliases"
 _NO_DNS: Final = Resolved({}, "the leader doesn't serve DNS: make another node the leader")
-_NOT_FOLLOWED: Final = f"the cluster doesn't serve the target: {ENABLE_HINT}"
+_NOT_FOLLOWED: Final = f"the cluster doesn't serve the target: enable its zone or, {ENABLE_HINT}"
 _TARGET_OUTDATED: Final = "the target is an ALIAS that is outdated"
 
 
@@ -94,12 +94,16 @@ class AliasWatch:
             await self._load_aliases()
             if term != self.term:
                 await self._begin_term()
+                if term is not None and self.lookups is not None:
+                    self._inherit_failures(self.lookups, wall_s)
             if self._stored:
                 await self._find_changes()
             else:
                 self._changes = None
             self._add_rechecks()
+            self.comparisons.extend(_REFRESH)
             await self._resolve_targets(is_leader=term is not None)
+            self.comparisons.extend(_REFRESH)
             urgent = await self._compare_aliases(wall_s, is_leader=term is not None)
             if self.lookups is not None and term is not None:
                 self.lookups.track(self._graph.external_names, urgent, self.clock())
@@ -168,6 +172,21 @@ class AliasWatch:
         for due in self.backlog.due.values():
             due.error = ""
             due.retry_at_ms = 0
+
+    def _inherit_failures(self, lookups: ExternalTargets, wall_s: int) -> None:
+        """Keep the previous leader's failures of external targets, with their age, until the first lookup."""
+        for failure in self._aliases.leaders_report().oldest:
+            owner = name_from_text(failure.name)
+            candidates = (
+                self._graph.find(owner[offset:], owner, failure.view) for offset in label_offsets(owner)
+            )
+            for tracked in filter(None, candidates):
+                name = tracked.target.resolved.external_name
+                if name and tracked.alias.target == failure.target:
+                    lookups.results[name] = Lookup({}, failure.reason)
+                    tracked.since_s = failure.since_s
+                    age_ms = 1_000 * max(0, wall_s - failure.since_s)
+                    self.backlog.mark_due(tracked).since_ms = self.clock() - age_ms
 
     async def _find_changes(self) -> None:
         served = self._aliases.served()
@@ -306,10 +325,11 @@ class AliasWatch:
     # --- failures -----------------------------------------------------------------------------
 
     def failing(self) -> Iterator[TrackedAlias]:
-        """Yield the aliases that are overdue or have an error, oldest first."""
+        """Yield the aliases that are overdue, and then the others that have an error."""
         overdue = self.backlog.overdue()
+        yield from overdue
         for tracked, due in self.backlog.due.items():
-            if tracked in overdue or due.error or tracked.difference.error:
+            if tracked not in overdue and (due.error or tracked.difference.error):
                 yield tracked
 
     def failures(self) -> AliasFailures:
