@@ -19,11 +19,14 @@ from aspen.migrate.core.description import (
     ViewDescription,
     ZoneDescription,
 )
+from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.powerdns import read_powerdns
 from aspen.migrate.report import ForwardReport, KeyReport, MigrationReport, ViewReport, ZoneReport
 
 __all__ = [
     "Comparison",
+    "Consequence",
+    "Finding",
     "ForwardDescription",
     "ForwardReport",
     "KeyDescription",

@@ -14,10 +14,11 @@ from aspen.dns.wire.name import label_offsets, name_from_text
 from aspen.errors import AspenError, ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.limits import MIGRATE_SHOWN_DIFFERENCES
 from aspen.migrate.comparison import compare_with
-from aspen.migrate.core.access import loopback_problems
+from aspen.migrate.core.access import loopback_findings
 from aspen.migrate.core.content import external_aliases
 from aspen.migrate.core.delegations import check_delegations, children_by_parent
 from aspen.migrate.core.description import Progress, ServerDescription, ZoneDescription, ignore_progress
+from aspen.migrate.core.findings import Consequence, Finding, by_urgency, is_ok, messages
 from aspen.migrate.core.older_cluster import for_level_7, needs_level_8
 from aspen.migrate.forwards import move_forwards
 from aspen.migrate.remote import RemoteServer
@@ -74,26 +75,28 @@ async def migrate(
         mover = ZoneMover(migration, restricted, existing.get(zone.name))
         report = await mover.run()
         if not report.error:
-            report.problems += await mover.alias_problems(set(external_aliases(zone, apexes)))
+            report.add(*await mover.alias_findings(set(external_aliases(zone, apexes))))
             moved += zip(zone.variants, mover.variant_reports, strict=True)
         moved.append((zone, report))
     for position, (zone, report) in enumerate(moved, 1):
         if not dry_run and not report.error and zone.reference != "none":
             progress(f"comparing {zone.name}", position, len(moved))
             await _compare(migration, zone, report)
-    reports = [report for _, report in moved]
-    has_failures = bool(failed_views) or any(key.result == "failed" for key in key_reports)
+    zone_reports = sorted((report for _, report in moved), key=lambda report: report.name)
     forward_reports = await move_forwards(client, server, failed_views, dry_run=dry_run)
-    has_failures |= any(rule.result == "failed" for rule in forward_reports)
+    server_findings = [*server.findings, *loopback_findings(ordered)]
+    parts = (*key_reports, *view_reports, *forward_reports, *zone_reports)
+    findings = by_urgency([*server_findings, *(finding for part in parts for finding in part.findings)])
     return MigrationReport(
         str(migration.old_server),
         dry_run,
-        sorted(reports, key=lambda report: report.name),
+        zone_reports,
         key_reports,
-        [*server.problems, *loopback_problems(ordered)],
-        ok=all(report.ok for report in reports) and not has_failures,
+        messages(server_findings),
+        ok=is_ok(findings),
         views=view_reports,
         forwards=forward_reports,
+        findings=findings,
     )
 
 
@@ -113,13 +116,14 @@ async def _compare(migration: Migration, zone: ZoneDescription, report: ZoneRepo
     except (ClientUnavailable, ClientOutcomeUnknown):
         raise
     except AspenError as error:
-        report.error = f"moved, but not compared: {error}"
+        report.fail_comparison(str(error))
         return
-    report.serial = comparison.serial
     shown = comparison.differences[:MIGRATE_SHOWN_DIFFERENCES]
-    report.comparison = msgspec.structs.replace(comparison, differences=shown)
+    report.set_comparison(msgspec.structs.replace(comparison, differences=shown))
     ours = comparison.serial
     theirs = comparison.other_serial
     if ours is not None and theirs is not None and may_be_newer(theirs, ours):
         advice = "check the serial at its primaries" if zone.primaries else "migrate again"
-        report.problems.append(f"the old server has the higher serial {theirs}: {advice}")
+        report.add(
+            Finding(Consequence.DIFFERENT_ANSWERS, f"the old server has the higher serial {theirs}: {advice}")
+        )

@@ -11,13 +11,11 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from aspen.dns.dnssec.records import NSEC3PARAM
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.catalog import CatalogParser
 from aspen.dns.zones.record_input import apex_from_text, apply_setting_changes
 from aspen.dns.zones.zone import ZoneSettings, make_rrset
 from aspen.errors import InputError, ZoneError
-from aspen.migrate.core import content
 from aspen.migrate.core.description import (
     KeyDescription,
     Progress,
@@ -27,12 +25,15 @@ from aspen.migrate.core.description import (
     ignore_progress,
     settings_to_json,
 )
+from aspen.migrate.core.findings import Consequence, Finding
+from aspen.migrate.core.zone_checks import check_zone
 from aspen.migrate.key_files import read_key_directory
 from aspen.migrate.remote import Credentials, RemoteServer, parse_address
 
-_UNKNOWN_SETTINGS: Final = (
+_UNKNOWN_SETTINGS: Final = Finding(
+    Consequence.UNCHECKED,
     "a zone transfer doesn't reveal access rules or secondaries. Unless you set them, everyone may query a "
-    "new zone, and nobody may transfer or update it"
+    "new zone, and nobody may transfer or update it",
 )
 
 
@@ -54,7 +55,7 @@ async def read_axfr(
     if not zones and catalog is None:
         raise InputError("name the zones to move with --catalog, --zone-list or --zone")
     chosen_settings = _normalized(settings or {})
-    description = ServerDescription(parse_address(server), problems=[_UNKNOWN_SETTINGS])
+    description = ServerDescription(parse_address(server), findings=[_UNKNOWN_SETTINGS])
     credentials = (None if key is None else key.name,)
     if key is not None:
         description.keys[key.name] = key
@@ -74,7 +75,7 @@ async def read_axfr(
         except ZoneError.TransferFailed as error:
             zone.error = str(error)
             continue
-        content.prepare_signing(zone, private_keys, uses_nsec3=bool(content.apex_rdatas(zone, NSEC3PARAM)))
+        check_zone(zone, private_keys)
     return description
 
 

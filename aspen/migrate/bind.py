@@ -19,7 +19,7 @@ from typing import Final
 
 from aspen.base.files import describe_os_error, read_bounded
 from aspen.dns.dnssec.keys import DNSKEY_ALGORITHM_OFFSET, key_tag
-from aspen.dns.dnssec.records import DNSKEY, NSEC3PARAM
+from aspen.dns.dnssec.records import DNSKEY
 from aspen.errors import ConfigError, MasterFileError, NetworkError, ZoneError
 from aspen.limits import MIGRATE_READ_BYTES, MIGRATE_READ_MS, MIGRATE_SERVER_ADDRESSES
 from aspen.migrate import machine
@@ -41,7 +41,9 @@ from aspen.migrate.core.description import (
     ignore_progress,
     select_zones,
 )
+from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.core.named_conf import Statement, parse_configuration
+from aspen.migrate.core.zone_checks import check_zone
 from aspen.migrate.key_files import read_key_directory, read_key_text
 from aspen.migrate.remote import RemoteServer, find_addresses, parse_address
 
@@ -83,7 +85,7 @@ async def read_bind(
     )
     description.forwards = [rule for rule in description.forwards if rule.suffix in selected]
     if zones:
-        description.drop_unused_keys()
+        description.narrow_to_selection()
     return description
 
 
@@ -172,13 +174,16 @@ async def _read_zone(
         if not zone.primaries:
             zone.error = f"BIND doesn't transfer it to us, and its file can't be read: {error}"
         elif bind_zone.notifies_name_servers:  # Aspen gets the records from the primaries.
-            zone.problems.append("its name servers are unknown, so only also-notify was carried over")
-    if zone.error or zone.primaries:
-        return
-    await asyncio.to_thread(_read_comments, zone, files, base)
+            zone.findings.append(
+                Finding(
+                    Consequence.DIFFERENT_ANSWERS,
+                    "its name servers are unknown, so only also-notify was carried over",
+                )
+            )
+    if not (zone.error or zone.primaries):
+        await asyncio.to_thread(_read_comments, zone, files, base)
     own_keys = await asyncio.to_thread(content.read_private_keys, _private_files(zone, files, base))
-    uses_nsec3 = bool(content.apex_rdatas(zone, NSEC3PARAM))
-    content.prepare_signing(zone, ChainMap(own_keys, other_keys), uses_nsec3=uses_nsec3)
+    check_zone(zone, ChainMap(own_keys, other_keys))
 
 
 async def _compile(zone: ZoneDescription, files: ZoneFiles, base: Path) -> bytes:
@@ -209,11 +214,17 @@ def _read_comments(zone: ZoneDescription, files: ZoneFiles, base: Path) -> None:
         text = read_bounded(base / files.file, MIGRATE_READ_BYTES)
         zone.comments = content.read_comments(zone, text)
         if _INCLUDE.search(text):
-            zone.problems.append("comments in its $INCLUDE files were not moved")
+            zone.findings.append(Finding(Consequence.NOTE, "comments in its $INCLUDE files were not moved"))
     except OSError as error:
-        zone.problems.append(f"the comments in {files.file} can't be read: {describe_os_error(error)}")
+        zone.findings.append(
+            Finding(
+                Consequence.NOTE, f"the comments in {files.file} can't be read: {describe_os_error(error)}"
+            )
+        )
     except MasterFileError as error:
-        zone.problems.append(f"the comments in {files.file} can't be read: {error}")
+        zone.findings.append(
+            Finding(Consequence.NOTE, f"the comments in {files.file} can't be read: {error}")
+        )
 
 
 def _private_files(zone: ZoneDescription, files: ZoneFiles, base: Path) -> Iterator[str]:
@@ -223,7 +234,7 @@ def _private_files(zone: ZoneDescription, files: ZoneFiles, base: Path) -> Itera
         algorithm = dnskey[DNSKEY_ALGORITHM_OFFSET]
         name = f"K{zone.name.replace('/', '%2F')}+{algorithm:03}+{key_tag(dnskey):05}.private"
         for directory in directories:
-            with suppress(OSError):  # `prepare_signing` reports missing keys.
+            with suppress(OSError):  # `check_zone` reports missing keys.
                 yield read_key_text(directory / name)
 
 

@@ -9,6 +9,7 @@ from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.errors import InputError
 from aspen.migrate.core.description import ServerDescription
+from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.report import ForwardReport
 from aspen.migrate.views import recording_failure
 from aspen.state.zones.forward_rules import DNS_PORT
@@ -24,7 +25,8 @@ async def move_forwards(
     existing = {(rule["suffix"], rule["view"]): rule for rule in await zones.forwards()}
     reports = []
     for rule in server.forwards:
-        report = ForwardReport(rule.suffix, rule.view, rule.servers, "created", list(rule.problems))
+        report = ForwardReport(rule.suffix, rule.view, rule.servers, "created")
+        report.add(*rule.findings)
         reports.append(report)
         old = existing.get((rule.suffix, rule.view))
         with recording_failure(report):
@@ -32,15 +34,19 @@ async def move_forwards(
                 raise InputError(f"the view {rule.view} was not moved")
             if old is not None and _endpoints(old["servers"]) == _endpoints(rule.servers):
                 report.result = "unchanged"
-                report.problems += old["warnings"]
+                report.add(*_warnings(old["warnings"]))
                 continue
             if old is not None:
                 report.result = "updated"
-                report.problems.append(f"its servers were {', '.join(old['servers'])}")
+                report.add(Finding(Consequence.NOTE, f"its servers were {', '.join(old['servers'])}"))
             if not dry_run:
                 stored = await zones.set_forward(rule.suffix, rule.servers, view=rule.view)
-                report.problems += stored["warnings"]
+                report.add(*_warnings(stored["warnings"]))
     return reports
+
+
+def _warnings(texts: Iterable[str]) -> list[Finding]:
+    return [Finding(Consequence.UNCHECKED, text) for text in texts]
 
 
 def _endpoints(servers: Iterable[str]) -> list[tuple[str, int] | None]:

@@ -30,6 +30,7 @@ from aspen.migrate.core.description import (
     ignore_progress,
     select_zones,
 )
+from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.core.powerdns import (
     ApiCryptokey,
     ApiRecord,
@@ -126,7 +127,7 @@ async def read_powerdns(
         description = ServerDescription(address, keys=await _read_tsig_keys(api))
         for name, reason in _UNSUPPORTED_SWITCHES.items():
             if settings.is_on(name):
-                description.problems.append(f"{name}: {reason}")
+                description.findings.append(Finding(Consequence.NOT_MOVED, f"{name}: {reason}"))
         documents = await _list_zones(api, description, zones)
         remote = RemoteServer(address, description.keys)
         translations = []
@@ -144,7 +145,7 @@ async def read_powerdns(
     for translation in translations:
         translation.translate(addresses, own)
     if zones:
-        description.drop_unused_keys()
+        description.narrow_to_selection()
     return description
 
 
@@ -186,7 +187,9 @@ async def _list_zones(api: _Api, description: ServerDescription, wanted: Collect
     movable = {}
     for document in await api.get(list[ApiZone], "zones"):
         if reason := reason_to_skip(document):
-            description.problems.append(f"{document.name} was not moved, because {reason}")
+            description.findings.append(
+                Finding(Consequence.NOT_MOVED, f"{document.name} was not moved, because {reason}")
+            )
         else:
             movable[absolute_name(document.name)] = document
     return [movable[name] for name in sorted(select_zones(movable, wanted))]
@@ -201,7 +204,10 @@ async def _read_zone(
     }
     frozen = await _freeze_automatic_hints(document, remote)
     zone = read_zone(document)
-    zone.problems += [f"{rrset.name} {rrset.type}: `auto` hints became fixed addresses" for rrset in frozen]
+    zone.findings += [
+        Finding(Consequence.NOTE, f"{rrset.name} {rrset.type}: `auto` hints became fixed addresses")
+        for rrset in frozen
+    ]
     translation = ZoneTranslation(zone, document, metadata, settings)
     if translation.is_secondary:
         return translation

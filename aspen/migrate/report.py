@@ -7,20 +7,44 @@ from typing import Any, Literal
 import msgspec
 
 from aspen.migrate.comparison import Comparison
+from aspen.migrate.core.findings import Consequence, Finding, is_ok
 
 Result = Literal["created", "updated", "unchanged", "failed"]
 DnssecState = Literal["unsigned", "keys moved", "presigned"]
 
 
-class KeyReport(msgspec.Struct):
+class PartReport(msgspec.Struct, kw_only=True):
+    """The findings about one part of a server."""
+
+    findings: list[Finding] = []
+    problems: list[str] = []
+    """The messages of the findings, except for a zone's `error` and the differences in its `comparison`."""
+
+    @property
+    def subject(self) -> str:
+        raise NotImplementedError
+
+    @property
+    def ok(self) -> bool:
+        return is_ok(self.findings)
+
+    def add(self, *findings: Finding) -> None:
+        self.findings += [finding.about(self.subject) for finding in findings]
+        self.problems += [finding.message for finding in findings]
+
+
+class KeyReport(PartReport):
     """What happened to a TSIG key, or what would happen in a dry run."""
 
     name: str
     result: Result
-    problems: list[str] = []
+
+    @property
+    def subject(self) -> str:
+        return f"key {self.name}"
 
 
-class ViewReport(msgspec.Struct):
+class ViewReport(PartReport):
     """What happened to a view, or what would happen in a dry run."""
 
     name: str
@@ -28,20 +52,26 @@ class ViewReport(msgspec.Struct):
     networks: tuple[str, ...]
     keys: tuple[str, ...]
     secondaries: tuple[str, ...]
-    problems: list[str] = []
+
+    @property
+    def subject(self) -> str:
+        return f"view {self.name}"
 
 
-class ForwardReport(msgspec.Struct):
+class ForwardReport(PartReport):
     """What happened to a forwarding rule, or what would happen in a dry run."""
 
     suffix: str
     view: str
     servers: tuple[str, ...]
     result: Result
-    problems: list[str] = []
+
+    @property
+    def subject(self) -> str:
+        return f"{self.suffix} in view {self.view}" if self.view else self.suffix
 
 
-class ZoneReport(msgspec.Struct):
+class ZoneReport(PartReport):
     """What happened to a zone or a variant, or what would happen in a dry run."""
 
     name: str
@@ -56,8 +86,6 @@ class ZoneReport(msgspec.Struct):
     """What was changed in an existing zone: `records`, `serial`, `keys`, `primaries` or a setting."""
     settings: dict[str, Any] = {}
     primaries: tuple[str, ...] = ()
-    problems: list[str] = []
-    """What wasn't carried over."""
     error: str = ""
     """Why the zone wasn't moved, or why it wasn't compared."""
     comparison: Comparison | None = None
@@ -65,8 +93,24 @@ class ZoneReport(msgspec.Struct):
     """For a variant, the number of RRsets in which it differs from its zone."""
 
     @property
-    def ok(self) -> bool:
-        return not self.error and not (self.comparison and self.comparison.different)
+    def subject(self) -> str:
+        return self.name
+
+    def fail(self, error: str) -> None:
+        self.result = "failed"
+        self.error = error
+        self.findings.append(Finding(Consequence.NOT_MOVED, error, self.name))
+
+    def fail_comparison(self, reason: str) -> None:
+        self.error = f"moved, but not compared: {reason}"
+        self.findings.append(Finding(Consequence.NOT_COMPARED, self.error, self.name))
+
+    def set_comparison(self, comparison: Comparison) -> None:
+        self.comparison = comparison
+        self.serial = comparison.serial
+        if comparison.different:
+            message = f"records that only one of the servers has: {comparison.different}"
+            self.findings.append(Finding(Consequence.DIFFERENT_ANSWERS, message, self.name))
 
 
 class MigrationReport(msgspec.Struct):
@@ -80,6 +124,8 @@ class MigrationReport(msgspec.Struct):
     problems: list[str]
     """What wasn't carried over, apart from the problems of the zones and keys."""
     ok: bool
-    """True if everything was moved and, unless this is a dry run, every zone and variant matches."""
+    """True if no finding needs action, so that clients will notice no difference."""
     views: list[ViewReport] = []
     forwards: list[ForwardReport] = []
+    findings: list[Finding] = []
+    """The findings about the server and all its parts, with the most urgent first."""

@@ -26,6 +26,7 @@ from aspen.migrate.core.description import (
     without_keys,
     without_update_keys,
 )
+from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.report import KeyReport
 
 if TYPE_CHECKING:
@@ -62,7 +63,8 @@ class KeyMover:
             except (ClientUnavailable, ClientOutcomeUnknown):
                 raise
             except (ClientError, InputError) as error:
-                reports.append(KeyReport(name, "failed", [str(error)]))
+                reports.append(KeyReport(name, "failed"))
+                reports[-1].add(Finding(Consequence.NOT_MOVED, str(error)))
         return reports
 
     async def _move(self, key: KeyDescription, used_elsewhere: Collection[str]) -> KeyReport:
@@ -78,11 +80,15 @@ class KeyMover:
                 return KeyReport(key.name, "unchanged")
             if key.name in used_elsewhere:
                 self._barred_from_updates.add(key.name)
-                return KeyReport(key.name, "unchanged", ["other zones use it with different update rules"])
+                report.result = "unchanged"
+                report.add(Finding(Consequence.NOTE, "other zones use it with different update rules"))
+                return report
             report.result = "updated"
         is_short = len(secret) < TSIG_SECRET_MIN_BYTES
         if is_short:
-            report.problems.append(f"its secret has only {len(secret)} bytes: replace the key soon")
+            report.add(
+                Finding(Consequence.LINT, f"its secret has only {len(secret)} bytes: replace the key soon")
+            )
         if not self._dry_run:
             await self._client.tsig_key_put(
                 key.name,
@@ -96,10 +102,14 @@ class KeyMover:
 
     def restrict(self, zone: ZoneDescription) -> ZoneDescription:
         """Return a copy of the zone in which no other key takes the place of one that wasn't moved."""
-        zone = dataclasses.replace(zone, problems=list(zone.problems))
+        zone = dataclasses.replace(zone, findings=list(zone.findings))
         missing = key_names(zone) - self._moved
         for name in sorted(missing):
-            zone.problems.append(f"everything that requires the key {name} was left out, like the key")
+            zone.findings.append(
+                Finding(
+                    Consequence.REFUSED, f"everything that requires the key {name} was left out, like the key"
+                )
+            )
         zone.settings = without_keys(zone.settings, missing)
         if zone.primaries:
             zone.primaries = tuple(primary for primary in zone.primaries if key_of(primary) not in missing)
@@ -107,12 +117,22 @@ class KeyMover:
                 zone.error = "the TSIG key of its primaries was not moved"
         restricted = without_update_keys(zone.settings, self._barred_from_updates)
         if restricted != zone.settings:
-            zone.problems.append("a key that other zones use with different update rules may not update it")
+            zone.findings.append(
+                Finding(
+                    Consequence.REFUSED,
+                    "a key that other zones use with different update rules may not update it",
+                )
+            )
             zone.settings = restricted
         foreign = (self._existing.keys() - self._moved) | self._barred_from_updates
         for name in sorted(foreign):
             if has_self_access(zone.settings, zone.apex, name):
-                zone.problems.append(f"the `self` rules were left out, because they would also allow {name}")
+                zone.findings.append(
+                    Finding(
+                        Consequence.REFUSED,
+                        f"the `self` rules were left out, because they would also allow {name}",
+                    )
+                )
                 zone.settings = replace(zone.settings, update_self=(), update_selfsub=())
         return zone
 

@@ -11,6 +11,7 @@ from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.migrate.core.description import ServerDescription
+from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.report import ForwardReport, ViewReport
 
 if TYPE_CHECKING:
@@ -69,7 +70,7 @@ def recording_failure(report: ViewReport | ForwardReport) -> Iterator[None]:
         raise
     except (ClientError, InputError) as error:
         report.result = "failed"
-        report.problems.append(str(error))
+        report.add(Finding(Consequence.NOT_MOVED, str(error)))
 
 
 def _plan_update(
@@ -87,4 +88,4 @@ def _plan_update(
             "add --replace to overwrite them"
         )
     if removed := sorted(old - new):
-        report.problems.append(f"it no longer has {', '.join(removed)}")
+        report.add(Finding(Consequence.NOTE, f"it no longer has {', '.join(removed)}"))

@@ -28,6 +28,7 @@ from aspen.migrate.core.access import NO_CLIENT, shared_query_acl
 from aspen.migrate.core.content import apex_rdatas
 from aspen.migrate.core.description import ZoneDescription, key_of, settings_to_json
 from aspen.migrate.core.differences import differing_rrsets
+from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.remote import RemoteServer
 from aspen.migrate.report import DnssecState, ZoneReport
 
@@ -90,8 +91,8 @@ class ZoneMover:
             serial=zone.serial if details is None else details["serial"],
             settings=self._settings,
             primaries=zone.primaries,
-            problems=zone.problems,
         )
+        self._report.add(*zone.findings)
         self.variant_reports = [_variant_report(variant, zone) for variant in zone.variants]
 
     async def run(self) -> ZoneReport:
@@ -107,8 +108,7 @@ class ZoneMover:
         except (ClientUnavailable, ClientOutcomeUnknown):
             raise
         except AspenError as error:
-            report.result = "failed"
-            report.error = _describe(error)
+            report.fail(_describe(error))
             if not self._existed and self._details is not None:
                 await self._zones.delete(self._name)
             return report
@@ -120,7 +120,7 @@ class ZoneMover:
             report.result = "updated"
         return report
 
-    async def alias_problems(self, names: set[str]) -> list[str]:
+    async def alias_findings(self, names: set[str]) -> list[Finding]:
         """Return the reasons why the cluster can't follow the aliases at these names. Call it after `run`."""
         if not names:
             return []
@@ -131,7 +131,7 @@ class ZoneMover:
         if check is None:
             return []
         return [
-            f"the ALIAS at {finding['name']}: {finding['reason']}"
+            Finding(Consequence.DIFFERENT_ANSWERS, f"the ALIAS at {finding['name']}: {finding['reason']}")
             for finding in check["findings"]
             if finding["type"] == "ALIAS" and finding["name"] in names
         ]
@@ -273,7 +273,7 @@ class ZoneMover:
         remarks = (remark for remark in result.get("warnings", ()) if "zone" not in remark)
         for warning in map(_format_remark, remarks):
             if warning not in self._report.problems:
-                self._report.problems.append(warning)
+                self._report.add(Finding(Consequence.LINT, warning))
 
     async def _sign(self) -> None:
         keys = [
@@ -286,7 +286,11 @@ class ZoneMover:
     async def _check_keys(self) -> None:
         tags = {key["tag"] for key in await self._zones.signing_keys(self._name)}
         if not tags >= {ZoneKey(key).tag for key in self._zone.signing_keys}:
-            self._report.problems.append("the cluster already signs the zone with other keys, and keeps them")
+            self._report.add(
+                Finding(
+                    Consequence.BOGUS, "the cluster already signs the zone with other keys, and keeps them"
+                )
+            )
 
     # --- variants -----------------------------------------------------------------------------
 
@@ -386,23 +390,26 @@ class ZoneMover:
                 continue
             report.changes.append(name)
             if isinstance(value, list) and (removed := [entry for entry in old_value if entry not in value]):
-                report.problems.append(f"{name} no longer has {', '.join(removed)}")
+                report.add(Finding(Consequence.NOTE, f"{name} no longer has {', '.join(removed)}"))
         warnings = self._details.get("warnings", ()) if self._details else ()
-        report.problems += [warning["reason"] for warning in warnings if warning["rule"] == OPEN_UPDATES]
+        for warning in warnings:
+            if warning["rule"] == OPEN_UPDATES:
+                report.add(Finding(Consequence.LINT, warning["reason"]))
 
 
 def _variant_report(variant: ZoneDescription, zone: ZoneDescription) -> ZoneReport:
-    return ZoneReport(
+    report = ZoneReport(
         variant.name,
         "variant",
         variant.source,
         len(variant.records),
         _dnssec_state(zone),
-        result="failed" if variant.error else "unchanged",
-        problems=variant.problems,
-        error=variant.error,
         differing_rrsets=len(differing_rrsets(variant.records, zone.records)),
     )
+    report.add(*variant.findings)
+    if variant.error:
+        report.fail(variant.error)
+    return report
 
 
 def _dnssec_state(zone: ZoneDescription) -> DnssecState:

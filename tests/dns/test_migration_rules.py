@@ -8,7 +8,7 @@ import pytest
 from aspen.dns.wire.name import name_from_text
 from aspen.errors import ConfigError, InputError
 from aspen.migrate.core import content, serials
-from aspen.migrate.core.access import loopback_problems
+from aspen.migrate.core.access import loopback_findings
 from aspen.migrate.core.bind import BindHost, BindTranslation, candidate_addresses
 from aspen.migrate.core.delegations import check_delegations, children_by_parent
 from aspen.migrate.core.differences import compare_records
@@ -182,8 +182,8 @@ def test_address_comes_from_listen_on(options, address):
 
 
 def test_unsigned_updates_from_loopback_are_reported():
-    (problem,) = loopback_problems([bind_zone("allow-update { 127.0.0.1; };")])
-    assert problem.endswith("example.com.")
+    (finding,) = loopback_findings([bind_zone("allow-update { 127.0.0.1; };")])
+    assert finding.message.endswith("example.com.")
 
 
 # --- views --------------------------------------------------------------------------------------

@@ -17,6 +17,7 @@ from aspen.base.networks import NEGATION, Networks, is_negated
 from aspen.dns.wire.notification import parse_target
 from aspen.limits import ZONE_ACLS_CACHED, ZONE_SETTING_ENTRIES
 from aspen.migrate.core.description import ZoneDescription, bounded
+from aspen.migrate.core.findings import Consequence, Finding
 
 _IPV6_START: Final = 1 << 32
 """Both address families share one number line, on which IPv6 follows IPv4."""
@@ -229,7 +230,7 @@ class Access:
         """Return the keys that allow more than an unsigned request does."""
         return list(filter(self.needs_key, self.by_key))
 
-    def to_lists(self, what: str, problems: list[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    def to_lists(self, what: str, findings: list[Finding]) -> tuple[tuple[str, ...], tuple[str, ...]]:
         """Return an ACL and a key list, as in the zone settings for transfers and updates.
 
         Aspen can't deny a key where unsigned requests are allowed. That gives the key's holder nothing new,
@@ -245,18 +246,23 @@ class Access:
         # out a key that is allowed there.
         if len(acl) > ZONE_SETTING_ENTRIES or listed - Access.parse_acl(acl):
             acl = listed.to_acl(Addresses.networks)
-        return bounded(acl, what, problems), bounded(unrestricted_keys, what, problems)
+        return bounded(acl, what, findings), bounded(unrestricted_keys, what, findings)
 
-    def to_query_acl(self, what: str, problems: list[str]) -> tuple[str, ...]:
+    def to_query_acl(self, what: str, findings: list[Finding]) -> tuple[str, ...]:
         """Return the zone setting `query_acl`."""
         if self.unsigned == EVERYWHERE:
             return ()
         if keys := self.keys():
-            problems.append(f"Aspen allows queries by address only, so the key {keys[0]} gives no access")
+            findings.append(
+                Finding(
+                    Consequence.REFUSED,
+                    f"Aspen allows queries by address only, so the key {keys[0]} gives no access",
+                )
+            )
         entries = self.unsigned.entries()
         if len(entries) > ZONE_SETTING_ENTRIES:
             entries = self.unsigned.networks()
-        return bounded(entries, what, problems) or (NO_CLIENT,)
+        return bounded(entries, what, findings) or (NO_CLIENT,)
 
     def query_acl_error(self) -> str:
         """Return the reason, if any, why `to_query_acl` would lock ordinary clients out of a public zone."""
@@ -280,18 +286,19 @@ def shared_query_acl(first: Sequence[str], second: Sequence[str]) -> tuple[str, 
     for acl in filter(None, (first, second)):
         shared &= Addresses.parse_list(acl)
     if (first or second) and not any(map(is_negated, (*first, *second))):  # The cluster may be at level 7.
-        return bounded(shared.networks(), "query_acl", problems=[]) or (NO_CLIENT,)
-    return Access(shared).to_query_acl("query_acl", problems=[])
+        return bounded(shared.networks(), "query_acl", findings=[]) or (NO_CLIENT,)
+    return Access(shared).to_query_acl("query_acl", findings=[])
 
 
-def loopback_problems(zones: Iterable[ZoneDescription]) -> Iterator[str]:
+def loopback_findings(zones: Iterable[ZoneDescription]) -> Iterator[Finding]:
     """Point out the zones that trust or contact a loopback address, which is another machine after a move."""
     names = [zone.name for zone in zones if _relies_on_loopback(zone)]
     if names:
         others = f" and {len(names) - 1} more" if len(names) > 1 else ""
-        yield (
+        yield Finding(
+            Consequence.UNCHECKED,
             "loopback addresses now refer to each node's own machine: check the update ACL, NOTIFY targets "
-            f"and primaries of {names[0]}{others}"
+            f"and primaries of {names[0]}{others}",
         )
 
 

@@ -18,10 +18,10 @@ from aspen.dns.wire.name import name_from_text
 from aspen.errors import ConfigError, InputError
 from aspen.limits import MIGRATE_NESTING_DEPTH
 from aspen.migrate.core import content
-from aspen.migrate.core.access import EVERYONE, EVERYWHERE, NOBODY, NOWHERE, Access, Addresses
+from aspen.migrate.core.access import EVERYONE, EVERYWHERE, LOOPBACK, NOBODY, NOWHERE, Access, Addresses
 from aspen.migrate.core.bind_acl import AclEvaluator
 from aspen.migrate.core.bind_forwards import FORWARDING_TYPES, server_addresses, translate_forward
-from aspen.migrate.core.bind_options import ignored_options, server_problems
+from aspen.migrate.core.bind_options import ignored_options, server_findings
 from aspen.migrate.core.description import (
     ServerDescription,
     ZoneDescription,
@@ -30,6 +30,7 @@ from aspen.migrate.core.description import (
     format_target,
     key_names,
 )
+from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.core.named_conf import Scope, Statement, read_keys
 from aspen.migrate.core.update_policy import UpdatePolicy, assign_rules, read_policy
 
@@ -95,11 +96,11 @@ class ZoneAccess(NamedTuple):
     transfers: Access
     updates: Access = NOBODY
 
-    def apply_to(self, zone: ZoneDescription, problems: list[str]) -> None:
+    def apply_to(self, zone: ZoneDescription, findings: list[Finding]) -> None:
         """Set the zone's ACLs and key lists, and report what they can't express."""
-        transfer_acl, transfer_keys = self.transfers.to_lists("allow-transfer", problems)
-        query_acl = self.queries.to_query_acl("allow-query", problems)
-        update_acl, update_keys = self.updates.to_lists("the list of who may update", problems)
+        transfer_acl, transfer_keys = self.transfers.to_lists("allow-transfer", findings)
+        query_acl = self.queries.to_query_acl("allow-query", findings)
+        update_acl, update_keys = self.updates.to_lists("the list of who may update", findings)
         zone.settings = replace(
             zone.settings,
             query_acl=query_acl,
@@ -190,7 +191,9 @@ class BindTranslation:
         self.zones: list[BindZone] = []
         self._translate_zones()
         self._drop_control_keys()
-        self.server.problems += server_problems(Scope((*self._scope.blocks, configuration)))
+        self.server.findings += server_findings(
+            Scope((*self._scope.blocks, configuration)), self.loss_of_recursion()
+        )
 
     # --- views --------------------------------------------------------------------------------
 
@@ -207,7 +210,7 @@ class BindTranslation:
 
     def _view_clients(self) -> Access:
         """Return the clients that certainly reach the selected view."""
-        problems = self.server.problems
+        findings = self.server.findings
         blackhole = self._options.find("blackhole")
         clients = EVERYONE if blackhole is None else ~self._acls.evaluate(blackhole.block).possible
         for view in self._views[: self._views.index(self._view)] if self._views else ():
@@ -216,17 +219,24 @@ class BindTranslation:
                 EVERYONE if match_clients is None else self._acls.evaluate(match_clients.block).possible
             )
         scope = Scope((self._view,))
-        clients &= self._allowed(scope.find("match-clients"), EVERYONE, problems)
-        clients &= self._allowed_on(scope.find("match-destinations"), problems)
+        clients &= self._allowed(scope.find("match-clients"), EVERYONE, findings)
+        clients &= self._allowed_on(scope.find("match-destinations"), findings)
         if scope.is_true("match-recursive-only"):
-            problems.append("match-recursive-only has no equivalent, so the zones are closed")
+            findings.append(
+                Finding(
+                    Consequence.REFUSED, "match-recursive-only has no equivalent, so the zones are closed"
+                )
+            )
             clients = NOBODY
         for view in self._views:
             if view is not self._view and not self._will_be_merged:
                 count = len(view.find_all("zone"))
-                problems.append(
-                    f"view {view.value} was not moved (zones: {count}), because --view selects another. Its "
-                    f"clients have no access to the zones of view {self._view.value}"
+                findings.append(
+                    Finding(
+                        Consequence.NOTE,
+                        f"view {view.value} was not moved (zones: {count}), because --view selects another. "
+                        f"Its clients have no access to the zones of view {self._view.value}",
+                    )
                 )
         return clients
 
@@ -241,42 +251,59 @@ class BindTranslation:
         option = next(filter(None, options), _DEFAULT_RECURSION_ACL)
         return self.clients.unsigned & self._acls.evaluate(option.block).certain.unsigned
 
+    def loss_of_recursion(self) -> Consequence:
+        """Return what it means that the view's resolver stays behind. Its own machine can keep using it."""
+        own_machine = LOOPBACK | self._host.builtin_acls.get("localhost", NOWHERE)
+        return Consequence.NOT_MOVED if self.recursion_clients() - own_machine else Consequence.NOTE
+
     def forwarders(self) -> list[str]:
         """Return the resolvers to which the view forwards queries, as `ADDRESS:PORT`."""
         return server_addresses(self._scope.find("forwarders") or Statement(), self._port)
 
     # --- access -------------------------------------------------------------------------------
 
-    def _allowed(self, option: Statement | None, default: Access, problems: list[str]) -> Access:
+    def _allowed(self, option: Statement | None, default: Access, findings: list[Finding]) -> Access:
         """Return the requests that an option certainly allows."""
         if option is None:
             return default
         if option.words[1:] not in ((), ("transport", "tcp")):
-            problems.append(f"`{' '.join(option.words)}` has no equivalent, so it allows nothing")
+            findings.append(
+                Finding(
+                    Consequence.REFUSED, f"`{' '.join(option.words)}` has no equivalent, so it allows nothing"
+                )
+            )
             return NOBODY
         match = self._acls.evaluate(option.block)
         if match.certain != match.possible:
-            problems.append(
-                f"{option.words[0]} depends on `{match.unknown[0]}`, which can't be evaluated here; "
-                "only the clients that are allowed in any case have access"
+            findings.append(
+                Finding(
+                    Consequence.REFUSED,
+                    f"{option.words[0]} depends on `{match.unknown[0]}`, which can't be evaluated here; "
+                    "only the clients that are allowed in any case have access",
+                )
             )
         return match.certain
 
-    def _allowed_on(self, option: Statement | None, problems: list[str]) -> Access:
+    def _allowed_on(self, option: Statement | None, findings: list[Finding]) -> Access:
         """Evaluate an option that matches the server's own address."""
         if option is None or self._acls.evaluate(option.block).certain.unsigned == EVERYWHERE:
             return EVERYONE
-        problems.append(f"{option.words[0]} has no equivalent, so queries are refused: set --query-acl")
+        findings.append(
+            Finding(
+                Consequence.REFUSED,
+                f"{option.words[0]} has no equivalent, so queries are refused: set --query-acl",
+            )
+        )
         return NOBODY
 
     def _read_access(self, zone: ZoneDescription, scope: Scope) -> ZoneAccess:
         """Return who may query and transfer the zone."""
-        problems = zone.problems
-        queries = self.clients & self._allowed(scope.find("allow-query"), EVERYONE, problems)
-        queries &= self._allowed_on(scope.find("allow-query-on"), problems)
+        findings = zone.findings
+        queries = self.clients & self._allowed(scope.find("allow-query"), EVERYONE, findings)
+        queries &= self._allowed_on(scope.find("allow-query-on"), findings)
         is_open_by_default = self._host.version < _CLOSED_TRANSFERS_SINCE
         default = EVERYONE if is_open_by_default else NOBODY
-        transfers = self.clients & self._allowed(scope.find("allow-transfer"), default, problems)
+        transfers = self.clients & self._allowed(scope.find("allow-transfer"), default, findings)
         return ZoneAccess(queries, transfers)
 
     def _find_credentials(self, zone: BindZone) -> None:
@@ -302,7 +329,7 @@ class BindTranslation:
         """Return what each key may update, and from where. BIND also applies `allow-query` to updates."""
         statement = scope.find("update-policy")
         if statement is None:
-            access = queries & self._allowed(scope.find("allow-update"), NOBODY, zone.problems)
+            access = queries & self._allowed(scope.find("allow-update"), NOBODY, zone.findings)
             return UpdatePolicy.unrestricted(zone.apex, access.keys()), access
         is_public = all(queries.addresses(key) == EVERYWHERE for key in (None, *queries.by_key))
         policy = read_policy(zone.apex, statement, self.server.keys, is_public=is_public)
@@ -311,10 +338,10 @@ class BindTranslation:
     @staticmethod
     def _set_updates(bind_zone: BindZone, policy: UpdatePolicy, access: Access) -> None:
         zone = bind_zone.description
-        zone.problems += policy.problems
+        zone.findings += policy.findings
         listed = Access(access.unsigned, {key: access.addresses(key) for key in sorted(policy.listed_keys)})
         bind_zone.access = bind_zone.access._replace(updates=listed)
-        self_rules = {name: bounded(rules, name, zone.problems) for name, rules in policy.self_rules.items()}
+        self_rules = {name: bounded(rules, name, zone.findings) for name, rules in policy.self_rules.items()}
         zone.settings = replace(zone.settings, **self_rules)
 
     # --- zones --------------------------------------------------------------------------------
@@ -332,7 +359,9 @@ class BindTranslation:
                 continue
             if zone_type not in (*_PRIMARY, *_SECONDARY) or not _is_class_in(statement):
                 kind = " ".join((*statement.words[2:], zone_type))
-                self.server.problems.append(f"{name} was not moved, because Aspen has no {kind} zones")
+                self.server.findings.append(
+                    Finding(Consequence.NOT_MOVED, f"{name} was not moved, because Aspen has no {kind} zones")
+                )
                 continue
             zone = ZoneDescription(name_from_text(name))
             bind_zone = BindZone(zone, _zone_files(scope), scope, self._read_access(zone, scope))
@@ -342,7 +371,7 @@ class BindTranslation:
             else:
                 self._translate_secondary(zone, scope)
             self._translate_other_options(zone, scope)
-            zone.problems += ignored_options(scope.blocks[:1])
+            zone.findings += ignored_options(scope.blocks[:1])
             self.zones.append(self._with_notify(bind_zone))
             self.server.zones.append(zone)
         for key, rules in assign_rules([policy for _, policy, _ in updates]).items():
@@ -351,8 +380,8 @@ class BindTranslation:
             self._set_updates(bind_zone, policy, access)
         for bind_zone in self.zones:
             # Merging replaces these lists, and reports what the merged ones can't express.
-            problems = [] if self._will_be_merged else bind_zone.description.problems
-            bind_zone.access.apply_to(bind_zone.description, problems)
+            findings = [] if self._will_be_merged else bind_zone.description.findings
+            bind_zone.access.apply_to(bind_zone.description, findings)
             if not self._will_be_merged and not bind_zone.description.error:
                 bind_zone.description.error = bind_zone.access.queries.query_acl_error()
 
@@ -365,7 +394,9 @@ class BindTranslation:
             clients = self.recursion_clients() or self.clients.unsigned
             self.server.forwards.append(translate_forward(name, zone, self._port, self._acls, clients))
         except InputError as error:
-            self.server.problems.append(f"{name} was not moved, because {error}")
+            self.server.findings.append(
+                Finding(Consequence.NOT_MOVED, f"{name} was not moved, because {error}")
+            )
 
     def _zone_scope(self, statement: Statement) -> Scope:
         in_view = statement.find("in-view")
@@ -380,19 +411,23 @@ class BindTranslation:
 
     def _translate_secondary(self, zone: ZoneDescription, scope: Scope) -> None:
         primaries = scope.blocks[0].find(*_SERVER_LISTS) or Statement()
-        zone.primaries = tuple(dict.fromkeys(self._targets(primaries, self._port, None, zone.problems)))
+        zone.primaries = tuple(dict.fromkeys(self._targets(primaries, self._port, None, zone.findings)))
         if not zone.primaries:
             zone.error = "none of its primaries can be used"
-        if _zone_files(scope).inline_signing is not False:
-            zone.error = "BIND signs this secondary zone, but Aspen signs only primary zones"
+        zone.is_signed_by_server = _zone_files(scope).inline_signing is not False
         for keyword, reason in _UNSUPPORTED_ZONE_OPTIONS.items():
             option = scope.find(keyword)
             if option is not None and self._acls.evaluate(option.block).possible != NOBODY:
-                zone.problems.append(f"{keyword}: {reason}")
+                zone.findings.append(Finding(Consequence.REFUSED, f"{keyword}: {reason}"))
 
     def _translate_other_options(self, zone: ZoneDescription, scope: Scope) -> None:
         if (scope.blocks[0].find("forwarders") or Statement()).block:
-            zone.problems.append("forwarders: give each delegated subdomain a rule with `aspen forward set`")
+            zone.findings.append(
+                Finding(
+                    Consequence.DIFFERENT_ANSWERS,
+                    "forwarders: give each delegated subdomain a rule with `aspen forward set`",
+                )
+            )
         order = scope.find("rrset-order")
         is_fixed = order is not None and all(
             rule.words[-1].lower() in ("none", "fixed") for rule in order.block
@@ -402,14 +437,18 @@ class BindTranslation:
             keys = (policy.find("keys") or Statement()).block
             has_lifetime = any(key.argument("lifetime") not in (None, "unlimited", "0") for key in keys)
             if has_lifetime and policy.value == scope.value("dnssec-policy"):
-                zone.problems.append(
-                    f"the key lifetimes of dnssec-policy {policy.value}: set them with `aspen zone secure`"
+                zone.findings.append(
+                    Finding(
+                        Consequence.NOTE,
+                        f"the key lifetimes of dnssec-policy {policy.value}: set them with `aspen zone "
+                        "secure`",
+                    )
                 )
 
     # --- primaries and secondaries ------------------------------------------------------------
 
     def _targets(
-        self, servers: Statement, port: int, key: str | None, problems: list[str], depth: int = 0
+        self, servers: Statement, port: int, key: str | None, findings: list[Finding], depth: int = 0
     ) -> Iterator[str]:
         """Yield the servers in a list. Its entries inherit `port` and `key`, and may name other lists."""
         if depth > MIGRATE_NESTING_DEPTH:
@@ -421,11 +460,21 @@ class BindTranslation:
             entry_key = entry.argument("key") or key
             named = self._server_lists.get(name.lower())
             if entry.argument("tls") not in (None, "none"):
-                problems.append(f"the server {name} was left out, because it is reached over TLS")
+                findings.append(
+                    Finding(
+                        Consequence.DIFFERENT_ANSWERS,
+                        f"the server {name} was left out, because it is reached over TLS",
+                    )
+                )
             elif "%" in name:
-                problems.append(f"the server {name} was left out, because its address is link-local")
+                findings.append(
+                    Finding(
+                        Consequence.DIFFERENT_ANSWERS,
+                        f"the server {name} was left out, because its address is link-local",
+                    )
+                )
             elif named is not None:
-                yield from self._targets(named, entry_port, entry_key, problems, depth + 1)
+                yield from self._targets(named, entry_port, entry_key, findings, depth + 1)
             else:
                 yield self._target(name, entry_port, entry_key)
 
@@ -442,7 +491,7 @@ class BindTranslation:
         is_primary_only = mode in ("primary-only", "master-only")
         if mode not in _DISABLED and not (is_primary_only and zone.description.primaries):
             also_notify = zone.scope.find("also-notify") or Statement()
-            zone.also_notify = list(self._targets(also_notify, self._port, None, zone.description.problems))
+            zone.also_notify = list(self._targets(also_notify, self._port, None, zone.description.findings))
             zone.notifies_name_servers = mode != "explicit"
         return zone
 
@@ -462,10 +511,10 @@ class BindTranslation:
         explicit = {target.partition("#")[0] for target in zone.also_notify}
         implicit = [
             self._target(address, self._port)
-            for address in content.addresses_of(self.notified_hosts(zone), addresses, description.problems)
+            for address in content.addresses_of(self.notified_hosts(zone), addresses, description.findings)
             if not self._is_own(address) and format_target(address, self._port) not in explicit
         ]
-        notify = bounded([*zone.also_notify, *implicit], "notify", description.problems)
+        notify = bounded([*zone.also_notify, *implicit], "notify", description.findings)
         description.settings = replace(description.settings, notify=notify)
 
     def _is_own(self, address: str) -> bool:

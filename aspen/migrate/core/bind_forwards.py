@@ -9,6 +9,7 @@ from aspen.limits import DNS_UPSTREAM_RESOLVERS
 from aspen.migrate.core.access import Addresses
 from aspen.migrate.core.bind_acl import AclEvaluator
 from aspen.migrate.core.description import ForwardDescription, format_target
+from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.core.named_conf import Scope, Statement
 
 FORWARDING_TYPES: Final = ("forward", "static-stub")
@@ -37,11 +38,22 @@ def translate_forward(
     servers = tuple(dict.fromkeys(server_addresses(option, port)))
     rule = ForwardDescription(name, servers[:DNS_UPSTREAM_RESOLVERS])
     if omitted := servers[DNS_UPSTREAM_RESOLVERS:]:
-        rule.problems.append(f"it has too many servers, so {', '.join(omitted)} were left out")
+        rule.findings.append(
+            Finding(Consequence.NOTE, f"it has too many servers, so {', '.join(omitted)} were left out")
+        )
     if zone.find("server-names") is not None:
-        rule.problems.append("`server-names` was left out, because a rule needs addresses")
+        rule.findings.append(
+            Finding(Consequence.NOTE, "`server-names` was left out, because a rule needs addresses")
+        )
     if scope.choice("type") == "static-stub":
-        rule.problems.append("Aspen follows no referrals, so each delegated subdomain needs its own rule")
+        rule.findings.append(
+            Finding(
+                Consequence.DIFFERENT_ANSWERS,
+                "Aspen follows no referrals, so each delegated subdomain needs its own rule",
+            )
+        )
     elif scope.choice("forward") != "only":
-        rule.problems.append("Aspen asks nobody else if these servers fail, as with `forward only`")
+        rule.findings.append(
+            Finding(Consequence.NOTE, "Aspen asks nobody else if these servers fail, as with `forward only`")
+        )
     return rule

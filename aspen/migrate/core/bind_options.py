@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.core.named_conf import Scope, Statement
 
 _REASONS: Final = {
@@ -20,6 +21,17 @@ _REASONS: Final = {
     "dlz": "zones in a database were not moved: move them with `aspen migrate axfr`",
     "dyndb": "zones in a database were not moved: move them with `aspen migrate axfr`",
 }
+_CONSEQUENCES: Final = {
+    "blackhole": Consequence.NOTE,
+    "catalog-zones": Consequence.NOT_MOVED,
+    "response-policy": Consequence.NOT_MOVED,
+    "rate-limit": Consequence.NOTE,
+    "forwarders": Consequence.NOTE,  # They only matter for recursion, which has its own finding.
+    "dlz": Consequence.NOT_MOVED,
+    "dyndb": Consequence.NOT_MOVED,
+}
+_CHANGING_ANSWERS: Final = frozenset({"dns64", "nxdomain-redirect", "plugin", "sortlist"})
+"""The ignored options whose absence clients are known to notice."""
 _TRANSLATED: Final = """
     acl allow-new-zones allow-notify allow-query allow-query-on allow-transfer allow-update
     allow-update-forwarding also-notify auto-dnssec dnssec-policy in-view inline-signing key listen-on
@@ -40,22 +52,37 @@ _RESOLVER: Final = """
 _KNOWN: Final = frozenset((*_REASONS, *f"{_TRANSLATED} {_FILES_AND_PROCESS} {_RESOLVER}".split()))
 
 
-def server_problems(scope: Scope) -> Iterator[str]:
+def server_findings(scope: Scope, loss_of_recursion: Consequence) -> Iterator[Finding]:
     """Describe what isn't carried over from a view, the `options` block and the top level."""
     for keyword, reason in _REASONS.items():
         if scope.find(keyword) is not None:
-            yield f"{keyword}: {reason}"
+            yield Finding(_CONSEQUENCES[keyword], f"{keyword}: {reason}")
     if scope.is_true("allow-new-zones"):
-        yield "allow-new-zones: move the zones of `rndc addzone` with `aspen migrate axfr`"
+        yield Finding(
+            Consequence.NOT_MOVED,
+            "allow-new-zones: move the zones of `rndc addzone` with `aspen migrate axfr`",
+        )
     if scope.is_true("recursion", default=True):
-        yield "recursion: Aspen doesn't resolve names by itself, but it can forward queries"
+        yield Finding(
+            loss_of_recursion,
+            "recursion: Aspen doesn't resolve names by itself, but it can forward queries. If other "
+            "machines use BIND as their resolver, set `forward_for` and `resolvers` on each node",
+        )
     listeners = [listener for block in scope.blocks for listener in block.find_all("listen-on")]
     if listeners and not any(element.words == ("any",) for each in listeners for element in each.block):
-        yield "listen-on: Aspen serves the zones on all addresses that its nodes listen on"
+        yield Finding(
+            Consequence.UNCHECKED,
+            "listen-on: Aspen serves the zones on all addresses that its nodes listen on",
+        )
     yield from ignored_options(scope.blocks)
 
 
-def ignored_options(blocks: Iterable[Statement]) -> Iterator[str]:
+def ignored_options(blocks: Iterable[Statement]) -> Iterator[Finding]:
     keywords = {statement.words[0] for block in blocks for statement in block.block if statement.words}
-    if ignored := sorted(keywords - _KNOWN):
-        yield f"these options were ignored: {', '.join(ignored)}"
+    unknown = keywords - _KNOWN
+    for consequence, ignored in (
+        (Consequence.DIFFERENT_ANSWERS, unknown & _CHANGING_ANSWERS),
+        (Consequence.UNCHECKED, unknown - _CHANGING_ANSWERS),
+    ):
+        if ignored:
+            yield Finding(consequence, f"these options were ignored: {', '.join(sorted(ignored))}")

@@ -37,6 +37,7 @@ from aspen.migrate.core.description import (
     bounded,
 )
 from aspen.migrate.core.differences import differing_rrsets
+from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.core.view_clients import default_view, describe_views, routed_requests
 
 
@@ -62,10 +63,10 @@ class _Copy(NamedTuple):
 def merge_views(views: Sequence[BindTranslation], selected: Collection[str]) -> ServerDescription:
     """Describe a server with several views. The zones whose names are `selected` must have their records."""
     server = ServerDescription(views[0].server.address)
-    server.problems += _labelled({view.name: view.server.problems for view in views})
-    server.problems += _forwarding_problems(views)
-    server.keys = _merge_keys(views, server.problems)
-    described = describe_views(views, server.problems)
+    server.findings += _labelled({view.name: view.server.findings for view in views})
+    server.findings += _forwarding_findings(views)
+    server.keys = _merge_keys(views, server.findings)
+    described = describe_views(views, server.findings)
     for description in described.values():
         description.keys = tuple(key for key in description.keys if key in server.keys)
     default = default_view(views)
@@ -89,32 +90,40 @@ def merge_views(views: Sequence[BindTranslation], selected: Collection[str]) -> 
     return server
 
 
-def _labelled(problems_by_view: Mapping[str, Sequence[str]]) -> Iterator[str]:
-    """Yield each problem once. Unless all these views have it, it starts with the names of those that do."""
-    for problem in dict.fromkeys(problem for problems in problems_by_view.values() for problem in problems):
-        names = [name for name, problems in problems_by_view.items() if problem in problems]
-        yield problem if len(names) == len(problems_by_view) else f"view {', '.join(names)}: {problem}"
+def _labelled(findings_by_view: Mapping[str, Sequence[Finding]]) -> Iterator[Finding]:
+    """Yield each finding once. Unless all these views have it, it starts with the names of those that do."""
+    for finding in dict.fromkeys(finding for findings in findings_by_view.values() for finding in findings):
+        names = [name for name, findings in findings_by_view.items() if finding in findings]
+        label = "" if len(names) == len(findings_by_view) else f"view {', '.join(names)}: "
+        yield Finding(finding.consequence, label + finding.message)
 
 
-def _forwarding_problems(views: Sequence[BindTranslation]) -> Iterator[str]:
+def _forwarding_findings(views: Sequence[BindTranslation]) -> Iterator[Finding]:
     """Say how to replace each view's recursion. A migration can't do it, because it takes node settings."""
     recursive = [view for view in views if view.recursion_clients()]
     for view in recursive:
         clients = view.recursion_clients()
         if clients.is_most_of_internet:
-            yield f"view {view.name}: BIND resolves names for everyone, but Aspen only for your own networks"
+            yield Finding(
+                Consequence.NOT_MOVED,
+                f"view {view.name}: BIND resolves names for everyone, but Aspen only for your own networks",
+            )
             continue
         resolvers = ", ".join(view.forwarders()) or "your resolvers"
-        yield (
+        yield Finding(
+            view.loss_of_recursion(),
             f"view {view.name}: to keep resolving other names for its clients, add "
-            f"{', '.join(clients.entries())} to each node's `forward_for`, with {resolvers} in `resolvers`"
+            f"{', '.join(clients.entries())} to each node's `forward_for`, with {resolvers} in `resolvers`",
         )
     if len({tuple(view.forwarders()) for view in recursive}) > 1:
         names = ", ".join(view.name for view in recursive)
-        yield f"the views {names} use different forwarders, but a node has one list of `resolvers`"
+        yield Finding(
+            Consequence.NOTE,
+            f"the views {names} use different forwarders, but a node has one list of `resolvers`",
+        )
 
 
-def _merge_keys(views: Sequence[BindTranslation], problems: list[str]) -> dict[str, KeyDescription]:
+def _merge_keys(views: Sequence[BindTranslation], findings: list[Finding]) -> dict[str, KeyDescription]:
     """Return the keys of all views. A key has the update rules of the first view in which it may update."""
     definitions: dict[str, list[KeyDescription]] = {}
     for view in views:
@@ -123,8 +132,11 @@ def _merge_keys(views: Sequence[BindTranslation], problems: list[str]) -> dict[s
     keys = {}
     for name, found in definitions.items():
         if len({(key.algorithm, key.secret) for key in found}) > 1:
-            problems.append(
-                f"the key {name} was not moved, because the views have different keys of that name"
+            findings.append(
+                Finding(
+                    Consequence.NOT_MOVED,
+                    f"the key {name} was not moved, because the views have different keys of that name",
+                )
             )
             continue
         updating = (view for view in views if view.allows_updates_with(name))
@@ -149,7 +161,7 @@ class _ZoneMerger:
         self._default = default_view(views)
         self._main = next((copy for copy in copies if copy.view is self._default), copies[-1])
         """The copy that supplies the SOA record, the DNSSEC keys and the settings that aren't merged."""
-        self._problems = list(_labelled({copy.view.name: copy.description.problems for copy in copies}))
+        self._findings = list(_labelled({copy.view.name: copy.description.findings for copy in copies}))
         self._errors = {copy.view.name: error for copy in copies if (error := self._error(copy))}
         self._copies = [copy for copy in copies if copy.view.name not in self._errors]
         """The copies that can be moved."""
@@ -162,7 +174,7 @@ class _ZoneMerger:
 
     def merge(self) -> ZoneDescription:
         main = self._main.description
-        zone = dataclasses.replace(main, problems=self._problems)
+        zone = dataclasses.replace(main, findings=self._findings)
         if self._has_common_part:
             zone.records = self._common_records()
             zone.comments = {}
@@ -179,8 +191,8 @@ class _ZoneMerger:
         zone.is_exact_copy &= not self._separate
         self._merge_settings(zone)
         if not self._is_view_only:
-            self._problems += self._absence_problems()
-        self._problems += self._update_problems()
+            self._findings += self._absence_findings()
+        self._findings += self._update_findings()
         return zone
 
     # --- records ------------------------------------------------------------------------------
@@ -228,19 +240,26 @@ class _ZoneMerger:
             view=self._described[copy.view.name].name,
             reference="server" if copy.zone.is_visible else "files",
             error=self._errors.get(copy.view.name, ""),
-            problems=[],
+            findings=[],
         )
         if variant.error:
             variant.error += ". The view's clients are refused"
             return variant
         if _signing_keys(variant) != _signing_keys(main):
-            variant.problems.append(
-                f"Aspen signs it with the keys of view {self._main.view.name}, but BIND "
-                + ("with others: replace the trust anchors" if _is_signed(variant) else "doesn't sign it")
+            variant.findings.append(
+                Finding(
+                    Consequence.BOGUS if _is_signed(variant) else Consequence.NOTE,
+                    f"Aspen signs it with the keys of view {self._main.view.name}, but BIND "
+                    + (
+                        "with others: replace the trust anchors" if _is_signed(variant) else "doesn't sign it"
+                    ),
+                )
             )
             variant.uncompared += (DNSKEY,)
         if variant.records and (main.apex, SOA) in differing_rrsets(variant.records, main.records):
-            variant.problems.append(f"it gets the SOA record of view {self._main.view.name}")
+            variant.findings.append(
+                Finding(Consequence.NOTE, f"it gets the SOA record of view {self._main.view.name}")
+            )
             variant.uncompared += (SOA,)
         if not main.presigned and not main.primaries:
             soa = [record for record in main.records if record.rrtype == SOA]
@@ -270,9 +289,12 @@ class _ZoneMerger:
             keys = transfers.keys()
             signed_transfers = Access(by_key={key: transfers.addresses(key) for key in keys})
             if lost := (updates | signed_transfers) - routed:
-                self._problems.append(
-                    f"it has a query ACL instead of views, because updates or transfers {lost.summary()} "
-                    "select no view: add their key to `match-clients`, and migrate again"
+                self._findings.append(
+                    Finding(
+                        Consequence.NOTE,
+                        f"it has a query ACL instead of views, because updates or transfers {lost.summary()} "
+                        "select no view: add their key to `match-clients`, and migrate again",
+                    )
                 )
                 return False
         return True
@@ -293,17 +315,19 @@ class _ZoneMerger:
         needs_no_acl = (
             self._is_view_only and not self._errors and all(map(self._admits_whole_view, self._copies))
         )
-        (access._replace(queries=EVERYONE) if needs_no_acl else access).apply_to(zone, self._problems)
+        (access._replace(queries=EVERYONE) if needs_no_acl else access).apply_to(zone, self._findings)
         zone.error = zone.error or queries.query_acl_error()
         if self._is_view_only:
             views = sorted(self._described[copy.view.name].name for copy in self._all_copies)
             zone.settings = replace(zone.settings, views=tuple(views))
         for copy in self._separate:
-            self._problems += self._key_problems(copy, access)
+            self._findings += self._key_findings(copy, access)
         notify = [target for copy in self._copies for target in copy.description.settings.notify]
-        zone.settings = replace(zone.settings, notify=bounded(notify, "notify", self._problems))
+        zone.settings = replace(zone.settings, notify=bounded(notify, "notify", self._findings))
         if len({copy.description.settings.rotate_addresses for copy in self._copies}) > 1:
-            self._problems.append(f"all views get the rrset-order of view {self._main.view.name}")
+            self._findings.append(
+                Finding(Consequence.NOTE, f"all views get the rrset-order of view {self._main.view.name}")
+            )
 
     def _updates(self, copy: _Copy) -> Access:
         """Return who may update a copy, except for keys whose rules come from another view."""
@@ -313,9 +337,12 @@ class _ZoneMerger:
             key = self._keys.get(name)
             if key is not None and key.update_rules != copy.view.server.keys[name].update_rules:
                 del by_key[name]
-                self._problems.append(
-                    f"view {copy.view.name}: the key {name} may not update it, because the key has other "
-                    "update rules in another view"
+                self._findings.append(
+                    Finding(
+                        Consequence.REFUSED,
+                        f"view {copy.view.name}: the key {name} may not update it, because the key has other "
+                        "update rules in another view",
+                    )
                 )
         return Access(updates.unsigned, by_key)
 
@@ -334,27 +361,31 @@ class _ZoneMerger:
             routed = to_variant.get(copy.view.name, to_zone)
             routable |= allowed & routed
             if refused := allowed - routed:
-                self._problems.append(
-                    f"view {copy.view.name}: {kind} {refused.summary()} are refused, because they would "
-                    "reach another view: give the view their key or their address with `aspen view set`, "
-                    "and then allow them"
+                self._findings.append(
+                    Finding(
+                        Consequence.REFUSED,
+                        f"view {copy.view.name}: {kind} {refused.summary()} are refused, because they would "
+                        "reach another view: give the view their key or their address with `aspen view set`, "
+                        "and then allow them",
+                    )
                 )
         return routable
 
-    def _key_problems(self, copy: _Copy, merged: ZoneAccess) -> Iterator[str]:
+    def _key_findings(self, copy: _Copy, merged: ZoneAccess) -> Iterator[Finding]:
         """Report where a view's key gets more than in BIND, because unsigned requests are allowed there."""
         for key in self._described[copy.view.name].keys:
             for kind, in_aspen, in_bind in zip(ZoneAccess._fields, merged, copy.zone.access, strict=True):
                 extra = (in_aspen.unsigned & copy.view.clients.addresses(key)) - in_bind.addresses(key)
                 if extra:
-                    yield (
+                    yield Finding(
+                        Consequence.WIDER_ACCESS,
                         f"view {copy.view.name}: unlike BIND, Aspen allows {kind} with the key {key} from "
-                        f"{extra.summary()}, because it allows unsigned ones from there"
+                        f"{extra.summary()}, because it allows unsigned ones from there",
                     )
 
     # --- other differences --------------------------------------------------------------------
 
-    def _absence_problems(self) -> Iterator[str]:
+    def _absence_findings(self) -> Iterator[Finding]:
         """Report the views that lack the zone, but in which BIND doesn't simply refuse its names."""
         apex = self._main.description.apex
         ancestors = {apex[offset:] for offset in label_offsets(apex) if offset}
@@ -365,11 +396,11 @@ class _ZoneMerger:
                 continue
             refused = f"view {view.name} lacks it, so its clients are refused"
             if any(zone.description.apex in ancestors for zone in view.zones):
-                yield f"{refused}, but BIND answers them from a parent zone"
+                yield Finding(Consequence.REFUSED, f"{refused}, but BIND answers them from a parent zone")
             elif view.recursion_clients():
-                yield f"{refused}, but BIND resolves its names for them"
+                yield Finding(view.loss_of_recursion(), f"{refused}, but BIND resolves its names for them")
 
-    def _update_problems(self) -> Iterator[str]:
+    def _update_findings(self) -> Iterator[Finding]:
         """Report the views that see other dynamic updates than in BIND."""
         separate = {copy.view.name for copy in self._separate}
         for copy in self._copies:
@@ -383,11 +414,19 @@ class _ZoneMerger:
             if copy.zone.access.updates & routed:
                 only_variant = f"view {name}: updates with its keys or from its secondaries go to its variant"
                 if sharing:
-                    yield f"{only_variant}, so unlike in BIND, they don't show in view {', '.join(sharing)}"
+                    yield Finding(
+                        Consequence.DIFFERENT_ANSWERS,
+                        f"{only_variant}, so unlike in BIND, they don't show in view {', '.join(sharing)}",
+                    )
                 elif name not in separate and not self._is_view_only and copy.zone.access.transfers - routed:
-                    yield f"{only_variant}, so all other secondaries miss them"
+                    yield Finding(
+                        Consequence.DIFFERENT_ANSWERS, f"{only_variant}, so all other secondaries miss them"
+                    )
             if inheriting and name not in separate:
-                yield f"view {name}: updates will also show in view {', '.join(inheriting)}, unlike in BIND"
+                yield Finding(
+                    Consequence.WIDER_ACCESS,
+                    f"view {name}: updates will also show in view {', '.join(inheriting)}, unlike in BIND",
+                )
 
 
 def _is_signed(zone: ZoneDescription) -> bool:

@@ -28,6 +28,7 @@ from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileReader
 from aspen.errors import InputError, MasterFileError
 from aspen.limits import ZONE_TTL_DEFAULT_S
 from aspen.migrate.core.description import RRsetKey, ZoneDescription
+from aspen.migrate.core.findings import Consequence, Finding
 
 _BIND_SIGNING_STATE: Final = 65_534
 """The private type in which BIND records its progress in signing a zone."""
@@ -146,9 +147,19 @@ def prepare_signing(zone: ZoneDescription, keys: Mapping[bytes, StoredKey], *, u
             _keep_signatures(zone, reason=str(error))
             return
         if uses_nsec3:
-            zone.problems.append("Aspen signs with NSEC instead of NSEC3, so the zone's names can be listed")
+            zone.findings.append(
+                Finding(
+                    Consequence.WIDER_ACCESS,
+                    "Aspen signs with NSEC instead of NSEC3, so the zone's names can be listed",
+                )
+            )
     if apex_rdatas(zone, ZONEMD):
-        zone.problems.append("the ZONEMD record was left out, because any change would invalidate it")
+        zone.findings.append(
+            Finding(
+                Consequence.DIFFERENT_ANSWERS,
+                "the ZONEMD record was left out, because any change would invalidate it",
+            )
+        )
     records = [record for record in zone.records if not is_from_signer(record, zone.apex)]
     zone.is_exact_copy &= len(records) == len(zone.records)
     zone.records = records
@@ -159,9 +170,12 @@ def _keep_signatures(zone: ZoneDescription, reason: str) -> None:
         zone.error = f"its DNSSEC keys can't be moved ({reason}), and its signatures can't be transferred"
         return
     zone.presigned = True
-    zone.problems.append(
-        f"its DNSSEC keys can't be moved ({reason}). It is served with the old signatures, which Aspen "
-        "can't renew: fix the cause and migrate again before they expire"
+    zone.findings.append(
+        Finding(
+            Consequence.BOGUS,
+            f"its DNSSEC keys can't be moved ({reason}). It is served with the old signatures, which Aspen "
+            "can't renew: fix the cause and migrate again before they expire",
+        )
     )
 
 
@@ -187,10 +201,15 @@ def known_addresses(zones: Collection[ZoneDescription], hosts: Collection[bytes]
 
 
 def addresses_of(
-    hosts: Iterable[bytes], addresses: Mapping[bytes, Sequence[str]], problems: list[str]
+    hosts: Iterable[bytes], addresses: Mapping[bytes, Sequence[str]], findings: list[Finding]
 ) -> Iterator[str]:
     """Yield the addresses of name servers, and report those that have none."""
     for host in hosts:
         if not addresses.get(host):
-            problems.append(f"the name server {name_to_text(host)} has no address, so it is not a secondary")
+            findings.append(
+                Finding(
+                    Consequence.UNCHECKED,
+                    f"the name server {name_to_text(host)} has no address, so it is not a secondary",
+                )
+            )
         yield from addresses.get(host, ())

@@ -11,6 +11,7 @@ from collections.abc import Collection
 from aspen.dns.wire.message import DS, NS
 from aspen.dns.wire.name import label_offsets
 from aspen.migrate.core.description import ZoneDescription
+from aspen.migrate.core.findings import Consequence, Finding
 
 
 def children_by_parent(zones: Collection[ZoneDescription]) -> dict[bytes, list[ZoneDescription]]:
@@ -24,7 +25,7 @@ def children_by_parent(zones: Collection[ZoneDescription]) -> dict[bytes, list[Z
 
 
 def check_delegations(zone: ZoneDescription, children: Collection[ZoneDescription]) -> None:
-    """Set the zone's error or add to its problems."""
+    """Set the zone's error or add to its findings."""
     if not (zone.signing_keys and children):
         return
     cuts = {record.owner for record in zone.records if record.rrtype == NS} - {zone.apex}
@@ -38,9 +39,12 @@ def check_delegations(zone: ZoneDescription, children: Collection[ZoneDescriptio
                 "add the NS records on the old server, and migrate again"
             )
         elif child.signing_keys and child.apex in cuts and child.apex not in secure_cuts:
-            zone.problems.append(
-                f"Aspen will add the missing DS record of {child.name}: add it on the old server too, or the "
-                "zones will differ"
+            zone.findings.append(
+                Finding(
+                    Consequence.DIFFERENT_ANSWERS,
+                    f"Aspen will add the missing DS record of {child.name}: add it on the old server too, "
+                    "or the zones will differ",
+                )
             )
 
 

@@ -22,6 +22,7 @@ from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, ZoneSettings, soa_serial
 from aspen.dns.zones.zone_file import record_text
 from aspen.errors import InputError
 from aspen.limits import ZONE_SETTING_ENTRIES
+from aspen.migrate.core.findings import Consequence, Finding, messages
 
 RRsetKey = tuple[bytes, int]
 """An owner name in lower-cased wire format, and a type."""
@@ -31,6 +32,15 @@ Progress = Callable[[str, int, int], None]
 
 def ignore_progress(_step: str, _position: int, _total: int) -> None:
     """The default `Progress`."""
+
+
+class _WithFindings:
+    findings: list[Finding]
+
+    @property
+    def problems(self) -> list[str]:
+        """The messages of `findings`."""
+        return messages(self.findings)
 
 
 @dataclass
@@ -65,18 +75,18 @@ class ViewDescription:
 
 
 @dataclass
-class ForwardDescription:
+class ForwardDescription(_WithFindings):
     """A forwarding rule."""
 
     suffix: str
     servers: tuple[str, ...]
     view: str = ""
-    problems: list[str] = field(default_factory=list)
+    findings: list[Finding] = field(default_factory=list)
     """How the rule differs from what the old server does."""
 
 
 @dataclass
-class ZoneDescription:
+class ZoneDescription(_WithFindings):
     """A zone with its content and settings, or all that one view shows of a zone."""
 
     apex: bytes
@@ -100,7 +110,7 @@ class ZoneDescription:
     """The serials that the old server shows to its secondaries, if they differ from the one in `records`."""
     credentials: tuple[str | None, ...] = (None,)
     """The TSIG keys with which the old server may show us this zone. None stands for unsigned requests."""
-    problems: list[str] = field(default_factory=list)
+    findings: list[Finding] = field(default_factory=list)
     """What can't be carried over."""
     error: str = ""
     """If set, the zone can't be moved at all, for this reason."""
@@ -111,7 +121,9 @@ class ZoneDescription:
     reference: Literal["server", "files", "none"] = "server"
     """What the result is compared with. `files` means `records`, for a view that we can't query."""
     uncompared: tuple[int, ...] = ()
-    """The types at the apex that are known to differ from the old server's, as `problems` explains."""
+    """The types at the apex that are known to differ from the old server's, as `findings` explains."""
+    is_signed_by_server: bool = False
+    """True if the old server is configured to sign the zone, whether or not `records` show it."""
 
     @property
     def name(self) -> str:
@@ -135,7 +147,7 @@ class ZoneDescription:
 
 
 @dataclass
-class ServerDescription:
+class ServerDescription(_WithFindings):
     """Everything that a migration moves, and what it can't."""
 
     address: tuple[str, int]
@@ -143,10 +155,18 @@ class ServerDescription:
     zones: list[ZoneDescription] = field(default_factory=list)
     keys: dict[str, KeyDescription] = field(default_factory=dict)
     """The TSIG keys by name."""
-    problems: list[str] = field(default_factory=list)
-    """What can't be carried over, apart from the problems of the zones that are moved."""
+    findings: list[Finding] = field(default_factory=list)
+    """What can't be carried over, apart from the findings of the zones that are moved."""
     views: list[ViewDescription] = field(default_factory=list)
     forwards: list[ForwardDescription] = field(default_factory=list)
+
+    def narrow_to_selection(self) -> None:
+        """Account for the operator's choice of some zones: all others are meant to stay behind."""
+        self.drop_unused_keys()
+        self.findings = [
+            finding.as_note() if finding.consequence is Consequence.NOT_MOVED else finding
+            for finding in self.findings
+        ]
 
     def drop_unused_keys(self) -> None:
         """Leave out the keys that none of the zones and views needs."""
@@ -185,13 +205,16 @@ def format_target(host: str, port: int, key: str | None = None) -> str:
     return endpoint if key is None else f"{endpoint}#{key}"
 
 
-def bounded(entries: Sequence[str], what: str, problems: list[str]) -> tuple[str, ...]:
+def bounded(entries: Sequence[str], what: str, findings: list[Finding]) -> tuple[str, ...]:
     """Return as many distinct entries as a zone setting can hold, and report the rest."""
     distinct = tuple(dict.fromkeys(entries))
     if omitted := distinct[ZONE_SETTING_ENTRIES:]:
-        problems.append(
-            f"{what} needs {len(distinct)} entries, but the limit is {ZONE_SETTING_ENTRIES}; "
-            f"{omitted[0]} and the entries after it were left out"
+        findings.append(
+            Finding(
+                Consequence.REFUSED,
+                f"{what} needs {len(distinct)} entries, but the limit is {ZONE_SETTING_ENTRIES}; "
+                f"{omitted[0]} and the entries after it were left out, so they are no longer served",
+            )
         )
     return distinct[:ZONE_SETTING_ENTRIES]
 

@@ -14,6 +14,7 @@ from aspen.base.networks import is_negated
 from aspen.limits import ZONE_SETTING_ENTRIES
 from aspen.migrate.core.access import EVERYWHERE, NO_CLIENT, Access, Addresses
 from aspen.migrate.core.description import ServerDescription, ZoneDescription, bounded
+from aspen.migrate.core.findings import Consequence, Finding
 
 
 def needs_level_8(server: ServerDescription) -> bool:
@@ -27,10 +28,20 @@ def needs_level_8(server: ServerDescription) -> bool:
 def for_level_7(server: ServerDescription) -> ServerDescription:
     clients = {view.name: Addresses.parse_list(view.networks) for view in server.views}
     suffixes = dict.fromkeys(rule.suffix for rule in server.forwards)
-    problems = [
-        "the cluster is below feature level 8, so exceptions in address lists are spelled out, and a zone "
-        "that only some views have refuses all other clients: upgrade all members, and migrate again",
-        *(f"{suffix} was not moved, because forwarding rules need feature level 8" for suffix in suffixes),
+    findings = [
+        Finding(
+            Consequence.NOTE,
+            "the cluster is below feature level 8, so exceptions in address lists are spelled out, and a "
+            "zone that only some views have refuses all other clients: upgrade all members, and migrate "
+            "again",
+        ),
+        *(
+            Finding(
+                Consequence.NOT_MOVED,
+                f"{suffix} was not moved, because forwarding rules need feature level 8",
+            )
+            for suffix in suffixes
+        ),
     ]
     return dataclasses.replace(
         server,
@@ -39,13 +50,13 @@ def for_level_7(server: ServerDescription) -> ServerDescription:
             dataclasses.replace(view, networks=tuple(clients[view.name].networks())) for view in server.views
         ],
         forwards=[],
-        problems=[*server.problems, *problems],
+        findings=[*server.findings, *findings],
     )
 
 
 def _rewrite_zone(zone: ZoneDescription, clients: Mapping[str, Addresses]) -> ZoneDescription:
     settings = zone.settings
-    problems = list(zone.problems)
+    findings = list(zone.findings)
     admitted = Addresses.parse_list(settings.query_acl) if settings.query_acl else EVERYWHERE
     if settings.views:
         admitted &= Addresses.union(clients[view] for view in settings.views)
@@ -56,11 +67,11 @@ def _rewrite_zone(zone: ZoneDescription, clients: Mapping[str, Addresses]) -> Zo
     settings = replace(
         settings,
         views=(),
-        query_acl=bounded(query_acl, "query_acl", problems),
-        transfer_acl=bounded(_without_negations(settings.transfer_acl), "transfer_acl", problems),
-        update_acl=bounded(_without_negations(settings.update_acl), "update_acl", problems),
+        query_acl=bounded(query_acl, "query_acl", findings),
+        transfer_acl=bounded(_without_negations(settings.transfer_acl), "transfer_acl", findings),
+        update_acl=bounded(_without_negations(settings.update_acl), "update_acl", findings),
     )
-    return dataclasses.replace(zone, settings=settings, problems=problems, error=error)
+    return dataclasses.replace(zone, settings=settings, findings=findings, error=error)
 
 
 def _without_negations(acl: tuple[str, ...]) -> list[str]:

@@ -27,6 +27,7 @@ from aspen.errors import ConfigError, InputError
 from aspen.migrate.core import content
 from aspen.migrate.core.access import NOWHERE, Addresses
 from aspen.migrate.core.description import ZoneDescription, absolute_name, bounded, format_target
+from aspen.migrate.core.findings import Consequence, Finding
 
 _AUTO_NS: Final = "AUTO-NS"
 _PRIMARY: Final = ("Master", "Primary")
@@ -116,7 +117,9 @@ def read_zone(document: ApiZone) -> ZoneDescription:
             _read_rrset(zone, rrset)
         except InputError as error:
             reason = "Aspen doesn't run scripts" if rrset.type == "LUA" else error
-            zone.problems.append(f"{rrset.name} {rrset.type} was left out: {reason}")
+            zone.findings.append(
+                Finding(Consequence.DIFFERENT_ANSWERS, f"{rrset.name} {rrset.type} was left out: {reason}")
+            )
             zone.is_exact_copy = False
     return zone
 
@@ -151,12 +154,14 @@ def add_dnskeys(zone: ZoneDescription, keys: Iterable[ApiCryptokey]) -> None:
             zone.records.append(ZoneRecord(zone.apex, DNSKEY, 0, _parse_content(DNSKEY, key.dnskey)))
 
 
-def _netmask_group(entries: Iterable[str], problems: list[str]) -> Addresses:
+def _netmask_group(entries: Iterable[str], findings: list[Finding]) -> Addresses:
     """Evaluate a list of networks, in which `!` negates and the longest matching prefix decides."""
     try:
         networks = [(ip_network(entry.strip("! "), strict=False), "!" in entry) for entry in entries]
     except ValueError as error:
-        problems.append(f"a list of networks allows nothing, because it is invalid: {error}")
+        findings.append(
+            Finding(Consequence.REFUSED, f"a list of networks allows nothing, because it is invalid: {error}")
+        )
         return NOWHERE
     allowed = NOWHERE
     for network, is_negated in sorted(networks, key=lambda entry: (entry[0].prefixlen, entry[1])):
@@ -212,7 +217,7 @@ class ZoneTranslation:
     def translate(self, addresses: Mapping[bytes, Sequence[str]], own: Collection[str]) -> None:
         """Set the zone's settings and primaries. The old server's `own` addresses are not notified."""
         zone = self.zone
-        name_servers = list(content.addresses_of(self.needed_hosts(), addresses, zone.problems))
+        name_servers = list(content.addresses_of(self.needed_hosts(), addresses, zone.findings))
         metadata: dict[str, Sequence[str]] = {
             kind: values for kind, values in self._metadata.items() if kind not in _DNSSEC_KINDS
         }
@@ -223,7 +228,7 @@ class ZoneTranslation:
         settings, problems = kinds.settings_from_metadata(
             metadata, kind=document.kind, account=document.account
         )
-        zone.problems += problems
+        zone.findings += [Finding(Consequence.NOTE, problem) for problem in problems]
         zone.settings = replace(settings, rotate_addresses=not self._settings.is_on("no-shuffle"))
         if not self._settings.is_on("send-signed-notify"):
             zone.settings = replace(zone.settings, notify=tuple(metadata[kinds.ALSO_NOTIFY]))
@@ -234,37 +239,44 @@ class ZoneTranslation:
     def _transfer_metadata(self, name_servers: Sequence[str]) -> kinds.Metadata:
         if self._settings.is_on("disable-axfr"):
             return {kinds.TRANSFER_NETWORKS: (), kinds.TRANSFER_KEYS: ()}
-        problems = self.zone.problems
+        findings = self.zone.findings
         entries = [entry for entry in self._values(kinds.TRANSFER_NETWORKS) if entry.upper() != _AUTO_NS]
-        allowed = _netmask_group([*entries, *(name_servers if self._has_auto_ns else ())], problems)
-        allowed |= _netmask_group(self._settings.words("allow-axfr-ips"), problems)
-        return {kinds.TRANSFER_NETWORKS: bounded(allowed.networks(), kinds.TRANSFER_NETWORKS, problems)}
+        allowed = _netmask_group([*entries, *(name_servers if self._has_auto_ns else ())], findings)
+        allowed |= _netmask_group(self._settings.words("allow-axfr-ips"), findings)
+        return {kinds.TRANSFER_NETWORKS: bounded(allowed.networks(), kinds.TRANSFER_NETWORKS, findings)}
 
     def _update_metadata(self) -> kinds.Metadata:
-        problems = self.zone.problems
+        findings = self.zone.findings
         closed = {kinds.UPDATE_NETWORKS: (), kinds.UPDATE_KEYS: ()}
         if self.is_secondary or not self._settings.is_on("dnsupdate"):
             return closed
         if self._settings.words("lua-dnsupdate-policy-script"):
-            problems.append("a Lua script decides who may update the zone, so updates are off")
+            findings.append(
+                Finding(
+                    Consequence.REFUSED, "a Lua script decides who may update the zone, so updates are off"
+                )
+            )
             return closed
         if self._settings.is_on("dnsupdate-require-tsig") and not self._values(kinds.UPDATE_KEYS):
-            problems.append(
-                f"dnsupdate-require-tsig is set and {kinds.UPDATE_KEYS} is not, so updates are off"
+            findings.append(
+                Finding(
+                    Consequence.REFUSED,
+                    f"dnsupdate-require-tsig is set and {kinds.UPDATE_KEYS} is not, so updates are off",
+                )
             )
             return closed
         entries = [*self._values(kinds.UPDATE_NETWORKS), *self._settings.words("allow-dnsupdate-from")]
-        networks = _netmask_group(entries, problems).networks()
-        return {kinds.UPDATE_NETWORKS: bounded(networks, kinds.UPDATE_NETWORKS, problems)}
+        networks = _netmask_group(entries, findings).networks()
+        return {kinds.UPDATE_NETWORKS: bounded(networks, kinds.UPDATE_NETWORKS, findings)}
 
     def _notify_targets(self, name_servers: Sequence[str], own: Collection[str]) -> tuple[str, ...]:
-        problems = self.zone.problems
+        findings = self.zone.findings
         targets = list(self._values(kinds.ALSO_NOTIFY))
         if self._sends_notify:
-            only_notify = _netmask_group(self._settings.words("only-notify"), problems)
+            only_notify = _netmask_group(self._settings.words("only-notify"), findings)
             targets += self._settings.words("also-notify")
             targets += [address for address in name_servers if address in only_notify and address not in own]
-        return bounded(self._endpoints(targets), "notify", problems)
+        return bounded(self._endpoints(targets), "notify", findings)
 
     def _endpoints(self, texts: Iterable[str], key: str | None = None) -> list[str]:
         endpoints = []
@@ -273,7 +285,7 @@ class ZoneTranslation:
                 target = parse_target(text, "server")
                 endpoints.append(format_target(target.host, target.port, key))
             except ConfigError as error:
-                self.zone.problems.append(str(error))
+                self.zone.findings.append(Finding(Consequence.DIFFERENT_ANSWERS, str(error)))
         return endpoints
 
     def _report_stranded_secondaries(self) -> None:
@@ -284,9 +296,12 @@ class ZoneTranslation:
         allowed = Addresses.parse_all(settings.transfer_acl)
         for target in map(parse_target, settings.notify):
             if target.host not in allowed:
-                self.zone.problems.append(
-                    f"{target.host} could transfer the zone only right after a NOTIFY: add it with "
-                    "`aspen zone configure --transfer-acl`"
+                self.zone.findings.append(
+                    Finding(
+                        Consequence.REFUSED,
+                        f"{target.host} could transfer the zone only right after a NOTIFY: add it with "
+                        "`aspen zone configure --transfer-acl`",
+                    )
                 )
 
     def _translate_primaries(self) -> None:
@@ -296,4 +311,4 @@ class ZoneTranslation:
         if not zone.primaries:
             zone.error = "none of its primaries can be used"
         if zone.comments:
-            zone.problems.append("the comments of a secondary zone were left out")
+            zone.findings.append(Finding(Consequence.NOTE, "the comments of a secondary zone were left out"))

@@ -18,6 +18,7 @@ from aspen.dns.zones.update_rules import normalize_self_rule
 from aspen.errors import InputError
 from aspen.limits import TSIG_KEY_RULES
 from aspen.migrate.core.description import is_within
+from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.core.named_conf import Statement
 
 _DEFAULT_TYPES_TEXT: Final = (
@@ -77,7 +78,7 @@ class UpdatePolicy:
     """The keys that the zone must list in its settings. The others have only the grants of `self_rules`."""
     self_rules: dict[str, list[str]] = field(default_factory=dict)
     """The entries of the zone settings `update_self` and `update_selfsub`."""
-    problems: list[str] = field(default_factory=list)
+    findings: list[Finding] = field(default_factory=list)
 
     @staticmethod
     def unrestricted(apex: bytes, keys: Collection[str]) -> UpdatePolicy:
@@ -92,7 +93,12 @@ def read_policy(apex: bytes, statement: Statement, keys: Collection[str], *, is_
     """Translate an `update-policy`. `is_public` is False if only some addresses can reach the zone."""
     policy = UpdatePolicy(apex)
     if statement.value.lower() == "local":
-        policy.problems.append("update-policy local uses BIND's session key: add a key for `nsupdate -l`")
+        policy.findings.append(
+            Finding(
+                Consequence.REFUSED,
+                "update-policy local uses BIND's session key: add a key for `nsupdate -l`",
+            )
+        )
     denials: dict[str, list[Grant]] = {}
     for rule in map(_parse_rule, statement.block):
         is_supported = rule.match in _TSIG_RULE_TYPES
@@ -101,7 +107,11 @@ def read_policy(apex: bytes, statement: Statement, keys: Collection[str], *, is_
             for key in _matching_keys(rule.identity, keys) if is_supported else keys:
                 denials.setdefault(key, []).extend(_rule_grants(apex, rule, key, _denied_types(rule.types)))
         elif not is_supported or _granted_types(rule.types) == frozenset():
-            policy.problems.append(f"update-policy `{rule.text}` has no equivalent, and was left out")
+            policy.findings.append(
+                Finding(
+                    Consequence.REFUSED, f"update-policy `{rule.text}` has no equivalent, and was left out"
+                )
+            )
         else:
             # A self rule also covers future keys, but it can't be limited to addresses or by denials.
             is_self_rule = rule.match in _SELF_SETTINGS and is_public and not denials
@@ -149,9 +159,12 @@ def _add_grant(
                 if not is_self_rule:
                     policy.listed_keys.add(key)
     if not is_complete:
-        policy.problems.append(
-            f"update-policy `{rule.text}` was narrowed or left out, because Aspen has no deny rules, no "
-            "limits on the number of records, and no rules for a literal `*`"
+        policy.findings.append(
+            Finding(
+                Consequence.REFUSED,
+                f"update-policy `{rule.text}` was narrowed or left out, because Aspen has no deny rules, no "
+                "limits on the number of records, and no rules for a literal `*`",
+            )
         )
 
 
@@ -246,4 +259,6 @@ def _combined_grants(key: str, zones: Collection[UpdatePolicy]) -> list[Grant]:
 def _unlist(zone: UpdatePolicy, key: str, reason: str) -> None:
     if key in zone.listed_keys:
         zone.listed_keys.remove(key)
-        zone.problems.append(f"the key {key} may not update the zone, because {reason}")
+        zone.findings.append(
+            Finding(Consequence.REFUSED, f"the key {key} may not update the zone, because {reason}")
+        )

@@ -23,6 +23,7 @@ from aspen.limits import DNS_LABEL_BYTES, MIGRATE_SECONDARY_NETWORK_ADDRESSES
 from aspen.migrate.core.access import EVERYWHERE, NOWHERE, Access, Addresses
 from aspen.migrate.core.bind import BindTranslation
 from aspen.migrate.core.description import ViewDescription, key_of
+from aspen.migrate.core.findings import Consequence, Finding
 
 _INVALID_IN_NAME: Final = re.compile(r"[^a-z0-9_-]+")
 _NUMBER_CHARS: Final = 4
@@ -33,10 +34,10 @@ def default_view(views: Sequence[BindTranslation]) -> BindTranslation | None:
     return next((view for view in views if view.clients.unsigned.is_most_of_internet), None)
 
 
-def describe_views(views: Sequence[BindTranslation], problems: list[str]) -> dict[str, ViewDescription]:
+def describe_views(views: Sequence[BindTranslation], findings: list[Finding]) -> dict[str, ViewDescription]:
     """Return Aspen's view for each of BIND's, by BIND's name."""
     default = default_view(views)
-    keys = _assign_keys(views, problems)
+    keys = _assign_keys(views, findings)
     described: dict[str, ViewDescription] = {}
     for view in views:
         name = _unique_name(view.name, {other.name for other in described.values()})
@@ -47,7 +48,7 @@ def describe_views(views: Sequence[BindTranslation], problems: list[str]) -> dic
             candidates = dict.fromkeys(_secondaries(view, description.keys))
             description.secondaries = tuple(host for host in candidates if _always_gets(host, view, keys))
         if name != view.name.lower():
-            problems.append(f"view {view.name} is called {name} in Aspen")
+            findings.append(Finding(Consequence.NOTE, f"view {view.name} is called {name} in Aspen"))
         described[view.name] = description
     return described
 
@@ -66,7 +67,7 @@ def _unique_name(text: str, taken: Collection[str]) -> str:
     return next(candidate for number in count(2) if (candidate := f"{name}-{number}") not in taken)
 
 
-def _assign_keys(views: Sequence[BindTranslation], problems: list[str]) -> dict[str, list[str]]:
+def _assign_keys(views: Sequence[BindTranslation], findings: list[Finding]) -> dict[str, list[str]]:
     """Return the keys of each view. In Aspen, a key selects the same view from every address."""
     assigned: dict[str, list[str]] = {view.name: [] for view in views}
     for key in sorted({key for view in views for key in view.clients.by_key}):
@@ -74,22 +75,31 @@ def _assign_keys(views: Sequence[BindTranslation], problems: list[str]) -> dict[
             continue  # The address alone decides.
         chosen = next((view for view in views if view.clients.addresses(key).is_most_of_internet), None)
         if chosen is None or not chosen.clients.needs_key(key):
-            problems.append(
-                f"the key {key} selects no view, because in BIND that also depends on the address"
+            findings.append(
+                Finding(
+                    Consequence.REFUSED,
+                    f"the key {key} selects no view, because in BIND that also depends on the address",
+                )
             )
             continue
         if chosen is default_view(views) and chosen.allows_updates_with(key):
             # If a view had the key, its updates would go to a variant that no unsigned query reaches.
-            problems.append(
-                f"the key {key} selects no view, so that it updates the zones themselves. Unlike in BIND, "
-                "queries with this key get the view of their address"
+            findings.append(
+                Finding(
+                    Consequence.REFUSED,
+                    f"the key {key} selects no view, so that it updates the zones themselves. Unlike in "
+                    "BIND, queries with this key get the view of their address",
+                )
             )
             continue
         assigned[chosen.name].append(key)
         if exceptions := ~chosen.clients.addresses(key):
-            problems.append(
-                f"the key {key} selects view {chosen.name} from every address, but in BIND not from "
-                f"{exceptions.summary()}"
+            findings.append(
+                Finding(
+                    Consequence.WIDER_ACCESS,
+                    f"the key {key} selects view {chosen.name} from every address, but in BIND not from "
+                    f"{exceptions.summary()}",
+                )
             )
     return assigned
 
