@@ -66,6 +66,8 @@ _SUMMARIES: Final = {
     (DNSSEC, "signed"): "signing enabled",
     (DNSSEC, "unsigned"): "signing disabled",
     (DNSSEC, "presigned"): "now signed by another server",
+    (DNSSEC, "nsec3_enabled"): "switched from NSEC to NSEC3",
+    (DNSSEC, "nsec3_disabled"): "switched from NSEC3 to NSEC",
     (MEMBER, "listed"): "node {name} was a member when the audit log began",
     (MEMBER, "removal_requested"): "removal of node {name} requested",
     ("token", "deleted"): "token {name} revoked",

@@ -98,6 +98,8 @@ class PolicyChange(TypedDict):
     ksk_lifetime_s: NotRequired[int | None]
     zsk_lifetime_s: NotRequired[int | None]
     parents: NotRequired[Sequence[str] | None]
+    denial: NotRequired[Literal["nsec", "nsec3"] | None]
+    nsec3param: NotRequired[str | None]
 
 
 class SigningStep(TypedDict):

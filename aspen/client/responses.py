@@ -282,6 +282,8 @@ class SigningStatus(TypedDict):
     parent: str
     needs_signed_parent: bool
     warning_summaries: list[str]
+    denial: Literal["", "nsec", "nsec3"]
+    nsec3param: str
 
 
 class SigningKeyDetails(TypedDict):

@@ -511,7 +511,10 @@ class NodeZones:
         return await self._call_signing(zones.DNSSEC, zone)
 
     async def secure(self, zone: str, policy: Mapping[str, Any] | None = None) -> responses.SigningStatus:
-        """Enable DNSSEC and return once the whole zone is signed. `policy` sets key types and lifetimes."""
+        """Enable DNSSEC and return once the whole zone is signed.
+
+        `policy` sets the types and lifetimes of the keys. With `{"denial": "nsec3"}`, the zone uses NSEC3.
+        """
         return await self._signing_step(zone, {"policy": cast("requests.PolicyChange", policy or {})})
 
     async def roll_over(

@@ -139,6 +139,9 @@ DNSSEC_HASHES: Final = 4_096
 # The maximum number of extra NSEC3 hash iterations. Validators treat a zone with more as unsigned.
 DNSSEC_ITERATIONS: Final = 150
 
+# The maximum for zones that Aspen signs. Newer validators already treat a zone with more as unsigned.
+DNSSEC_SIGNING_ITERATIONS: Final = 50
+
 # These relations must hold however the values above are tuned.
 assert DNSSEC_ONLINE_STEP_S < DNSSEC_ONLINE_S < DNSSEC_MAX_CACHE_TTL_S
 assert DNSSEC_MIN_VALIDITY_S < DNSSEC_REFRESH_S < DNSSEC_SIGNATURE_S - DNSSEC_SPREAD_S - DNSSEC_RENEW_AHEAD_S

@@ -451,6 +451,9 @@ VARIANT_RECORDS: Final = 250_000
 VARIANT_INLINE_NAMES: Final = 4_000
 VARIANT_INLINE_BYTES: Final = 500_000
 
+# If the signatures for such changes are larger than this, all signatures of the variant are uploaded.
+VARIANT_INLINE_DNSSEC_BYTES: Final = 2_000_000
+
 # A view's IXFR diff is computed when it is requested. Beyond this many journal records, AXFR is used instead.
 VARIANT_IXFR_RECORDS: Final = 20_000
 
@@ -459,7 +462,7 @@ VARIANT_IXFR_RECORDS: Final = 20_000
 VARIANT_LONG_SEARCHES: Final = 4_096
 VARIANT_LONG_SEARCH_NAMES: Final = 4
 
-# Each process keeps this many NSEC records of variants decoded, for signed negative answers.
+# Each process keeps this many NSEC or NSEC3 records of variants decoded, for signed negative answers.
 VARIANT_CACHED_NSECS: Final = 4_096
 
 # These relations must hold however the values above are tuned.

@@ -19,14 +19,16 @@ import dns.zone
 import pytest
 
 from aspen.dns.dnssec.key_files import private_file, read_key
-from aspen.dns.dnssec.records import DNSKEY, GENERATED_TYPES
+from aspen.dns.dnssec.records import DNSKEY, GENERATED_TYPES, NSEC3
+from aspen.dns.dnssec.rollover import PolicyChange
+from aspen.dns.wire.name import name_to_text
 from aspen.errors import ZoneError
 from aspen.limits import DNSSEC_SIGNATURE_S
 from aspen.state.zones.commands import ZoneSignedDiff, ZoneStatus
 from tests.support.dns.answerer import TRANSPORTS, query_of, unsigned
 from tests.support.dns.knot_peer import knot_serving, sections_of
-from tests.support.dns.signed_world import APEX, DAY_S, ZONE, SignedWorld, master_file, refused, run
-from tests.support.dns.validators import delv, outline, resolved, strict_unbound, stub
+from tests.support.dns.signed_world import APEX, DAY_S, ZONE, SignedWorld, hosts, master_file, refused, run
+from tests.support.dns.validators import ask, delv, outline, resolved, strict_unbound, stub
 from tests.support.programs import found, needs
 from tests.support.real_node import set_limit
 
@@ -74,7 +76,7 @@ QUESTIONS = {
 CHAINS = {"NSEC": "", "NSEC3": "-3 -", "salt and iterations": "-3 ab12 -H 5", "opt-out": "-3 - -A"}
 # The delegated zones are not served, so a resolver cannot follow the referrals.
 RESOLVABLE = {kind: each for kind, each in QUESTIONS.items() if "delegation" not in kind and kind != "NSEC"}
-each_signer = pytest.mark.parametrize("signer", ["Aspen", *CHAINS])
+each_signer = pytest.mark.parametrize("signer", ["Aspen", "Aspen with NSEC3", *CHAINS])
 LATER = RECORDS.replace("z A", "y A") + "new A 192.0.2.8\n*.new.a MX 1 a"
 
 
@@ -119,6 +121,8 @@ def check_templates(member: SignedWorld) -> None:
     names = [name_of(name) for name, *_ in QUESTIONS.values()]
     names += [f"{label}.{above}" for above in names for label in ("x", "Y", "nope", "longer-than-that")]
     names += map(name_of, ("ns1", "hostmaster", "NS1", "aB", "z", "zzz", "mail", "0", "c.d", "d"))
+    hashes = sorted({name_to_text(each.owner) for each in member.served() if each.rrtype == NSEC3})
+    names += [*hashes, *(f"x.{name}" for name in hashes[:2])]
     names += [name.upper() for name in names[:8]]
     kinds = [(rrtype, payload) for rrtype in ("A", "AAAA", "TXT", "CAA") for payload in (512, 1232)]
     queries = [query_of(name, rrtype, payload=size) for name in names for rrtype, size in kinds]
@@ -138,7 +142,8 @@ def signer():
 @pytest.fixture
 async def dnskey(signer, member, bind):
     """Load the signed zone into `member` and return its DNSKEY."""
-    if signer == "Aspen":
+    if signer.startswith("Aspen"):
+        member.denial = "nsec3" if "NSEC3" in signer else None
         return (await member.signed(*RECORDS.strip().splitlines())).dnskey
     await member.bring_in(bind().sign(signer), presigned=True)
     return bind().ksk
@@ -160,7 +165,7 @@ def test_sections_with_do(member, dnskey):
         assert not reply.flags & dns.flags.AD
 
 
-@pytest.mark.parametrize("signer", ["NSEC3", "salt and iterations"])
+@pytest.mark.parametrize("signer", ["Aspen with NSEC3", "NSEC3", "salt and iterations"])
 def test_rfc5155_7_2_proofs_with_a_single_nsec3(member, dnskey):
     kinds = "no data", "no data at an empty non-terminal", "wildcard", "alias to a wildcard", "no DS"
     for name, rrtype, _, sections, _ in map(QUESTIONS.get, (*kinds, "unsigned delegation")):
@@ -250,6 +255,53 @@ async def test_unbound_validates_every_answer(signer, member, dnskey, tmp_path):
                 assert rcode == expected, kind
                 # With opt-out, a missing name might be an unsigned delegation (RFC 5155 §9.2).
                 assert is_secure or signer == "opt-out", kind
+
+
+@pytest.mark.parametrize(
+    ("chain", "nsec3param"), [("NSEC3", "1 0 0 -"), ("salt and iterations", "1 0 5 AB12")]
+)
+async def test_nsec3_chain_equals_that_of_bind(chain, nsec3param, member, bind):
+    await member.bring_in(bind().sign(chain), presigned=True)
+    theirs = {each for each in member.served() if each.rrtype == NSEC3}
+    await member.import_keys(bind().stored_keys())
+    assert (await member.secure()).nsec3param == "1 0 0 -"  # Taking the zone over keeps its names hidden.
+    await member.secure(PolicyChange(nsec3param=nsec3param))
+    assert {each for each in member.served() if each.rrtype == NSEC3} == theirs
+    member.check()
+
+
+async def test_unbound_validates_throughout_a_switch_of_the_chain(member, tmp_path):
+    """The resolver keeps its cache, and is asked before each command of a switch and after the last."""
+    await member.bring_in(text_of() + "\n".join(hosts(100)))
+    anchor = f"DNSKEY {(await member.secure()).dnskey}"
+    propose = member.propose
+    rounds = itertools.count()
+
+    async def validate_answers() -> None:
+        number = next(rounds)
+        uncached = [(f"x.h{number}", "A", "NXDOMAIN"), (f"h{99 - number}", "TXT", "NOERROR")]
+        for name, rrtype, expected, *_ in (
+            *RESOLVABLE.values(),
+            *uncached,
+            (f"{number}.w", "TXT", "NOERROR"),
+        ):
+            rcode, is_secure, _ = await resolved(resolver, name_of(name), rrtype)
+            assert (rcode, is_secure) == (expected, True), name
+
+    async def validate_and_propose(command):
+        await validate_answers()
+        return await propose(command)
+
+    member.propose = validate_and_propose
+    async with member.server().serving() as port:
+        with strict_unbound(tmp_path, ZONE, [anchor], stub(ZONE, port)) as resolver:
+            for denial in ("nsec3", "nsec", "nsec3"):
+                await member.secure(PolicyChange(denial=denial))
+                await validate_answers()
+                assert (
+                    denial.upper() in outline(await ask(port, name_of("nope"), "A", want_dnssec=True)).split()
+                )
+    assert next(rounds) > 12
 
 
 # --- zones of other signers -------------------------------------------------------------------------

@@ -32,6 +32,7 @@ from tests.support.dns.signed_world import (
     SPREAD_S,
     ZONE,
     IxfrSecondary,
+    each_denial,
     hosts,
     refused,
 )
@@ -146,7 +147,9 @@ async def test_change_signs_only_affected_and_due_records(member):
 
 
 @pytest.mark.parametrize("seed", seeds(2, nightly=8))
-async def test_incremental_signing_matches_full_signing(seed, member):
+@each_denial
+async def test_incremental_signing_matches_full_signing(seed, member, denial):
+    member.denial = denial
     await member.signed()
     rng = random.Random(seed)
     kinds = [[], [], ["60 A 192.0.2.1"], ["300 A 192.0.2.2"], ["NS ns1"], ["NS ns1", f"DS {DS_DATA}"]]
@@ -161,7 +164,9 @@ async def test_incremental_signing_matches_full_signing(seed, member):
 
 
 @pytest.mark.parametrize("seed", seeds(1, nightly=4))
-async def test_random_changes_give_a_valid_zone_and_exact_diffs(seed, member):
+@each_denial
+async def test_random_changes_give_a_valid_zone_and_exact_diffs(seed, member, denial):
+    member.denial = denial
     await member.signed()
     rng = random.Random(seed)
     copy = IxfrSecondary(member)
@@ -175,7 +180,9 @@ async def test_random_changes_give_a_valid_zone_and_exact_diffs(seed, member):
             member.check()
 
 
-async def test_concurrent_writers_retry(member):
+@each_denial
+async def test_concurrent_writers_retry(member, denial):
+    member.denial = denial
     await member.signed()
     member.delay = 0.001
     writes = [member.submit(ZoneEdit(APEX, (add(f"h{i}", i),)), node=i % 2) for i in range(24)]
@@ -184,7 +191,9 @@ async def test_concurrent_writers_retry(member):
     member.check()
 
 
-async def test_queued_changes_are_batched(member):
+@each_denial
+async def test_queued_changes_are_batched(member, denial):
+    member.denial = denial
     serial = (await member.signed("alias CNAME a")).serial
     member.commands.clear()
     member.delay = 0.001
@@ -199,8 +208,10 @@ async def test_queued_changes_are_batched(member):
 
 
 @pytest.mark.parametrize("conflicts", [0, 1, limits.DNSSEC_TRIES])
-async def test_zone_changes_during_signing(conflicts, member):
+@each_denial
+async def test_zone_changes_during_signing(conflicts, member, denial):
     """The zone changes before each chunk of signatures, and before `conflicts` attempts to activate them."""
+    member.denial = denial
     await member.create(*hosts(300))
     propose = member.propose
     tries = []
@@ -282,8 +293,10 @@ async def test_malformed_signed_diffs_change_nothing(member):
     assert member.apply(step).status == "done"
 
 
-async def test_mutated_commands_never_crash_apply(member):
+@each_denial
+async def test_mutated_commands_never_crash_apply(member, denial):
     """A committed command must always apply. If it is invalid, the result says so."""
+    member.denial = denial
     await member.signed("a A 192.0.2.1", "b MX 10 a", "sub NS ns1")
     encoded = encode_command(member.signed_step(ZoneEdit(APEX, (add("a", 2), add("new.b", 3)))))
     rng = random.Random(1)
@@ -502,7 +515,9 @@ async def test_cds_and_cdnskey_timing(member):
     assert asked() == [new.ds, new.dnskey]
 
 
-async def test_import_during_rollover(member, monkeypatch):
+@each_denial
+async def test_import_during_rollover(member, monkeypatch, denial):
+    member.denial = denial
     monkeypatch.setattr("aspen.limits.ZONE_STAGE_KEEPALIVE_MS", 1)  # simulate a slow import
     member.now_s -= DAY_S  # see `check`
     await member.signed()
@@ -523,8 +538,10 @@ async def test_import_during_rollover(member, monkeypatch):
     member.check()
 
 
-async def test_keys_of_another_provider_are_published(member):
+@each_denial
+async def test_keys_of_another_provider_are_published(member, denial):
     """RFC 8901 §2.1.2: each provider signs with its own keys, and publishes those of all."""
+    member.denial = denial
     ksk = bytes((1, 1, 3, 13)) + 64 * b"k"
     zsk = bytes((1, 0, 3, 13)) + 64 * b"z"
     adding = [f"add @ DNSKEY {format_rdata(DNSKEY, ksk)} | {format_rdata(DNSKEY, zsk)}"]
@@ -556,8 +573,10 @@ async def test_keys_of_another_provider_are_published(member):
 # --- parent zones -----------------------------------------------------------------------------------
 
 
-async def test_signed_local_parent_delegates_automatically(member):
+@each_denial
+async def test_signed_local_parent_delegates_automatically(member, denial):
     """Creating or deleting a zone changes its parent in the same command. The DS is added later."""
+    member.denial = denial
     await member.signed("old.sub A 192.0.2.1")
     before = without(member.served(), SOA, *GENERATED_TYPES)
     await member.create(zone=SUB, servers=("ns1", NS1))

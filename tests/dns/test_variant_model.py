@@ -22,9 +22,10 @@ async def model(tmp_path):
     model.store.close()
 
 
-@pytest.fixture
-async def signed(model):
+@pytest.fixture(params=["nsec", "nsec3"])
+async def signed(model, request):
     """A signed zone with a variant that overrides, adds and hides a name."""
+    model.denial = request.param
     with model.in_view("red"):
         await model.change("set a A 10.0.0.1", "set b A 10.0.0.2", "delete z")
     await model.secure()
@@ -36,11 +37,12 @@ def check_views(model):
         model.check_view(view)
 
 
-@pytest.mark.parametrize("is_signed", [False, True])
+@pytest.mark.parametrize("denial", [None, "nsec", "nsec3"])
 @pytest.mark.parametrize("seed", seeds(1, nightly=30, first=1))
-async def test_views_match_the_model(model, seed, is_signed):
+async def test_views_match_the_model(model, seed, denial):
     rng = random.Random(seed)
-    if is_signed:
+    model.denial = denial
+    if denial:
         await model.secure()
     secondaries = [ViewSecondary(model, view) for view in VIEWS]
     for _ in range(80):
@@ -109,6 +111,42 @@ async def test_undo_restores_what_the_variant_stored(signed, seed):
             await signed.undo("red")
             assert signed.stored("red") == before
             check_views(signed)
+
+
+@pytest.mark.parametrize("seed", seeds(1, nightly=15, first=1))
+async def test_knot_and_bind_accept_views_after_random_changes(signed, seed):
+    rng = random.Random(seed)
+    for _ in range(3):
+        for _ in range(20):
+            view = rng.choice(("", *VIEWS))
+            change = random_change(rng, may_reset=bool(view))
+            if "DNAME" not in change:  # Knot refuses a DNAME that ends up at or below a delegation.
+                await signed.try_change(view, change)
+        for view in ("", *VIEWS):
+            signed.verify_view(view)
+
+
+@pytest.mark.parametrize("is_staged", [False, True])
+async def test_variants_follow_a_switch_of_the_chain(signed, is_staged, monkeypatch):
+    if is_staged:
+        set_limit(monkeypatch, "VARIANT_INLINE_NAMES", 1)
+    secondary = ViewSecondary(signed, "red")
+    for signed.denial in ("nsec3", "nsec", "nsec3"):
+        await signed.secure()
+        assert bool(signed.variant("red").nsec3param) == (signed.denial == "nsec3")
+        check_views(signed)
+        secondary.follow()
+    assert not signed.imports()
+
+
+async def test_small_change_with_many_signatures_is_staged(signed, monkeypatch):
+    set_limit(monkeypatch, "VARIANT_INLINE_DNSSEC_BYTES", 1)
+    old_id = signed.variant("red").variant.signatures_id
+    with signed.in_view("red"):
+        await signed.change("reset a", "set x.a.b TXT one")
+    assert signed.variant("red").variant.signatures_id != old_id
+    check_views(signed)
+    assert not signed.imports()
 
 
 async def test_knot_accepts_a_signed_view(signed):

@@ -58,13 +58,22 @@ def secure(
         list[str] | None,
         option("HOST:PORT", "Check this server for the DS, instead of the parent's nameservers."),
     ] = None,
+    denial: Annotated[
+        Literal["nsec", "nsec3"] | None,
+        option(help="How to prove that a name doesn't exist. nsec3 hashes the zone's names. [nsec]"),
+    ] = None,
+    nsec3param: Annotated[
+        str | None,
+        option("PARAMETERS", "Use NSEC3 with this algorithm, flags, iterations and salt. [1 0 0 -]"),
+    ] = None,
 ) -> None:
     """Enable DNSSEC signing for a zone or a pkarr origin.
 
     Every change is then signed, and signatures are renewed automatically. Resolvers validate the zone once
     its parent publishes the DS record that `aspen zone ds` prints.
 
-    Run the command again to change the signing policy. This starts a key rollover if one is needed.
+    Run the command again to change the signing policy. This starts a key rollover if one is needed. A
+    switch between NSEC and NSEC3 is complete when the command returns.
     """
     options: requests.PolicyChange = {
         "algorithm": None if algorithm is None else _ALGORITHM_NUMBERS[algorithm],
@@ -72,6 +81,8 @@ def secure(
         "ksk_lifetime_s": None if ksk_lifetime is None else days_to_seconds(ksk_lifetime),
         "zsk_lifetime_s": None if zsk_lifetime is None else days_to_seconds(zsk_lifetime),
         "parents": parent or None,
+        "denial": denial,
+        "nsec3param": nsec3param,
     }
     policy = {field: value for field, value in options.items() if value is not None}
     _show_status(nodes, nodes.call_zones(lambda zones: zones.secure(name, policy)))
@@ -155,7 +166,8 @@ def _show_status(nodes: Nodes, status: responses.SigningStatus) -> None:
         print(status["next"])
         if status["signed"]:
             ds = [("ds", status["ds"])] if status["ds"] else []
-            print_table(None, (status["zone"], ""), [*ds, *map(_key_row, status["keys"])])
+            nsec3 = [("nsec3", status["nsec3param"])] if status.get("nsec3param") else []
+            print_table(None, (status["zone"], ""), [*ds, *map(_key_row, status["keys"]), *nsec3])
         for warning in status["warnings"]:
             print(f"warning: {warning}", file=sys.stderr)
 

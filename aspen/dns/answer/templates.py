@@ -68,6 +68,12 @@ from collections.abc import Mapping
 from typing import Final
 
 from aspen.base.z32 import ALPHABET, KEY_CHARS, TO_DIGITS
+from aspen.dns.answer.denial_templates import (
+    DenialTemplates,
+    negative_soa,
+    placeholder_name,
+    serialize_records,
+)
 from aspen.dns.answer.layers import ServedZone
 from aspen.dns.answer.lookup import (
     AnswerContext,
@@ -89,8 +95,7 @@ from aspen.dns.answer.packet_answers import (
 )
 from aspen.dns.answer.respond import DnsTransport, size_limit
 from aspen.dns.answer.settings import Staleness
-from aspen.dns.dnssec.proofs import Proofs
-from aspen.dns.dnssec.records import RRSIG, seconds_left
+from aspen.dns.dnssec.records import seconds_left
 from aspen.dns.wire.message import (
     AAAA,
     ANCOUNT_OFFSET,
@@ -122,10 +127,10 @@ from aspen.dns.wire.message import (
     reply_header,
 )
 from aspen.dns.wire.name import HEADER_BYTES, ROOT
-from aspen.dns.wire.writer import Records, ReplyWriter
-from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, WILDCARD, Node, SignedZone, ZoneReader, negative_ttl
+from aspen.dns.wire.writer import Records
+from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, WILDCARD, Node, ZoneReader
 from aspen.errors import DnsWireError
-from aspen.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_PROOFS, DNS_TEMPLATES, DNS_ZONE_LOOKUPS
+from aspen.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_TEMPLATES, DNS_ZONE_LOOKUPS
 
 # Placeholders for the variable part of a query. They are used when a template is built.
 _SAMPLE_NAME: Final = b"\x01x\x00"
@@ -285,32 +290,9 @@ class _ZoneLookup:
 
     def build_soa(self, label_length: int, parent: bytes) -> bytes:
         """Serialize and cache the SOA for negative answers to names whose first label has this length."""
-        record = _serialize_records(_placeholder_name(label_length, parent), [self.soa])
+        record = serialize_records(placeholder_name(label_length, parent), [self.soa])
         self.soa_by_label_length[label_length] = record
         return record
-
-
-def _negative_soa(zone: SignedZone | ZoneReader) -> Records:
-    soa = (zone.node(zone.apex) or {})[SOA]
-    return Records(zone.apex, SOA, negative_ttl(soa), soa.rdatas)
-
-
-def _placeholder_name(label_length: int, parent: bytes) -> bytes:
-    """Return a name that represents all children of `parent` whose first label has the given length.
-
-    The label consists of 0xFF bytes. Other names won't contain such a label, so the writer only emits
-    compression pointers to `parent`, which are valid for every child.
-    """
-    return bytes((label_length,)) + b"\xff" * label_length + parent
-
-
-def _serialize_records(qname: bytes, section: list[Records]) -> bytes:
-    """Return `section` in wire format, compressed as if it directly followed a question for `qname`."""
-    question = qname + bytes(QUESTION_FIXED_BYTES)
-    writer = ReplyWriter(question, size_limit(None, DnsTransport.TCP))
-    for records in section:
-        writer.add(records)
-    return writer.finish()[len(question) :]
 
 
 class Templates:
@@ -336,11 +318,7 @@ class Templates:
 
         self._zone_lookups: dict[bytes, _ZoneLookup] = {}
         """Cached zone lookups by parent name."""
-        self._proofs: dict[tuple[_ZoneLookup, bytes, int], tuple[tuple[int, bytes], int]] = {}
-        """Authority sections of negative answers from signed zones (see `_get_denial_proof`).
-
-        Each value is `((record count, records in wire format), expiry time)`.
-        """
+        self._denials = DenialTemplates()
         self._generation = 0
         """Incremented whenever a zone may have changed."""
 
@@ -587,7 +565,8 @@ class Templates:
                     label_length, parent
                 )
             else:
-                proof = self._get_denial_proof(signed_zone, lookup, owner, name_exists)
+                now_s = self._context.status.now_s
+                proof = self._denials.authority(signed_zone, lookup, owner, name_exists, now_s)
                 if proof is None:
                     return None
                 nscount, records = proof
@@ -600,40 +579,6 @@ class Templates:
             return None
         self.last_public_keys = ()
         return reply
-
-    def _get_denial_proof(
-        self, zone: SignedZone, lookup: _ZoneLookup, owner: bytes, name_exists: bool
-    ) -> tuple[int, bytes] | None:
-        """Return the record count and bytes of the authority section for a signed negative answer.
-
-        Return None if one of its signatures has expired.
-
-        An existing name is proved by its own NSEC record, so that proof is cached per name. A nonexistent
-        name is proved by the NSEC records that cover the name and the wildcard. All siblings in the same gap
-        of the NSEC chain share that proof, and its bytes depend only on the length of their first label.
-        """
-        now_s = self._context.status.now_s
-        label_length = owner[0]
-        cache_key = (lookup, owner, 0) if name_exists else (lookup, zone.gap(owner), label_length)
-        cached = self._proofs.get(cache_key)
-        if cached is not None:
-            proof, expires_s = cached
-            if now_s < expires_s:
-                return proof
-
-        proofs = Proofs(zone, now_s)
-        section = list(proofs.authority((_negative_soa(zone),), owner, exists=name_exists))
-        if proofs.expired:
-            return None
-        if len(self._proofs) >= DNS_PROOFS:
-            self._proofs.clear()
-        qname = owner if name_exists else _placeholder_name(label_length, get_parent_name(owner))
-        nscount = sum([len(records.rdatas) for records in section])
-        proof = (nscount, _serialize_records(qname, section))
-        rrsigs = [rdata for records in section if records.rrtype == RRSIG for rdata in records.rdatas]
-        remaining_s = min([seconds_left(rrsig, now_s) for rrsig in rrsigs], default=0)
-        self._proofs[cache_key] = (proof, now_s + remaining_s)
-        return proof
 
     def _refresh_zone_lookup(self, parent: bytes, cached: _ZoneLookup | None) -> _ZoneLookup:
         """Return an up-to-date lookup for the children of `parent`, reusing `cached` if it is still valid."""
@@ -670,7 +615,7 @@ class Templates:
         lookup.apex = zone.apex
         lookup.is_signed = zone.signed is not None
         lookup.rotates_addresses = settings.rotate_addresses
-        lookup.soa = _negative_soa(zone)
+        lookup.soa = negative_soa(zone)
         lookup.soa_names = lookup.soa.rdatas[0][:-SOA_NUMBERS_BYTES].lower()
         origin = self._context.origins.get(source.apex)
         if origin is not None:

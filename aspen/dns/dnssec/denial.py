@@ -10,24 +10,16 @@ NSEC3.
 
 from __future__ import annotations
 
-import base64
-import hashlib
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final
 
+from aspen.dns.dnssec.nsec3 import hash_name
 from aspen.dns.dnssec.records import NSEC, NSEC3
 from aspen.dns.wire.name import label_offsets, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import WILDCARD, Node, SignedZone
 from aspen.limits import DNSSEC_HASHES
-
-# Field offsets in NSEC3 and NSEC3PARAM RDATA, which start the same way (RFC 5155 §3.2, §4.2).
-NSEC3_HASH_ALGORITHM_OFFSET: Final = 0
-NSEC3_FLAGS_OFFSET: Final = 1
-NSEC3_ITERATIONS_OFFSET: Final = 2
-NSEC3_SALT_LENGTH_OFFSET: Final = 4
-NSEC3_SALT_OFFSET: Final = 5
 
 Link = tuple[bytes, Node]
 """One link of the chain: the owner of an NSEC or NSEC3 record, and that owner's DNSSEC records."""
@@ -109,18 +101,8 @@ def closest_encloser(name: bytes, previous: bytes, dnssec: Node) -> bytes:
 # --- NSEC3 --------------------------------------------------------------------------------------
 
 
-def nsec3_iterations(nsec3param: bytes) -> int:
-    return nsec3param[NSEC3_ITERATIONS_OFFSET] << 8 | nsec3param[NSEC3_ITERATIONS_OFFSET + 1]
-
-
-@lru_cache(DNSSEC_HASHES)
-def hash_name(name: bytes, nsec3param: bytes) -> bytes:
-    """Return the NSEC3 hash of a name (RFC 5155 §5) as a lower-case label without a length byte."""
-    salt = nsec3param[NSEC3_SALT_OFFSET:]
-    digest = hashlib.sha1(name + salt, usedforsecurity=False).digest()
-    for _ in range(nsec3_iterations(nsec3param)):
-        digest = hashlib.sha1(digest + salt, usedforsecurity=False).digest()
-    return base64.b32hexencode(digest).lower()
+_cached_hash: Final = lru_cache(DNSSEC_HASHES)(hash_name)
+"""Most proofs of a zone need the hashes of the same enclosers and wildcards."""
 
 
 class _Nsec3Denial:
@@ -137,7 +119,7 @@ class _Nsec3Denial:
 
     def prove_no_closer_match(self, name: bytes) -> Iterator[Link]:
         """Prove that no closer match exists for a name that was answered from a wildcard (§7.2.6)."""
-        *_, next_closer = self._closest_encloser_proof(name)
+        _, _, next_closer = self._closest_encloser_proof(name)
         yield next_closer
 
     def prove_no_data(self, name: bytes) -> Iterator[Link]:
@@ -151,33 +133,36 @@ class _Nsec3Denial:
         if is_match:
             yield link
             return
-        encloser = yield from self._closest_encloser_proof(name)
+        encloser, encloser_link, next_closer = self._closest_encloser_proof(name)
+        yield encloser_link
+        yield next_closer
         if self._zone.node(name) is None:  # The name was matched by a wildcard.
             wildcard_link, _ = self._find(WILDCARD + encloser)
             yield wildcard_link
 
     def prove_no_name(self, name: bytes) -> Iterator[Link]:
         """Prove that neither a name nor a matching wildcard exists (§7.2.2)."""
-        encloser = yield from self._closest_encloser_proof(name)
+        encloser, encloser_link, next_closer = self._closest_encloser_proof(name)
         wildcard_link, _ = self._find(WILDCARD + encloser)
+        yield encloser_link
         yield wildcard_link
+        yield next_closer  # Only this link differs between siblings. `DenialTemplates` needs it to be last.
 
-    def _closest_encloser_proof(self, name: bytes) -> Generator[Link, None, bytes]:
-        """Yield the closest encloser proof for a name (§7.2.1), and return the closest provable encloser.
+    def _closest_encloser_proof(self, name: bytes) -> tuple[bytes, Link, Link]:
+        """Return a name's closest provable encloser, and the proof for that (§7.2.1).
 
         The proof consists of the encloser's NSEC3 and the NSEC3 that covers the next closer name.
         """
-        next_closer, _ = self._find(name)
-        for offset in label_offsets(name)[1:]:
-            ancestor = name[offset:]
-            link, is_match = self._find(ancestor)
-            if is_match or ancestor == self._zone.apex:
-                yield link
-                yield next_closer
-                return ancestor
+        encloser = name
+        link, _ = self._find(name)
+        next_closer = link
+        is_match = False
+        while not is_match and len(encloser) > len(self._zone.apex):
             next_closer = link
-        return name
+            encloser = encloser[1 + encloser[0] :]
+            link, is_match = self._find(encloser)
+        return encloser, link, next_closer
 
     def _find(self, name: bytes) -> tuple[Link, bool]:
         """Return the NSEC3 that matches or covers a name's hash, and True if it is an exact match."""
-        return self._zone.nsec3(hash_name(name, self._zone.nsec3param))
+        return self._zone.nsec3(_cached_hash(name, self._zone.nsec3param))

@@ -10,7 +10,7 @@ from typing import Final
 from aspen.dns.wire.name import label_offsets
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import WILDCARD, canonical_rdata
+from aspen.dns.zones.zone import WILDCARD, Node, canonical_rdata
 
 RRSIG: Final = 46
 NSEC: Final = 47
@@ -74,6 +74,36 @@ def zone_part(record: ZoneRecord, apex: bytes) -> ZonePart:
     return ZonePart.SIGNATURES
 
 
+def split_dnssec(dnssec: Node) -> tuple[Node, Node]:
+    """Split an owner's DNSSEC records into the parts `SIGNATURES` and `NSEC3`.
+
+    One of them is empty, unless a name of the zone equals the hash of another (RFC 5155 §7.2.8).
+    """
+    of_name = {rrtype: rrset for rrtype, rrset in dnssec.items() if rrtype not in (RRSIG, NSEC3)}
+    of_hash = {NSEC3: dnssec[NSEC3]} if NSEC3 in dnssec else {}
+    rrsigs = dnssec.get(RRSIG)
+    if rrsigs is not None:
+        covers_nsec3 = NSEC3.to_bytes(2, "big")
+        name_rrsigs = [rrsig for rrsig in rrsigs.rdatas if not rrsig.startswith(covers_nsec3)]
+        hash_rrsigs = [rrsig for rrsig in rrsigs.rdatas if rrsig.startswith(covers_nsec3)]
+        if name_rrsigs:
+            of_name[RRSIG] = RRset(rrsigs.ttl, tuple(name_rrsigs))
+        if hash_rrsigs:
+            of_hash[RRSIG] = RRset(rrsigs.ttl, tuple(hash_rrsigs))
+    return of_name, of_hash
+
+
+def join_dnssec(of_name: Node, of_hash: Node) -> Node:
+    """Return the records of both nodes. This is the inverse of `split_dnssec`."""
+    if not of_name or not of_hash:
+        return of_name or of_hash
+    joined = {**of_name, **of_hash}
+    if RRSIG in of_name and RRSIG in of_hash:
+        rrsigs = sorted(of_name[RRSIG].rdatas + of_hash[RRSIG].rdatas)
+        joined[RRSIG] = RRset(of_name[RRSIG].ttl, tuple(rrsigs))
+    return joined
+
+
 def expiration(rrsig: bytes) -> int:
     """Return the expiration time of an RRSIG, as a Unix time modulo 2**32."""
     return int.from_bytes(rrsig[_EXPIRATION_OFFSET:_INCEPTION_OFFSET], "big")
@@ -133,14 +163,26 @@ def signed_data(fields: bytes, owner: bytes, rrtype: int, rrset: RRset) -> bytes
 
 def nsec_rdata(next_name: bytes, types: Iterable[int]) -> bytes:
     """Build NSEC RDATA from the next name in the chain and the types at the owner (RFC 4034 §4.1)."""
+    return next_name + type_bitmap(types)
+
+
+def type_bitmap(types: Iterable[int]) -> bytes:
+    """Encode the types for an NSEC or NSEC3 record (RFC 4034 §4.1.2)."""
     windows: dict[int, bytearray] = {}
     for rrtype in types:
         # The high byte of a type selects the window, and the low byte selects a bit within it.
         bits = windows.setdefault(rrtype >> 8, bytearray(_WINDOW_BYTES))
         bit_index = rrtype & 0xFF
         bits[bit_index // 8] |= 0x80 >> (bit_index % 8)
-    fields = [next_name]
+    fields: list[bytes] = []
     for window in sorted(windows):
         bits = windows[window].rstrip(b"\0")
         fields.append(bytes((window, len(bits))) + bits)
     return b"".join(fields)
+
+
+def lists_rrsig(bitmap: bytes) -> bool:
+    """Return True if a type bitmap includes RRSIG."""
+    if not bitmap or bitmap[0] != 0 or bitmap[1] <= RRSIG // 8:  # The number and length of the first window.
+        return False
+    return bool(bitmap[2 + RRSIG // 8] & (0x80 >> RRSIG % 8))

@@ -144,6 +144,7 @@ class KeyPolicy(msgspec.Struct, frozen=True, array_like=True):
     zsk_lifetime_s: int = 0
 
 
+_NSEC3PARAM_CHARS: Final = 600  # The salt has up to 255 bytes, in hexadecimal.
 _Lifetime = Annotated[int, msgspec.Meta(ge=0, le=limits.DNSSEC_LIFETIME_MAX_S)]
 
 
@@ -159,6 +160,14 @@ class PolicyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     zsk_lifetime_s: _Lifetime | None = None
     parents: Annotated[tuple[str, ...], msgspec.Meta(max_length=limits.DNSSEC_PARENT_SERVERS)] | None = None
     """The parent zone's servers to query for the DS, as `host:port`. If empty, they are looked up in DNS."""
+    denial: Literal["nsec", "nsec3"] | None = None
+    """How the zone proves that a name doesn't exist. With `nsec`, the default, its names can be listed."""
+    nsec3param: Annotated[str, msgspec.Meta(max_length=_NSEC3PARAM_CHARS)] | None = None
+    """The parameters of NSEC3, as in an NSEC3PARAM record. They imply `nsec3`. The default is `1 0 0 -`."""
+
+    @property
+    def asks_for_nsec3(self) -> bool:
+        return self.denial == "nsec3" or self.nsec3param is not None
 
     def apply_to(self, before: KeyPolicy) -> KeyPolicy:
         """Return the policy `before` with this change applied. Raises `ZoneError.RuleBroken`."""

@@ -6,7 +6,6 @@ Every RRset must have a valid signature for each algorithm in use (RFC 4035 §2.
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple, Protocol
@@ -17,16 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, paddin
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 
 from aspen.dns.dnssec import records
-from aspen.dns.dnssec.denial import (
-    NSEC3_FLAGS_OFFSET,
-    NSEC3_HASH_ALGORITHM_OFFSET,
-    NSEC3_ITERATIONS_OFFSET,
-    NSEC3_SALT_LENGTH_OFFSET,
-    NSEC3_SALT_OFFSET,
-    hash_name,
-    next_name,
-    nsec3_iterations,
-)
+from aspen.dns.dnssec.denial import next_name
 from aspen.dns.dnssec.keys import (
     DNSKEY_ALGORITHM_OFFSET,
     DNSKEY_PUBLIC_KEY_OFFSET,
@@ -34,14 +24,25 @@ from aspen.dns.dnssec.keys import (
     ZONE_KEY,
     key_tag,
 )
+from aspen.dns.dnssec.nsec3 import (
+    NSEC3_FLAGS_OFFSET,
+    NSEC3_HASH_ALGORITHM_OFFSET,
+    NSEC3_ITERATIONS_OFFSET,
+    NSEC3_OPT_OUT,
+    NSEC3_SHA1,
+    hash_name,
+    nsec3_iterations,
+    salt_end,
+    split_nsec3,
+)
 from aspen.dns.dnssec.records import (
     DNSKEY,
     NSEC,
     NSEC3,
     NSEC3PARAM,
     RRSIG,
-    nsec_rdata,
     original_ttl,
+    type_bitmap,
     type_covered,
 )
 from aspen.dns.text.presentation import type_name
@@ -72,8 +73,6 @@ _ECDSA: Final[dict[int, tuple[ec.EllipticCurve, ec.ECDSA]]] = {
 _ED448: Final = 16
 _UNCOMPRESSED_POINT: Final = b"\x04"
 
-_NSEC3_SHA1: Final = 1
-_NSEC3_OPT_OUT: Final = 1
 _MAX_VALIDITY_S: Final = (1 << 31) - 1  # The limit of serial number arithmetic (RFC 4034 §3.1.5).
 
 _MISSING: Final = "the record is missing"
@@ -307,7 +306,7 @@ class ZoneVerifier:
         if not nsec3param:
             return None
         if (
-            nsec3param[NSEC3_HASH_ALGORITHM_OFFSET] != _NSEC3_SHA1
+            nsec3param[NSEC3_HASH_ALGORITHM_OFFSET] != NSEC3_SHA1
             or nsec3_iterations(nsec3param) > DNSSEC_ITERATIONS
         ):
             reason = (
@@ -325,7 +324,7 @@ class ZoneVerifier:
         end = len(next_name(nsec))
         if len(nsec.rdatas) > 1 or rdata[:end].lower() != next_owner:
             yield Fault(owner, NSEC, _WRONG_NEXT)
-        elif rdata[end:] != _type_bitmap(types):
+        elif rdata[end:] != type_bitmap(types):
             yield Fault(owner, NSEC, _WRONG_TYPES)
 
     def _check_nsec3_with_ancestors(
@@ -349,10 +348,10 @@ class ZoneVerifier:
         nsec3 = dnssec[NSEC3].rdatas[0]
         if is_match:
             self._nsec3_name_count += 1
-            _, type_bitmap = _split_nsec3(nsec3)
-            if type_bitmap != _type_bitmap(types):
+            _, bitmap = split_nsec3(nsec3)
+            if bitmap != type_bitmap(types):
                 yield Fault(name, NSEC3, _WRONG_TYPES)
-        elif may_opt_out and nsec3[NSEC3_FLAGS_OFFSET] & _NSEC3_OPT_OUT:  # RFC 5155 §6
+        elif may_opt_out and nsec3[NSEC3_FLAGS_OFFSET] & NSEC3_OPT_OUT:  # RFC 5155 §6
             self._opted_out.append(name)
         else:
             yield Fault(name, NSEC3, _MISSING)
@@ -372,13 +371,12 @@ class ZoneVerifier:
                 continue
             label = owner[1 : 1 + owner[0]]
             nsec3 = dnssec[NSEC3].rdatas[0]
-            parameters = (nsec3[:NSEC3_FLAGS_OFFSET], nsec3[NSEC3_ITERATIONS_OFFSET : _salt_end(nsec3)])
+            parameters = (nsec3[:NSEC3_FLAGS_OFFSET], nsec3[NSEC3_ITERATIONS_OFFSET : salt_end(nsec3)])
             if len(dnssec[NSEC3].rdatas) > 1 or parameters != expected_parameters:
                 yield Fault(owner, NSEC3, "its parameters don't match the zone's NSEC3PARAM")
             elif expected_label and expected_label != label:
                 yield Fault(owner, NSEC3, _WRONG_NEXT)
-            next_hash, _ = _split_nsec3(nsec3)
-            expected_label = base64.b32hexencode(next_hash).lower()
+            expected_label, _ = split_nsec3(nsec3)
             first_label = first_label or label
             yield None
         if expected_label != first_label:
@@ -391,21 +389,5 @@ class ZoneVerifier:
             )
 
 
-def _type_bitmap(types: set[int]) -> bytes:
-    return nsec_rdata(next_name=b"", types=types)
-
-
 def _rrsigs(dnssec: Node) -> tuple[bytes, ...]:
     return dnssec[RRSIG].rdatas if RRSIG in dnssec else ()
-
-
-def _salt_end(nsec3: bytes) -> int:
-    return NSEC3_SALT_OFFSET + nsec3[NSEC3_SALT_LENGTH_OFFSET]
-
-
-def _split_nsec3(nsec3: bytes) -> tuple[bytes, bytes]:
-    """Return the next hashed owner name and the type bitmap of an NSEC3 record (RFC 5155 §3.2)."""
-    length_offset = _salt_end(nsec3)
-    hash_start = length_offset + 1
-    hash_end = hash_start + nsec3[length_offset]
-    return nsec3[hash_start:hash_end], nsec3[hash_end:]

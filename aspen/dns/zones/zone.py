@@ -130,7 +130,7 @@ class SignedZone(SearchableZone, Protocol):
     """One version of a signed zone."""
 
     def dnssec_node(self, owner: bytes) -> Node:
-        """Return the DNSSEC records of a name, or an empty node if the name is not in the NSEC chain."""
+        """Return the DNSSEC records of a name, without any NSEC3. The node is empty if there are none."""
         ...
 
     def rrsig(self, owner: bytes, rrtype: int) -> bytes:

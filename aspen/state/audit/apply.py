@@ -35,6 +35,7 @@ from aspen.state.audit.commands import (
 from aspen.state.audit.table import AuditTable, Entry, ZoneConfig, ZoneEffect
 from aspen.state.settings import SettingCommand, SettingResult, SettingsSwap, apply_setting
 from aspen.state.zones.commands import ZoneCommand, ZoneResult, ZoneStatus
+from aspen.state.zones.content import WITH_NSEC3
 from aspen.state.zones.history import AppliedChange, Kind
 from aspen.state.zones.tables import ZoneCounters, ZoneDifference, ZoneInfo, ZoneTables
 
@@ -180,6 +181,9 @@ def _configuration_events(old: _ZoneState, new: _ZoneState) -> Iterator[_Event]:
         yield _Event(ZONE_SETTINGS, Kind.CHANGED.value, effect_on_config)
     if _signing_state(old.info) != _signing_state(new.info):
         yield _Event(DNSSEC, _signing_state(new.info), effect)
+    elif (old.info.signatures_id ^ new.info.signatures_id) & WITH_NSEC3:
+        action = "nsec3_enabled" if new.info.signatures_id & WITH_NSEC3 else "nsec3_disabled"
+        yield _Event(DNSSEC, action, effect)
 
 
 def _signing_state(info: ZoneInfo) -> str:

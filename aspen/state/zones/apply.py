@@ -34,12 +34,13 @@ from aspen.state.zones.commands import (
     ZoneConfigure,
     ZoneCreate,
     ZoneDelete,
+    ZoneNsec3Chunk,
     ZoneReconfigure,
     ZoneResult,
     ZoneStage,
     ZoneStatus,
 )
-from aspen.state.zones.content import Content, content_prefix, count_records
+from aspen.state.zones.content import WITH_NSEC3, Content, content_prefix, count_records, nsec3_half
 from aspen.state.zones.edit import with_records
 from aspen.state.zones.serving import advance_serial, serve_contents
 from aspen.state.zones.tables import (
@@ -237,9 +238,10 @@ def apply_zone_stage(context: ApplyContext, tables: ZoneTables, command: ZoneSta
         if len(tables.stages()) >= ZONE_STAGES:
             reason = f"{ZONE_STAGES} imports are already in progress; try again later"
             return ZoneResult(ZoneStatus.LIMIT, reason=reason)
-        stage = StageInfo(
-            command.apex, tables.peek_next_id(), next_sequence=0, records=0, at_ms=context.time_ms
-        )
+        content_id = tables.peek_next_id()
+        if isinstance(command, ZoneNsec3Chunk):
+            content_id |= WITH_NSEC3
+        stage = StageInfo(command.apex, content_id, next_sequence=0, records=0, at_ms=context.time_ms)
     if command.sequence > stage.next_sequence or command.apex != stage.apex:
         return IMPORT_LOST
     if command.sequence < stage.next_sequence:
@@ -304,9 +306,9 @@ def apply_zone_collect(context: ApplyContext, tables: ZoneTables, command: ZoneC
             tables.abandon_stage(stage_id, stage)
     removed = 0
     while (content_id := tables.first_garbage()) is not None:
-        pairs = chain(
-            pairs_under(context.txn, tables.rrsets, content_prefix(content_id)),
-            pairs_under(context.txn, tables.rrsets, content_prefix(annotations_id(content_id))),
+        part_ids = filter(None, (content_id, annotations_id(content_id), nsec3_half(content_id)))
+        pairs = chain.from_iterable(
+            pairs_under(context.txn, tables.rrsets, content_prefix(part_id)) for part_id in part_ids
         )
         keys = [key for key, _ in islice(pairs, command.names - removed)]
         for key in keys:
@@ -391,6 +393,7 @@ HANDLERS: Final = wrap_handlers(
         ZoneDelete: apply_zone_delete,
         ZoneStage: apply_zone_stage,
         ZoneChunk: apply_zone_stage,
+        ZoneNsec3Chunk: apply_zone_stage,
         ZoneActivate: apply_zone_activate,
         ZoneAbandon: apply_zone_abandon,
         ZoneCollect: apply_zone_collect,

@@ -175,6 +175,14 @@ class ZoneChunk(msgspec.Struct, frozen=True, tag=49, array_like=True, forbid_unk
     records: tuple[ZoneRecord, ...]
 
 
+class ZoneNsec3Chunk(ZoneChunk, frozen=True, tag=83, array_like=True, forbid_unknown_fields=True):
+    """A chunk of DNSSEC records that have an NSEC3 chain. The first chunk determines the kind of a stage.
+
+    Once `ZoneSign` has activated the stage, the zone's diffs and variants carry NSEC3 records like any other
+    DNSSEC records. `aspen.state.zones.content` describes how they are stored.
+    """
+
+
 class ZoneSignedDiff(msgspec.Struct, frozen=True, tag=50, array_like=True, forbid_unknown_fields=True):
     """Apply a diff of records and signatures to a signed zone, as in an IXFR (RFC 1995 §4)."""
 
@@ -498,7 +506,7 @@ class ZoneCatalogMember(msgspec.Struct, frozen=True, tag=79, array_like=True, fo
     """The zone's label in that catalog."""
 
 
-_StagingCommand = ZoneStage | ZoneChunk | ZoneAbandon | ZoneCollect
+_StagingCommand = ZoneStage | ZoneChunk | ZoneNsec3Chunk | ZoneAbandon | ZoneCollect
 ZoneCommand = (
     AttributableCommand
     | _StagingCommand

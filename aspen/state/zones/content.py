@@ -10,6 +10,10 @@ A *node* is all RRsets of one name.
 sort in canonical order (RFC 4034 §6.1) and a name is followed directly by its descendants. Inside a label,
 the octet 0x00 is escaped as 0x01 0x01, and the octet 0x01 as 0x01 0x02. This escaping preserves the order.
 
+If Aspen signs a zone with NSEC3, the ID of its DNSSEC content has the bit `WITH_NSEC3`. The NSEC3 records and
+their signatures are then stored under the same ID without that bit, so that a hash has only hashes as its
+neighbors. `Content` hides this split, and both halves are created, retained and deleted together.
+
 `Content` buffers the changes of one command in memory, so that they can be validated before they are written.
 """
 
@@ -20,6 +24,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
+from aspen.dns.dnssec.records import join_dnssec, split_dnssec
 from aspen.dns.wire.message import CNAME, DNAME, NS, SOA
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import below_dname_error, check_node
@@ -29,6 +34,7 @@ from aspen.limits import DNS_UDP_EDNS_BYTES
 from aspen.limits.format import ZONE_NODE_BYTES
 from aspen.state.store.environment import Txn, pairs_under
 
+WITH_NSEC3: Final = 1 << 48
 _U64: Final = struct.Struct(">Q")
 _RRSET: Final = struct.Struct(">HIH")
 _TTL_OFFSET: Final = 2
@@ -46,6 +52,11 @@ _END_OF_WALK: Final = b"", b""
 
 def content_prefix(content_id: int) -> bytes:
     return _U64.pack(content_id)
+
+
+def nsec3_half(content_id: int) -> int:
+    """Return the ID under which a content keeps its NSEC3 records apart, or 0 if it doesn't."""
+    return content_id - WITH_NSEC3 if content_id & WITH_NSEC3 else 0
 
 
 def name_key(relative: bytes) -> bytes:
@@ -70,6 +81,8 @@ def key_to_name(key: bytes) -> bytes:
     """Decode a key into a relative name. This is the inverse of `name_key`."""
     if not key:
         return b""
+    if key.isalnum():
+        return len(key).to_bytes(1, "big") + key  # Fast path for a single plain label, such as a hash.
     labels = key.split(_SEPARATOR)
     if b"\1" in key:
         labels = [label.replace(b"\1\1", b"\0").replace(b"\1\2", b"\1") for label in labels]
@@ -170,6 +183,27 @@ def has_descendants(txn: Txn, table: Any, key: bytes) -> bool:
     return bool(cursor.set_range(below) and cursor.key().startswith(below))
 
 
+def cursor_before(txn: Txn, table: Any, prefix: bytes, key: bytes) -> Any:
+    """Return a cursor at the entry before a key, or None if the content is empty.
+
+    As in a denial chain, the last entry precedes the first.
+    """
+    cursor = txn.cursor(table)
+    if _move_before(cursor, prefix + key) and cursor.key().startswith(prefix):
+        return cursor
+    next_prefix = content_prefix(_U64.unpack(prefix)[0] + 1)
+    return cursor if _move_before(cursor, next_prefix) and cursor.key().startswith(prefix) else None
+
+
+def _move_before(cursor: Any, key: bytes) -> bool:
+    return bool(cursor.prev() if cursor.set_range(key) else cursor.last())
+
+
+def is_between(start: bytes, key: bytes, end: bytes) -> bool:
+    """Return True if a key lies strictly between two others in a ring."""
+    return start < key < end if start < end else key > start or key < end
+
+
 def walk_content(
     txn: Txn, table: Any, content_id: int, after: bytes | None = None
 ) -> Iterator[tuple[bytes, Node]]:
@@ -210,6 +244,7 @@ class Content:
         self._txn = txn
         self._table = table
         self._prefix = content_prefix(content_id)
+        self._nsec3_id = nsec3_half(content_id)
         self.apex = apex
         self._stored: dict[bytes, Node] = {}
         """A cache of the stored nodes, keyed by owner. A name without records has an empty node."""
@@ -231,9 +266,15 @@ class Content:
         """Return the stored node of an absolute name, ignoring buffered changes."""
         node = self._stored.get(owner)
         if node is None:
-            value = self._txn.get(self._key(owner), db=self._table)
-            node = self._stored[owner] = _EMPTY_NODE if value is None else decode_node(value)
+            node = self._read(self._key(owner))
+            if self._nsec3_id:
+                node = join_dnssec(node, self._read(self._nsec3_key(owner)))
+            self._stored[owner] = node
         return node
+
+    def _read(self, key: bytes) -> Node:
+        value = self._txn.get(key, db=self._table)
+        return _EMPTY_NODE if value is None else decode_node(value)
 
     def serial(self) -> int:
         """Return the SOA serial, including buffered changes."""
@@ -279,32 +320,29 @@ class Content:
 
     def flush(self) -> None:
         for owner, node in self._changed.items():
-            if node:
-                self._txn.put(self._key(owner), encode_node(node), db=self._table)
-            elif self.stored(owner):
-                self._txn.delete(self._key(owner), db=self._table)
+            if not node and not self.stored(owner):
+                continue
+            if self._nsec3_id:
+                node, nsec3 = split_dnssec(node)
+                self._write(self._nsec3_key(owner), nsec3)
+            self._write(self._key(owner), node)
 
-    def below(self, owner: bytes) -> list[bytes]:
-        """Return all descendants of `owner` that have records, or had them before the buffered changes."""
+    def _write(self, key: bytes, node: Node) -> None:
+        if node:
+            self._txn.put(key, encode_node(node), db=self._table)
+        else:
+            self._txn.delete(key, db=self._table)
+
+    def below(self, owner: bytes) -> Iterator[bytes]:
+        """Yield the stored descendants of `owner` in canonical order, ignoring buffered changes."""
         prefix = self._key(owner) + (_SEPARATOR if self._relative(owner) else b"")
-        names = {name for name in self._changed if name != owner and self._key(name).startswith(prefix)}
-        names.update(self._name(key) for key, _ in pairs_under(self._txn, self._table, prefix))
-        return sorted(names - {owner}, key=self._key)
+        for key, _ in pairs_under(self._txn, self._table, prefix):
+            name = self._name(key)
+            if name != owner:
+                yield name
 
-    def before(self, owner: bytes) -> bytes | None:
-        """Return the stored name that precedes `owner` in canonical order."""
-        cursor = self._txn.cursor(db=self._table)
-        has_entry = cursor.prev() if cursor.set_range(self._key(owner)) else cursor.last()
-        return self._name(cursor.key()) if has_entry and cursor.key().startswith(self._prefix) else None
-
-    def after(self, owner: bytes) -> bytes | None:
-        """Return the stored name that follows `owner` in canonical order."""
-        cursor = self._txn.cursor(db=self._table)
-        key = self._key(owner)
-        has_entry = cursor.set_range(key)
-        if has_entry and cursor.key() == key:
-            has_entry = cursor.next()
-        return self._name(cursor.key()) if has_entry and cursor.key().startswith(self._prefix) else None
+    def _nsec3_key(self, owner: bytes) -> bytes:
+        return content_prefix(self._nsec3_id) + self._key(owner)[len(self._prefix) :]
 
     def _key(self, owner: bytes) -> bytes:
         key = self._key_cache.get(owner)
@@ -336,8 +374,7 @@ class Content:
                 break  # Names share most of their ancestors, so check each ancestor only once.
             node = self._changed_by_key.get(key)
             if node is None:
-                value = self._txn.get(key, db=self._table)
-                node = _EMPTY_NODE if value is None else decode_node(value)
+                node = self._read(key)
             if DNAME in node:
                 return self._name(key)
             visited.append(key)

@@ -18,9 +18,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext
 from itertools import chain, islice
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from aspen.dns.dnssec.denial import hash_name
+from aspen.dns.dnssec.records import NSEC3PARAM, join_dnssec
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
 from aspen.dns.zones.annotation import merge_nodes
@@ -43,12 +43,14 @@ from aspen.state.zones.catalog_apex import CATALOG_APEX
 from aspen.state.zones.content import (
     Content,
     content_prefix,
+    cursor_before,
     decode_node,
     encode_answer_rrset,
     find_rrsig,
     has_descendants,
     key_to_name,
     name_key,
+    nsec3_half,
     read_node,
     walk_content,
 )
@@ -93,6 +95,9 @@ class LmdbZone:
         self.signatures_id = info.signatures_id
         """The ID under which the DNSSEC records are stored, or 0 if the zone is unsigned. Re-signing the
         whole zone assigns a new ID."""
+        presigned = info.presigned
+        self._nsec3_id = nsec3_half(self.signatures_id) if presigned is None else presigned.nsec3_id
+        self._nsec3param = b"" if presigned is None else presigned.nsec3param
         self.variants = info.variants
         self.view = ""
         """The view whose records this reader shows, or empty for the zone itself."""
@@ -196,11 +201,23 @@ class LmdbZone:
     def dnssec_node(self, owner: bytes) -> Node:
         """Return a name's DNSSEC records: RRSIG, NSEC and, at the apex, DNSKEY.
 
-        The node is empty for a name that has no records or is below a delegation.
+        The node is empty for a name that has no records or is below a delegation. It never includes NSEC3
+        records, whose owners don't exist as names (RFC 5155 §7.2.8).
         """
-        if not self.signatures_id:
+        return self._read_owner(self.signatures_id, owner)
+
+    def nsec3_node(self, owner: bytes) -> Node:
+        """Return the NSEC3 record that has this owner, with its signatures, or an empty node."""
+        return self._read_owner(self._nsec3_id, owner)
+
+    def all_dnssec(self, owner: bytes) -> Node:
+        """Return the DNSSEC records of an owner, which may be a name or a hash."""
+        return join_dnssec(self.dnssec_node(owner), self.nsec3_node(owner))
+
+    def _read_owner(self, content_id: int, owner: bytes) -> Node:
+        if not content_id:
             return {}
-        key = content_prefix(self.signatures_id) + name_key(owner[: len(owner) - len(self.apex)])
+        key = content_prefix(content_id) + name_key(owner[: len(owner) - len(self.apex)])
         value = self._txn.get(key, None, self._rrsets)
         return {} if value is None else decode_node(value)
 
@@ -211,64 +228,50 @@ class LmdbZone:
         return b"" if value is None else find_rrsig(value, rrtype)
 
     def previous_in_chain(self, name: bytes) -> tuple[bytes, Node]:
-        """Return the preceding name in the NSEC chain of a signed zone, with its DNSSEC records.
+        """Return the link that precedes an owner in the denial chain, as an owner and its DNSSEC records.
 
-        The NSEC record of that name proves that nothing exists between it and the next name in the chain.
+        That link proves that nothing exists between it and the next one.
         """
-        key, value = self._cursor_before(name).item()
+        key, value = self._link_before(name_key(name[: len(name) - len(self.apex)]))
         return key_to_name(key[_ID_BYTES:]) + self.apex, decode_node(value)
 
     def gap(self, name: bytes) -> bytes:
-        """Return an identifier for the NSEC or NSEC3 record that covers `name`."""
-        if self.nsec3param:
-            (owner, _), _ = self.nsec3(hash_name(name, self.nsec3param))
-            return owner
-        key: bytes = self._cursor_before(name).key()
+        """Return an identifier for the NSEC record that covers `name`."""
+        key, _ = self._link_before(name_key(name[: len(name) - len(self.apex)]))
         return key
 
     @property
     def nsec3param(self) -> bytes:
         """The RDATA of the NSEC3PARAM record, or empty bytes if the zone uses NSEC."""
-        return b"" if self.presigned is None else self.presigned.nsec3param
+        if self._nsec3_id and not self._nsec3param:
+            self._nsec3param = self._read_owner(self.signatures_id, self.apex)[NSEC3PARAM].rdatas[0]
+        return self._nsec3param
 
     def nsec3(self, hashed: bytes) -> tuple[tuple[bytes, Node], bool]:
         """Find the NSEC3 record that matches or covers a hash. Return ((owner, node), is_exact_match)."""
-        cursor = self._txn.cursor(self._rrsets)
-        prefix = content_prefix(self._info.nsec3_id)
-        has_next = cursor.set_range(prefix + hashed)
-        is_match = has_next and cursor.key() == prefix + hashed
-        # Without an exact match, the preceding record of the same zone covers the hash.
-        is_positioned = is_match or (has_next and cursor.prev() and cursor.key().startswith(prefix))
-        if not is_positioned:
-            # The chain wraps around, so the last record covers the hashes before the first.
-            if cursor.set_range(content_prefix(self._info.nsec3_id + 1)):
-                cursor.prev()
-            else:
-                cursor.last()
-        key, value = cursor.item()
-        return (key_to_name(key[_ID_BYTES:]) + self.apex, decode_node(value)), is_match
+        key, value = self._link_before(hashed + b"\0")  # No key lies between the hash and this one.
+        found = key[_ID_BYTES:]
+        return (key_to_name(found) + self.apex, decode_node(value)), found == hashed
 
-    def _cursor_before(self, name: bytes) -> Any:
-        cursor = self._txn.cursor(self._rrsets)
-        relative = name[: len(name) - len(self.apex)]
-        if cursor.set_range(content_prefix(self.signatures_id) + name_key(relative)):
-            cursor.prev()
-        else:
-            cursor.last()
-        return cursor
+    def _link_before(self, key: bytes) -> tuple[bytes, bytes]:
+        """Return the stored key and value of the link before a name key."""
+        prefix = content_prefix(self._nsec3_id or self.signatures_id)
+        entry: tuple[bytes, bytes] = cursor_before(self._txn, self._rrsets, prefix, key).item()
+        return entry
 
     def walk_dnssec(self) -> Iterator[tuple[bytes, Node]]:
         """Yield the names that have DNSSEC records, with those records, in canonical order."""
         return self._walk(self.signatures_id)
 
     def walk_stored_dnssec(self) -> Iterator[tuple[bytes, Node]]:
-        """Like `walk_dnssec`, but go on with the DNSSEC records that the zone's variants store."""
-        variant_walks = [self._walk(variant.signatures_id) for variant in self.variants]
-        return chain(self.walk_dnssec(), *variant_walks)
+        """Like `walk_dnssec`, but go on with Aspen's NSEC3 records, and with what the variants store."""
+        content_ids = [self.signatures_id, *[variant.signatures_id for variant in self.variants]]
+        content_ids += [nsec3_half(content_id) for content_id in content_ids]
+        return chain(*[self._walk(content_id) for content_id in content_ids])
 
     def walk_nsec3(self) -> Iterator[tuple[bytes, Node]]:
         """Yield the NSEC3 records with their signatures, ordered by owner."""
-        return self._walk(self._info.nsec3_id)
+        return self._walk(self._nsec3_id)
 
     def walk_served(self) -> Iterator[tuple[bytes, Node]]:
         """Like `walk`, but include the DNSSEC records."""

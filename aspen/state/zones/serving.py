@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from aspen.dns.dnssec.records import RRSIG, original_ttl
+from aspen.dns.dnssec.records import RRSIG, join_dnssec, original_ttl
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import ZoneRecord
@@ -22,7 +22,7 @@ from aspen.dns.zones.zone import Node
 from aspen.limits.format import ZONE_DIFFERENCE_RECORDS
 from aspen.state.apply import ApplyContext
 from aspen.state.zones.commands import ZoneResult, ZoneStatus
-from aspen.state.zones.content import Content, walk_content
+from aspen.state.zones.content import Content, nsec3_half, walk_content
 from aspen.state.zones.tables import (
     VariantInfo,
     ZoneCounters,
@@ -124,6 +124,9 @@ def _load_nodes(context: ApplyContext, tables: ZoneTables, info: ZoneInfo) -> di
     for content_id in filter(None, (info.signatures_id, info.nsec3_id)):
         for relative, node in walk_content(context.txn, tables.rrsets, content_id):
             nodes[relative] = {**nodes.get(relative, {}), **node}
+    if nsec3_id := nsec3_half(info.signatures_id):
+        for relative, node in walk_content(context.txn, tables.rrsets, nsec3_id):
+            nodes[relative] = join_dnssec(nodes.get(relative, {}), node)
     return nodes
 
 

@@ -51,7 +51,7 @@ from aspen.state.zones.commands import (
     ZoneStatus,
     ZoneUnsign,
 )
-from aspen.state.zones.content import count_records
+from aspen.state.zones.content import count_records, nsec3_half
 from aspen.state.zones.edit import NodeEdit
 from aspen.state.zones.serving import put_serial, serve_changes, serve_contents
 from aspen.state.zones.tables import (
@@ -201,6 +201,8 @@ class ChangedZone:
         def get_edit(record: ZoneRecord) -> NodeEdit:
             check_record(record, self._apex, lenient=True)
             part = zone_part(record, self._apex)
+            if part is ZonePart.NSEC3 and nsec3_half(self._info.signatures_id):
+                part = ZonePart.SIGNATURES  # That content holds the NSEC3 records too.
             if part not in self.contents or record.rrtype == NSEC3PARAM:
                 raise ZoneRuleError(
                     "nsec3", "an incremental change can't enable NSEC3 or alter its parameters"

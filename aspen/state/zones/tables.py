@@ -117,6 +117,7 @@ class ZoneInfo(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def nsec3_id(self) -> int:
+        """The content ID of a presigned zone's NSEC3 records, or 0. Aspen's own belong to `signatures_id`."""
         return 0 if self.presigned is None else self.presigned.nsec3_id
 
     @property

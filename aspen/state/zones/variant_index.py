@@ -12,11 +12,13 @@ from __future__ import annotations
 from bisect import bisect_left
 
 from aspen import limits
+from aspen.dns.dnssec.chains import next_in_chain
+from aspen.dns.dnssec.records import NSEC
 from aspen.dns.wire.name import label_offsets
 from aspen.dns.zones.zone import EncodedRRset
 from aspen.state.zones.content import content_prefix, name_key
 from aspen.state.zones.reader import LmdbZone
-from aspen.state.zones.variant_reader import VariantZone, next_in_chain
+from aspen.state.zones.variant_reader import VariantZone
 
 
 class _Index:
@@ -33,7 +35,7 @@ class _Index:
         self.chain_names: set[bytes] = set()
         """The names that have DNSSEC records in the variant."""
         self.chain_keys: list[bytes] = []
-        """The keys of `chain_names`, in canonical order."""
+        """The keys of those that have an NSEC record, in canonical order."""
         self.next_keys: list[bytes] = []
         """For each of `chain_keys`, the key of the next name in its NSEC record. The apex's key is empty."""
 
@@ -42,8 +44,10 @@ class _Index:
         for owner, _ in own.walk():
             self.names.update([owner[offset:] for offset in label_offsets(owner)])
         for owner, node in own.walk_dnssec():
-            next_owner = next_in_chain(node)
             self.chain_names.add(owner)
+            if NSEC not in node:
+                continue
+            next_owner = next_in_chain(node, own.apex)
             self.chain_keys.append(name_key(owner[: len(owner) - apex_bytes]))
             self.next_keys.append(name_key(next_owner[: len(next_owner) - apex_bytes]))
         self.is_loaded = True

@@ -6,15 +6,18 @@ in memory for the names that they touched, and the combined records of then and 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator
 
 from aspen import limits
-from aspen.dns.dnssec.records import RRSIG, ZonePart, zone_part
-from aspen.dns.wire.message import DNAME, NS
+from aspen.dns.dnssec.chains import denial_chain, next_in_chain
+from aspen.dns.dnssec.records import NSEC, RRSIG, ZonePart, join_dnssec, zone_part
+from aspen.dns.wire.message import DNAME, DS, NS
 from aspen.dns.wire.name import ancestor_offsets
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variants import combine, dname_above
 from aspen.dns.zones.zone import Node, canonical_rdata
+from aspen.state.zones.content import is_between
 from aspen.state.zones.edit import NodeEdit
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.serving import diff_nodes, with_served_ttl
@@ -30,7 +33,11 @@ class _EarlierLayer:
 
     @property
     def touched(self) -> list[bytes]:
-        return [owner for owner, _ in self._edits]
+        return [owner for owner, part in self._edits if part is not ZonePart.NSEC3]
+
+    @property
+    def touched_hashes(self) -> set[bytes]:
+        return {owner for owner, part in self._edits if part is ZonePart.NSEC3}
 
     def undo(self, removed: Iterable[ZoneRecord], added: Iterable[ZoneRecord]) -> None:
         for record in added:
@@ -43,6 +50,8 @@ class _EarlierLayer:
         edit = self._edits.get((owner, part))
         if edit is not None:
             return edit.node()
+        if part is ZonePart.NSEC3:
+            return self._layer.nsec3_node(owner)
         return (self._layer.node(owner) or {}) if part is ZonePart.RECORDS else self._layer.dnssec_node(owner)
 
     def _edit(self, record: ZoneRecord) -> NodeEdit:
@@ -92,10 +101,16 @@ def condense_differences(
             continue
         if old and not _is_below_cut(shown, owner):
             old_dnssec = old_own.node(owner, ZonePart.SIGNATURES) or old_base.node(owner, ZonePart.SIGNATURES)
-            old = {**old, **old_dnssec}
+            is_unsigned_cut = NS in old and DS not in old and owner != apex
+            if NSEC in old_dnssec or not is_unsigned_cut:
+                old = {**old, **old_dnssec}
         relative = owner[: -len(apex)]
         before[relative] = old
         after[relative] = {**new, **shown.dnssec_node(owner)}
+    for owner, old_link in _earlier_nsec3(shown, own, old_base, old_own):
+        relative = owner[: -len(apex)]
+        before[relative] = join_dnssec(before.get(relative, {}), old_link)
+        after[relative] = join_dnssec(after.get(relative, {}), shown.nsec3_node(owner))
     removed, added = diff_nodes(apex, before, after)
     difference = ZoneDifference(
         entries[0].from_serial,
@@ -104,6 +119,35 @@ def condense_differences(
         tuple(map(with_served_ttl, added)),
     )
     return [difference]
+
+
+def _earlier_nsec3(
+    shown: LmdbZone, own: LmdbZone, old_base: _EarlierLayer, old_own: _EarlierLayer
+) -> Iterator[tuple[bytes, Node]]:
+    """Yield each hash whose NSEC3 record may have changed in the view, with the records that it had."""
+    if not shown.nsec3param:
+        return
+    apex = shown.apex
+    chain = denial_chain(apex, shown.nsec3param)
+    own_hashes = old_own.touched_hashes
+    old_links = sorted(owner for owner in own_hashes if old_own.node(owner, ZonePart.NSEC3))
+
+    def was_hidden(owner: bytes) -> bool:
+        """Return True if a link of the variant covered the hash: one that still does, or a changed one."""
+        covering, _ = shown.previous_in_chain(owner)
+        if not shown.nsec3_node(owner) and covering not in own_hashes and own.nsec3_node(covering):
+            return True
+        if not old_links:
+            return False
+        start = old_links[bisect_left(old_links, owner) - 1]  # The last link precedes the first.
+        return is_between(start, owner, next_in_chain(old_own.node(start, ZonePart.NSEC3), apex))
+
+    # Hiding a name changes neither layer's record for its hash, or for those of its empty ancestors.
+    touched = {*old_base.touched, *old_own.touched}
+    names = touched | {name[offset:] for name in touched for offset in ancestor_offsets(name, apex)}
+    for owner in sorted({*map(chain.link_owner, names), *old_base.touched_hashes, *own_hashes}):
+        link = old_own.node(owner, ZonePart.NSEC3)
+        yield owner, link if link or was_hidden(owner) else old_base.node(owner, ZonePart.NSEC3)
 
 
 def _is_below_cut(zone: LmdbZone, owner: bytes) -> bool:

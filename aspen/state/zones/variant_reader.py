@@ -1,9 +1,11 @@
 """Reads a zone as one view sees it. The rules for combining records are in `aspen.dns.zones.variants`.
 
-**The NSEC chain.** A variant of a signed zone stores the DNSSEC records of a name only if they differ from
-the zone's. A name that the view lacks needs no mark: the name before it then has a different NSEC record,
-which the variant stores and which covers the missing name. So if the variant's closest preceding NSEC record
-covers a name, that record is the proof. Otherwise the zone's chain is correct at that point.
+**The denial chain.** A variant of a signed zone stores the DNSSEC records of an owner only if they differ
+from the zone's. A link that the view lacks needs no mark: the link before it then has a different successor,
+so the variant stores that link, which covers the missing one. So if the variant's closest preceding link
+covers an owner, that link is the proof. Otherwise the zone's chain is correct at that point.
+
+The chain also tells whether the zone's signatures at a name apply: the name's link must exist and list RRSIG.
 """
 
 from __future__ import annotations
@@ -13,9 +15,11 @@ from functools import lru_cache
 from typing import Final
 
 from aspen import limits
-from aspen.dns.dnssec.records import NSEC
+from aspen.dns.dnssec.chains import next_in_chain, read_link
+from aspen.dns.dnssec.nsec3 import hash_name
+from aspen.dns.dnssec.records import lists_rrsig
 from aspen.dns.wire.message import ALIAS
-from aspen.dns.wire.name import relative_to, skip_name
+from aspen.dns.wire.name import relative_to
 from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.variants import combine, combine_walks, dname_above, inherits, pair_walks, redirects
 from aspen.dns.zones.zone import NO_DATA, NO_NAME, EncodedRRset, Node
@@ -25,13 +29,15 @@ from aspen.state.zones.content import (
     Content,
     content_prefix,
     count_records,
+    cursor_before,
     decode_node,
     encode_answer_rrset,
     encode_node,
     find_rrsig,
     has_descendants,
-    key_to_name,
+    is_between,
     name_key,
+    nsec3_half,
 )
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.tables import VariantInfo, ZoneDifference, ZoneInfo, ZoneTables
@@ -60,8 +66,8 @@ def in_view(zone: LmdbZone, view: str) -> LmdbZone:
 
 @lru_cache(maxsize=limits.VARIANT_CACHED_NSECS)
 def _next_key(chain_value: bytes, apex: bytes) -> bytes:
-    """Return the key of the name at which a stored NSEC record ends. Every negative answer needs this."""
-    next_owner = next_in_chain(decode_node(chain_value))
+    """Return the key of the owner at which a stored link ends. Every negative answer needs this."""
+    next_owner = next_in_chain(decode_node(chain_value), apex)
     return name_key(next_owner[: len(next_owner) - len(apex)])
 
 
@@ -77,7 +83,9 @@ class VariantZone(LmdbZone):
         """False if the zone has no variant for the view, which then inherits everything."""
         self.variant: VariantInfo = VariantInfo(view, _NO_CONTENT) if stored is None else stored
         self._own_prefix = content_prefix(self.variant.content_id)
-        self._own_chain_prefix = content_prefix(self.variant.signatures_id)
+        signatures_id = self.variant.signatures_id
+        self._own_dnssec_prefix = content_prefix(signatures_id)
+        self._own_chain_prefix = content_prefix(nsec3_half(signatures_id) or signatures_id)
 
     @property
     def own(self) -> LmdbZone:
@@ -221,47 +229,54 @@ class VariantZone(LmdbZone):
 
     def dnssec_node(self, owner: bytes) -> Node:
         key = name_key(owner[: len(owner) - len(self.apex)])
-        own = self._read(self._own_chain_prefix + key)
+        own = self._read(self._own_dnssec_prefix + key)
         if own:
             return own
-        if self._own_nsec_before(key, may_end_at_name=False) is not None:
+        return self.base.dnssec_node(owner) if self._inherits_signatures(owner, key) else {}
+
+    def _inherits_signatures(self, name: bytes, key: bytes) -> bool:
+        link_key = hash_name(name, self.nsec3param) if self._nsec3_id else key
+        own_link = self._read(self._own_chain_prefix + link_key)
+        if not own_link:
+            return self._own_link_before(link_key, may_end_at_key=False) is None
+        _, bitmap = read_link(own_link, self.apex)
+        return lists_rrsig(bitmap)
+
+    def nsec3_node(self, owner: bytes) -> Node:
+        if not self._nsec3_id:
             return {}
-        return self.base.dnssec_node(owner)
+        (_, link), is_match = self.nsec3(name_key(owner[: len(owner) - len(self.apex)]))
+        return link if is_match else {}
 
     def rrsig(self, owner: bytes, rrtype: int) -> bytes:
         """Return the signature of an RRset, which the view must show."""
         key = name_key(owner[: len(owner) - len(self.apex)])
-        value = self._txn.get(self._own_chain_prefix + key, None, self._rrsets)
+        value = self._txn.get(self._own_dnssec_prefix + key, None, self._rrsets)
         return self.base.rrsig(owner, rrtype) if value is None else find_rrsig(value, rrtype)
 
-    def previous_in_chain(self, name: bytes) -> tuple[bytes, Node]:
-        own = self._own_nsec_before(name_key(name[: len(name) - len(self.apex)]), may_end_at_name=True)
-        if own is None:
-            return self.base.previous_in_chain(name)
-        key, value = own
-        return key_to_name(key[_ID_BYTES:]) + self.apex, decode_node(value)
+    def _link_before(self, key: bytes) -> tuple[bytes, bytes]:
+        own = self._own_link_before(key, may_end_at_key=True)
+        return self.base._link_before(key) if own is None else own
 
-    def gap(self, name: bytes) -> bytes:
-        own = self._own_nsec_before(name_key(name[: len(name) - len(self.apex)]), may_end_at_name=True)
-        return self.base.gap(name) if own is None else own[0]
-
-    def _own_nsec_before(self, key: bytes, *, may_end_at_name: bool) -> tuple[bytes, bytes] | None:
-        """Return the stored key and value of the variant's NSEC record that covers a name, if it has one."""
-        cursor = self._txn.cursor(self._rrsets)
-        has_entry = cursor.prev() if cursor.set_range(self._own_chain_prefix + key) else cursor.last()
-        if not has_entry or not cursor.key().startswith(self._own_chain_prefix):
+    def _own_link_before(self, key: bytes, *, may_end_at_key: bool) -> tuple[bytes, bytes] | None:
+        """Return the stored key and value of the variant's link that covers a name key, if it has one."""
+        cursor = cursor_before(self._txn, self._rrsets, self._own_chain_prefix, key)
+        if cursor is None:
             return None
         stored_key, value = cursor.item()
         next_key = _next_key(value, self.apex)
-        is_last = not next_key  # The chain wraps around to the apex, whose key is empty.
-        covers = is_last or next_key > key or (may_end_at_name and next_key == key)
+        covers = is_between(stored_key[_ID_BYTES:], key, next_key) or (may_end_at_key and next_key == key)
         return (stored_key, value) if covers else None
 
     def walk_dnssec(self) -> Iterator[tuple[bytes, Node]]:
-        return _follow_chain(self)
+        pairs = pair_walks(self.base.walk_dnssec(), self.own.walk_dnssec())
+        return _shown_signatures(self, pairs) if self._nsec3_id else _follow_chain(self, pairs)
+
+    def walk_nsec3(self) -> Iterator[tuple[bytes, Node]]:
+        return _follow_chain(self, pair_walks(self.base.walk_nsec3(), self.own.walk_nsec3()))
 
     def walk_stored_dnssec(self) -> Iterator[tuple[bytes, Node]]:
-        return self.own.walk_dnssec()
+        return self.own.walk_stored_dnssec()
 
     def differences(self, serial: int) -> Iterator[ZoneDifference] | None:
         """Return a single diff from `serial` to the current serial, or None if it can't be computed."""
@@ -272,19 +287,27 @@ class VariantZone(LmdbZone):
         return None if condensed is None else iter(condensed)
 
 
-def next_in_chain(dnssec_node: Node) -> bytes:
-    """Return the name that follows a name in the NSEC chain, given the latter's DNSSEC records."""
-    nsec = dnssec_node[NSEC].rdatas[0]
-    return nsec[: skip_name(nsec, 0)]
-
-
-def _follow_chain(zone: VariantZone) -> Iterator[tuple[bytes, Node]]:
-    expected = zone.apex
-    for owner, base, own in pair_walks(zone.base.walk_dnssec(), zone.own.walk_dnssec()):
+def _follow_chain(
+    zone: VariantZone, links: Iterator[tuple[bytes, Node, Node]]
+) -> Iterator[tuple[bytes, Node]]:
+    if not zone.signatures_id:
+        return
+    _, last = zone.previous_in_chain(zone.apex)
+    expected = next_in_chain(last, zone.apex)
+    for owner, base, own in links:
         if owner == expected:
             node = own or base
-            expected = next_in_chain(node)
+            expected = next_in_chain(node, zone.apex)
             yield owner, node
+
+
+def _shown_signatures(
+    zone: VariantZone, names: Iterator[tuple[bytes, Node, Node]]
+) -> Iterator[tuple[bytes, Node]]:
+    for name, _, _ in names:
+        node = zone.dnssec_node(name)
+        if node:
+            yield name, node
 
 
 def _shown_annotations(zone: VariantZone, after: bytes | None) -> Iterator[tuple[bytes, Node]]:

@@ -22,6 +22,7 @@ from aspen.state.apply import ApplyContext
 from aspen.state.zones.annotation_table import AnnotationUpdate
 from aspen.state.zones.apply import TOO_MANY_ANNOTATIONS, Refused, find_stages, serial_conflict
 from aspen.state.zones.commands import LayerChanges, VariantAction, VariantChanges, ZoneResult, ZoneStatus
+from aspen.state.zones.content import WITH_NSEC3
 from aspen.state.zones.serving import diff_nodes, with_served_ttl
 from aspen.state.zones.tables import VariantCounters, VariantDifference, VariantInfo, ZoneInfo, ZoneTables
 
@@ -105,14 +106,21 @@ class VariantUpdate:
             tables.put_variant_counters(content_id, VariantCounters(revision, self.records))
         signatures_id = _NO_CONTENT
         if zone.signatures_id:
-            signatures_id, old_dnssec, new_dnssec = self._write_content(current.signatures_id, changes.chain)
+            signatures_id, old_dnssec, new_dnssec = self._write_content(
+                current.signatures_id, changes.chain, kind=zone.signatures_id & WITH_NSEC3
+            )
             removed += tuple(map(with_served_ttl, old_dnssec))
             added += tuple(map(with_served_ttl, new_dnssec))
         self.difference = VariantDifference(changes.view, removed, added)
         return VariantInfo(changes.view, content_id, signatures_id)
 
-    def _write_content(self, content_id: int, changes: LayerChanges) -> tuple[int, _Records, _Records]:
-        """Apply changes to one of the contents. Return its new ID, and the removed and added records."""
+    def _write_content(
+        self, content_id: int, changes: LayerChanges, kind: int = 0
+    ) -> tuple[int, _Records, _Records]:
+        """Apply changes to one of the contents. Return its new ID, and the removed and added records.
+
+        `kind` has the bits to set in the ID of a content that doesn't exist yet.
+        """
         tables = self._tables
         apex = self._apex
         if changes.staged is not None:
@@ -122,7 +130,7 @@ class VariantUpdate:
                 tables.put_garbage(content_id)
             content_id = stage.content_id
         elif content_id == _NO_CONTENT:
-            content_id = tables.allocate_id()
+            content_id = tables.allocate_id() | kind
         content = tables.content(content_id, apex)
         for layer_node in changes.nodes:
             content.put(layer_node.owner, layer_node.node())

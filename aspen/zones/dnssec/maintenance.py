@@ -21,9 +21,10 @@ import structlog
 from aspen import limits
 from aspen.base.backlog import Backlog
 from aspen.base.tasks import Pace
+from aspen.dns.dnssec.chains import find_link
 from aspen.dns.dnssec.keys import Role, ZoneKey, build_ds, ds_matches_key
 from aspen.dns.dnssec.parent_problems import UNKNOWN_SERVERS
-from aspen.dns.dnssec.records import DNSKEY, NSEC, RRSIG, seconds_left, seconds_since_inception, type_covered
+from aspen.dns.dnssec.records import DNSKEY, RRSIG, seconds_left, seconds_since_inception, type_covered
 from aspen.dns.dnssec.rollover import (
     PARENT_STAGES,
     KeyRing,
@@ -206,7 +207,8 @@ class SignatureRenewal:
             for owner, node in batch:
                 rrsigs = node[RRSIG].rdatas
                 due_in_s = [seconds_left(rrsig, now_s) - limits.DNSSEC_REFRESH_S for rrsig in rrsigs]
-                is_outdated = node[NSEC].ttl != nsec_ttl or not keys.have_signed(node)
+                link = find_link(node)
+                is_outdated = (link is not None and link.ttl != nsec_ttl) or not keys.have_signed(node)
                 if is_outdated or any(needs_renewal(rrsig, now_s) for rrsig in rrsigs):
                     due.append(owner)
                     is_expiring |= any(seconds_left(rrsig, now_s) < limits.DNSSEC_WARN_S for rrsig in rrsigs)
@@ -233,7 +235,7 @@ class SignatureRenewal:
             if zone is None or not zone.signatures_id or zone.presigned is not None:
                 return
             for owner in owners:
-                node = zone.dnssec_node(owner)
+                node = zone.all_dnssec(owner)
                 rrsigs = node[RRSIG].rdatas if RRSIG in node else ()
                 if any(seconds_left(rrsig, now_s) < limits.DNSSEC_REFRESH_S for rrsig in rrsigs):
                     raise CannotSign(f"{name_to_text(owner)} still has its old signatures")

@@ -52,6 +52,7 @@ from aspen.zones.signing.delegation import (
     local_parent,
     signed_parent,
 )
+from aspen.zones.signing.denial import DENIAL_RULE, choose_nsec3param
 from aspen.zones.signing.incremental import KeyRingUpdate
 from aspen.zones.signing.placement import delegates
 from aspen.zones.signing.whole_zone import PRESIGNED
@@ -204,7 +205,10 @@ class OfflineSigner(Signer):
     async def sign(self, policy: PolicyChange, change: KeyRingUpdate) -> None:
         apex = self.apex
         zones = self._zones
-        check_editable(zones.existing(apex))
+        with zones.existing(apex) as zone:
+            check_editable(zone)
+            if policy.asks_for_nsec3:  # Reject bad parameters before anything changes.
+                await choose_nsec3param(self._proposer, zone, policy)
         rejections = await self._changes.delegations.prepare_signing(apex)
         if rejections:
             child, rejection = rejections[0]
@@ -298,6 +302,11 @@ class OriginSigner(Signer):
         raise Overloaded("the keys of this origin are being changed too often: try again")
 
     async def sign(self, policy: PolicyChange, change: KeyRingUpdate) -> None:
+        if policy.asks_for_nsec3:
+            raise ZoneError.RuleBroken(
+                "a pkarr origin is signed online, so its names can't be listed, and it needs no NSEC3",
+                rule=DENIAL_RULE,
+            )
         if self.is_signed():
             await self.change(change)
             return

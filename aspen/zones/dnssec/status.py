@@ -17,7 +17,7 @@ import msgspec
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.keys import Role, ZoneKey, build_ds, key_tag
 from aspen.dns.dnssec.parent_problems import ParentProblem, decode_parent_problem
-from aspen.dns.dnssec.records import DNSKEY, RRSIG, seconds_left
+from aspen.dns.dnssec.records import DNSKEY, NSEC3PARAM, RRSIG, seconds_left
 from aspen.dns.dnssec.rollover import KeyRing, Rollover, Stage, ZoneKeys, foreign_key_records, format_utc_time
 from aspen.dns.dnssec.signer import check_soa_expire
 from aspen.dns.text.presentation import format_rdata
@@ -104,6 +104,10 @@ class SigningStatus(msgspec.Struct, frozen=True):
     """True if validators will trust the zone once its parent zone in this cluster is signed too."""
     warning_summaries: tuple[str, ...] = ()
     """`warnings` without the advice for the command line."""
+    denial: Literal["", "nsec", "nsec3"] = ""
+    """How the zone proves that a name doesn't exist. Empty if it is unsigned."""
+    nsec3param: str = ""
+    """The NSEC3PARAM record data, in zone file format, if the zone uses NSEC3."""
 
     def with_warnings(self, *messages: Message) -> SigningStatus:
         return msgspec.structs.replace(
@@ -191,6 +195,7 @@ async def _signed_status(
     name = name_to_text(zone.apex)
     is_leaving = keys is not None and keys.ring.rollover_at(Stage.LEAVE) is not None
     parent = local_parent(signers.changes.zones, zone.apex)
+    nsec3param = b"" if zone.signed is None else zone.signed.nsec3param
     status = SigningStatus(
         zone=name,
         serial=zone.serial,
@@ -204,6 +209,8 @@ async def _signed_status(
         steps=() if keys is None else _step_statuses(keys.ring),
         parent="" if parent is None or parent.presigned or parent.primaries else name_to_text(parent.apex),
         needs_signed_parent=keys is not None and _parent_to_sign(signers, zone.apex, keys.ring) is not None,
+        denial="nsec3" if nsec3param else "nsec",
+        nsec3param=format_rdata(NSEC3PARAM, nsec3param) if nsec3param else "",
     )
     undelegated = await find_undelegated(signers.changes.zones, signers.origins, zone)
     return status.with_warnings(*(_undelegated_warning(name, child) for child in undelegated))

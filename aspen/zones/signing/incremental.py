@@ -18,6 +18,7 @@ from aspen.base.files import DECODE_ERRORS
 from aspen.dns.dnssec.key_files import new_rsa_secret
 from aspen.dns.dnssec.keys import RANDOM_BYTES, RSA_ALGORITHMS, Role, StoredKey, ZoneKey, as_zsk, new_secret
 from aspen.dns.dnssec.records import DNSKEY, KEY_TYPES, ZonePart, zone_part
+from aspen.dns.dnssec.resign import ChangedZone, resign
 from aspen.dns.dnssec.rollover import (
     KeyRing,
     PolicyChange,
@@ -26,7 +27,7 @@ from aspen.dns.dnssec.rollover import (
     foreign_key_records,
     with_parent_stage,
 )
-from aspen.dns.dnssec.signer import ChangedZone, ZoneSigner, resign
+from aspen.dns.dnssec.signer import ZoneSigner
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
 from aspen.errors import CertificateError, SigningKeyUnusable
@@ -191,8 +192,7 @@ class _SignedZone(NamedTuple):
     info: ZoneInfo
     counters: ZoneCounters
     content: Content
-    dnssec_content: Content
-    """The zone's DNSSEC records."""
+    reader: LmdbZone
     keys: ZoneKeys
 
 
@@ -204,9 +204,9 @@ class ChangeSigner:
         self.keys = keys
         self.now_s = now_s
 
-    def signer(self, apex: bytes, keys: ZoneKeys, foreign_keys: Node) -> ZoneSigner:
+    def signer(self, apex: bytes, keys: ZoneKeys, foreign_keys: Node, nsec3param: bytes) -> ZoneSigner:
         """Return a signer. `foreign_keys` are the key records of other providers that sign the zone."""
-        return ZoneSigner(apex, keys, int(self.now_s()), foreign_keys)
+        return ZoneSigner(apex, keys, int(self.now_s()), foreign_keys, nsec3param)
 
     def update(self, command: ZoneUpdate | ZoneEdit) -> SignedChange | ZoneResult | None:
         """Sign a record change.
@@ -218,20 +218,20 @@ class ChangeSigner:
             zone = self._load_signed_zone(txn, apex)
             if zone is None:
                 return None
-            info, counters, content, dnssec_content, keys = zone
+            info, counters, content, reader, keys = zone
+            apex_dnssec = reader.dnssec_node(apex)
             # Other providers' keys are stored with the DNSSEC records. Overlay them so they can be edited.
-            content.add_overlay(apex, foreign_key_records(apex, dnssec_content.get(apex), keys))
+            content.add_overlay(apex, foreign_key_records(apex, apex_dnssec, keys))
             update = compute_update(content, counters, info.settings.default_ttl_s, command)
             if isinstance(update, ZoneResult):
                 return update
             foreign_keys = {
                 rrtype: rrset for rrtype, rrset in content.get(apex).items() if rrtype in KEY_TYPES
             }
-            _check_keys(dnssec_content, keys)
-            reader = LmdbZone(self._store, txn, apex, info)
-            signer = self.signer(apex, keys, foreign_keys)
+            _check_keys(apex_dnssec, keys)
+            signer = self.signer(apex, keys, foreign_keys, reader.nsec3param)
             dnssec_removed, dnssec_added, variant_signer = dnssec_difference(
-                reader, content, dnssec_content, content.changed_owners(), signer
+                reader, content, content.changed_owners(), signer
             )
             variants = tuple(variant_signer.follow(variant.view) for variant in info.variants)
         removed = tuple([record for record in update.removed if zone_part(record, apex) is ZonePart.RECORDS])
@@ -253,7 +253,7 @@ class ChangeSigner:
             ring = None if change is None else change(zone.keys)
             if change is not None and ring is None:
                 return None
-            diff, variant_signer = self._raise_serial(txn, zone, due, ring)
+            diff, variant_signer = self._raise_serial(zone, due, ring)
             variants = tuple(variant_signer.follow(variant.view) for variant in zone.info.variants)
         return SignedChange(diff, ZoneResult(ZoneStatus.DONE, next_serial(diff.serial)), variants)
 
@@ -263,26 +263,25 @@ class ChangeSigner:
             zone = self._load_signed_zone(txn, apex)
             if zone is None:
                 return None
-            diff, variant_signer = self._raise_serial(txn, zone, due=(), ring=None)
+            diff, variant_signer = self._raise_serial(zone, due=(), ring=None)
             other_views = (variant.view for variant in zone.info.variants if variant.view != draft.view)
             others = tuple(map(variant_signer.follow, other_views))
-            return SignedVariant(diff, others, variant_signer.sign_draft(draft))
+            return SignedVariant(diff, others, *variant_signer.sign_draft(draft))
 
     def _raise_serial(
-        self, txn: Txn, zone: _SignedZone, due: Iterable[bytes], ring: KeyRing | None
+        self, zone: _SignedZone, due: Iterable[bytes], ring: KeyRing | None
     ) -> tuple[ZoneSignedDiff, VariantSigner]:
         """Build a diff that changes only the serial, the signatures of `due` and, with a `ring`, the keys."""
-        info, counters, content, dnssec_content, keys = zone
+        info, counters, content, reader, keys = zone
         apex = content.apex
         put_serial(content, next_serial(counters.serial))
         # Only the SOA has changed. The empty relative name stands for the apex.
         removed, added = diff_nodes(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
-        _check_keys(dnssec_content, keys)
-        foreign_keys = foreign_key_records(apex, dnssec_content.get(apex), keys)
-        signer = self.signer(apex, keys if ring is None else ZoneKeys(ring), foreign_keys)
-        dnssec_removed, dnssec_added, variant_signer = dnssec_difference(
-            LmdbZone(self._store, txn, apex, info), content, dnssec_content, due, signer
-        )
+        apex_dnssec = reader.dnssec_node(apex)
+        _check_keys(apex_dnssec, keys)
+        foreign_keys = foreign_key_records(apex, apex_dnssec, keys)
+        signer = self.signer(apex, keys if ring is None else ZoneKeys(ring), foreign_keys, reader.nsec3param)
+        dnssec_removed, dnssec_added, variant_signer = dnssec_difference(reader, content, due, signer)
         sealed = b"" if ring is None else self.keys.sealed(info.zone_id, ring)
         diff = ZoneSignedDiff(
             apex, info.zone_id, counters.serial, removed + dnssec_removed, added + dnssec_added, sealed
@@ -295,34 +294,28 @@ class ChangeSigner:
         if info is None or not info.signatures_id or info.presigned is not None:
             return None
         content = tables.content(info.content_id, apex)
-        dnssec_content = tables.content(info.signatures_id, apex)
-        return _SignedZone(
-            info, tables.counters(info.zone_id), content, dnssec_content, self.keys.of(info.zone_id)
-        )
+        reader = LmdbZone(self._store, txn, apex, info)
+        return _SignedZone(info, tables.counters(info.zone_id), content, reader, self.keys.of(info.zone_id))
 
 
-def _check_keys(dnssec_content: Content, keys: ZoneKeys) -> None:
-    published = set(dnssec_content.get(dnssec_content.apex)[DNSKEY].rdatas)
+def _check_keys(apex_dnssec: Node, keys: ZoneKeys) -> None:
+    published = set(apex_dnssec[DNSKEY].rdatas)
     if not all(key.dnskey in published for key in keys.published):
         raise SigningKeyUnusable("the zone's stored keys don't match its DNSKEY records")
 
 
 def dnssec_difference(
-    zone: LmdbZone,
-    content: ChangedZone,
-    dnssec_content: Content,
-    changed: Iterable[bytes],
-    signer: ZoneSigner,
+    zone: LmdbZone, content: ChangedZone, changed: Iterable[bytes], signer: ZoneSigner
 ) -> tuple[tuple[ZoneRecord, ...], tuple[ZoneRecord, ...], VariantSigner]:
     """Return the DNSSEC records to remove and to add after the names in `changed` have changed.
 
-    The third result carries the change over to the variants of `zone`, which must read `dnssec_content`.
+    `zone` has the DNSSEC records before the change. The third result carries the change over to its variants.
     """
     changed = tuple(changed)
     apex = content.apex
     relative_end = -len(apex)  # `diff_nodes` takes names relative to the apex.
-    nodes = resign(content, dnssec_content, changed, signer)
-    old_nodes = {owner[:relative_end]: dnssec_content.get(owner) for owner in nodes}
+    nodes = resign(content, zone, changed, signer)
+    old_nodes = {owner[:relative_end]: zone.all_dnssec(owner) for owner in nodes}
     new_nodes = {owner[:relative_end]: node for owner, node in nodes.items()}
     removed, added = diff_nodes(apex, old_nodes, new_nodes)
     variant_signer = VariantSigner(zone, content, changed, nodes, signer)

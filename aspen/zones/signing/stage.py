@@ -131,7 +131,7 @@ class SigningStage:
         return await propose_change(self._proposer, change)
 
     async def sign(self, apex: bytes, policy: PolicyChange) -> ZoneResult:
-        """Sign a zone, unless Aspen signs it already."""
+        """Sign a zone, unless Aspen signs it already with the requested denial chain."""
         result = await self._full_signer.sign(apex, policy)
         edit = with_zonemd_removed(self._store, ZoneEdit(apex, ()))
         if edit.changes:

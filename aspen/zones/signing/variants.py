@@ -1,4 +1,4 @@
-"""Signs the variants of a zone, so that each view has the NSEC chain that signing it anew would give.
+"""Signs the variants of a zone, so that each view has the denial chain that signing it anew would give.
 
 The ordinary incremental signer runs over the combined zone. It copies the zone's signatures for equal RRsets,
 so most names come out exactly as the zone has them. A variant stores the DNSSEC records of the others.
@@ -12,12 +12,21 @@ from functools import cache
 from typing import NamedTuple
 
 from aspen import limits
-from aspen.dns.dnssec.signer import ChangedZone, ZoneSigner, resign
+from aspen.dns.dnssec.resign import ChangedZone, resign
+from aspen.dns.dnssec.signer import ZoneSigner
 from aspen.dns.zones.variants import combine, dname_above, redirects
 from aspen.dns.zones.zone import Node
-from aspen.state.zones.commands import LayerChanges, LayerNode, VariantAction, VariantChanges, ZoneSignedDiff
+from aspen.state.zones.commands import (
+    LayerChanges,
+    LayerNode,
+    VariantAction,
+    VariantChanges,
+    ZoneChunk,
+    ZoneNsec3Chunk,
+    ZoneSignedDiff,
+)
 from aspen.state.zones.reader import LmdbZone
-from aspen.state.zones.variant_reader import VariantZone, next_in_chain
+from aspen.state.zones.variant_reader import VariantZone
 
 Nodes = Mapping[bytes, Node]
 """Nodes by owner name. In a set of changes, an empty node removes the name."""
@@ -44,41 +53,33 @@ class SignedVariant(NamedTuple):
     others: tuple[VariantChanges, ...]
     """What the new serial changes in the zone's other variants."""
     chain: Nodes
-    """The changes to the variant's DNSSEC records or, for a whole variant, all of them."""
+    """The changes to the variant's DNSSEC records, or all of them if `chunk_type` is set."""
+    chunk_type: type[ZoneChunk] | None
+    """The command with which `chain` must be staged, or None if it travels with the diff."""
+
+
+def dnssec_chunk_type(nsec3param: bytes) -> type[ZoneChunk]:
+    """Return the command that stages the DNSSEC records of a zone or its variants."""
+    return ZoneNsec3Chunk if nsec3param else ZoneChunk
 
 
 def fits_in_command(*layers: Nodes) -> bool:
     """Return True if these nodes are few enough to be sent in a command, and don't need to be staged."""
     if sum(map(len, layers)) > limits.VARIANT_INLINE_NAMES:
         return False
-    size = sum(LayerNode.of(owner, node).size for nodes in layers for owner, node in nodes.items())
-    return size <= limits.VARIANT_INLINE_BYTES
+    return sum(map(_encoded_size, layers)) <= limits.VARIANT_INLINE_BYTES
+
+
+def _encoded_size(nodes: Nodes) -> int:
+    return sum(LayerNode.of(owner, node).size for owner, node in nodes.items())
 
 
 def layer_changes(nodes: Nodes) -> LayerChanges:
     return LayerChanges(tuple(LayerNode.of(owner, node) for owner, node in nodes.items()))
 
 
-class _Chain:
-    """Presents the DNSSEC records of a zone or a view as an `aspen.dns.dnssec.signer.Chain`."""
-
-    def __init__(self, zone: LmdbZone) -> None:
-        self._zone = zone
-
-    def get(self, owner: bytes) -> Node:
-        return self._zone.dnssec_node(owner)
-
-    def before(self, owner: bytes) -> bytes | None:
-        name, _ = self._zone.previous_in_chain(owner)
-        return name
-
-    def after(self, owner: bytes) -> bytes | None:
-        name = next_in_chain(self.get(owner) or self._zone.previous_in_chain(owner)[1])
-        return None if name == self._zone.apex else name
-
-
 class _ChangedView:
-    """Presents the changes to a zone and its variant as one `aspen.dns.dnssec.signer.ChangedZone`."""
+    """Presents the changes to a zone and its variant as one `aspen.dns.dnssec.resign.ChangedZone`."""
 
     def __init__(
         self,
@@ -101,7 +102,8 @@ class _ChangedView:
         return self._old(owner)
 
     def below(self, owner: bytes) -> Iterable[bytes]:
-        return {*self._base.below(owner), *self._own_below(owner)}
+        yield from self._own_below(owner)
+        yield from self._base.below(owner)
 
     def affected_by(self, changed: Iterable[bytes]) -> set[bytes]:
         """Return the changed names, and those that a new or removed DNAME hides or exposes."""
@@ -128,19 +130,27 @@ class VariantSigner:
 
     def _new_dnssec(self, owner: bytes) -> Node:
         node = self._dnssec.get(owner)
-        return self._zone.dnssec_node(owner) if node is None else node
+        return self._zone.all_dnssec(owner) if node is None else node
 
     def follow(self, view: str) -> VariantChanges:
         """Return the changes that a variant needs if only the zone changes."""
         chain = layer_changes(self.update_chain(view, records={}))
         return VariantChanges(view, self._zone.zone_id, VariantAction.RESIGN, chain=chain)
 
-    def sign_draft(self, draft: VariantDraft) -> Nodes:
+    def sign_draft(self, draft: VariantDraft) -> tuple[Nodes, type[ZoneChunk] | None]:
+        """Return the last two fields of a `SignedVariant`."""
         if draft.deletes:
-            return {}
-        return (
-            self.new_chain(draft.records) if draft.is_whole else self.update_chain(draft.view, draft.records)
-        )
+            return {}, None
+        chunk_type = dnssec_chunk_type(self._zone.nsec3param)
+        if draft.is_whole:
+            return self.new_chain(draft.records), chunk_type
+        changes = self.update_chain(draft.view, draft.records)
+        if _encoded_size(changes) <= limits.VARIANT_INLINE_DNSSEC_BYTES:
+            return changes, None
+        # Few records can affect many links, for example by delegating a large part of the zone.
+        own = VariantZone(self._zone, draft.view).own
+        stored = {owner: own.all_dnssec(owner) for owner, _ in own.walk_stored_dnssec()}
+        return {**stored, **changes}, chunk_type
 
     def update_chain(self, view: str, records: Nodes) -> Nodes:
         """Return the changes to a variant's DNSSEC records, given the changes to its other `records`."""
@@ -151,7 +161,7 @@ class VariantSigner:
             content.put(owner, node)
         shown = _ChangedView(self._base, content.stored, content.get, content.below)
         differing = self._resign(shown, variant, records)
-        return {owner: node for owner, node in differing.items() if node != own.dnssec_node(owner)}
+        return {owner: node for owner, node in differing.items() if node != own.all_dnssec(owner)}
 
     def new_chain(self, records: Nodes) -> Nodes:
         """Return all DNSSEC records of a variant that stores `records`, as if it were added to the zone."""
@@ -166,5 +176,5 @@ class VariantSigner:
     def _resign(self, shown: _ChangedView, old: LmdbZone, changed: Iterable[bytes]) -> Nodes:
         """Sign the affected names. Map each to what the variant must store, which may be nothing."""
         affected = shown.affected_by({*self._changed, *changed})
-        dnssec = resign(shown, _Chain(old), affected, self._signer)
+        dnssec = resign(shown, old, affected, self._signer)
         return {owner: {} if node == self._new_dnssec(owner) else node for owner, node in dnssec.items()}

@@ -1,7 +1,8 @@
 """Signs entire zones, and verifies presigned zones.
 
-A whole zone is signed when DNSSEC is enabled for it, and when an import replaces a signed zone. This can take
-a long time, so it works on a read snapshot while the zone continues to be served and changed:
+A whole zone is signed when DNSSEC is enabled for it, when it switches to another denial chain, and when an
+import replaces a signed zone. This can take a long time, so it works on a read snapshot while the zone
+continues to be served and changed:
 
 1. The snapshot is signed, and the DNSSEC records are uploaded to the cluster in chunks ("staged"). Existing
    signatures of unchanged RRsets are reused.
@@ -9,6 +10,9 @@ a long time, so it works on a read snapshot while the zone continues to be serve
    changed since the snapshot.
 
 If too many names have changed to fit in that command, the process repeats with a newer snapshot.
+
+A switch between NSEC and NSEC3 needs no waiting for caches. Each version of the zone has one complete chain,
+the keys stay the same, and all of their algorithms support both kinds.
 """
 
 from __future__ import annotations
@@ -25,7 +29,7 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.records import DNSKEY, GENERATED_TYPES
 from aspen.dns.dnssec.rollover import PolicyChange, ZoneKeys, foreign_key_records
-from aspen.dns.dnssec.signer import PreviousRecords, sign_zone
+from aspen.dns.dnssec.signer import PreviousRecords, ZoneSigner, sign_zone
 from aspen.dns.dnssec.verify import Fault, ZoneVerifier
 from aspen.dns.wire.message import Rcode
 from aspen.dns.wire.rrset import RRset
@@ -53,13 +57,14 @@ from aspen.state.zones.commands import (
     ZoneStatus,
     ZoneUpdate,
 )
-from aspen.state.zones.content import Content, changed_names, content_prefix, read_node, walk_content
+from aspen.state.zones.content import Content, changed_names, walk_content
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.serving import advance_serial, diff_nodes, put_serial
 from aspen.state.zones.tables import Presigned, ZoneInfo, ZoneTables, next_serial
 from aspen.state.zones.variant_reader import VariantZone
+from aspen.zones.signing.denial import choose_nsec3param
 from aspen.zones.signing.incremental import ChangeSigner, dnssec_difference
-from aspen.zones.signing.variants import Nodes, fits_in_command, layer_changes
+from aspen.zones.signing.variants import Nodes, dnssec_chunk_type, fits_in_command, layer_changes
 from aspen.zones.transaction.downgrade import propose_change
 from aspen.zones.transaction.staging import Stage, stage_nodes
 
@@ -86,6 +91,7 @@ class _SigningJob(NamedTuple):
     snapshot: Txn
     """The read transaction that holds the records to sign."""
     keys: ZoneKeys
+    nsec3param: bytes
     sealed_keys: bytes = b""
     """The encrypted keys to store with the signatures, or empty if they are already stored."""
     imported: ZoneActivate | None = None
@@ -101,7 +107,10 @@ class FullZoneSigner:
         self._change_signer = change_signer
 
     async def sign(self, apex: bytes, policy: PolicyChange) -> ZoneResult:
-        """Sign a zone that Aspen doesn't sign yet. Raises `ZoneError` or `ProposalError`."""
+        """Sign a zone, unless Aspen signs it with the requested chain.
+
+        Raises `ZoneError` or `ProposalError`.
+        """
         previous: PreviousRecords | None = None
         with ExitStack() as transactions:
             zone = self._zone_info(transactions.enter_context(self._store.read()), apex)
@@ -116,18 +125,23 @@ class FullZoneSigner:
             for _ in range(limits.DNSSEC_TRIES):
                 snapshot = transactions.enter_context(self._store.read())
                 current = self._zone_info(snapshot, apex, zone.zone_id)
-                if current.signatures_id and current.presigned is None:  # Aspen has already signed it.
-                    numbers = ZoneTables(self._store, snapshot).counters(current.zone_id)
-                    return ZoneResult(ZoneStatus.DONE, numbers.serial)
-                job = _SigningJob(apex, current, snapshot, keys, sealed_keys)
+                reader = LmdbZone(self._store, snapshot, apex, current)
+                nsec3param = await choose_nsec3param(self._proposer, reader, policy)
+                if not current.signatures_id or current.presigned is not None:
+                    job = _SigningJob(apex, current, snapshot, keys, nsec3param, sealed_keys)
+                elif nsec3param == reader.nsec3param:
+                    return ZoneResult(ZoneStatus.DONE, reader.serial)
+                else:
+                    keys_in_use = self._change_signer.keys.of(zone.zone_id)
+                    job = _SigningJob(apex, current, snapshot, keys_in_use, nsec3param)
+                    previous = previous or _previous_records(reader, reader)
                 stage = await self._sign_and_stage(job, current.content_id, previous)
                 result = await self._activate(job, stage.staged)
                 if result is None:
                     # Too much has changed since the snapshot to fit in one command. The next attempt reuses
                     # the signatures just staged, so it is faster.
                     txn = transactions.enter_context(self._store.read())
-                    dnssec = (txn, self._staged_content_id(txn, stage.staged))
-                    previous = self._previous_records(apex, (snapshot, current.content_id), dnssec)
+                    previous = _previous_records(reader, self._with_staged(txn, apex, current, stage.staged))
                 if result is None or result.status is not ZoneStatus.DONE:
                     await stage.abandon()
                 if result is not None:
@@ -142,12 +156,10 @@ class FullZoneSigner:
             zone = self._zone_info(snapshot, apex)
             if not zone.signatures_id:
                 return None
-            job = _SigningJob(
-                apex, zone, snapshot, self._change_signer.keys.of(zone.zone_id), imported=command
-            )
-            previous = self._previous_records(
-                apex, (snapshot, zone.content_id), (snapshot, zone.signatures_id)
-            )
+            reader = LmdbZone(self._store, snapshot, apex, zone)
+            keys = self._change_signer.keys.of(zone.zone_id)
+            job = _SigningJob(apex, zone, snapshot, keys, reader.nsec3param, imported=command)
+            previous = _previous_records(reader, reader)
             stage = await self._sign_and_stage(
                 job, self._staged_content_id(snapshot, imported.staged), previous, imported
             )
@@ -189,24 +201,15 @@ class FullZoneSigner:
             raise ZoneError.ImportLost("the import was abandoned: start it again")
         return stage.content_id
 
-    def _previous_records(
-        self, apex: bytes, records: tuple[Txn, int], dnssec: tuple[Txn, int]
-    ) -> PreviousRecords:
-        """Return a lookup of a name's earlier records and DNSSEC records, so that signatures can be reused.
+    def _with_staged(self, txn: Txn, apex: bytes, zone: ZoneInfo, dnssec: StagedContent) -> LmdbZone:
+        """Return a reader for a zone that has the staged DNSSEC records instead of its own."""
+        signatures_id = self._staged_content_id(txn, dnssec)
+        info = msgspec.structs.replace(zone, signatures_id=signatures_id, presigned=None)
+        return LmdbZone(self._store, txn, apex, info)
 
-        `records` and `dnssec` each consist of a transaction and a content ID.
-        """
-        table = self._store.tables["rrsets"]
-        records_txn, records_id = records
-        dnssec_txn, dnssec_id = dnssec
-
-        def lookup(owner: bytes) -> tuple[Node, Node]:
-            relative = owner[: -len(apex)]
-            node = read_node(records_txn, table, content_prefix(records_id), relative)
-            dnssec_node = read_node(dnssec_txn, table, content_prefix(dnssec_id), relative)
-            return node or {}, dnssec_node or {}
-
-        return lookup
+    def _new_stage(self, job: _SigningJob, pace: Pace) -> Stage:
+        chunk_type = dnssec_chunk_type(job.nsec3param)
+        return Stage(self._proposer, job.apex, pace, chunk_records=_CHUNK_RECORDS, chunk_type=chunk_type)
 
     async def _sign_and_stage(
         self, job: _SigningJob, content_id: int, before: PreviousRecords | None, *keep_alive: Stage
@@ -216,22 +219,22 @@ class FullZoneSigner:
         The stages in `keep_alive` are prevented from expiring in the meantime.
         """
         apex = job.apex
-        foreign_keys = self._foreign_keys(job, job.snapshot, job.zone)
-        signer = self._change_signer.signer(apex, job.keys, foreign_keys)
+        signer = self._signer(job, job.snapshot)
         nodes = sign_zone(apex, self._unsigned_nodes(apex, job.snapshot, content_id), signer, before)
         pace = Pace()
-        async with Stage(self._proposer, apex, pace, chunk_records=_CHUNK_RECORDS) as stage:
+        async with self._new_stage(job, pace) as stage:
             async for owner, node in _paced(nodes, pace, keep_alive):
                 await stage.add_node(owner, node)
             await stage.flush()
         return stage
 
-    def _foreign_keys(self, job: _SigningJob, txn: Txn, zone: ZoneInfo) -> Node:
-        """Return the key records of other DNS providers (multi-signer), which an import must preserve."""
-        if job.imported is None:
-            return {}
-        signatures = Content(txn, self._store.tables["rrsets"], zone.signatures_id, job.apex)
-        return foreign_key_records(job.apex, signatures.get(job.apex), job.keys)
+    def _signer(self, job: _SigningJob, txn: Txn) -> ZoneSigner:
+        """Return a signer that preserves the key records of other DNS providers (multi-signer)."""
+        foreign_keys: Node = {}
+        if not job.sealed_keys:
+            apex_dnssec = LmdbZone(self._store, txn, job.apex, job.zone).dnssec_node(job.apex)
+            foreign_keys = foreign_key_records(job.apex, apex_dnssec, job.keys)
+        return self._change_signer.signer(job.apex, job.keys, foreign_keys, job.nsec3param)
 
     def _unsigned_nodes(self, apex: bytes, txn: Txn, content_id: int) -> Iterator[tuple[bytes, Node]]:
         for relative, node in walk_content(txn, self._store.tables["rrsets"], content_id):
@@ -259,7 +262,9 @@ class FullZoneSigner:
                 return None
             command, chains = built
             try:
-                result = await self._propose_with_variants(command, chains, change or ZoneChange(command))
+                result = await self._propose_with_variants(
+                    job, command, chains, change or ZoneChange(command)
+                )
             except CommandTooLarge:
                 return None
             if result.status is not ZoneStatus.CONFLICT:
@@ -267,7 +272,7 @@ class FullZoneSigner:
         return None
 
     async def _propose_with_variants(
-        self, command: ZoneSign, chains: dict[str, Nodes], change: ZoneChange
+        self, job: _SigningJob, command: ZoneSign, chains: dict[str, Nodes], change: ZoneChange
     ) -> ZoneResult:
         """Propose a command with the new DNSSEC records of the variants. Stage those that don't fit in it."""
         variants: list[VariantChanges] = []
@@ -279,7 +284,7 @@ class FullZoneSigner:
                     inline.append(chain)
                     changes = layer_changes(chain)
                 else:
-                    stage = Stage(self._proposer, command.apex, Pace(), chunk_records=_CHUNK_RECORDS)
+                    stage = self._new_stage(job, Pace())
                     stack.push_async_callback(stage.abandon)
                     await stage_nodes(stage, chain.items())
                     changes = LayerChanges(staged=stage.staged)
@@ -307,11 +312,10 @@ class FullZoneSigner:
                 return None
             if activate is None and current.content_id != zone.content_id:
                 return None  # An import has replaced the records.
-            if activate is not None and self._change_signer.keys.of(zone.zone_id) is not job.keys:
+            if not job.sealed_keys and self._change_signer.keys.of(zone.zone_id) is not job.keys:
                 return None  # A key rollover has changed the keys.
             numbers = tables.counters(zone.zone_id)
-            signatures_id = self._staged_content_id(txn, staged)
-            dnssec_content = tables.content(signatures_id, apex)
+            reader = self._with_staged(txn, apex, current, staged)
             changed: Iterable[bytes] = ()
             if activate is None:
                 content = tables.content(current.content_id, apex)
@@ -324,14 +328,11 @@ class FullZoneSigner:
                 content = tables.content(self._staged_content_id(txn, imported), apex)
                 signed_content = content
                 advance_serial(content, numbers.serial)
-            signer = self._change_signer.signer(apex, job.keys, self._foreign_keys(job, txn, current))
+            signer = self._signer(job, txn)
             # This diff holds the new SOA. The empty relative name stands for the apex.
             removed, added = diff_nodes(apex, {b"": content.stored(apex)}, {b"": content.get(apex)})
-            reader = LmdbZone(
-                self._store, txn, apex, msgspec.structs.replace(current, signatures_id=signatures_id)
-            )
             dnssec_removed, dnssec_added, variant_signer = dnssec_difference(
-                reader, _ChangesSinceSnapshot(content, signed_content), dnssec_content, changed, signer
+                reader, _ChangesSinceSnapshot(content, signed_content), changed, signer
             )
             chains = {
                 variant.view: variant_signer.new_chain(dict(VariantZone(reader, variant.view).own.walk()))
@@ -400,7 +401,7 @@ class FullZoneSigner:
 
 
 class _ChangesSinceSnapshot:
-    """Presents a zone's changes since the signed snapshot as an `aspen.dns.dnssec.signer.ChangedZone`."""
+    """Presents a zone's changes since the signed snapshot as an `aspen.dns.dnssec.resign.ChangedZone`."""
 
     def __init__(self, now: Content, snapshot: Content) -> None:
         self.apex = now.apex
@@ -409,7 +410,12 @@ class _ChangesSinceSnapshot:
         self._contents = now, snapshot
 
     def below(self, owner: bytes) -> Iterable[bytes]:
-        return {name for content in self._contents for name in content.below(owner)}
+        return (name for content in self._contents for name in content.below(owner))
+
+
+def _previous_records(records: LmdbZone, dnssec: LmdbZone) -> PreviousRecords:
+    """Return a lookup of an owner's earlier records and DNSSEC records, so that signatures can be reused."""
+    return lambda owner: (records.node(owner) or {}, dnssec.all_dnssec(owner))
 
 
 async def _paced(results: Iterator[_T], pace: Pace, keep_alive: Iterable[Stage]) -> AsyncIterator[_T]:

@@ -73,7 +73,7 @@ async def _propose_bare(proposer: Proposer, command: ZoneCommand) -> ZoneResult:
     except LevelTooLow:
         if isinstance(command, ZoneReconfigure):
             return await propose_zone(proposer, ZoneConfigure(command.apex, command.settings))
-        if not isinstance(command, ZoneChunk):
+        if type(command) is not ZoneChunk:
             raise
     records, other_ttls = with_lowest_ttls(command.records)
     result = await propose_zone(

@@ -34,6 +34,7 @@ from aspen.state.zones.commands import (
     RecordUpdate,
     VariantAction,
     ZoneActivate,
+    ZoneChunk,
     ZoneCommand,
     ZoneCreate,
     ZoneEdit,
@@ -155,9 +156,11 @@ class ZoneDraft:
     def add_updates(self, updates: Iterable[RecordUpdate]) -> None:
         self.entries += map(RecordEntry, updates)
 
-    async def upload(self, nodes: Iterable[tuple[bytes, Node]]) -> Stage:
+    async def upload(
+        self, nodes: Iterable[tuple[bytes, Node]], chunk_type: type[ZoneChunk] = ZoneChunk
+    ) -> Stage:
         """Stage records for this attempt. They are discarded unless it succeeds."""
-        stage = Stage(self.proposer, self.apex, Pace())
+        stage = Stage(self.proposer, self.apex, Pace(), chunk_type=chunk_type)
         self._uploads.append(stage)
         await stage_nodes(stage, nodes)
         return stage

@@ -53,6 +53,7 @@ class Stage(AbstractAsyncContextManager["Stage"]):
     """If set, rejected records are reported here and skipped, so that an import lists all of its errors."""
     chunk_records: int = limits.ZONE_STAGE_RECORDS // 2
     """The number of records at which a chunk is sent."""
+    chunk_type: type[ZoneChunk] = ZoneChunk
 
     def __post_init__(self) -> None:
         self.is_used = self.staged.chunks > 0
@@ -128,7 +129,7 @@ class Stage(AbstractAsyncContextManager["Stage"]):
         stage_id = self.staged.stage_id
         sequence = self.staged.chunks
         while True:
-            chunk = ZoneChunk(stage_id, self._apex, sequence, tuple(entry.record for entry in records))
+            chunk = self.chunk_type(stage_id, self._apex, sequence, tuple(entry.record for entry in records))
             try:
                 with self._pace:  # Concurrent reads and writes wait while a chunk is applied.
                     result = await self._propose_with_retries(ZoneChange(chunk))

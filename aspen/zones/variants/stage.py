@@ -32,6 +32,7 @@ from aspen.state.zones.commands import (
     VariantAction,
     VariantChanges,
     ZoneActivate,
+    ZoneChunk,
     ZoneCommand,
     ZoneDelete,
     ZoneEdit,
@@ -139,8 +140,10 @@ class VariantStage:
     ) -> tuple[ZoneCommand, tuple[VariantChanges, ...]]:
         """Return the command for the zone itself, and the changes to this and any other variants."""
 
-        async def upload(nodes: Mapping[bytes, Node]) -> LayerChanges:
-            stage = await draft.upload(nodes.items())
+        async def upload(
+            nodes: Mapping[bytes, Node], chunk_type: type[ZoneChunk] = ZoneChunk
+        ) -> LayerChanges:
+            stage = await draft.upload(nodes.items(), chunk_type)
             return LayerChanges(staged=stage.staged)
 
         variant, annotations = await asyncio.to_thread(_split, zone, plan) if large else _split(zone, plan)
@@ -153,8 +156,8 @@ class VariantStage:
         signed = await self._signing.sign_variant(zone.apex, variant, in_thread=large or variant.is_whole)
         if signed is None:
             return with_zonemd_removed(self._zones.store, no_edit), (changes,)
-        diff, others, chain_nodes = signed
-        chain = await upload(chain_nodes) if variant.is_whole else layer_changes(chain_nodes)
+        diff, others, chain_nodes, chunk_type = signed
+        chain = layer_changes(chain_nodes) if chunk_type is None else await upload(chain_nodes, chunk_type)
         return diff, (msgspec.structs.replace(changes, chain=chain), *others)
 
 

@@ -14,13 +14,14 @@ from typing import Any
 import dns.dnssec
 import dns.rdata
 import pytest
+from msgspec.structs import replace
 
 from aspen.dns.answer.origin import compile_origins
 from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.answer.zone_check import check_signatures, check_zone
 from aspen.dns.client import PlainDns
 from aspen.dns.dnssec.keys import Role, StoredKey
-from aspen.dns.dnssec.records import KEY_TYPES, RRSIG, original_ttl
+from aspen.dns.dnssec.records import KEY_TYPES, RRSIG, join_dnssec, original_ttl
 from aspen.dns.dnssec.rollover import UNCHANGED, KeyRing, PolicyChange, Stage, ZoneKeys
 from aspen.dns.dnssec.signer import ZoneSigner, sign_zone
 from aspen.dns.server.origin_keys import OriginKeys
@@ -69,6 +70,7 @@ SPREAD_S = sum(DEFAULT_SOA_TIMERS[:2]) + DNSSEC_CLOCK_SKEW_S
 PUBLISHED_S = SPREAD_S + DNSSEC_DNSKEY_TTL_S
 FILE_HEAD = "@ 300 SOA ns1 hostmaster 7 3600 600 86400 300\n@ 300 NS ns1\nns1 300 A 192.0.2.53\n"
 _RECORD = re.compile(r"(\S+)(?: (\d+))?(?: (\S+))?(?: (.*))?")
+each_denial = pytest.mark.parametrize("denial", ["nsec", "nsec3"])
 LABELS = ["a", "b", "*", "a.a", "b.a", "a.b", "x.a.b", "*.b", "c.x.a.b", "z"]
 
 
@@ -113,6 +115,8 @@ class SignedWorld(OneMember):
         self.now_s = time.time() if now_s is None else now_s
         self.leader_s = 0.0  # how far the leader's clock is ahead
         self.delay = 0.0  # seconds to wait before applying a command
+        self.denial: str | None = None
+        """The kind of chain that `secure` asks for, unless its policy names one."""
         self.restart()
         self.apply(SettingPut(CLUSTER_SETTING, str(LEVEL).encode()))
 
@@ -219,6 +223,7 @@ class SignedWorld(OneMember):
         return await self._editor.transfer(ZoneName(APEX), _once(records), presigned=True)
 
     async def secure(self, policy: PolicyChange = UNCHANGED, zone: str = ZONE) -> Any:
+        policy = replace(policy, denial=policy.denial or self.denial)
         return await self._security.secure(name_from_text(zone), policy)
 
     async def roll_over(self, role: str = "csk", zone: str = ZONE) -> Any:
@@ -298,9 +303,11 @@ class SignedWorld(OneMember):
     def made(self, *, anew: bool = False) -> dict[bytes, dict[int, RRset]]:
         """Return the stored DNSSEC records by name, or with `anew` those of a full re-signing now."""
         zone = self._zone()
-        if anew:
-            return dict(sign_zone(APEX, zone.walk(), ZoneSigner(APEX, self.keys(), int(self.now_s))))
-        return {owner: dict(node) for owner, _ in zone.walk() if (node := zone.dnssec_node(owner))}
+        return self.signed_anew(zone) if anew else stored_dnssec(zone)
+
+    def signed_anew(self, zone: Any) -> dict[bytes, dict[int, RRset]]:
+        signer = ZoneSigner(APEX, self.keys(), int(self.now_s), nsec3param=zone.nsec3param)
+        return _by_owner(sign_zone(APEX, zone.walk(), signer))
 
     def node(self, name: str, zone: str = ZONE) -> dict[int, RRset]:
         return dict(self._zone(zone).node(name_from_text(name)) or {})
@@ -347,6 +354,18 @@ class SignedWorld(OneMember):
         # dnssec-verify uses the real time, so run it only while the signatures are valid at that time.
         if -60 < time.time() - self.now_s < DNSSEC_REFRESH_S:
             self.verify("dnssec-verify", "-z", "-o", ZONE)
+
+
+def stored_dnssec(zone: Any) -> dict[bytes, dict[int, RRset]]:
+    return _by_owner([*zone.walk_dnssec(), *zone.walk_nsec3()])
+
+
+def _by_owner(nodes: Any) -> dict[bytes, dict[int, RRset]]:
+    joined: dict[bytes, dict[int, RRset]] = {}
+    for owner, node in nodes:
+        if node:
+            joined[owner] = dict(join_dnssec(joined.get(owner, {}), node))
+    return joined
 
 
 async def _once(piece: Any) -> AsyncIterator[Any]:

@@ -5,9 +5,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
+import dns.dnssec
+
 from aspen.dns.answer.zone_check import check_signatures
-from aspen.dns.dnssec.records import NSEC, RRSIG, original_ttl, type_covered
-from aspen.dns.dnssec.signer import ZoneSigner, sign_zone
+from aspen.dns.dnssec.chains import denial_chain, find_link
+from aspen.dns.dnssec.records import RRSIG, original_ttl, type_covered
 from aspen.dns.wire.message import CNAME, DNAME, NS, SOA, A
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.rules import ZoneRecord
@@ -21,10 +23,12 @@ from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.history import ZoneHistory
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.history.undo import undo
-from tests.support.dns.signed_world import APEX, ZONE, SignedWorld, master_file, run
+from tests.support.dns.signed_world import APEX, ZONE, SignedWorld, master_file, run, stored_dnssec
 
 VIEWS = ("red", "blue")
-LABELS = ("@", "a", "b", "*", "a.a", "b.a", "a.b", "x.a.b", "*.b", "z")
+HASH_OF_A = dns.dnssec.nsec3_hash(f"a.{ZONE}.", salt=None, iterations=0, algorithm=1).lower()
+"""A name that is also the owner of an NSEC3 record (RFC 5155 §7.2.8)."""
+LABELS = ("@", "a", "b", "*", "a.a", "b.a", "a.b", "x.a.b", "*.b", "z", HASH_OF_A)
 OWNERS = {label: APEX if label == "@" else name_from_text(f"{label}.{ZONE}") for label in LABELS}
 DATA = {
     "A": ("192.0.2.1", "192.0.2.2"),
@@ -79,10 +83,11 @@ class VariantWorld(SignedWorld):
         return "".join(write_zone_file(APEX, nodes))
 
     def verify_view(self, view: str) -> None:
-        """Have Knot verify the signatures and the NSEC chain of a view."""
+        """Have Knot and BIND verify the signatures and the denial chain of a view."""
         records = sorted(self.transferred(view), key=lambda record: record.rrtype != SOA)
         (self.folder / "view").write_text(master_file(records))
         run(self.folder, "kzonecheck", "-d", "on", "-t", str(int(self.now_s)), "-o", ZONE, "view")
+        run(self.folder, "dnssec-verify", "-z", "-o", ZONE, "view")
 
     async def undo(self, view: str) -> None:
         with ZoneHistory(self.store, APEX, view) as history:
@@ -113,22 +118,25 @@ class VariantWorld(SignedWorld):
             self._check_chain(zone)
 
     def _check_chain(self, zone: VariantZone) -> None:
-        chain = dict(zone.walk_dnssec())
-        anew = dict(sign_zone(APEX, zone.walk(), ZoneSigner(APEX, self.keys(), int(self.now_s))))
-        assert list(map(_outline, chain.items())) == list(map(_outline, anew.items()))
+        dnssec = stored_dnssec(zone)
+        assert list(map(_outline, dnssec.items())) == list(map(_outline, self.signed_anew(zone).items()))
         assert not any(check_signatures(zone, int(self.now_s), is_renewed_by_aspen=True))
-        for owner in list(OWNERS.values())[1:]:
-            assert zone.dnssec_node(owner) == chain.get(owner, {})
-            earlier = [name for name in chain if canonical_order(name) < canonical_order(owner)]
-            assert zone.previous_in_chain(owner) == (earlier[-1], chain[earlier[-1]])
-        for owner, node in zone.own.walk_dnssec():
-            assert owner in chain
-            assert node != zone.base.dnssec_node(owner)
+        links = dict(zone.walk_nsec3() if zone.nsec3param else zone.walk_dnssec())
+        for name in OWNERS.values():
+            owner = denial_chain(APEX, zone.nsec3param).link_owner(name)
+            assert zone.all_dnssec(name) == dnssec.get(name, {})
+            assert zone.all_dnssec(owner) == dnssec.get(owner, {})
+            *_, previous = [link for link in links if canonical_order(link) < canonical_order(owner)] or links
+            assert zone.previous_in_chain(owner) == (previous, links[previous])
+        for owner, node in stored_dnssec(zone.own).items():
+            assert owner in dnssec
+            assert node != zone.base.all_dnssec(owner)
 
 
 def _outline(item: tuple[bytes, Node]) -> object:
     owner, node = item
-    return owner, node[NSEC].rdatas, set(map(type_covered, node[RRSIG].rdatas))
+    link = find_link(node)
+    return owner, link and link.rdatas, set(map(type_covered, node[RRSIG].rdatas))
 
 
 def combine_naively(base: dict[bytes, Node], own: dict[bytes, Node]) -> Nodes:

@@ -113,11 +113,13 @@ def with_serial(apex: str, records: Records, serial: int) -> list[ZoneRecord]:
     return [soa(apex, serial), *(each for each in records if each.rrtype != SOA)]
 
 
-def stage(log: Log, apex: str, records: Records, chunk_records: int = 1_000) -> zones.StagedContent:
+def stage(
+    log: Log, apex: str, records: Records, chunk_records: int = 1_000, chunk_type: type = zones.ZoneChunk
+) -> zones.StagedContent:
     stage_id = log.next_index.to_bytes(16, "big")
     starts = range(0, len(records), chunk_records)
     for sequence, start in enumerate(starts):
-        log.apply(zones.ZoneChunk(stage_id, n(apex), sequence, tuple(records[start : start + chunk_records])))
+        log.apply(chunk_type(stage_id, n(apex), sequence, tuple(records[start : start + chunk_records])))
     return zones.StagedContent(stage_id, len(starts))
 
 
