@@ -34,6 +34,7 @@ NAMES: Final = (
     "net",
     "put",
     "shares",
+    "signing",
     "size",
     "snapshot",
 )

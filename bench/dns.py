@@ -23,6 +23,8 @@ The scenarios are:
   serves the same signatures.
 - `views`: Compares Aspen with and without views, for the queries of `hot`, `zone` and `signed_zone`. There
   are 10 views with 100 networks each, and the client's variant overrides every hundredth name.
+- `nsec3`: Queries a million random nonexistent names in the zone of `signed_zone`, signed with NSEC3 and the
+  parameters `1 0 0 -`. Knot serves the same chain. It then compares Aspen with and without views.
 
 The server is pinned to core 0 and dnsperf to core 1. dnsperf is barely faster than the servers, so `cpu_us`
 (the server's user and system CPU time per answered query) is more meaningful than the query rate.
@@ -49,6 +51,7 @@ import dns.query
 
 from aspen.base.z32 import encode_key
 from aspen.config import LogFormat, LogLevel
+from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.limits import DNSSEC_ONLINE_PER_S
 from aspen.state.packets.commands import PacketPut
 from aspen.state.store.environment import Store
@@ -313,6 +316,28 @@ def views(bench: Bench) -> None:
     compare_views(bench, "signed", data, signed_workloads)
 
 
+def nsec3(bench: Bench) -> None:
+    policy = PolicyChange(denial="nsec3")
+    data = Data(make_keys(10), SIGNED_NAMES, zone_file=bench.folder / "signed.zone", policy=policy)
+    missing = load.signed(load.missing_in_zone(bench.folder / "missing", MILLION))
+    with aspen(bench.make("aspen"), data) as ours, PEERS["knot"][0](bench.make("knot"), data) as theirs:
+        pin_to_server_core((ours, theirs))
+        figures = load.rounds_of((ours, theirs), missing, bench.seconds, bench.rounds)
+        if nsec3_proof(ours) != nsec3_proof(theirs):
+            raise RuntimeError("the servers send different proofs")
+        load.report_both("dns_nsec3_nxdomain", figures["aspen"], figures["knot"], "knot")
+    compare_views(bench, "nsec3", data, {"dns_views_nsec3_nxdomain": missing})
+
+
+def nsec3_proof(server: Server) -> set[str]:
+    query = dns.message.make_query(f"missing.{ZONE}", "A", want_dnssec=True)
+    response = dns.query.udp(query, HOST, timeout=5, port=server.port)
+    proof = {str(rrset) for rrset in response.authority if rrset.rdtype.name == "NSEC3"}
+    if not proof:
+        raise RuntimeError(f"{server.name} sends no NSEC3 records")
+    return proof
+
+
 def compare_views(bench: Bench, label: str, data: Data, workloads: dict[str, load.Load]) -> None:
     """Measure the same data with and without views, and print the results."""
     peer = "without views"
@@ -332,7 +357,7 @@ def compare_views(bench: Bench, label: str, data: Data, workloads: dict[str, loa
 
 SCENARIOS: dict[str, Callable[[Bench], None]] = {
     scenario.__name__: scenario
-    for scenario in (hot, million, writes, flood, cookies, workers, signed, zone, signed_zone, views)
+    for scenario in (hot, million, writes, flood, cookies, workers, signed, zone, signed_zone, views, nsec3)
 }
 
 

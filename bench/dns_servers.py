@@ -25,7 +25,7 @@ from aspen.base.z32 import encode_key
 from aspen.dns.answer.lookup import DnsSettings
 from aspen.dns.answer.packet_zone import build_answer_block
 from aspen.dns.dnssec.keys import StoredKey
-from aspen.dns.dnssec.rollover import KeyRing
+from aspen.dns.dnssec.rollover import UNCHANGED, KeyRing, PolicyChange
 from aspen.dns.server.cookie_secret import COOKIE_SECRETS
 from aspen.dns.server.origin_keys import SIGNED_ORIGINS
 from aspen.dns.server.sockets import bind_udp, bind_udp_and_tcp
@@ -74,6 +74,8 @@ class Data:
     """Whether `ORIGIN` uses online signing."""
     zone_file: Path | None = None
     """If set, Aspen signs `ZONE` and exports it to this file for the other servers."""
+    policy: PolicyChange = UNCHANGED
+    """How `ZONE` is signed."""
     has_views: bool = False
     """Whether the client is in a view, for which `ZONE` has a variant. Only Aspen supports this."""
 
@@ -111,7 +113,7 @@ def fill(store: Store, data: Data) -> None:
     if data.zone_names:
         _fill_zone(store, data.zone_names)
     if data.zone_file is not None:
-        sign(store, wire_name(ZONE), data.zone_file)
+        sign(store, wire_name(ZONE), data.policy, data.zone_file)
     if data.has_views:
         asyncio.run(add_views(store, wire_name(ZONE), data.zone_names))
 

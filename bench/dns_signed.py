@@ -6,7 +6,7 @@ import asyncio
 import time
 from pathlib import Path
 
-from aspen.dns.dnssec.rollover import UNCHANGED
+from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.wire.name import name_to_text
 from aspen.identity import ClusterSecrets
 from aspen.identity.key_encryption import KeyEncryptor
@@ -55,12 +55,12 @@ async def zone_changes(store: Store) -> ZoneChanges:
     return ZoneChanges(proposer, LmdbZones(store), encryptor, time.time)
 
 
-def sign(store: Store, apex: bytes, file: Path) -> None:
+def sign(store: Store, apex: bytes, policy: PolicyChange, file: Path) -> None:
     """Sign a zone as `aspen zone secure` does, and write its records to a file."""
 
     async def secure() -> None:
         changes = await zone_changes(store)
-        await changes.signing.sign(apex, UNCHANGED)
+        await changes.signing.sign(apex, policy)
 
     asyncio.run(secure())
     zone = LmdbZones(store).get(apex)

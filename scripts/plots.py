@@ -58,6 +58,7 @@ SECTIONS: Final = {
     "storm": "Reconnect storm",
     "endpoints": "Simulated iroh endpoints",
     "dns": "DNS over UDP",
+    "signing": "Signing a zone",
     "put": "Writes",
     "kv": "Key-value reads",
     "net": "Connections between nodes",
@@ -82,6 +83,8 @@ INTRODUCTIONS: Final = {
     "dns": "Each server runs on one core, except in the rows about two workers. Those two workers share "
     "their cores with the load generator, so the speedup on dedicated cores is estimated from the CPU time "
     "per query.",
+    "signing": "Aspen runs as a single node, which keeps serving while it signs. Knot's `kzonesign` signs a "
+    "zone file with one thread.",
     "put": "Both Aspen and etcd sync each write to disk before acknowledging it. There are 64 clients unless "
     "a row says otherwise, and CPU time is the total of all nodes.",
     "kv": "Both servers run as a single node. Clients use HTTP, so etcd is read through its JSON gateway.",
@@ -178,6 +181,10 @@ ALIAS_LABELS: Final = {
     "signed_dns_ms": "Maximum DNS latency meanwhile (ms)",
 }
 
+SIGNING_FIGURE: Final = re.compile(r"signing_(\d+)_(with|to)_(nsec3?)_(s|mib)")
+SIGNING_STEPS: Final = {"with": "Sign {:,} records with {}", "to": "Switch {:,} records to {}"}
+SIGNING_UNITS: Final = {"s": "time (s)", "mib": "peak memory (MiB)"}
+
 RENEWAL_FIGURE: Final = re.compile(r"renewal_(?P<rate>[\d.]+)_per_s_(?P<part>disk|live|merge)_bytes")
 RENEWAL_LABELS: Final = {
     "disk": "{rate} renewals per second: total bytes per renewal",
@@ -273,10 +280,12 @@ LABELS: Final = {
     **_dns_rows("dns_zone", "Zone with 100,000 names"),
     **_dns_rows("dns_signed_zone", "Signed zone with 10,000 names"),
     **_dns_rows("dns_signed_zone_nxdomain", "Nonexistent names in a signed zone"),
+    **_dns_rows("dns_nsec3_nxdomain", "Nonexistent names with NSEC3"),
     **_dns_rows("dns_views_hot", "Views, 10,000 pkarr names"),
     **_dns_rows("dns_views_zone", "Views, zone with 100,000 names"),
     **_dns_rows("dns_views_signed_zone", "Views, signed zone with 10,000 names"),
     **_dns_rows("dns_views_signed_zone_nxdomain", "Views, nonexistent names in a signed zone"),
+    **_dns_rows("dns_views_nsec3_nxdomain", "Views, nonexistent names with NSEC3"),
     **_cluster_rows("put_1node", "One node"),
     **_cluster_rows("put_3node", "Three nodes"),
     **_cluster_rows("put_3node_follower", "Three nodes via a follower"),
@@ -357,6 +366,9 @@ def get_label(name: str) -> str:
     """Returns the label of a figure's row. Raises `KeyError` if it has none."""
     if renewal := RENEWAL_FIGURE.fullmatch(name):
         return RENEWAL_LABELS[renewal["part"]].format(rate=renewal["rate"])
+    if signing := SIGNING_FIGURE.fullmatch(name):
+        records, step, denial, unit = signing.groups()
+        return f"{SIGNING_STEPS[step].format(int(records), denial.upper())}: {SIGNING_UNITS[unit]}"
     if name.startswith("utls_"):
         return f"{LABELS[name.removeprefix('utls_')]}, with utls"
     return LABELS[name]

@@ -85,6 +85,12 @@ def test_every_relay_workload_has_rows():
     assert names <= plots.LABELS.keys()
 
 
+def test_signing_has_rows_for_any_size():
+    line = "bench: signing_2000_to_nsec3_s aspen=4.00 peer=2.00 (knot) ratio=2.00"
+    table = plots.table({"machine": "two", "figures": [{"bench": "signing", **figure(line)}]})
+    assert re.search(r"\| Switch 2,000 records to NSEC3: time \(s\) \|.*\(Knot\) \| 0.50 \|", table)
+
+
 def test_zero_has_no_ratio():
     line = "bench: relay_renewal_resumed_percent aspen=100 peer=0 (iroh-dns-server) ratio=-"
     report = {"machine": "two", "figures": [{"bench": "relay", **figure(line)}]}
