@@ -310,6 +310,43 @@ async def test_replayed_signed_update_is_applied_once(turn_clock, update_node):
     assert len(update_node.applied) == 1
 
 
+IGNORED_CHANGES = [
+    ("add", "@", 60, "CNAME", "balancer.example.net."),
+    ("replace", "@", 60, "CNAME", "balancer.example.net."),
+    ("add", "text", 60, "CNAME", "balancer.example.net."),
+    ("add", "link", 60, "A", "192.0.2.1"),
+    ("add", "text", 60, "SOA", "ns. admin. 1000 1 1 1 1"),
+    ("add", "@", 60, "SOA", "ns. admin. 0 1 1 1 1"),
+    ("delete", "@", "SOA"),
+    ("delete", "@", "NS"),
+]
+
+
+@pytest.mark.parametrize("view", ["", "office"])
+@pytest.mark.parametrize("is_signed", [False, True])
+async def test_3_4_2_ignored_change_does_not_block_the_others(tsig_node, is_signed, view):
+    await load_zone(tsig_node, "text 60 TXT a\nlink 60 CNAME text\n")
+    await change_records(tsig_node, op("set", "@", "ALIAS", "text"), zone=f"/v1/zones/{ZONE}")
+    if is_signed:
+        await tsig_node.zones.secure(ZONE)
+    if view:
+        await tsig_node.send("PUT", f"/v1/views/{view}", {"keys": ["transfer.example"]})
+
+    async def records() -> set[tuple[str, str]]:
+        listed = await tsig_node.get_json(f"/v1/zones/{ZONE}{view and '.'}{view}/records")
+        return {(rrset["name"], data.split()[0]) for rrset in listed["records"] for data in rrset["data"]}
+
+    expected = await records()
+    for number, (method, *arguments) in enumerate(IGNORED_CHANGES):
+        update = message(keyring=KEYRING)
+        getattr(update, method)(*arguments)
+        assert (await ask(tsig_node, update)).rcode() == NOERROR, arguments
+        update.add(f"shop{number}", 60, "A", "192.0.2.8")
+        assert (await ask(tsig_node, update)).rcode() == NOERROR, arguments
+        expected.add((f"shop{number}.{ZONE}", "192.0.2.8"))
+        assert await records() == expected, arguments
+
+
 # --- TSIG key rules -----------------------------------------------------------------------------
 
 

@@ -28,6 +28,7 @@ from aspen.dns.wire.message import (
     CLASS_ANY,
     CLASS_IN,
     CLASS_NONE,
+    CNAME,
     DNSSEC_OK,
     EDE_NOT_READY,
     EDE_OTHER,
@@ -314,6 +315,10 @@ class Updates:
         refusal = _check_added_records(command, client)
         if refusal is not None:
             return refusal
+        changes = [change for change in command.changes if not _is_always_ignored(change, command.apex)]
+        if len(changes) < len(command.changes):
+            reason = "a CNAME can't be at the zone apex, and an SOA record can't be anywhere else"
+            self._refusals.record("update_record_ignored", zone=apex, client=client, reason=reason)
         if request.signer:
             author_name = f"key {name_to_text(request.signer.key.name)}"
         else:
@@ -321,7 +326,7 @@ class Updates:
 
         async def build(draft: ZoneDraft) -> None:
             draft.prerequisites = command.prerequisites
-            draft.add_updates(command.changes)
+            draft.add_updates(changes)
 
         try:
             result = await self._changes.try_commit(name, build, Author(author_name, ChangeChannel.UPDATE))
@@ -360,6 +365,15 @@ class Updates:
 
 def _not_ready(error: ProposalError) -> Outcome:
     return Outcome(Rcode.SERVFAIL, EDE_NOT_READY, f"nothing was changed: {error.code}")
+
+
+def _is_always_ignored(change: RecordUpdate, apex: bytes) -> bool:
+    """Return True for an addition that §3.4.2.2 ignores, whatever the zone contains.
+
+    A CNAME is ignored beside other data, which the apex always has, and an SOA record where there is none to
+    replace. The state machine would refuse the whole update for these two, so they must not reach it.
+    """
+    return change.kind is ChangeKind.ADD and change.rrtype == (CNAME if change.owner == apex else SOA)
 
 
 def _check_added_records(update: ZoneUpdate, client: str) -> Outcome | None:

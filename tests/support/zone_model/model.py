@@ -109,8 +109,6 @@ class Content:
 
     def update(self, change: Change) -> None:
         """Apply one change of a dynamic update, which ignores a clash with a CNAME (RFC 2136 §3.4.2.2)."""
-        if change.op != "delete" and (change.name, change.type) == ("@", "CNAME"):
-            raise Rejected("the apex can't have a CNAME")
         others = self.types(change.name) - {change.type, "ALIAS"}
         if change.op == "delete" or not (others and "CNAME" in {change.type, *others}):
             is_replaced = change.op == "add" and change.type == "CNAME"
@@ -230,6 +228,7 @@ class Zone:
         self._store_edit(view, wanted, changes, aliases)
 
     def update(self, view: str, changes: list[Change]) -> None:
+        changes = [each for each in changes if (each.op, each.name, each.type) != ("add", "@", "CNAME")]
         wanted = self.shown(view)
         for change in changes:
             wanted.update(change)
