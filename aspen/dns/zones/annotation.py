@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import groupby
 from typing import Annotated, Final
@@ -46,7 +46,7 @@ class Comment(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defa
 class StoredComment(msgspec.Struct, frozen=True, array_like=True):
     comment: Comment
     record_id: bytes = b""
-    """Identifies the record on whose line the comment was imported, so that an export can put it back."""
+    """Identifies the record that the comment came with, so that it can be shown beside it again."""
 
 
 class Annotation(msgspec.Struct, array_like=True):
@@ -73,10 +73,27 @@ class Annotation(msgspec.Struct, array_like=True):
         texts = dict(sorted(self.texts.items()))
         return msgspec.msgpack.encode(Annotation(self.comments, sorted(self.disabled), ttl, texts))
 
-    def set_comments(self, comments: Iterable[Comment]) -> None:
-        """Replace the comments. One whose content is unchanged stays on its record's line."""
-        record_ids = {stored.comment.content: stored.record_id for stored in self.comments}
-        self.comments = [StoredComment(comment, record_ids.get(comment.content, b"")) for comment in comments]
+    def set_comments(self, comments: Sequence[Comment], rdatas: Sequence[bytes] = ()) -> None:
+        """Replace the comments. They are about `rdatas`, or else about the same records as before."""
+        if rdatas:
+            record_ids = dict(enumerate(map(record_id, rdatas)))
+        else:
+            record_ids = _inherited_record_ids(self.comments, comments)
+        self.comments = [
+            StoredComment(comment, record_ids.get(position, b"")) for position, comment in enumerate(comments)
+        ]
+
+    def follow_edited_record(self, before: set[bytes], after: set[bytes]) -> None:
+        """If one record has replaced another, give it that one's comments. A sole comment needs no help."""
+        removed = before - after
+        added = after - before
+        if len(self.comments) > 1 and len(removed) == len(added) == 1:
+            old_id = record_id(removed.pop())
+            new_id = record_id(added.pop())
+            self.comments = [
+                StoredComment(stored.comment, new_id) if stored.record_id == old_id else stored
+                for stored in self.comments
+            ]
 
     def prune(self, rrtype: int, served: Iterable[bytes]) -> None:
         """Drop the disabled records that are served, and the texts of records that no longer exist.
@@ -94,6 +111,32 @@ class Annotation(msgspec.Struct, array_like=True):
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(Annotation)
+
+
+def _inherited_record_ids(old: Sequence[StoredComment], new: Sequence[Comment]) -> dict[int, bytes]:
+    """Match new comments with the old ones that they continue, and return their record IDs by position.
+
+    A comment continues one with the same content, preferably at the same position. If as many old comments
+    remain as new ones, they were reworded. Blank ones need not count, because the dashboard drops them.
+    """
+    record_ids: dict[int, bytes] = {}
+    unmatched: dict[str, list[int]] = {}
+    for position, stored in enumerate(old):
+        if len(old) == len(new) and stored.comment.content == new[position].content:
+            record_ids[position] = stored.record_id
+        else:
+            unmatched.setdefault(stored.comment.content, []).append(position)
+    for position, comment in enumerate(new):
+        if position not in record_ids and unmatched.get(comment.content):
+            record_ids[position] = old[unmatched[comment.content].pop(0)].record_id
+    added = [position for position in range(len(new)) if position not in record_ids]
+    removed = sorted(position for positions in unmatched.values() for position in positions)
+    if len(removed) != len(added):
+        removed = [position for position in removed if old[position].comment.content]
+    if len(removed) == len(added):
+        for position, old_position in zip(added, removed, strict=True):
+            record_ids[position] = old[old_position].record_id
+    return record_ids
 
 
 def record_id(rdata: bytes) -> bytes:

@@ -78,7 +78,8 @@ class RecordChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The data of records that are stored but not served. `set` replaces the RRset's disabled records, and
     `add` adds to them. If it is omitted, they are kept."""
     verbatim: bool = False
-    """If true, `set` and `add` also store the text of each record. The HTTP API returns it in `as_sent`."""
+    """If true, `set` and `add` also store the text of each record. The HTTP API returns it in `as_sent`.
+    If a `set` has a comment for each record of `data` and then `disabled`, each stays with its record."""
 
 
 class NewZone(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -222,6 +223,13 @@ class Edit(msgspec.Struct, frozen=True):
     """For a verbatim change, the texts that differ from the standard format, by `record_id`."""
     is_reset: bool = False
     """True if a variant is to discard what it has for the type, or for the whole name if there is no type."""
+
+    @property
+    def commented_records(self) -> tuple[ZoneRecord, ...]:
+        """The record that each comment is about, if a verbatim `set` has a comment for each record."""
+        records = (*self.records, *(self.disabled or ()))
+        is_verbatim_set = self.as_sent is not None and (self.removes == "rrset" or self.rrtype == ALIAS)
+        return records if is_verbatim_set and len(self.comments or ()) >= len(records) else ()
 
     @property
     def needs_annotation(self) -> bool:

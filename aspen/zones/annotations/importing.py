@@ -221,14 +221,21 @@ class ImportedAnnotations:
 
     def _inherit(self, new: Annotation, old: Annotation) -> None:
         # If the comments are the same, keep their order too, which an export doesn't preserve.
-        old_comments = Counter(stored.comment for stored in old.comments)
-        if self._keeps_comments or old_comments == Counter(stored.comment for stored in new.comments):
+        if self._keeps_comments or _has_same_comments(new, old):
             new.comments = old.comments
         if self._keeps_disabled:
             new.disabled = old.disabled
             new.ttl = old.ttl
         if not self._is_verbatim:
             new.texts = old.texts
+
+
+def _has_same_comments(new: Annotation, old: Annotation) -> bool:
+    """Return True if the comments are the same. Several that are each about a record must not have moved."""
+    if len(old.comments) > 1 and all(stored.record_id for stored in (*old.comments, *new.comments)):
+        return Counter(old.comments) == Counter(new.comments)
+    old_comments = Counter(stored.comment for stored in old.comments)
+    return old_comments == Counter(stored.comment for stored in new.comments)
 
 
 def _items(annotation: Annotation) -> set[object]:

@@ -108,6 +108,10 @@ class _RRsetDraft:
         if not (self._served or self._disabled):
             self._annotation.ttl = default_ttl_s
         self._is_deleted = False
+        self._old_rdatas = self._rdatas()
+
+    def _rdatas(self) -> set[bytes]:
+        return {*self._served.values(), *self._disabled.values()}
 
     def _by_key(self, rdatas: Iterable[bytes]) -> dict[bytes, bytes]:
         return {record_key(self._rrtype, rdata): rdata for rdata in rdatas}
@@ -121,7 +125,7 @@ class _RRsetDraft:
         """Apply an edit of this RRset, and return the edit that makes the same change to served records."""
         records = self._by_key(record.rdata for record in edit.records)
         if edit.comments is not None:
-            self._annotation.set_comments(edit.comments)
+            self._annotation.set_comments(edit.comments, [record.rdata for record in edit.commented_records])
         if edit.switch is not None:
             return self._switch(edit, records)
         if edit.removes == "records":
@@ -184,6 +188,7 @@ class _RRsetDraft:
         annotation = Annotation() if self._is_deleted else self._annotation
         if not self._is_deleted:
             annotation.disabled = list(self._disabled.values())
+            annotation.follow_edited_record(self._old_rdatas, self._rdatas())
             annotation.prune(self._rrtype, self._served.values())
         record = annotation_record(self._owner, self._rrtype, annotation)
         return None if record.rdata == self.stored else record

@@ -114,7 +114,20 @@ def _to_record_change(
         ignored.append("records: a duplicate or a surplus SOA record was left out")
     served = tuple(record.content for record in records if not record.disabled)
     disabled = tuple(record.content for record in records if record.disabled)
+    if comments and len(comments) == len(rrset.records):
+        comments = _in_order_of((*served, *disabled), rrset.records, comments)
     return RecordChange("set", name, type_text, served, rrset.ttl, comments, disabled, verbatim=True)
+
+
+def _in_order_of(
+    contents: Sequence[str], records: Sequence[PowerDnsRecord], comments: Sequence[Comment]
+) -> tuple[Comment, ...]:
+    """Sort comments like their records in `contents`. Those of records that were left out come last."""
+    positions = {content: position for position, content in enumerate(contents)}
+    ranks = [positions.pop(record.content, len(contents)) for record in records]
+    return tuple(
+        comment for _, comment in sorted(zip(ranks, comments, strict=True), key=lambda pair: pair[0])
+    )
 
 
 def _to_comment(comment: PowerDnsComment, now_s: int) -> Comment:

@@ -21,6 +21,7 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.http.server.request import unquote
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
+from aspen.zones.powerdns.comments import align_comments
 from aspen.zones.routes.types import zone_name_from_path
 from aspen.zones.user_zone import UserRRset
 
@@ -161,26 +162,29 @@ def content_as_sent(rrset: UserRRset, data: str) -> str:
     return rrset.as_sent.get(data) or record_content(rrset.type, data)
 
 
-def _records(rrset: UserRRset, *, with_disabled: bool = True) -> Iterator[dict[str, object]]:
-    for is_disabled, records in ((False, rrset.data), (True, rrset.disabled if with_disabled else ())):
-        for data in records:
-            yield {"content": content_as_sent(rrset, data), "disabled": is_disabled}
+def _contents(rrset: UserRRset, *, with_disabled: bool = True) -> dict[str, str]:
+    """Map the data of each record to its text in a response."""
+    listed = rrset.data + rrset.disabled if with_disabled else rrset.data
+    return {data: content_as_sent(rrset, data) for data in listed}
 
 
 def zone_json(
-    fields: dict[str, object], rrsets: Iterable[UserRRset | None], *, with_disabled: bool
+    zone: LmdbZone, fields: dict[str, object], rrsets: Iterable[UserRRset | None], *, with_disabled: bool
 ) -> Iterator[str]:
     """Yield the JSON of a zone in chunks. None stands for an RRset that a filter has excluded."""
     yield to_json(fields).removesuffix("}") + ', "rrsets": ['
     separator = ""
     for rrset in rrsets:
-        records = [] if rrset is None else list(_records(rrset, with_disabled=with_disabled))
-        if rrset is None or not (records or rrset.comments):
+        contents = {} if rrset is None else _contents(rrset, with_disabled=with_disabled)
+        if rrset is None or not (contents or rrset.comments):
             yield ""  # An empty piece lets the caller yield to the event loop.
             continue
+        ordered_data, ordered_comments = align_comments(zone, rrset, contents)
+        disabled = set(rrset.disabled)
+        records = [{"content": contents[data], "disabled": data in disabled} for data in ordered_data]
         comments = [
             {"account": comment.account, "content": comment.content, "modified_at": comment.modified_at}
-            for comment in rrset.comments
+            for comment in ordered_comments
         ]
         # The field order matters. The acme.sh client doesn't parse the JSON, but takes the text from the name
         # to the next `]` as the records.
@@ -229,7 +233,8 @@ def search_result(name: str, rrset: UserRRset | None) -> dict[str, object]:
             "object_type": "comment",
             **location,
         }
-    (record,) = _records(rrset)
+    (content,) = _contents(rrset).values()
+    record = {"content": content, "disabled": bool(rrset.disabled)}
     return {**record, "name": rrset.name, "object_type": "record", "ttl": rrset.ttl, **location}
 
 

@@ -250,7 +250,7 @@ class PowerDnsRoutes:
             only_owner = parse_name(name, ROOT).lower() if name else None
             rrsets = map(if_listed, self._rrsets(zone, only_owner))
             chunks = representations.zone_json(
-                fields, rrsets, with_disabled=call.query.get("include_disabled", True)
+                zone, fields, rrsets, with_disabled=call.query.get("include_disabled", True)
             )
             return await send_zone(call, apex, JSON, chunks)
 
