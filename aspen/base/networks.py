@@ -27,6 +27,8 @@ from aspen.errors import ConfigError
 
 NEGATION: Final = "!"
 ALL_NETWORKS: Final = ("0.0.0.0/0", "::/0")
+NO_CLIENT: Final = "0.0.0.0/32"
+"""An entry that matches no client, for settings in which an empty list has another meaning."""
 UNKNOWN_ADDRESS: Final = b""
 """The address of a client that a proxy hides, or that has no IP address."""
 

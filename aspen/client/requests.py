@@ -84,6 +84,7 @@ class Primaries(TypedDict):
 
 class CatalogPrimaries(TypedDict):
     primaries: NotRequired[Sequence[str]]
+    query_acl: NotRequired[Sequence[str] | None]
 
 
 class Undo(TypedDict):

@@ -374,13 +374,18 @@ class NodeZones:
         """Transfer a secondary zone in full, even if its primary has the same or a lower serial."""
         return await self._import(zones.RETRANSFER, zone, {}, None, _nothing_uploaded)
 
-    async def consume_catalog(self, zone: str, primaries: Iterable[str] = ()) -> responses.ZoneDetails:
+    async def consume_catalog(
+        self, zone: str, primaries: Iterable[str] = (), *, query_acl: Iterable[str] | None = None
+    ) -> responses.ZoneDetails:
         """Serve the zones that another server's catalog zone lists, or change the catalog's primaries.
 
         This returns once the catalog has been transferred. Its members follow in the background, and `show`
-        reports the progress in the field `consumer`.
+        reports the progress in the field `consumer`. `query_acl` applies to the members for which the
+        catalog has no `allow-query`.
         """
         body: requests.CatalogPrimaries = {"primaries": list(primaries)}
+        if query_acl is not None:
+            body["query_acl"] = list(query_acl)
         return await self._import(
             zones.CONSUME_CATALOG, zone, {}, msgspec.json.encode(body), _nothing_uploaded
         )

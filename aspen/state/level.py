@@ -63,6 +63,7 @@ LEVELS: Final[dict[type[Command], int]] = {
     AuditTrim: 7,
     SettingsSwap: 7,
     zones.ZoneNsec3Chunk: 8,
+    zones.ZoneRestrictedMember: 8,
 }
 """The feature level of each command type above the first level."""
 KEYED_ACL_LEVEL: Final = 6

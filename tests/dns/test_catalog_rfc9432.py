@@ -373,3 +373,80 @@ async def test_catalog_that_cant_be_processed_holds_up_no_other(producer, monkey
         await wait_overdue(producer.node, "consumed catalogs", CATALOG)
     await producer.status(clashes=1)
     await wait_recovered(producer.node)
+
+
+# --- BIND's access rules ------------------------------------------------------------------------
+
+NOBODY = ["0.0.0.0/32"]
+
+
+def allow_query(items: str, label: str = "a") -> str:
+    return f"allow-query.ext.{label}.zones 0 APL {items}"
+
+
+async def wait_query_acl(producer: Producer, expected: list[str], name: str = "a.example") -> None:
+    await producer.zone_when(name, lambda zone: zone["settings"]["query_acl"] == expected)
+
+
+async def test_members_are_created_with_their_allow_query(producer):
+    rules = {
+        "exception": ("!1:10.9.0.0/16 1:10.0.0.0/8 2:fd00::/8", ["!10.9.0.0/16", "10.0.0.0/8", "fd00::/8"]),
+        "shadowed": ("!1:10.0.0.0/8 1:10.9.0.0/16 1:0.0.0.0/0", ["!10.0.0.0/8", "0.0.0.0/0"]),
+        "negated": ("!1:10.0.0.0/8", NOBODY),
+        "long": (" ".join(f"1:10.0.0.{number}/32" for number in range(65)), NOBODY),
+        "twice": ("1:10.0.0.0/8", NOBODY),
+    }
+    records = [allow_query(items, label) for label, (items, _) in rules.items()]
+    records += [allow_query("1:0.0.0.0/0", "twice"), "allow-query.ext 0 APL 1:192.0.2.0/24"]
+    status = await producer.publish([*members("a", *rules), *records], clashes=2)
+    assert [note["zone"] for note in status["notes"]] == ["long.example.", "twice.example."]
+    for label, (_, query_acl) in (rules | {"a": ("", ["192.0.2.0/24"])}).items():
+        assert (await producer.zone(f"{label}.example"))["settings"]["query_acl"] == query_acl
+
+
+async def test_query_acl_follows_the_catalog(producer):
+    await producer.publish(members("a"))
+    await producer.publish([*members("a"), allow_query("1:10.0.0.0/8")])
+    await wait_query_acl(producer, ["10.0.0.0/8"])
+    await producer.publish(members("a"))
+    await wait_query_acl(producer, [])
+
+
+async def test_own_query_acl_is_kept_and_reported_if_it_is_wider(producer):
+    await producer.publish(members("a"))
+    await producer.node.zones.configure("a.example", query_acl=("10.1.0.0/16",))
+    await producer.publish([*members("a"), allow_query("1:10.1.1.0/24")], clashes=1)
+    await producer.publish([*members("a"), allow_query("1:10.0.0.0/8")], clashes=0)
+    assert (await producer.zone("a.example"))["settings"]["query_acl"] == ["10.1.0.0/16"]
+
+
+async def test_members_without_a_rule_get_the_consumers_query_acl(producer):
+    path = f"{CATALOG}/consumer"
+    await producer.publish([*members("a", "b"), allow_query("1:10.0.0.0/8", "b")])
+    for invalid in (["office"], ["10.0.0.1"] * 65):
+        assert (await producer.send("POST", path, {"query_acl": invalid})).status in (400, 422)
+    await producer.send("POST", path, {"query_acl": ["192.0.2.0/24"]})
+    await wait_query_acl(producer, ["192.0.2.0/24"])
+    await producer.send("DELETE", path)
+    for _ in range(2):  # Neither a restart nor a change of primaries drops the ACL.
+        await producer.send("POST", path, {"primaries": [producer.address]})
+    await producer.publish([*members("a", "b", "c"), allow_query("1:10.0.0.0/8", "b")])
+    for label, network in {"a": "192.0.2.0/24", "b": "10.0.0.0/8", "c": "192.0.2.0/24"}.items():
+        await wait_query_acl(producer, [network], f"{label}.example")
+    await producer.send("POST", path, {"query_acl": []})
+    await wait_query_acl(producer, [])
+
+
+async def test_allow_transfer_is_reported_and_opens_nothing(producer):
+    await producer.publish([*members("a"), "allow-transfer.ext.a.zones 0 APL 1:0.0.0.0/0"])
+    (warning,) = (await producer.send("POST", f"{CATALOG}/consumer", {})).json["warnings"]
+    assert "allow-transfer is ignored" in warning["reason"]
+    assert (await producer.zone("a.example"))["settings"]["transfer_acl"] == []
+
+
+async def test_older_cluster_does_not_create_a_restricted_member(producer):
+    producer.node.level = 7
+    status = await producer.publish([*members("a", "b"), allow_query("1:10.0.0.0/8")], failed=1)
+    assert "restricts queries" in status["notes"][0]["reason"]
+    assert (await producer.zone("a.example"))["error"] == "no_such_zone"
+    assert (await producer.zone("b.example"))["member_of"] == CATALOG

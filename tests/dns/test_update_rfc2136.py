@@ -328,7 +328,7 @@ async def test_3_4_2_ignored_change_does_not_block_the_others(tsig_node, is_sign
     await load_zone(tsig_node, "text 60 TXT a\nlink 60 CNAME text\n")
     await change_records(tsig_node, op("set", "@", "ALIAS", "text"), zone=f"/v1/zones/{ZONE}")
     if is_signed:
-        await tsig_node.zones.secure(ZONE)
+        assert (await tsig_node.send("POST", f"/v1/zones/{ZONE}/dnssec", {})).status == 200
     if view:
         await tsig_node.send("PUT", f"/v1/views/{view}", {"keys": ["transfer.example"]})
 

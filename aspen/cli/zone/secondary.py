@@ -20,6 +20,10 @@ if TYPE_CHECKING:
 _PRIMARY_HELP = (
     "Primary of the catalog and its members: ADDRESS[:PORT][#KEY], where KEY is a TSIG key. Repeatable."
 )
+_QUERY_ACL_HELP = (
+    "Network that may query the members for which the catalog has no allow-query. Repeatable. "
+    "By default, or with '', everyone may."
+)
 
 
 def secondary(
@@ -82,6 +86,7 @@ def consume(
         bool, option("--confirm-removals", "Delete the zones that are held after leaving the catalog.")
     ] = False,
     stop: Annotated[bool, option("--stop", "Stop consuming the catalog, and keep its zones.")] = False,
+    query_acl: Annotated[list[str] | None, option("NET", _QUERY_ACL_HELP)] = None,
 ) -> None:
     """Serve all zones that another server's catalog zone (RFC 9432) lists, as secondary zones.
 
@@ -90,6 +95,8 @@ def consume(
     """
     if sum(map(bool, (primary, confirm_removals, stop))) > 1:
         raise InputError("--primary, --confirm-removals and --stop exclude each other")
+    if query_acl and (confirm_removals or stop):
+        raise InputError("--query-acl can't be combined with --confirm-removals or --stop")
     if stop:
         zone = nodes.call_zones(lambda zones: zones.stop_consuming(name))
         nodes.show(zone, f"stopped consuming {zone['name']}; its members remain as secondary zones")
@@ -97,13 +104,18 @@ def consume(
         zone = nodes.call_zones(lambda zones: zones.confirm_removals(name))
         nodes.show(zone, f"deleting the zones that have left {zone['name']}")
     else:
+        networks = [network for network in query_acl if network] if query_acl else None
         with reporting_rejection(nodes):
             zone = nodes.call_zones_async(
-                lambda zones: with_progress(zones, name, zones.consume_catalog(name, primary or ()))
+                lambda zones: with_progress(
+                    zones, name, zones.consume_catalog(name, primary or (), query_acl=networks)
+                )
             )
         nodes.show(
             zone, f"consuming {zone['name']}; to see its members, run `aspen zone show {zone['name']}`"
         )
+        for warning in zone.get("warnings", ()):
+            nodes.note(f"warning: zone {zone['name']}: {warning['reason']}")
 
 
 def secondary_rows(status: responses.SecondaryDetails) -> dict[str, str]:

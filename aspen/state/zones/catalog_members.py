@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from aspen.state.apply import ApplyContext
 from aspen.state.zones import apply
 from aspen.state.zones.apply_change import apply_change
@@ -17,6 +19,7 @@ from aspen.state.zones.commands import (
     ZoneCatalogMember,
     ZoneConfigure,
     ZoneDelete,
+    ZoneRestrictedMember,
     ZoneResult,
     ZoneStatus,
 )
@@ -38,6 +41,8 @@ def apply_catalog_member(context: ApplyContext, tables: ZoneTables, member: Zone
         return _NOT_MANAGED
     if isinstance(command, ZoneDelete):
         return record(command)
+    previous = None if old is None else tables.membership(old.zone_id)
+    previous_acl = () if previous is None else previous.query_acl
     transfer = command.content
     if old is not None and transfer is not None:
         # A reset gives the zone a new ID, so that the consumers of this cluster's own catalog reset it too.
@@ -50,8 +55,13 @@ def apply_catalog_member(context: ApplyContext, tables: ZoneTables, member: Zone
         return result
     if old is not None:
         apply.apply_zone_configure(context, tables, ZoneConfigure(apex, old.settings))
-    membership = CatalogMembership(member.catalog, member.label, command.primaries)
-    tables.put_membership(apply.require_zone(tables, apex).zone_id, membership)
+    info = apply.require_zone(tables, apex)
+    query_acl = member.query_acl if isinstance(member, ZoneRestrictedMember) else previous_acl
+    if query_acl != previous_acl and info.settings.query_acl == previous_acl:
+        settings = replace(info.settings, query_acl=query_acl)
+        apply.apply_zone_configure(context, tables, ZoneConfigure(apex, settings))
+    membership = CatalogMembership(member.catalog, member.label, command.primaries, query_acl)
+    tables.put_membership(info.zone_id, membership)
     return result
 
 
@@ -63,4 +73,6 @@ def _is_expected(tables: ZoneTables, info: ZoneInfo | None, zone_id: int) -> boo
     return info.zone_id == zone_id and membership is not None and membership.manages(info.primaries)
 
 
-HANDLERS: Final[apply.CommandHandlers] = apply.wrap_handlers({ZoneCatalogMember: apply_catalog_member})
+HANDLERS: Final[apply.CommandHandlers] = apply.wrap_handlers(
+    {ZoneCatalogMember: apply_catalog_member, ZoneRestrictedMember: apply_catalog_member}
+)

@@ -506,6 +506,12 @@ class ZoneCatalogMember(msgspec.Struct, frozen=True, tag=79, array_like=True, fo
     """The zone's label in that catalog."""
 
 
+class ZoneRestrictedMember(ZoneCatalogMember, frozen=True, tag=89):
+    """Like `ZoneCatalogMember`, but also set the zone's query ACL, unless an operator has changed it."""
+
+    query_acl: tuple[str, ...]
+
+
 _StagingCommand = ZoneStage | ZoneChunk | ZoneNsec3Chunk | ZoneAbandon | ZoneCollect
 ZoneCommand = (
     AttributableCommand
@@ -516,6 +522,7 @@ ZoneCommand = (
     | ZoneSecondaryStatus
     | ZoneConfirm
     | ZoneCatalogMember
+    | ZoneRestrictedMember
     | ZoneAttributed
     | ZoneLayers
     | ZoneTrimHistory

@@ -192,6 +192,8 @@ class CatalogMembership(msgspec.Struct, frozen=True, array_like=True):
     label: bytes
     primaries: tuple[str, ...]
     """The primaries that the catalog gave the zone."""
+    query_acl: tuple[str, ...] = ()
+    """The query ACL that the catalog has for the zone."""
 
     def manages(self, primaries: tuple[str, ...]) -> bool:
         """Return False if an operator has taken the zone over, by promoting it or changing its primaries."""
@@ -416,7 +418,10 @@ class ZoneTables:
         return None if value is None else _MEMBERSHIP_DECODER.decode(value)
 
     def put_membership(self, zone_id: int, membership: CatalogMembership) -> None:
-        self._txn.put(_MEMBERSHIP + _U64.pack(zone_id), _ENCODER.encode(membership), db=self.zones)
+        fields = msgspec.structs.astuple(membership)
+        if not membership.query_acl:
+            fields = fields[:-1]  # Feature level 7 doesn't have this field.
+        self._txn.put(_MEMBERSHIP + _U64.pack(zone_id), _ENCODER.encode(fields), db=self.zones)
 
     def infos(self, after: bytes | None = None) -> Iterator[tuple[bytes, ZoneInfo]]:
         """Yield (apex, metadata) for all zones in canonical order, optionally starting after `after`."""

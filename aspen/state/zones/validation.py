@@ -34,6 +34,7 @@ from aspen.state.zones.commands import (
     ZoneReconfigure,
     ZoneRefresh,
     ZoneRestore,
+    ZoneRestrictedMember,
     ZoneSecondaryStatus,
     ZoneSetPrimaries,
     ZoneSign,
@@ -127,6 +128,8 @@ def _check_catalog_member(member: ZoneCatalogMember) -> None:
         raise CommandError("invalid catalog name or member label")
     if isinstance(member.command, ZoneSetPrimaries) and not member.command.primaries:
         raise CommandError("a member of a catalog must have primaries")
+    if isinstance(member, ZoneRestrictedMember):
+        validate_zone_command(ZoneConfigure(member.command.apex, ZoneSettings(query_acl=member.query_acl)))
 
 
 def _check_layers(wrapper: ZoneLayers) -> None:

@@ -33,7 +33,7 @@ def align_comments(
     surplus = []  # Their record is deleted, isn't listed, or already has a comment.
     for stored in stored_comments:
         data = data_by_id.get(stored.record_id)
-        if data in contents and data not in paired:
+        if data is not None and data in contents and data not in paired:
             paired[data] = stored.comment
         elif stored.record_id:
             surplus.append(stored.comment)

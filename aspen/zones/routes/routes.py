@@ -298,8 +298,10 @@ class ZoneRoutes:
         return self._zone_response(call, apex)
 
     async def consume_catalog(self, call: Call, apex: bytes, body: types.CatalogPrimaries) -> ZoneDetails:
-        await self._catalog_admin.consume(apex, body.primaries, user_for(call.caller).author)
-        return self._zone_response(call, apex)
+        await self._catalog_admin.consume(apex, body.primaries, user_for(call.caller).author, body.query_acl)
+        warnings = await self._catalog_admin.warnings(apex)
+        details = self._zone_response(call, apex)
+        return msgspec.structs.replace(details, warnings=(*details.warnings, *warnings))
 
     async def stop_consuming(self, call: Call, apex: bytes) -> ZoneDetails:
         await self._catalog_admin.stop(apex)

@@ -219,6 +219,9 @@ class CatalogPrimaries(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     primaries: tuple[str, ...] = ()
     """The primaries of the catalog and its members, each as `ADDRESS[:PORT][#KEY]`. They may be omitted if
     the catalog is already a secondary zone."""
+    query_acl: tuple[str, ...] | None = None
+    """The networks that may query the members for which the catalog has no `allow-query`. An empty list
+    admits everyone. If it is omitted, it stays as it is."""
 
 
 class ImportedKey(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

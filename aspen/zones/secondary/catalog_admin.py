@@ -6,6 +6,7 @@ They only change the configuration. The leader acts on it in `aspen.zones.second
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -13,12 +14,16 @@ import msgspec
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.wire.name import name_to_text
+from aspen.dns.zones.acl import AclWarning
+from aspen.dns.zones.record_input import validate_zone_settings
+from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneError
 from aspen.state.level import LEVELS
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.change import ZoneChange
 from aspen.state.zones.commands import Author, ZoneCatalogMember, ZoneConfigure, ZoneDelete
 from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.validation import validate_zone_command
 from aspen.zones.secondary.admin import SecondaryZoneAdmin, check_primaries, require_secondary
 from aspen.zones.secondary.catalog_state import (
     ConsumedCatalogs,
@@ -26,6 +31,7 @@ from aspen.zones.secondary.catalog_state import (
     ConsumerStatus,
     active_membership,
     read_catalog,
+    require_restricted_members,
 )
 from aspen.zones.transaction.downgrade import propose_change
 from aspen.zones.transaction.proposing import check_result, propose_zone
@@ -42,11 +48,18 @@ class CatalogAdmin:
         self._secondaries = secondaries
         self._catalogs = ConsumedCatalogs(proposer, zones)
 
-    async def consume(self, apex: bytes, primaries: Sequence[str], author: Author) -> None:
+    async def consume(
+        self, apex: bytes, primaries: Sequence[str], author: Author, query_acl: tuple[str, ...] | None = None
+    ) -> None:
         """Start consuming a catalog, or change its primaries and those of its members.
 
-        If the zone is already a secondary zone, `primaries` may be empty.
+        If the zone is already a secondary zone, `primaries` may be empty. `query_acl` replaces that of the
+        members for which the catalog has no `allow-query`.
         """
+        if query_acl:
+            settings = validate_zone_settings(ZoneSettings(query_acl=query_acl))
+            validate_zone_command(ZoneConfigure(apex, settings))
+            await require_restricted_members(self._proposer)
         await self._proposer.require_level(LEVELS[ZoneCatalogMember], "consumes catalogs")
         await self._proposer.barrier(Consistency.CONSISTENT)
         info = self._zones.info(apex)
@@ -60,25 +73,44 @@ class CatalogAdmin:
                 raise ZoneError.Limit(f"a cluster can consume at most {limits.CATALOGS_CONSUMED} catalogs")
             if info is None:
                 await self._create(apex, primaries, author)
-            else:
-                await self._check_catalog(apex)
-            config = ConsumerConfig(apex, earlier_primaries=await self._member_primaries(apex))
+            config = await self._new_config(apex)
         if info is not None and primaries:
             await self._secondaries.make_secondary(apex, primaries, author)
         catalog = require_secondary(self._zones, apex)
         earlier_primaries = config.earlier_primaries - {catalog.primaries}
         config = msgspec.structs.replace(config, earlier_primaries=earlier_primaries)
+        if query_acl is not None:
+            config = msgspec.structs.replace(config, query_acl=query_acl or msgspec.UNSET)
         await self._catalogs.put_config(catalog.zone_id, config)
 
-    async def _member_primaries(self, apex: bytes) -> frozenset[tuple[str, ...]]:
-        """Return the primaries of the zones that any catalog with this name has created."""
-        found = set()
+    async def warnings(self, apex: bytes) -> list[AclWarning]:
+        """Describe the access rules of a catalog that aren't applied."""
+        # The catalog's status says so if it is broken.
+        with self._zones.existing(apex) as zone, suppress(ZoneError.RuleBroken):
+            if (await read_catalog(zone)).has_transfer_rules:
+                reason = "the catalog's allow-transfer is ignored: set who may transfer each member yourself"
+                return [AclWarning("", "catalog", reason, reason)]
+        return []
+
+    async def _new_config(self, apex: bytes) -> ConsumerConfig:
+        """Return a configuration that accounts for the zones that any catalog with this name has created."""
+        with self._zones.existing(apex) as catalog_zone:
+            catalog = await read_catalog(catalog_zone)
+        primaries = set()
+        query_acl: tuple[str, ...] = ()
         async for zones in Pace().batches(self._zones.secondary_zones(), limits.ZONE_SLICE):
             for zone in zones:
                 membership = active_membership(self._zones, zone)
-                if membership is not None and membership.catalog == apex:
-                    found.add(zone.primaries)
-        return frozenset(found)
+                if membership is None or membership.catalog != apex:
+                    continue
+                primaries.add(zone.primaries)
+                label = catalog.labels.get(zone.apex)
+                if label is not None and catalog.query_rule(label) is None:
+                    # Stopping and starting again must not make restricted members public.
+                    query_acl = query_acl or membership.query_acl
+        return ConsumerConfig(
+            apex, earlier_primaries=frozenset(primaries), query_acl=query_acl or msgspec.UNSET
+        )
 
     async def _create(self, apex: bytes, primaries: Sequence[str], author: Author) -> None:
         """Transfer a new catalog, and delete it again if it is broken."""

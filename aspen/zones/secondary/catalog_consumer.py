@@ -36,6 +36,7 @@ from aspen.state.zones.commands import (
     StagedZone,
     ZoneCatalogMember,
     ZoneDelete,
+    ZoneRestrictedMember,
     ZoneResult,
     ZoneSetPrimaries,
 )
@@ -49,6 +50,7 @@ from aspen.zones.secondary.catalog_state import (
     ConsumerStatus,
     MemberNote,
     read_catalog,
+    require_restricted_members,
 )
 from aspen.zones.secondary.sharing import check_free_space
 from aspen.zones.secondary.transfer_client import TransferClient
@@ -282,7 +284,12 @@ class CatalogConsumer:
         membership = change.membership
         catalog = name_to_text(membership.catalog)
         author = Author(f"catalog {catalog}", ChangeChannel.TRANSFER)
-        member = ZoneCatalogMember(command, author, change.zone_id, membership.catalog, membership.label)
+        fields = (command, author, change.zone_id, membership.catalog, membership.label)
+        current = self._zones.membership(change.zone_id)
+        member = ZoneCatalogMember(*fields)
+        if membership.query_acl or (current is not None and current.query_acl):
+            await require_restricted_members(self._proposer)
+            member = ZoneRestrictedMember(*fields, membership.query_acl)
         result = check_result(await propose_zone(self._proposer, member))
         zone = name_to_text(change.apex)
         if isinstance(command, ZoneDelete):
@@ -300,6 +307,8 @@ class CatalogConsumer:
             self._check_room(change)  # Other members may have been added during the transfer.
             return await self._propose(change, ZoneSetPrimaries(change.apex, primaries, content))
 
+        if change.membership.query_acl:
+            await require_restricted_members(self._proposer)  # The transfer would be in vain.
         is_retry = change in self._transfers.due  # Retries get separate slots, so they can't starve others.
         async with self._transfer_slots.hold((catalog, is_retry)):
             self._check_room(change)

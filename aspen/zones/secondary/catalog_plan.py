@@ -9,6 +9,8 @@
 | No | Is a member | Delete it (§5.3) |
 | Either | Was promoted, or was given other primaries | Nothing: it is *detached* |
 
+A member's query ACL follows the catalog's `allow-query`, until an operator sets another one.
+
 Queries are answered from the closest enclosing zone. A catalog could therefore take over `www.example.com`
 from somebody else's zone `example.com`, merely by listing it. `_check_name` prevents that.
 """
@@ -20,10 +22,11 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from aspen import limits
+from aspen.base.networks import ALL_NETWORKS, networks
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import NS
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to, split_labels
-from aspen.dns.zones.catalog import Catalog
+from aspen.dns.zones.catalog import Catalog, QueryRule
 from aspen.dns.zones.zone import ZoneReader
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tables import CatalogMembership, ZoneInfo
@@ -47,7 +50,7 @@ class CatalogPlan:
 
     transfers: list[MemberChange] = field(default_factory=list)
     updates: list[MemberChange] = field(default_factory=list)
-    """Members that keep their records, but get new primaries or a new owner."""
+    """Members that keep their records, but get new primaries, a new query ACL or a new owner."""
     removals: list[MemberChange] = field(default_factory=list)
     notes: list[MemberNote] = field(default_factory=list)
     managed: int = 0
@@ -88,11 +91,15 @@ class CatalogPlanner:
     async def plan(self, catalog: bytes, primaries: tuple[str, ...]) -> CatalogPlan:
         plan = CatalogPlan()
         labels = self._catalogs[catalog].labels
+        default_rule = QueryRule(self._configs[catalog].query_acl or ())
         pace = Pace()
         async for members in pace.batches(labels.items(), limits.ZONE_SLICE):
             for apex, label in members:
-                wanted = CatalogMembership(catalog, label, primaries)
+                rule = self._catalogs[catalog].query_rule(label) or default_rule
+                wanted = CatalogMembership(catalog, label, primaries, rule.acl)
                 info = self._zones.info(apex)
+                if rule.error and (info is None or info.settings.query_acl == rule.acl):
+                    plan.note(apex, "clash", f"{rule.error}: set the zone's query ACL yourself")
                 if info is None:
                     self._plan_new_zone(plan, apex, wanted)
                 else:
@@ -136,6 +143,11 @@ class CatalogPlanner:
         # The member may be older than a zone whose names it hides. Only an operator can tell which is right.
         if reason := self._check_name(plan, apex, wanted.catalog, is_new=False):
             plan.note(apex, "clash", f"it is served until you delete it, although {reason}")
+        rule = self._catalogs[wanted.catalog].query_rule(wanted.label)
+        if rule is not None and _is_overridden(rule, current, info.settings.query_acl):
+            plan.note(
+                apex, "clash", "its own query ACL admits clients that the catalog's allow-query doesn't"
+            )
         if current.label != wanted.label:
             plan.transfers.append(MemberChange(apex, info.zone_id, wanted))
         elif current != wanted:
@@ -174,6 +186,13 @@ class CatalogPlanner:
         """Return the apex of the closest zone above a name. A disabled zone counts too."""
         ancestors = (apex[offset:] for offset in label_offsets(apex)[1:])
         return next(filter(self._zones.has, ancestors), None)
+
+
+def _is_overridden(rule: QueryRule, membership: CatalogMembership, query_acl: tuple[str, ...]) -> bool:
+    """Return True if an operator has opened a member to more clients than a usable rule admits."""
+    if rule.error or query_acl == membership.query_acl:
+        return False
+    return not networks(rule.acl).includes(networks(query_acl or ALL_NETWORKS))
 
 
 def _is_part_of_origin(name: bytes, origin: bytes) -> bool:

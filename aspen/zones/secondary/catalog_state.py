@@ -15,9 +15,11 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.rollover import format_utc_time
 from aspen.dns.zones.catalog import Catalog, CatalogParser
+from aspen.state.level import LEVELS
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.setting_kinds import Description, Properties, SettingKind, msgpack_codec
 from aspen.state.settings import LmdbSettings
+from aspen.state.zones.commands import ZoneRestrictedMember
 from aspen.state.zones.reader import LmdbZone, LmdbZones, SecondaryZone
 from aspen.state.zones.tables import CatalogMembership
 
@@ -30,6 +32,8 @@ class ConsumerConfig(msgspec.Struct, frozen=True):
     """The `changed_at_ms` of the catalog version whose removals an operator has confirmed, or 0."""
     earlier_primaries: frozenset[tuple[str, ...]] = frozenset()
     """The primaries of the zones that another server's catalog with the same name has left behind."""
+    query_acl: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The query ACL of the members for which the catalog has no `allow-query`."""
 
     def owns(self, membership: CatalogMembership) -> bool:
         """Return True if this catalog created a zone."""
@@ -60,7 +64,7 @@ class ConsumerStatus(msgspec.Struct, frozen=True):
     failed: int = 0
     """Members whose first transfer failed, and is being retried."""
     clashes: int = 0
-    """Members whose name is in use, or that would hide names that the cluster serves."""
+    """Members whose name is in use, that would hide other names, or whose `allow-query` isn't in effect."""
     held: int = 0
     """Zones that have left the catalog, but are kept until an operator confirms their removal."""
     detached: int = 0
@@ -74,9 +78,14 @@ class ConsumerStatus(msgspec.Struct, frozen=True):
 
 
 def _describe_config(config: ConsumerConfig) -> Properties | str:
-    if not config.confirmed_at_ms:
-        return {}
-    return f"removals confirmed for the version of {format_utc_time(config.confirmed_at_ms // 1_000)}"
+    facts = []
+    if config.confirmed_at_ms:
+        facts.append(
+            f"removals confirmed for the version of {format_utc_time(config.confirmed_at_ms // 1_000)}"
+        )
+    if config.query_acl:
+        facts.append(f"members answer {', '.join(config.query_acl)}")
+    return "; ".join(facts) or {}
 
 
 CONSUMER_CONFIGS: Final = SettingKind[ConsumerConfig](
@@ -146,6 +155,10 @@ def active_membership(zones: LmdbZones, zone: SecondaryZone) -> CatalogMembershi
     """Return a zone's link to the catalog that created it, unless an operator has taken the zone over."""
     membership = zones.membership(zone.zone_id)
     return membership if membership is not None and membership.manages(zone.primaries) else None
+
+
+async def require_restricted_members(proposer: Proposer) -> None:
+    await proposer.require_level(LEVELS[ZoneRestrictedMember], "restricts queries for a catalog's members")
 
 
 async def read_catalog(zone: LmdbZone) -> Catalog:

@@ -47,6 +47,21 @@ def catalog_members(log: Log) -> None:
 
 
 @golden
+def restricted_members(log: Log) -> None:
+    def change(command: zones.ZoneSetPrimaries | zones.ZoneDelete, *query_acl: str) -> None:
+        log.apply(zones.ZoneRestrictedMember(command, AUTHOR, zone_id(log), CATALOG, b"label", query_acl))
+
+    same_primaries = zones.ZoneSetPrimaries(APEX, PRIMARIES)
+    change(transfer(log, *basics(ZONE, 7)), "10.0.0.0/8")
+    change(transfer(log, *basics(ZONE, 3)), "10.0.0.0/8", "!10.9.0.0/16")
+    for count in (64, 65, 0):
+        change(same_primaries, *(f"10.0.0.{number}" for number in range(count)))
+    log.apply(zones.ZoneConfigure(APEX, zones.ZoneSettings(query_acl=("192.0.2.0/24",))))
+    change(same_primaries, "10.0.0.0/8")
+    change(zones.ZoneDelete(APEX))
+
+
+@golden
 def early_expiry(log: Log) -> None:
     log.apply(zones.ZoneConfirm(APEX, 1, 7, 0, 100))
     log.apply(transfer(log, *basics(ZONE, 7)))
