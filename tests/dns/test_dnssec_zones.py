@@ -10,7 +10,7 @@ import pytest
 
 from aspen import limits
 from aspen.dns.dnssec import records as fields
-from aspen.dns.dnssec.records import CDNSKEY, CDS, DNSKEY, GENERATED_TYPES, NSEC, RRSIG, type_covered
+from aspen.dns.dnssec.records import CDNSKEY, CDS, DNSKEY, GENERATED_TYPES, NSEC, NSEC3, RRSIG, type_covered
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_from_text
@@ -578,7 +578,7 @@ async def test_signed_local_parent_delegates_automatically(member, denial):
     """Creating or deleting a zone changes its parent in the same command. The DS is added later."""
     member.denial = denial
     await member.signed("old.sub A 192.0.2.1")
-    before = without(member.served(), SOA, *GENERATED_TYPES)
+    before = without(member.served(), SOA, NSEC3, *GENERATED_TYPES)
     await member.create(zone=SUB, servers=("ns1", NS1))
     assert isinstance(member.commands[-1].child, ZoneCreate)
     assert set(member.node(SUB)[NS].rdatas) == {name_from_text(f"ns1.{SUB}"), name_from_text(NS1)}
@@ -592,7 +592,7 @@ async def test_signed_local_parent_delegates_automatically(member, denial):
     member.check()
     await member.delete(SUB)
     assert isinstance(member.commands[-1], ZoneSignedDiff)
-    assert without(member.served(), SOA, *GENERATED_TYPES) == before
+    assert without(member.served(), SOA, NSEC3, *GENERATED_TYPES) == before
     member.check()
     await member.bring_in(FILE_HEAD, SUB)
     assert A in member.node(f"ns1.{SUB}")

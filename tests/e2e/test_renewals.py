@@ -81,10 +81,7 @@ def test_worker_answers_beyond_the_first_retention(tmp_path):
 
 
 def test_members_with_different_journals_agree(tmp_path):
-    """One member is killed, and another gets a snapshot, which has no journal.
-
-    This test isn't `long`, because the wheel ignores the shorter batch interval and would take a minute.
-    """
+    """One member is killed, and another gets a snapshot, which has no journal."""
     limits = with_limits(**SMALL_JOURNAL, RAFT_COMPACT_ENTRIES=32)
     with running(tmp_path, 3, settings={"ASPEN_LOG_KEEP_ENTRIES": "20"}, enter=limits) as cluster:
         leader = cluster.leader()

@@ -175,7 +175,7 @@ def test_writes_fall_back_to_quic_while_tcp_is_blocked(lab):
         set_drop_rule(node, f"tcp dport {node.quic_port}")
     put(nodes[0], "by-quic")
     assert nodes[0].status()["term"] == term  # no election took place
-    wait_until(lambda: by_tcp() == 2, "only the idle links between followers still use TCP")
+    wait_until(lambda: by_tcp() == 0, "no link uses TCP")  # Followers poll each other too.
     put(nodes[0], "by-quic-again", *nodes)
     for node in nodes:
         set_drop_rule(node, None)

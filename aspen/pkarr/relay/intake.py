@@ -29,6 +29,7 @@ from aspen.pkarr.dht import DhtPutResult
 from aspen.pkarr.dht_network import DhtItem
 from aspen.pkarr.relay.conditions import NO_CONDITIONS, Conditions
 from aspen.pkarr.relay.publish_policy import PublishPolicy
+from aspen.pkarr.relay.renewal_delay import RenewalDelay
 from aspen.state.commands import Command, Rejected
 from aspen.state.packets.commands import (
     PacketOutcome,
@@ -471,32 +472,6 @@ class Intake:
         except errors.HttpError:
             return False
         return True
-
-
-class RenewalDelay:
-    """Delays re-signed packets with unchanged records, so that several of them can share one write.
-
-    iroh endpoints re-sign their packet every five minutes, even if nothing has changed. Such a packet doesn't
-    change the records that are served, so its write can wait. The write can't be skipped, for three reasons:
-
-    - An older packet with different records could arrive late and replace the stored packet.
-    - The client's next `If-Match` would refer to a timestamp that isn't stored.
-    - Other nodes would keep the previous packet.
-    """
-
-    def __init__(self) -> None:
-        self._last_ms = 0
-
-    def next_ms(self, now_ms: int) -> int:
-        """Return the delay for a packet that has just arrived.
-
-        If the previous packet arrived less than `PKARR_RENEWAL_BATCH_MS` ago, this packet waits until the
-        wall clock reaches a multiple of that interval, which is the same moment on all nodes. Otherwise,
-        there is no delay.
-        """
-        is_isolated = now_ms - self._last_ms >= limits.PKARR_RENEWAL_BATCH_MS
-        self._last_ms = now_ms
-        return 0 if is_isolated else -now_ms % limits.PKARR_RENEWAL_BATCH_MS
 
 
 def _packet_or_error(put: Put) -> SignedPacket | Exception:
