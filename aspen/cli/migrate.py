@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -14,6 +14,7 @@ from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, print_table, printable, read_stdin
 from aspen.cli.dry_run import DryRun
 from aspen.cli.failures import Exit
+from aspen.cli.migrate_findings import action_lines, remark_lines, verdict
 from aspen.cli.migrate_iroh import iroh_dns_server
 from aspen.cli.names import zone_argument
 from aspen.cli.zone.compare import KeyFile, difference_lines
@@ -23,7 +24,7 @@ from aspen.limits import MIGRATE_ZONE_LIST_BYTES, TSIG_FILE_BYTES
 
 if TYPE_CHECKING:
     from aspen.client import NodeClient
-    from aspen.migrate import ForwardReport, MigrationReport, ServerDescription, ViewReport, ZoneReport
+    from aspen.migrate import MigrationReport, ServerDescription, ViewReport, ZoneReport
     from aspen.migrate.core.description import Progress
 
 app = Group("Move a whole BIND, PowerDNS, Knot, NSD or iroh-dns-server into the cluster.")
@@ -64,7 +65,7 @@ def bind(
 
     Run it on BIND's machine, as a user who can read its files. BIND keeps running and is not changed. The
     command reports what it can't carry over, and ends by comparing every record of every view with BIND. It
-    is safe to repeat. Exits 1 if a zone, view or key was not moved, or a zone differs or can't be compared.
+    is safe to repeat. Exits 1 if clients would notice a difference, also in a dry run.
     """
     from aspen.migrate import read_bind
 
@@ -93,7 +94,7 @@ def powerdns(
 
     It reads the HTTP API, so it works with every backend. PowerDNS keeps running and is not changed. The
     command reports what it can't carry over, and ends by comparing every record with PowerDNS. It is safe to
-    repeat. Exits 1 if a zone or TSIG key was not moved, or if a zone differs or can't be compared.
+    repeat. Exits 1 if clients would notice a difference, also in a dry run.
     """
     from aspen.migrate import read_powerdns
 
@@ -127,8 +128,8 @@ def axfr(
     """Move the zones of Knot, NSD or any other server by zone transfer, as primary zones.
 
     A transfer doesn't reveal access rules or secondaries, so give them as options. They apply to every zone.
-    The command ends by comparing every record with the old server. It is safe to repeat. Exits 1 if a zone or
-    key was not moved, or if a zone differs or can't be compared.
+    The command ends by comparing every record with the old server. It is safe to repeat. Exits 1 if clients
+    would notice a difference, also in a dry run.
     """
     from aspen.migrate import read_axfr
     from aspen.migrate.key_files import read_tsig_key
@@ -206,36 +207,29 @@ def _run(
     report = nodes.call_async(action)
     nodes.show(msgspec.to_builtins(report), lambda: _print_report(report))
     if not report.ok:
+        nodes.note(verdict(report.findings))
         raise SystemExit(Exit.FAILED)
 
 
 def _print_report(report: MigrationReport) -> None:
+    _print_lines(action_lines(report.findings))
     rows = [(zone.name, zone.type, str(zone.records), zone.dnssec, _outcome(zone)) for zone in report.zones]
     print_table(None, ("zone", "type", "records", "DNSSEC", "result"), rows)
     if report.dry_run:
         _print_list("Settings:", [line for zone in report.zones for line in _setting_lines(zone)])
     _print_list("Views:", [_view_line(view) for view in report.views])
-    rules = [f"{_rule_name(rule)} ({rule.result}): {', '.join(rule.servers)}" for rule in report.forwards]
+    rules = [f"{rule.subject} ({rule.result}): {', '.join(rule.servers)}" for rule in report.forwards]
     _print_list("Forwarding rules:", rules)
     key_counts = Counter(key.result for key in report.keys)
     print(f"TSIG keys: {', '.join(f'{count} {result}' for result, count in key_counts.items()) or 'none'}.")
-    problems = [
-        *report.problems,
-        *(f"key {key.name}: {problem}" for key in report.keys for problem in key.problems),
-        *(f"view {view.name}: {problem}" for view in report.views for problem in view.problems),
-        *(f"{_rule_name(rule)}: {problem}" for rule in report.forwards for problem in rule.problems),
-        *(f"{zone.name}: {problem}" for zone in report.zones for problem in zone.problems),
-    ]
-    _print_list("Not carried over, or to be checked:", problems)
-    _print_list("Failed:", [f"{zone.name}: {zone.error}" for zone in report.zones if zone.error])
-    if report.dry_run:
-        print("Dry run: nothing was changed.")
-    else:
-        print(*_comparison_lines(report), sep="\n")
+    _print_lines(_difference_lines(report))
+    _print_lines(["Dry run: nothing was changed."] if report.dry_run else _comparison_lines(report))
+    _print_lines(remark_lines(report.findings))
 
 
-def _rule_name(rule: ForwardReport) -> str:
-    return f"{rule.suffix} in view {rule.view}" if rule.view else rule.suffix
+def _print_lines(lines: Iterable[str]) -> None:
+    for line in lines:
+        print(line)
 
 
 def _view_line(view: ViewReport) -> str:
@@ -267,12 +261,15 @@ def _print_list(heading: str, items: list[str]) -> None:
         print(heading, *map(printable, items), sep="\n  ")
 
 
-def _comparison_lines(report: MigrationReport) -> Iterator[str]:
-    comparisons = [zone.comparison for zone in report.zones if zone.comparison is not None]
-    for comparison in comparisons:
-        if comparison.different:
+def _difference_lines(report: MigrationReport) -> Iterator[str]:
+    for comparison in (zone.comparison for zone in report.zones):
+        if comparison is not None and comparison.different:
             yield f"{comparison.zone} differs (- only at {report.server}, + only in Aspen):"
             yield from (f"  {line}" for line in difference_lines(comparison))
+
+
+def _comparison_lines(report: MigrationReport) -> Iterator[str]:
+    comparisons = [zone.comparison for zone in report.zones if zone.comparison is not None]
     if from_files := [comparison.zone for comparison in comparisons if comparison.method == "files"]:
         yield f"Compared with the files, because BIND doesn't serve them to us: {', '.join(from_files)}"
     matching = sum(comparison.matching for comparison in comparisons)

@@ -10,6 +10,7 @@ from aspen.cli.command import argument, option
 from aspen.cli.common import Nodes, printable
 from aspen.cli.dry_run import DryRun
 from aspen.cli.failures import Exit
+from aspen.cli.migrate_findings import action_lines, remark_lines, verdict
 from aspen.limits import MIGRATE_SHOWN_DIFFERENCES
 
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ def iroh_dns_server(
 
     Run it on a node, as a user who can read the old store. The store is only read, and its server may keep
     running. The command reports what it can't carry over, and ends by reading the packets back. It is safe to
-    repeat. Exits 1 if a packet or a zone was not moved, or if the node doesn't serve one of the origins.
+    repeat. Exits 1 if clients would notice a difference, also in a dry run.
     """
     import msgspec
 
@@ -46,7 +47,7 @@ def iroh_dns_server(
     if config_only:
         translation = translate(server)
         nodes.show(msgspec.to_builtins(translation), translation.config.rstrip())
-        nodes.note(_problem_list(translation.problems))
+        nodes.note(_indented("Not carried over, or to be checked:", translation.problems))
         return
 
     def progress(step: str, position: int, total: int) -> None:
@@ -59,6 +60,7 @@ def iroh_dns_server(
     )
     nodes.show(msgspec.to_builtins(report), "\n".join(_report_lines(report)))
     if not report.ok:
+        nodes.note(verdict(report.findings))
         raise SystemExit(Exit.FAILED)
 
 
@@ -66,20 +68,15 @@ def _indented(heading: str, items: list[str]) -> str:
     return "\n  ".join([heading, *map(printable, items)])
 
 
-def _problem_list(problems: list[str]) -> str:
-    return _indented("Not carried over, or to be checked:", problems)
-
-
 def _report_lines(report: IrohReport) -> Iterator[str]:
+    yield from action_lines(report.findings)
     settings = [line for line in report.config.splitlines() if line]
     yield _indented("Equivalent settings for aspen.toml:", settings)
-    yield _problem_list(report.problems)
     for zone in report.zones:
         result = "would be created" if report.dry_run and zone.result == "created" else zone.result
-        yield _indented(f"Zone {zone.name} {result}.", zone.problems)
-    for origin in report.unserved_origins:
-        yield f'The node serves no packets under "{origin}": add it to dns_server.origins on every node.'
+        yield f"Zone {zone.name} {result}."
     yield from _packet_lines(report.packets, dry_run=report.dry_run)
+    yield from remark_lines(report.findings)
 
 
 def _packet_lines(packets: PacketReport, *, dry_run: bool) -> Iterator[str]:

@@ -5,27 +5,38 @@ Each step first checks what the cluster has, so a migration can be repeated, or 
 
 from __future__ import annotations
 
-import msgspec
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
 
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.dns.answer.transfer import may_be_newer
 from aspen.dns.wire.name import label_offsets, name_from_text
+from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import AspenError, ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
-from aspen.limits import MIGRATE_SHOWN_DIFFERENCES
-from aspen.migrate.comparison import compare_with
+from aspen.migrate.comparison import compare_with, preview_comparison
 from aspen.migrate.core.access import loopback_findings
 from aspen.migrate.core.content import external_aliases
 from aspen.migrate.core.delegations import check_delegations, children_by_parent
-from aspen.migrate.core.description import Progress, ServerDescription, ZoneDescription, ignore_progress
+from aspen.migrate.core.description import (
+    Progress,
+    ServerDescription,
+    ZoneDescription,
+    absolute_name,
+    ignore_progress,
+)
 from aspen.migrate.core.findings import Consequence, Finding, by_urgency, is_ok, messages
 from aspen.migrate.core.older_cluster import for_level_7, needs_level_8
 from aspen.migrate.forwards import move_forwards
+from aspen.migrate.preview import Preview
 from aspen.migrate.remote import RemoteServer
 from aspen.migrate.report import MigrationReport, ZoneReport
 from aspen.migrate.tsig import KeyMover
 from aspen.migrate.views import move_views
 from aspen.migrate.zone_mover import Migration, ZoneMover
+
+if TYPE_CHECKING:
+    from aspen.client import responses
 
 
 async def migrate(
@@ -52,23 +63,25 @@ async def migrate(
     moved_keys = {report.name for report in key_reports if report.result != "failed"}
     view_reports = await move_views(client, server, moved_keys, dry_run=dry_run, may_replace=replace)
     failed_views = {report.name for report in view_reports if report.result == "failed"}
+    new_keys = {report.name for report in key_reports if report.result == "created"}
     migration = Migration(
         client,
         RemoteServer(server.address, server.keys),
-        dry_run=dry_run,
+        preview=Preview(client, server, existing, new_keys) if dry_run else None,
         may_replace=replace,
         has_catalog=any(zone.get("catalog") for zone in existing.values()),
-        new_keys={report.name for report in key_reports if report.result == "created"},
     )
     # Children come first, so that a parent never denies the names of a child that hasn't arrived yet.
     ordered = sorted(server.zones, key=lambda zone: (-len(label_offsets(zone.apex)), zone.name))
     apexes = {*map(name_from_text, existing), *(zone.apex for zone in ordered)}
-    children = children_by_parent(ordered)
+    served = {name for name, zone in existing.items() if zone["settings"]["enabled"]}
+    served -= {zone.name for zone in ordered}
+    children = children_by_parent([*ordered, *await _other_zones(client, server, existing)])
     moved: list[tuple[ZoneDescription, ZoneReport]] = []
     for position, zone in enumerate(ordered, 1):
         progress(f"{'checking' if dry_run else 'moving'} {zone.name}", position, len(ordered))
         restricted = keys.restrict(zone)
-        check_delegations(restricted, children[zone.apex])
+        check_delegations(restricted, children[zone.apex], served)
         for view in (*zone.settings.views, *(variant.view for variant in zone.variants)):
             if view in failed_views:  # Its clients would get the records of another view.
                 restricted.error = f"the view {view} was not moved"
@@ -79,9 +92,9 @@ async def migrate(
             moved += zip(zone.variants, mover.variant_reports, strict=True)
         moved.append((zone, report))
     for position, (zone, report) in enumerate(moved, 1):
-        if not dry_run and not report.error and zone.reference != "none":
+        if not report.error and zone.reference != "none":
             progress(f"comparing {zone.name}", position, len(moved))
-            await _compare(migration, zone, report)
+            await (_preview_comparison if dry_run else _compare)(migration, zone, report)
     zone_reports = sorted((report for _, report in moved), key=lambda report: report.name)
     forward_reports = await move_forwards(client, server, failed_views, dry_run=dry_run)
     server_findings = [*server.findings, *loopback_findings(ordered)]
@@ -100,6 +113,20 @@ async def migrate(
     )
 
 
+async def _other_zones(
+    client: NodeClient, server: ServerDescription, existing: Mapping[str, responses.ZoneDetails]
+) -> list[ZoneDescription]:
+    """Describe the other zones and pkarr origins of the cluster, which a signed parent must delegate."""
+    dns = (await client.status()).get("dns")
+    views: dict[str, Sequence[str]] = dict.fromkeys(map(absolute_name, dns["origins"] if dns else ()), ())
+    views |= {name: zone["settings"].get("views", ()) for name, zone in existing.items()}
+    names = views.keys() - {zone.name for zone in server.zones}
+    return [
+        ZoneDescription(name_from_text(name), ZoneSettings(views=tuple(views[name])))
+        for name in sorted(names)
+    ]
+
+
 async def _has_level_8(client: NodeClient) -> bool:
     try:
         await NodeZones(client).forwards()
@@ -110,6 +137,16 @@ async def _has_level_8(client: NodeClient) -> bool:
     return True
 
 
+async def _preview_comparison(migration: Migration, zone: ZoneDescription, report: ZoneReport) -> None:
+    try:
+        comparison = await preview_comparison(zone, migration.old_server)
+    except AspenError as error:
+        report.add(Finding(Consequence.NOT_COMPARED, str(error)))
+        return
+    if comparison.different and not zone.primaries:  # A secondary zone's records will come from elsewhere.
+        report.set_comparison(comparison)
+
+
 async def _compare(migration: Migration, zone: ZoneDescription, report: ZoneReport) -> None:
     try:
         comparison = await compare_with(NodeZones(migration.client), zone, migration.old_server)
@@ -118,8 +155,8 @@ async def _compare(migration: Migration, zone: ZoneDescription, report: ZoneRepo
     except AspenError as error:
         report.fail_comparison(str(error))
         return
-    shown = comparison.differences[:MIGRATE_SHOWN_DIFFERENCES]
-    report.set_comparison(msgspec.structs.replace(comparison, differences=shown))
+    report.serial = comparison.serial
+    report.set_comparison(comparison)
     ours = comparison.serial
     theirs = comparison.other_serial
     if ours is not None and theirs is not None and may_be_newer(theirs, ours):

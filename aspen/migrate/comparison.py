@@ -14,7 +14,6 @@ import msgspec
 
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
-from aspen.dns.dnssec.keys import ZoneKey
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.text.presentation import parse_rdata
 from aspen.dns.wire.message import ALIAS, DS, NS
@@ -25,7 +24,7 @@ from aspen.dns.zones.variant_name import split_view
 from aspen.errors import ZoneError
 from aspen.migrate.core import content
 from aspen.migrate.core.description import KeyDescription, RRsetKey, ZoneDescription, find_serial
-from aspen.migrate.core.differences import Difference, compare_records, compared_records
+from aspen.migrate.core.differences import Difference, as_imported, compare_records, compared_records
 from aspen.migrate.remote import Credentials, RemoteServer, parse_address
 
 Method = Literal["transfer", "queries", "files"]
@@ -75,6 +74,26 @@ async def compare_with(zones: NodeZones, zone: ZoneDescription, remote: RemoteSe
     if compares_keys and view.get("signed"):
         for key in await zones.signing_keys(name_to_text(apex)):
             ours.append(ZoneRecord(apex, DNSKEY, 0, parse_rdata(DNSKEY, key["dnskey"].split(), apex)))
+        ours += zone.other_dnskeys  # The API doesn't list them, but a migration has just set them.
+    return await _compare(zone, remote, ours, aliases, compares_keys=compares_keys)
+
+
+async def preview_comparison(zone: ZoneDescription, remote: RemoteServer) -> Comparison:
+    """Return what `compare_with` will find once the described records have been imported."""
+    aliases = {record.owner for record in zone.records if record.rrtype == ALIAS}
+    ours = compared_records(zone.apex, as_imported(zone.apex, zone.records) + zone.dnskeys, aliases)
+    return await _compare(zone, remote, ours, aliases, compares_keys=True)
+
+
+async def _compare(
+    zone: ZoneDescription,
+    remote: RemoteServer,
+    ours: list[ZoneRecord],
+    aliases: Collection[bytes],
+    *,
+    compares_keys: bool,
+) -> Comparison:
+    apex = zone.apex
     method, theirs, hidden = await _read_reference(zone, remote, ours, aliases)
     if not compares_keys:
         theirs = [record for record in theirs if (record.owner, record.rrtype) != (apex, DNSKEY)]
@@ -84,7 +103,7 @@ async def compare_with(zones: NodeZones, zone: ZoneDescription, remote: RemoteSe
     expected = [record for record in theirs if (record.owner, record.rrtype) not in known_to_differ]
     matching, differences = compare_records(visible, expected)
     return Comparison(
-        name,
+        zone.name,
         str(remote),
         method,
         find_serial(apex, ours),
@@ -102,8 +121,7 @@ async def _read_reference(
     """Return how the other server's records were read, those records, and the RRsets that can't be read."""
     apex = zone.apex
     if zone.reference == "files":
-        keys = [ZoneRecord(apex, DNSKEY, 0, ZoneKey(key).dnskey) for key in zone.signing_keys]
-        return "files", compared_records(apex, (*zone.records, *keys), aliases), set()
+        return "files", compared_records(apex, (*zone.records, *zone.dnskeys), aliases), set()
     try:
         return (
             "transfer",

@@ -13,6 +13,7 @@ from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.report import ForwardReport
 from aspen.migrate.views import recording_failure
 from aspen.state.zones.forward_rules import DNS_PORT
+from aspen.zones.forwarding.admin import parse_rule, require_room
 
 
 async def move_forwards(
@@ -23,6 +24,8 @@ async def move_forwards(
         return []  # The cluster may be too old to have rules.
     zones = NodeZones(client)
     existing = {(rule["suffix"], rule["view"]): rule for rule in await zones.forwards()}
+    rule_count = len(existing)
+    own_addresses = await _dns_addresses(client)
     reports = []
     for rule in server.forwards:
         report = ForwardReport(rule.suffix, rule.view, rule.servers, "created")
@@ -39,10 +42,29 @@ async def move_forwards(
             if old is not None:
                 report.result = "updated"
                 report.add(Finding(Consequence.NOTE, f"its servers were {', '.join(old['servers'])}"))
-            if not dry_run:
+            if dry_run:
+                parse_rule(rule.suffix, rule.servers, rule.view, lambda address: address in own_addresses)
+                if old is None:
+                    require_room(rule_count)
+                    rule_count += 1
+            else:
                 stored = await zones.set_forward(rule.suffix, rule.servers, view=rule.view)
                 report.add(*_warnings(stored["warnings"]))
     return reports
+
+
+async def _dns_addresses(client: NodeClient) -> set[tuple[str, int]]:
+    """Return the addresses at which the node is known to answer DNS queries."""
+    status = await client.status()
+    dns = status.get("dns")
+    if dns is None:
+        return set()
+    hosts = {dns["host"]}
+    if dns["host"] in ("0.0.0.0", "::"):  # noqa: S104  They are recognized, not bound.
+        own = (member for member in status["members"] if member["node_id"] == status["node_id"])
+        endpoints = _endpoints(address for member in own for address in member["addresses"])
+        hosts = {"127.0.0.1", *(host for host, _ in filter(None, endpoints))}
+    return {(host, dns["port"]) for host in hosts}
 
 
 def _warnings(texts: Iterable[str]) -> list[Finding]:

@@ -15,8 +15,10 @@ from yarl import URL
 from aspen.base.bodies import read_body
 from aspen.client.calls import check_header_value
 from aspen.dns.client import parse_server
+from aspen.dns.dnssec.records import KEY_TYPES
 from aspen.dns.text.presentation import format_rdata, type_number
 from aspen.dns.text.svcb import remove_automatic_hints
+from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import name_from_text
 from aspen.errors import AspenError, ConfigError, NetworkError, ZoneError
 from aspen.limits import CLIENT_CONNECT_MS, MIGRATE_READ_BYTES, MIGRATE_READ_MS
@@ -26,6 +28,7 @@ from aspen.migrate.core.description import (
     KeyDescription,
     Progress,
     ServerDescription,
+    ZoneDescription,
     absolute_name,
     ignore_progress,
     select_zones,
@@ -38,10 +41,11 @@ from aspen.migrate.core.powerdns import (
     ApiZone,
     GlobalSettings,
     ZoneTranslation,
-    add_dnskeys,
     read_zone,
     reason_to_skip,
 )
+from aspen.migrate.core.signing import can_move_keys
+from aspen.migrate.core.zone_checks import check_zone
 from aspen.migrate.remote import RemoteServer, find_addresses, parse_address
 
 _T = TypeVar("_T")
@@ -71,6 +75,10 @@ class _TsigKey(msgspec.Struct):
     key: str = ""
 
 
+class _InternalServerError(NetworkError):
+    """The API has responded with status 500."""
+
+
 class _Api:
     """Sends GET requests to the API."""
 
@@ -88,9 +96,8 @@ class _Api:
                 if response.status in (401, 403):
                     raise NetworkError("powerdns_refused", f"{self._base} rejects the API key")
                 if response.status != 200:
-                    raise NetworkError(
-                        "powerdns_failed", f"GET {path} returned HTTP status {response.status}"
-                    )
+                    failure = _InternalServerError if response.status == 500 else NetworkError
+                    raise failure("powerdns_failed", f"GET {path} returned HTTP status {response.status}")
                 body = await read_body(response, MIGRATE_READ_BYTES)
             if len(body) > MIGRATE_READ_BYTES:
                 raise NetworkError("powerdns_failed", f"the response to GET {path} is too large")
@@ -134,7 +141,7 @@ async def read_powerdns(
         for position, document in enumerate(documents, 1):
             progress(f"reading {document.name}", position, len(documents))
             try:
-                translations.append(await _read_zone(api, document.id, settings, remote))
+                translations.append(await _read_zone(api, document, settings, remote))
             except AspenError as error:
                 description.zones.append(read_zone(document))
                 description.zones[-1].error = str(error)
@@ -196,33 +203,86 @@ async def _list_zones(api: _Api, description: ServerDescription, wanted: Collect
 
 
 async def _read_zone(
-    api: _Api, zone_id: str, settings: GlobalSettings, remote: RemoteServer
+    api: _Api, listed: ApiZone, settings: GlobalSettings, remote: RemoteServer
 ) -> ZoneTranslation:
-    document = await api.get(ApiZone, "zones", zone_id)
     metadata = {
-        item.kind: item.metadata for item in await api.get(list[_Metadata], "zones", zone_id, "metadata")
+        item.kind: item.metadata for item in await api.get(list[_Metadata], "zones", listed.id, "metadata")
     }
-    frozen = await _freeze_automatic_hints(document, remote)
-    zone = read_zone(document)
-    zone.findings += [
-        Finding(Consequence.NOTE, f"{rrset.name} {rrset.type}: `auto` hints became fixed addresses")
-        for rrset in frozen
+    try:
+        document = await api.get(ApiZone, "zones", listed.id)
+    except _InternalServerError as error:
+        translation = ZoneTranslation(read_zone(listed), listed, metadata, settings)
+        await _transfer_instead(translation.zone, remote, error)
+    else:
+        frozen = await _freeze_automatic_hints(document, remote)
+        translation = ZoneTranslation(read_zone(document), document, metadata, settings)
+        translation.zone.findings += [
+            Finding(Consequence.NOTE, f"{rrset.name} {rrset.type}: `auto` hints became fixed addresses")
+            for rrset in frozen
+        ]
+    check_zone(translation.zone, await _read_dnssec(api, listed.id, translation, remote))
+    return translation
+
+
+async def _transfer_instead(zone: ZoneDescription, remote: RemoteServer, api_error: NetworkError) -> None:
+    """Read a zone that has a row which the API can't parse, such as a TXT record without quotes."""
+    advice = "repair the row that `pdnsutil check-zone` reports, or any disabled row with invalid data"
+    try:
+        records = await remote.transfer(zone.apex, zone.credentials)
+    except (NetworkError, ZoneError.TransferFailed) as error:
+        raise NetworkError(
+            "powerdns_failed",
+            f"{api_error}, and a transfer failed too ({error}): {advice}, or allow this machine to transfer "
+            "the zone",
+        ) from None
+    zone.source = "transfer"
+    zone.records = [
+        record._replace(rrtype=ALIAS) if record.rrtype == content.POWERDNS_ALIAS else record
+        for record in records
     ]
-    translation = ZoneTranslation(zone, document, metadata, settings)
-    if translation.is_secondary:
-        return translation
+    zone.is_exact_copy &= zone.records == records
+    message = (
+        "PowerDNS's API fails on it, so it was transferred, without comments and disabled records. To get "
+        f"those, {advice}"
+    )
+    zone.findings.append(Finding(Consequence.NOTE, message))
+
+
+async def _read_dnssec(
+    api: _Api, zone_id: str, translation: ZoneTranslation, remote: RemoteServer
+) -> content.PrivateKeys:
+    """Describe how PowerDNS signs a zone, and return the private keys."""
+    zone = translation.zone
     listed_keys = await api.get(list[ApiCryptokey], "zones", zone_id, "cryptokeys")
+    zone.is_signed_by_server = not translation.is_presigned and any(key.active for key in listed_keys)
+    if translation.is_secondary:
+        return {}
     keys = [await api.get(ApiCryptokey, "zones", zone_id, "cryptokeys", str(key.id)) for key in listed_keys]
     private_keys = content.read_private_keys(key.privatekey for key in keys)
-    if any(key.active for key in keys):
-        add_dnskeys(zone, keys)
-    if translation.is_presigned or not content.can_move_keys(zone, private_keys):
+    if not translation.is_presigned:
+        translation.set_keys(keys)
+        if keys:
+            await _read_key_records(zone, remote)
+    if translation.is_presigned or not can_move_keys(zone, private_keys):
         # The zone needs the old server's signatures, which only a transfer has.
-        with suppress(NetworkError, ZoneError.TransferFailed):  # `prepare_signing` reports the consequence.
+        with suppress(NetworkError, ZoneError.TransferFailed):  # `check_zone` reports the consequence.
             zone.records = await remote.transfer(zone.apex, zone.credentials)
             zone.source = "transfer"
-    content.prepare_signing(zone, private_keys, uses_nsec3=translation.uses_nsec3)
-    return translation
+    return private_keys
+
+
+async def _read_key_records(zone: ZoneDescription, remote: RemoteServer) -> None:
+    """Ask for the DNSKEY, CDS and CDNSKEY records, which depend on keys, rows, metadata and settings."""
+    rrsets = [(zone.apex, rrtype) for rrtype in sorted(KEY_TYPES)]
+    try:
+        replies = await remote.query_all(zone.apex, rrsets, zone.credentials)
+    except NetworkError as error:
+        zone.findings.append(
+            Finding(Consequence.NOT_COMPARED, f"its CDS and CDNSKEY records are unknown: {error}")
+        )
+        return
+    zone.records = [record for record in zone.records if (record.owner, record.rrtype) not in rrsets]
+    zone.records += [record for reply in replies for record in reply.records]
 
 
 async def _freeze_automatic_hints(document: ApiZone, remote: RemoteServer) -> list[ApiRRset]:

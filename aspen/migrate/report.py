@@ -6,6 +6,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from aspen.limits import MIGRATE_SHOWN_DIFFERENCES
 from aspen.migrate.comparison import Comparison
 from aspen.migrate.core.findings import Consequence, Finding, is_ok
 
@@ -106,10 +107,12 @@ class ZoneReport(PartReport):
         self.findings.append(Finding(Consequence.NOT_COMPARED, self.error, self.name))
 
     def set_comparison(self, comparison: Comparison) -> None:
-        self.comparison = comparison
-        self.serial = comparison.serial
+        shown = comparison.differences[:MIGRATE_SHOWN_DIFFERENCES]
+        self.comparison = msgspec.structs.replace(comparison, differences=shown)
         if comparison.different:
-            message = f"records that only one of the servers has: {comparison.different}"
+            message = (
+                f"its records differ from the old server's, starting with {shown[0].name} {shown[0].type}"
+            )
             self.findings.append(Finding(Consequence.DIFFERENT_ANSWERS, message, self.name))
 
 

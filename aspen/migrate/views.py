@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from aspen.base.networks import has_only_negations, is_negated
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
-from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
+from aspen.dns.zones.variant_name import check_view_name
+from aspen.dns.zones.views import ViewDefinition, check_conflicts, check_totals, normalize_view
+from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError, ViewError
 from aspen.migrate.core.description import ServerDescription
 from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.report import ForwardReport, ViewReport
@@ -43,8 +47,7 @@ async def move_views(
                 raise InputError(f"its key {missing[0]} was not moved")
             if report.name in existing:
                 _plan_update(report, existing[report.name], migrated, may_replace=may_replace)
-    if dry_run:
-        return reports
+    set_view = _PreviewedViews(existing).set_view if dry_run else zones.set_view
     # A client can be in only one view, so it must leave its old view before it joins another.
     for report in reports:
         if report.result == "updated":
@@ -54,12 +57,29 @@ async def move_views(
             networks = [*kept["networks"], *filter(is_negated, (*old["networks"], *report.networks))]
             kept["networks"] = [] if has_only_negations(networks) else list(dict.fromkeys(networks))
             with recording_failure(report):
-                await zones.set_view(report.name, **kept)
+                await set_view(report.name, **kept)
     for report in reports:
         if report.result in ("created", "updated"):
             with recording_failure(report):
-                await zones.set_view(report.name, **{name: getattr(report, name) for name in _LISTS})
+                await set_view(report.name, **{name: getattr(report, name) for name in _LISTS})
     return reports
+
+
+class _PreviewedViews:
+    """A copy of the cluster's views for a dry run, which changes under the cluster's rules."""
+
+    def __init__(self, existing: Mapping[str, responses.ViewDetails]) -> None:
+        self._views = msgspec.convert(existing, dict[str, ViewDefinition])
+
+    async def set_view(
+        self, name: str, *, networks: Sequence[str], keys: Sequence[str], secondaries: Sequence[str]
+    ) -> None:
+        name = check_view_name(name)
+        definition = ViewDefinition(tuple(networks), tuple(keys), tuple(secondaries))
+        views = self._views | {name: normalize_view(definition)}
+        check_totals(views)
+        check_conflicts(name, views)
+        self._views = views
 
 
 @contextmanager
@@ -68,7 +88,7 @@ def recording_failure(report: ViewReport | ForwardReport) -> Iterator[None]:
         yield
     except (ClientUnavailable, ClientOutcomeUnknown):
         raise
-    except (ClientError, InputError) as error:
+    except (ClientError, InputError, ViewError) as error:
         report.result = "failed"
         report.add(Finding(Consequence.NOT_MOVED, str(error)))
 

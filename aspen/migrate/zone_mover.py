@@ -7,7 +7,7 @@ therefore imported disabled, and is enabled together with its settings once it i
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Collection, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from itertools import islice
@@ -16,19 +16,22 @@ from typing import TYPE_CHECKING, Any, Final
 from aspen.client import NodeClient
 from aspen.client.zones import DryRunZones, NodeZones
 from aspen.dns.answer.transfer import may_be_newer
-from aspen.dns.dnssec.keys import Role, ZoneKey
 from aspen.dns.dnssec.records import RRSIG
+from aspen.dns.wire.message import SOA
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.zones.acl import OPEN_UPDATES
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.dns.zones.record_input import DEFAULT_SOA_TIMERS
+from aspen.dns.zones.zone import ZoneSettings, soa_timers
 from aspen.errors import AspenError, ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.limits import ZONE_FILE_BATCH_RECORDS
 from aspen.migrate.core import serials
 from aspen.migrate.core.access import NO_CLIENT, shared_query_acl
 from aspen.migrate.core.content import apex_rdatas
-from aspen.migrate.core.description import ZoneDescription, key_of, settings_to_json
+from aspen.migrate.core.description import ZoneDescription, settings_to_json
 from aspen.migrate.core.differences import differing_rrsets
 from aspen.migrate.core.findings import Consequence, Finding
+from aspen.migrate.dnssec import SigningMover, changes_only_key_records
+from aspen.migrate.preview import Preview, check_records, check_variant_size
 from aspen.migrate.remote import RemoteServer
 from aspen.migrate.report import DnssecState, ZoneReport
 
@@ -50,12 +53,15 @@ class Migration:
 
     client: NodeClient
     old_server: RemoteServer
-    dry_run: bool
+    preview: Preview | None
+    """Present in a dry run."""
     may_replace: bool
     has_catalog: bool
-    new_keys: Collection[str]
-    """The TSIG keys that the cluster didn't have before."""
     _secondaries: dict[tuple[str, int], RemoteServer] = field(default_factory=dict)
+
+    @property
+    def dry_run(self) -> bool:
+        return self.preview is not None
 
     async def secondary_serials(self, apex: bytes, targets: Iterable[str]) -> list[int]:
         """Return the serials that a zone's NOTIFY targets report."""
@@ -73,6 +79,8 @@ class ZoneMover:
     ) -> None:
         self._migration = migration
         self._zones = NodeZones(migration.client)
+        self._preview = migration.preview
+        self._signing = SigningMover(migration.client, zone)
         self._zone = zone
         self._name = zone.name
         self._details = details
@@ -105,6 +113,8 @@ class ZoneMover:
             await (self._move_secondary() if self._zone.primaries else self._move_primary())
             await self._move_variants()
             await self._configure(self._settings)
+            if self._preview is not None:
+                report.add(*self._preview.count(self._zone))
         except (ClientUnavailable, ClientOutcomeUnknown):
             raise
         except AspenError as error:
@@ -150,10 +160,8 @@ class ZoneMover:
         if details is not None and not _primaries(details) and not await self._is_placeholder():
             self._require_replace("the cluster has it as a primary zone")
         self._report.changes.append("primaries")
-        if self._migration.dry_run:
-            # The cluster can try the transfer only with keys that it already has.
-            if details is None and not any(key_of(entry) in self._migration.new_keys for entry in primaries):
-                await DryRunZones(self._migration.client, {}).make_secondary(self._name, primaries)
+        if self._preview is not None:
+            self._report.add(*await self._preview.make_secondary(self._zone))
             return
         # A cluster that has zones in views also takes a new secondary zone's settings, but older ones don't.
         settings = self._settings if details is None and self._settings["views"] else None
@@ -191,8 +199,8 @@ class ZoneMover:
         needs_keys = bool(zone.signing_keys) and not signs_already
         if needs_keys:
             changes.append("keys")
-        elif zone.signing_keys:
-            await self._check_keys()
+        elif signs_already:
+            await self._update_signing()
         if not (needs_import or needs_keys):
             return
         self._report.serial = serial
@@ -227,10 +235,13 @@ class ZoneMover:
         details = self._details
         if details is None and not self._migration.dry_run:
             return True
-        if details is not None and (_primaries(details) or details.get("presigned")):
+        if details is not None and _is_copy(details):
             # The zone is a copy of another server's, so nothing can be lost.
             is_same_copy = self._zone.presigned and not _primaries(details) and details["serial"] == serial
-            return not is_same_copy
+            if is_same_copy:
+                return False
+            await self._check_replacing_copy(serial, details)
+            return True
         dry_run = DryRunZones(self._migration.client, {})
         await self._import(dry_run, serial)
         preview = dry_run.report
@@ -245,24 +256,42 @@ class ZoneMover:
             self._require_replace("the cluster serves other records to other clients, as for another view")
         return True
 
+    async def _check_replacing_copy(self, serial: int, details: responses.ZoneDetails) -> None:
+        """The cluster can't preview an import that has to wait until the zone is promoted or signed."""
+        if (status := details.get("follows")) and not status["refreshed_at_ms"]:
+            raise InputError("the cluster has it as a secondary zone that was never transferred: delete that")
+        if _primaries(details) or self._zone.signing_keys:
+            check_records(self._zone)
+        elif self._migration.dry_run:
+            await self._import(DryRunZones(self._migration.client, {}), serial)
+
     async def _was_edited(self, name: str) -> bool:
-        """Return True unless the last change to a zone or a variant was an import."""
-        history = await self._zones.history(name, limit=1)
-        return not any(change["kind"] in ("created", "imported") for change in history["changes"])
+        """Return True unless the last change to a zone or variant, apart from key records, was an import."""
+        history = await self._zones.history(name)
+        for change in history["changes"]:
+            if change["kind"] in ("created", "imported"):
+                return False
+            if not changes_only_key_records(change):
+                break
+        return True
 
     async def _create_primary(self, serial: int) -> None:
         await self._import(self._zones, serial, replace=False, disabled=True, views=self._settings["views"])
         self._details = await self._zones.show(self._name)
         if self._zone.signing_keys:
-            await self._sign()
+            await self._signing.sign()
+            # Signing lowers an EXPIRE that looks like Aspen's default, but this one is the operator's.
+            if any(soa_timers(soa) == DEFAULT_SOA_TIMERS[:3] for soa in apex_rdatas(self._zone, SOA)):
+                await self._import(self._zones, serial)
 
     async def _update_primary(self, serial: int, *, needs_keys: bool) -> None:
         """Sign first, so that a zone that has the old server's signatures is never served without any."""
-        async with self._narrowed_access():
+        # Signing briefly removes the other DNSKEY records, and resolvers must not cache that.
+        async with self._narrowed_access(disables=needs_keys and bool(self._zone.other_dnskeys)):
             if self._details is not None and _primaries(self._details):
                 await self._zones.promote(self._name)
             if needs_keys:
-                await self._sign()
+                await self._signing.sign()
             await self._import(self._zones, serial)
         self._details = await self._zones.show(self._name)
 
@@ -273,24 +302,30 @@ class ZoneMover:
         remarks = (remark for remark in result.get("warnings", ()) if "zone" not in remark)
         for warning in map(_format_remark, remarks):
             if warning not in self._report.problems:
-                self._report.add(Finding(Consequence.LINT, warning))
+                self._report.add(Finding(_consequence_of(warning), warning))
 
-    async def _sign(self) -> None:
-        keys = [
-            {"private_key": key.secret, "algorithm": key.algorithm, "role": Role(key.role).name.lower()}
-            for key in self._zone.signing_keys
-        ]
-        await self._zones.import_signing_keys(self._name, keys)
-        await self._zones.secure(self._name)
-
-    async def _check_keys(self) -> None:
-        tags = {key["tag"] for key in await self._zones.signing_keys(self._name)}
-        if not tags >= {ZoneKey(key).tag for key in self._zone.signing_keys}:
-            self._report.add(
+    async def _update_signing(self) -> None:
+        """Bring a zone that the cluster already signs up to date. Its keys are never replaced."""
+        report = self._report
+        if not self._zone.signing_keys:
+            report.add(
+                Finding(Consequence.DIFFERENT_ANSWERS, "the cluster signs it, but the old server doesn't")
+            )
+            return
+        if not await self._signing.has_same_keys():
+            report.add(
                 Finding(
                     Consequence.BOGUS, "the cluster already signs the zone with other keys, and keeps them"
                 )
             )
+            return
+        added, removed = await self._signing.preview_key_records()
+        if removed:
+            self._require_replace("it has DNSKEY, CDS or CDNSKEY records that the old server lacks")
+        if added or removed:
+            report.changes.append("keys")
+            if not self._migration.dry_run:
+                await self._signing.set_key_records()
 
     # --- variants -----------------------------------------------------------------------------
 
@@ -318,6 +353,17 @@ class ZoneMover:
                 report.result = "created"
             if report.result != "unchanged" and not self._migration.dry_run:
                 await self._import_variant(self._zones, variant)
+            elif report.result == "created":
+                await self._preview_new_variant(variant)
+
+    async def _preview_new_variant(self, variant: ZoneDescription) -> None:
+        """Its view or its zone may not exist yet, so preview its records as those of the zone."""
+        check_variant_size(variant, self._zone)
+        if self._details is not None and _is_copy(self._details):
+            check_records(variant)
+        else:
+            chunks = _chunks(variant.zone_file(self._report.serial or 0))
+            await DryRunZones(self._migration.client, {}).import_zone(self._name, chunks)
 
     async def _variant_differs(self, variant: ZoneDescription) -> bool:
         dry_run = DryRunZones(self._migration.client, {})
@@ -361,12 +407,13 @@ class ZoneMover:
         }
 
     @asynccontextmanager
-    async def _narrowed_access(self) -> AsyncIterator[None]:
+    async def _narrowed_access(self, *, disables: bool = False) -> AsyncIterator[None]:
         """While the records change, admit only the clients that may see both the old and the new ones."""
-        if not self._existed or not self._audience_changes():
+        if not self._existed or not (disables or self._audience_changes()):
             yield
             return
-        await self._configure(self._shared_audience() | {"transfer_acl": [NO_CLIENT], "transfer_keys": []})
+        shared = self._shared_audience() | {"transfer_acl": [NO_CLIENT], "transfer_keys": []}
+        await self._configure({"enabled": False} if disables else shared)
         try:
             yield
         except ClientError as error:
@@ -379,7 +426,9 @@ class ZoneMover:
     async def _configure(self, wanted: Mapping[str, Any]) -> None:
         current = self._current_settings()
         changes = {name: value for name, value in wanted.items() if value != current[name]}
-        if changes and not self._migration.dry_run:
+        if changes and self._preview is not None:
+            await self._preview.configure(self._name, changes)
+        elif changes:
             self._details = await self._zones.configure(self._name, changes)
 
     def _report_settings(self) -> None:
@@ -421,6 +470,18 @@ def _dnssec_state(zone: ZoneDescription) -> DnssecState:
 def _primaries(details: responses.ZoneDetails) -> list[str]:
     status = details.get("follows")  # All versions send the status of a secondary zone in this field.
     return list(status["primaries"]) if status else []
+
+
+def _is_copy(details: responses.ZoneDetails) -> bool:
+    """Return True if another server is the source of a zone in the cluster."""
+    return bool(_primaries(details) or details.get("presigned"))
+
+
+def _consequence_of(warning: str) -> Consequence:
+    """Classify a warning of an import. The comparison finds all other records that an import changes."""
+    if warning.startswith(("the ALIAS at ", "the zone keeps its ALIAS ")):
+        return Consequence.DIFFERENT_ANSWERS
+    return Consequence.NOTE if "disabled records" in warning else Consequence.LINT
 
 
 def _format_remark(remark: Mapping[str, Any]) -> str:

@@ -104,7 +104,7 @@ def test_current_packets_and_the_origin_are_moved(old, node):
     assert exported.count("3600 IN A 203.0.113.10") == exported.count("3600 IN AAAA 2001:db8::10") == 2
 
     again = old.report(node)
-    assert again["zones"] == [{"name": "dns.example.", "result": "unchanged", "problems": []}]
+    assert again["zones"] == [{"name": "dns.example.", "result": "unchanged", "problems": [], "findings": []}]
     assert [again["packets"][count] for count in ("copied", "unchanged", "verified")] == [0, 70, 70]
     assert failures(again) == {POSTDATED.z32: "timestamp"}
 
@@ -118,6 +118,7 @@ def test_newer_packets_and_existing_zones_stay(old, node):
     assert report["packets"]["superseded"] == 2
     assert [served(node, each) for each in CURRENT[:3]] == [newer.payload, None, CURRENT[2].payload]
     assert "the existing zone lacks dns.example. 3600 IN A 203.0.113.10" in report["zones"][0]["problems"]
+    assert "different_answers" in [finding["consequence"] for finding in report["findings"]]
 
 
 def test_rate_limit_only_slows_the_copy(old, tmp_path):
@@ -131,17 +132,19 @@ def test_rate_limit_only_slows_the_copy(old, tmp_path):
 def test_rejected_packets_are_reported(old, tmp_path):
     pkarr = PkarrConfig(max_packets=5, denied_keys=[CURRENT[3].z32])
     with node_in_thread(tmp_path / "node", dns=ORIGINS, pkarr=pkarr) as running:
+        assert "pkarr.max_packets is 5" in old.migrate(running.node, "--dry-run", code=Exit.FAILED).stdout
         failed = failures(old.report(running.node))
     assert failed[CURRENT[3].z32] == "denied"
     assert "full" in failed.values()
 
 
 def test_dry_run_counts_the_packets(old, empty_node):
-    output = old.migrate(empty_node, "--dry-run").stdout
+    output = old.migrate(empty_node, "--dry-run", code=Exit.FAILED).stdout
+    assert output.startswith("Not moved:\n  the cluster will reject 1 of the 72 packets")
     assert "71 to copy, 1 unpublished.\nDry run" in output
     assert output.count("created") == output.count("would be created") == 1
     old.edit("40years", "7days")
-    assert "1 to copy, 71 expired." in old.migrate(empty_node, "--dry-run").stdout
+    assert "1 to copy, 71 expired." in old.migrate(empty_node, "--dry-run", code=Exit.FAILED).stdout
 
 
 def test_origin_that_the_node_lacks_is_a_failure(old, empty_node):

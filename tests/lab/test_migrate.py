@@ -13,6 +13,7 @@ import dns.message
 import dns.update
 import pytest
 
+from aspen.migrate import Consequence
 from tests.support.cli.documented import blocks_for
 from tests.support.lab.lab import Lab
 from tests.support.lab.old_servers import (
@@ -536,15 +537,15 @@ def powerdns(migration):
                 seen.wrong_key = migration.json(
                     POWERDNS, *command[:-1], str(host.folder / "wrong-key"), code=1
                 )
-                seen.first = migration.aspen(POWERDNS, *command)
-                seen.second = migration.json(POWERDNS, *command)
+                seen.first = migration.aspen(POWERDNS, *command, code=1)
+                seen.second = migration.json(POWERDNS, *command, code=1)
                 seen.old_access = probe_access(migration, POWERDNS, PDNS_PROBED, PDNS_KEYS)
                 seen.new_access = probe_access(migration, NODES[0], PDNS_PROBED, PDNS_KEYS)
                 for zone in PDNS_AT_NSD:
                     records = [{"content": version_address(3)}]
                     wildcard = {"name": f"*.any.{zone}.", "type": "A", "ttl": 1, "records": records}
                     patch_powerdns(migration, zone, [wildcard])
-                migration.json(POWERDNS, *command)
+                migration.json(POWERDNS, *command, code=1)
                 catch_up(migration, seen.load, PDNS_AT_NSD, PDNS_AT_NSD, version=3)
                 switch_over(migration, seen.load, server, PDNS_AT_NSD)
             seen.at_nsd = {zone: transferred(migration, NSD, zone) for zone in PDNS_AT_NSD}
@@ -583,6 +584,14 @@ def test_metadata_is_moved(migration, powerdns):
 
 def test_zone_in_a_key_rollover_stays_signed(powerdns):
     assert by_name(powerdns.second)["rolling.pdns.test"]["dnssec"] == "presigned"
+
+
+def test_only_the_rollover_and_the_inert_alias_need_action(powerdns):
+    urgent = [each for each in powerdns.second["findings"] if Consequence(each["consequence"]).needs_action]
+    assert [(each["subject"], each["consequence"]) for each in urgent] == [
+        ("rolling.pdns.test.", "bogus"),
+        ("notes.pdns.test.", "different_answers"),
+    ]
 
 
 def test_access_is_the_same_as_at_powerdns(powerdns):

@@ -151,7 +151,7 @@ def apply_metadata(settings: ZoneSettings, changes: Metadata) -> ZoneSettings:
 
 class Translation(NamedTuple):
     settings: ZoneSettings
-    problems: list[str]
+    problems: dict[str, str]
     """A sentence for each kind of metadata that could not be carried over."""
 
 
@@ -159,18 +159,18 @@ def settings_from_metadata(metadata: Metadata, *, kind: str = "", account: str =
     """Translate as much of a zone's metadata as possible, without granting more access than PowerDNS does."""
     fields = {"kind": primary_kind(kind), "account": (account,) if account else ()}
     settings = ZoneSettings()
-    problems = []
+    problems = {}
     # Without its keys, the list of networks would allow unsigned updates, so both are applied together.
     groups = [_UPDATE_KINDS, *((name,) for name in metadata if name not in _UPDATE_KINDS)]
     for group in groups:
         try:
             settings = apply_metadata(settings, {name: metadata.get(name, ()) for name in group})
         except InputError as error:
-            problems.append(str(error))
+            problems[group[0]] = str(error)
     try:
         settings = with_stored_values(settings, fields)
     except InputError as error:
-        problems.append(str(error))
+        problems["account"] = str(error)
     return Translation(settings, problems)
 
 

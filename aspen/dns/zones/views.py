@@ -15,7 +15,7 @@ import msgspec
 from aspen.base.networks import NEGATION, has_only_negations, is_negated
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
-from aspen.errors import InputError
+from aspen.errors import InputError, ViewError
 from aspen.limits import VIEW_KEYS, VIEW_NETWORKS, VIEW_SECONDARIES, VIEWS
 
 _IPV4_MAPPED_BITS: Final = 96
@@ -74,6 +74,17 @@ def check_totals(views: Mapping[str, ViewDefinition]) -> None:
     _check_count(sum(len(view.networks) for view in definitions), VIEW_NETWORKS, "networks in views")
     _check_count(sum(len(view.keys) for view in definitions), VIEW_KEYS, "keys in views")
     _check_count(sum(len(view.secondaries) for view in definitions), VIEW_SECONDARIES, "secondaries in views")
+
+
+def check_conflicts(name: str, views: Mapping[str, ViewDefinition]) -> None:
+    """Raise `ViewError.Conflict` if a view shares a network, a key or a secondary with another."""
+    own = set(views[name].selectors())
+    for other, definition in views.items():
+        for selector in definition.selectors():
+            if other != name and selector in own:
+                raise ViewError.Conflict(
+                    f"{selector} belongs to the view {other}: remove it from there first"
+                )
 
 
 def parse_network(text: str) -> IPv4Network | IPv6Network:

@@ -7,17 +7,14 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
-from aspen.dns.dnssec.key_files import read_key, with_roles
+from aspen.dns.dnssec.key_files import read_key
 from aspen.dns.dnssec.keys import (
-    ALGORITHMS,
-    DNSKEY_ALGORITHM_OFFSET,
     RSA_ALGORITHMS,
     Role,
     StoredKey,
     ZoneKey,
-    key_tag,
 )
-from aspen.dns.dnssec.records import DNSKEY, KEY_TYPES, NSEC, NSEC3, NSEC3PARAM, RRSIG
+from aspen.dns.dnssec.records import KEY_TYPES, NSEC, NSEC3, NSEC3PARAM, RRSIG
 from aspen.dns.wire.message import AAAA, ALIAS, NS, SOA, A
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text, read_name
 from aspen.dns.zones.annotation import Comment
@@ -34,6 +31,10 @@ _BIND_SIGNING_STATE: Final = 65_534
 """The private type in which BIND records its progress in signing a zone."""
 _SIGNER_TYPES: Final = frozenset({RRSIG, NSEC, NSEC3, NSEC3PARAM})
 _SIGNER_APEX_TYPES: Final = KEY_TYPES | {ZONEMD, _BIND_SIGNING_STATE}
+
+POWERDNS_ALIAS: Final = 65_401
+POWERDNS_TYPES: Final = {POWERDNS_ALIAS: "ALIAS", 65_402: "LUA"}
+"""The private types as which PowerDNS transfers the records that it evaluates itself."""
 
 PrivateKeys = dict[bytes, StoredKey]
 """DNSSEC keys by the data of their DNSKEY record."""
@@ -112,71 +113,6 @@ def read_private_keys(texts: Iterable[str]) -> PrivateKeys:
         with suppress(InputError):
             keys |= _read_private_key(text)
     return keys
-
-
-def _match_keys(dnskeys: Collection[bytes], keys: Mapping[bytes, StoredKey]) -> tuple[StoredKey, ...]:
-    """Return the private key for each published DNSKEY record. Raises `InputError` unless all can be moved.
-
-    Leaving a published key behind isn't safe, because caches or the parent's DS record may depend on it.
-    """
-    for dnskey in dnskeys:
-        algorithm = dnskey[DNSKEY_ALGORITHM_OFFSET]
-        if algorithm not in ALGORITHMS:
-            raise InputError(f"Aspen doesn't sign with algorithm {algorithm}")
-        if dnskey not in keys:
-            raise InputError(f"the private key with the tag {key_tag(dnskey)} is missing or unreadable")
-    return with_roles([keys[dnskey] for dnskey in dnskeys])
-
-
-def can_move_keys(zone: ZoneDescription, keys: Mapping[bytes, StoredKey]) -> bool:
-    """Return True if the zone is unsigned, or if Aspen can sign it with the same keys."""
-    dnskeys = apex_rdatas(zone, DNSKEY)
-    try:
-        return not dnskeys or bool(_match_keys(dnskeys, keys))
-    except InputError:
-        return False
-
-
-def prepare_signing(zone: ZoneDescription, keys: Mapping[bytes, StoredKey], *, uses_nsec3: bool) -> None:
-    """Decide how Aspen serves a zone whose records are complete: unsigned, with moved keys, or presigned."""
-    dnskeys = apex_rdatas(zone, DNSKEY)
-    if dnskeys:
-        try:
-            zone.signing_keys = _match_keys(dnskeys, keys)
-        except InputError as error:
-            _keep_signatures(zone, reason=str(error))
-            return
-        if uses_nsec3:
-            zone.findings.append(
-                Finding(
-                    Consequence.WIDER_ACCESS,
-                    "Aspen signs with NSEC instead of NSEC3, so the zone's names can be listed",
-                )
-            )
-    if apex_rdatas(zone, ZONEMD):
-        zone.findings.append(
-            Finding(
-                Consequence.DIFFERENT_ANSWERS,
-                "the ZONEMD record was left out, because any change would invalidate it",
-            )
-        )
-    records = [record for record in zone.records if not is_from_signer(record, zone.apex)]
-    zone.is_exact_copy &= len(records) == len(zone.records)
-    zone.records = records
-
-
-def _keep_signatures(zone: ZoneDescription, reason: str) -> None:
-    if not apex_rdatas(zone, RRSIG):
-        zone.error = f"its DNSSEC keys can't be moved ({reason}), and its signatures can't be transferred"
-        return
-    zone.presigned = True
-    zone.findings.append(
-        Finding(
-            Consequence.BOGUS,
-            f"its DNSSEC keys can't be moved ({reason}). It is served with the old signatures, which Aspen "
-            "can't renew: fix the cause and migrate again before they expire",
-        )
-    )
 
 
 # --- name servers -------------------------------------------------------------------------------

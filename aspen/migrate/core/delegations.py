@@ -24,8 +24,10 @@ def children_by_parent(zones: Collection[ZoneDescription]) -> dict[bytes, list[Z
     return children
 
 
-def check_delegations(zone: ZoneDescription, children: Collection[ZoneDescription]) -> None:
-    """Set the zone's error or add to its findings."""
+def check_delegations(
+    zone: ZoneDescription, children: Collection[ZoneDescription], served: Collection[str] = ()
+) -> None:
+    """Set the zone's error or add to its findings. `served` are the zones that only the cluster has."""
     if not (zone.signing_keys and children):
         return
     cuts = {record.owner for record in zone.records if record.rrtype == NS} - {zone.apex}
@@ -33,7 +35,11 @@ def check_delegations(zone: ZoneDescription, children: Collection[ZoneDescriptio
     for child in children:
         if child.settings.views and not zone.settings.views:
             continue  # Its delegation belongs in the variants, and not in the public zone.
-        if cuts.isdisjoint((child.apex, *_ancestors(child.apex))):
+        is_delegated = not cuts.isdisjoint((child.apex, *_ancestors(child.apex)))
+        if not is_delegated and child.name in served:
+            message = f"Aspen adds a delegation for the cluster's zone {child.name}"
+            zone.findings.append(Finding(Consequence.DIFFERENT_ANSWERS, message))
+        elif not is_delegated:
             zone.error = (
                 f"it is signed but doesn't delegate {child.name}, whose answers validators therefore reject: "
                 "add the NS records on the old server, and migrate again"

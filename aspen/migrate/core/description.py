@@ -9,7 +9,8 @@ from typing import Any, Literal
 
 from msgspec.structs import asdict, replace
 
-from aspen.dns.dnssec.keys import StoredKey
+from aspen.dns.dnssec.keys import StoredKey, ZoneKey
+from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
@@ -124,6 +125,12 @@ class ZoneDescription(_WithFindings):
     """The types at the apex that are known to differ from the old server's, as `findings` explains."""
     is_signed_by_server: bool = False
     """True if the old server is configured to sign the zone, whether or not `records` show it."""
+    active_dnskeys: tuple[bytes, ...] | None = None
+    """The DNSKEY data of the keys that sign the zone. If None, the signatures in `records` tell."""
+    key_records: list[ZoneRecord] = field(default_factory=list, repr=False)
+    """The DNSKEY, CDS and CDNSKEY records to publish beside those that Aspen generates."""
+    uses_nsec3: bool = False
+    """True if `signing_keys` are to sign the zone with NSEC3."""
 
     @property
     def name(self) -> str:
@@ -132,6 +139,16 @@ class ZoneDescription(_WithFindings):
     @property
     def serial(self) -> int | None:
         return find_serial(self.apex, self.records)
+
+    @property
+    def dnskeys(self) -> list[ZoneRecord]:
+        """The DNSKEY records of a zone whose keys are moved."""
+        own = [ZoneRecord(self.apex, DNSKEY, 0, ZoneKey(key).dnskey) for key in self.signing_keys]
+        return own + self.other_dnskeys
+
+    @property
+    def other_dnskeys(self) -> list[ZoneRecord]:
+        return [record for record in self.key_records if record.rrtype == DNSKEY]
 
     def zone_file(self, serial: int) -> Iterator[str]:
         """Yield the lines of a zone file that has this serial, including comments and disabled records."""

@@ -7,7 +7,7 @@ compared without their TTL, because validation fails if one server lacks a key o
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Final, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -15,14 +15,14 @@ from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.message import AAAA, ALIAS, SOA, A
 from aspen.dns.wire.name import name_to_text
+from aspen.dns.zones.import_checks import ImportValidator
 from aspen.dns.zones.placeholder import is_placeholder
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, canonical_order, canonical_rdata
-from aspen.migrate.core.content import is_from_signer
-from aspen.migrate.core.description import RRsetKey
-
-_POWERDNS_ALIAS: Final = 65_401
-"""The private type as which PowerDNS transfers an ALIAS record."""
+from aspen.dns.zones.zone_file import ZoneFileRecord
+from aspen.limits import TTL_MAX_S
+from aspen.migrate.core.content import POWERDNS_ALIAS, is_from_signer
+from aspen.migrate.core.description import RRsetKey, is_within
 
 
 class Difference(msgspec.Struct, frozen=True):
@@ -49,9 +49,23 @@ def compared_records(
         record
         for record in records
         if (record.rrtype == DNSKEY or not is_from_signer(record, apex))
-        and not (record.owner in aliases and record.rrtype in (A, AAAA, ALIAS, _POWERDNS_ALIAS))
+        and not (record.owner in aliases and record.rrtype in (A, AAAA, ALIAS, POWERDNS_ALIAS))
         and not (record.owner in aliases and is_placeholder(record))
     ]
+
+
+def as_imported(apex: bytes, records: Iterable[ZoneRecord]) -> list[ZoneRecord]:
+    """Return the records with the corrections that an import makes, such as one TTL for each RRset."""
+    validator = ImportValidator(apex)
+    corrected = [
+        validator.correct(ZoneFileRecord(0, record)).record
+        for record in records
+        if is_within(record.owner, apex)
+    ]
+    ttls: dict[RRsetKey, int] = {}
+    for owner, rrtype, ttl, _ in corrected:
+        ttls[owner, rrtype] = 0 if ttl > TTL_MAX_S else min(ttl, ttls.get((owner, rrtype), ttl))
+    return [record._replace(ttl=ttls[record.owner, record.rrtype]) for record in corrected]
 
 
 def compare_records(ours: Iterable[ZoneRecord], theirs: Iterable[ZoneRecord]) -> Differences:

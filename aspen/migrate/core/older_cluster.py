@@ -6,11 +6,12 @@ Such a cluster has no negated networks, no zones in views, and no forwarding rul
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace
 
 from aspen.base.networks import is_negated
+from aspen.dns.wire.name import label_offsets
 from aspen.limits import ZONE_SETTING_ENTRIES
 from aspen.migrate.core.access import EVERYWHERE, NO_CLIENT, Access, Addresses
 from aspen.migrate.core.description import ServerDescription, ZoneDescription, bounded
@@ -27,6 +28,7 @@ def needs_level_8(server: ServerDescription) -> bool:
 
 def for_level_7(server: ServerDescription) -> ServerDescription:
     clients = {view.name: Addresses.parse_list(view.networks) for view in server.views}
+    apexes = {zone.apex for zone in server.zones}
     suffixes = dict.fromkeys(rule.suffix for rule in server.forwards)
     findings = [
         Finding(
@@ -45,7 +47,7 @@ def for_level_7(server: ServerDescription) -> ServerDescription:
     ]
     return dataclasses.replace(
         server,
-        zones=[_rewrite_zone(zone, clients) for zone in server.zones],
+        zones=[_rewrite_zone(zone, clients, apexes) for zone in server.zones],
         views=[
             dataclasses.replace(view, networks=tuple(clients[view.name].networks())) for view in server.views
         ],
@@ -54,12 +56,17 @@ def for_level_7(server: ServerDescription) -> ServerDescription:
     )
 
 
-def _rewrite_zone(zone: ZoneDescription, clients: Mapping[str, Addresses]) -> ZoneDescription:
+def _rewrite_zone(
+    zone: ZoneDescription, clients: Mapping[str, Addresses], apexes: Collection[bytes]
+) -> ZoneDescription:
     settings = zone.settings
     findings = list(zone.findings)
     admitted = Addresses.parse_list(settings.query_acl) if settings.query_acl else EVERYWHERE
     if settings.views:
         admitted &= Addresses.union(clients[view] for view in settings.views)
+        if any(zone.apex[offset:] in apexes for offset in label_offsets(zone.apex)[1:]):
+            message = "below feature level 8, the clients of other views aren't answered from its parent zone"
+            findings.append(Finding(Consequence.REFUSED, message))
     query_acl = [] if admitted == EVERYWHERE else admitted.networks() or [NO_CLIENT]
     error = zone.error
     if Addresses.parse_all(query_acl[ZONE_SETTING_ENTRIES:]).has_real_clients:

@@ -6,24 +6,25 @@ the two into equivalent metadata, which `aspen.dns.zones.powerdns_metadata` turn
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from ipaddress import ip_network
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
-from aspen.dns.dnssec.records import DNSKEY
+from aspen.dns.dnssec.records import DNSKEY, NSEC3PARAM
 from aspen.dns.text.presentation import parse_rdata, type_number
 from aspen.dns.text.tokens import decode_word, split_words
-from aspen.dns.wire.message import ALIAS, TXT
-from aspen.dns.wire.name import ROOT, name_from_text
+from aspen.dns.wire.message import ALIAS, DNAME, TXT
+from aspen.dns.wire.name import ROOT, name_from_text, name_to_text
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.wire.rdata import character_strings
 from aspen.dns.zones import powerdns_metadata as kinds
 from aspen.dns.zones.annotation import Comment
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import ConfigError, InputError
+from aspen.limits import DNSSEC_DNSKEY_TTL_S
 from aspen.migrate.core import content
 from aspen.migrate.core.access import NOWHERE, Addresses
 from aspen.migrate.core.description import ZoneDescription, absolute_name, bounded, format_target
@@ -32,8 +33,22 @@ from aspen.migrate.core.findings import Consequence, Finding
 _AUTO_NS: Final = "AUTO-NS"
 _PRIMARY: Final = ("Master", "Primary")
 _SECONDARY: Final = ("Slave", "Secondary")
-_DNSSEC_KINDS: Final = ("PRESIGNED", "NSEC3PARAM", "NSEC3NARROW")
+_DNSSEC_KINDS: Final = ("PRESIGNED", "NSEC3PARAM", "NSEC3NARROW", "PUBLISH-CDS", "PUBLISH-CDNSKEY")
 """The kinds of metadata that are handled together with the zone's keys."""
+_LOST_METADATA: Final = {
+    kinds.TRANSFER_NETWORKS: Consequence.REFUSED,
+    kinds.TRANSFER_KEYS: Consequence.REFUSED,
+    kinds.UPDATE_NETWORKS: Consequence.REFUSED,
+    "FORWARD-DNSUPDATE": Consequence.REFUSED,
+    "GSS-ACCEPTOR-PRINCIPAL": Consequence.REFUSED,
+    "GSS-ALLOW-AXFR-PRINCIPAL": Consequence.REFUSED,
+    kinds.ALSO_NOTIFY: Consequence.DIFFERENT_ANSWERS,
+    "LUA-AXFR-SCRIPT": Consequence.DIFFERENT_ANSWERS,
+    "SIGNALING-ZONE": Consequence.DIFFERENT_ANSWERS,
+}
+"""The kinds of metadata that clients miss if they can't be carried over."""
+_EVALUATING_SWITCHES: Final = {DNAME: "dname-processing", ALIAS: "expand-alias"}
+"""PowerDNS follows records of these types only if a switch is on."""
 _TEXT_TYPES: Final = (TXT, 99)  # TXT and SPF
 _CATALOG_HINTS: Final = {
     "Producer": "create a catalog with `aspen zone catalog`",
@@ -117,9 +132,9 @@ def read_zone(document: ApiZone) -> ZoneDescription:
             _read_rrset(zone, rrset)
         except InputError as error:
             reason = "Aspen doesn't run scripts" if rrset.type == "LUA" else error
-            zone.findings.append(
-                Finding(Consequence.DIFFERENT_ANSWERS, f"{rrset.name} {rrset.type} was left out: {reason}")
-            )
+            is_served = not all(record.disabled for record in rrset.records)
+            consequence = Consequence.DIFFERENT_ANSWERS if is_served else Consequence.NOTE
+            zone.findings.append(Finding(consequence, f"{rrset.name} {rrset.type} was left out: {reason}"))
             zone.is_exact_copy = False
     return zone
 
@@ -147,13 +162,6 @@ def _parse_content(rrtype: int, text: str) -> bytes:
     return parse_rdata(rrtype, split_words(text), ROOT)
 
 
-def add_dnskeys(zone: ZoneDescription, keys: Iterable[ApiCryptokey]) -> None:
-    """Add the DNSKEY records that PowerDNS generates from its keys. Raises `InputError`."""
-    for key in keys:
-        if key.published:
-            zone.records.append(ZoneRecord(zone.apex, DNSKEY, 0, _parse_content(DNSKEY, key.dnskey)))
-
-
 def _netmask_group(entries: Iterable[str], findings: list[Finding]) -> Addresses:
     """Evaluate a list of networks, in which `!` negates and the longest matching prefix decides."""
     try:
@@ -171,7 +179,7 @@ def _netmask_group(entries: Iterable[str], findings: list[Finding]) -> Addresses
 
 
 class ZoneTranslation:
-    """Translates the settings of one zone, which must already have its records."""
+    """Translates the settings of one zone."""
 
     def __init__(
         self, zone: ZoneDescription, document: ApiZone, metadata: kinds.Metadata, settings: GlobalSettings
@@ -185,6 +193,8 @@ class ZoneTranslation:
         zone.credentials = (None, *transfer_keys)
         if self._values(kinds.SOA_EDIT) or settings.words("default-soa-edit"):
             zone.is_exact_copy = False  # The served serial depends on the time.
+        if self.is_secondary:
+            self._translate_primaries()
 
     def _values(self, kind: str) -> list[str]:
         return self._metadata.get(kind, [])
@@ -193,9 +203,19 @@ class ZoneTranslation:
     def is_presigned(self) -> bool:
         return self._values("PRESIGNED") == ["1"]
 
-    @property
-    def uses_nsec3(self) -> bool:
-        return bool(self._values("NSEC3PARAM"))
+    def set_keys(self, keys: Collection[ApiCryptokey]) -> None:
+        """Add the records that PowerDNS generates from its keys and metadata. Raises `InputError`."""
+        zone = self.zone
+        zone.active_dnskeys = tuple(_parse_content(DNSKEY, key.dnskey) for key in keys if key.active)
+        generated = [(DNSKEY, key.dnskey) for key in keys if key.published]
+        generated += [(NSEC3PARAM, text) for text in self._values("NSEC3PARAM")]
+        for rrtype, text in generated:
+            zone.records.append(
+                ZoneRecord(zone.apex, rrtype, DNSSEC_DNSKEY_TTL_S, _parse_content(rrtype, text))
+            )
+        if zone.active_dnskeys and self._values("NSEC3NARROW") == ["1"]:
+            message = "narrow NSEC3 becomes an ordinary NSEC3 chain, from which hashed names can be collected"
+            zone.findings.append(Finding(Consequence.NOTE, message))
 
     @property
     def _sends_notify(self) -> bool:
@@ -215,7 +235,7 @@ class ZoneTranslation:
         return content.name_servers(self.zone) if notifies_name_servers or self._has_auto_ns else []
 
     def translate(self, addresses: Mapping[bytes, Sequence[str]], own: Collection[str]) -> None:
-        """Set the zone's settings and primaries. The old server's `own` addresses are not notified."""
+        """Set the zone's settings. The old server's `own` addresses are not notified."""
         zone = self.zone
         name_servers = list(content.addresses_of(self.needed_hosts(), addresses, zone.findings))
         metadata: dict[str, Sequence[str]] = {
@@ -228,13 +248,32 @@ class ZoneTranslation:
         settings, problems = kinds.settings_from_metadata(
             metadata, kind=document.kind, account=document.account
         )
-        zone.findings += [Finding(Consequence.NOTE, problem) for problem in problems]
+        for kind, reason in problems.items():
+            consequence = _LOST_METADATA.get(kind, Consequence.NOTE)
+            zone.findings.append(Finding(consequence, f"metadata was left out: {reason}"))
         zone.settings = replace(settings, rotate_addresses=not self._settings.is_on("no-shuffle"))
         if not self._settings.is_on("send-signed-notify"):
             zone.settings = replace(zone.settings, notify=tuple(metadata[kinds.ALSO_NOTIFY]))
         self._report_stranded_secondaries()
-        if self.is_secondary:
-            self._translate_primaries()
+        zone.findings += self._evaluation_findings()
+
+    def _evaluation_findings(self) -> Iterator[Finding]:
+        """Report the records that only one of the servers follows."""
+        for owner, rrtype, _, _ in self.zone.records:
+            switch = _EVALUATING_SWITCHES.get(rrtype)
+            if switch is not None and not self._settings.is_on(switch):
+                record = f"the {'ALIAS' if rrtype == ALIAS else 'DNAME'} at {name_to_text(owner)}"
+                yield Finding(
+                    Consequence.DIFFERENT_ANSWERS,
+                    f"Aspen follows {record}, which PowerDNS ignores because {switch} is off: disable the "
+                    "record, or turn the setting on",
+                )
+        if self.zone.source == "transfer" and self._settings.is_on("outgoing-axfr-expand-alias"):
+            yield Finding(
+                Consequence.DIFFERENT_ANSWERS,
+                "any ALIAS records became fixed addresses, because the zone had to be transferred and "
+                "outgoing-axfr-expand-alias is on",
+            )
 
     def _transfer_metadata(self, name_servers: Sequence[str]) -> kinds.Metadata:
         if self._settings.is_on("disable-axfr"):
@@ -310,5 +349,3 @@ class ZoneTranslation:
         zone.primaries = tuple(self._endpoints(self._document.masters, key))
         if not zone.primaries:
             zone.error = "none of its primaries can be used"
-        if zone.comments:
-            zone.findings.append(Finding(Consequence.NOTE, "the comments of a secondary zone were left out"))

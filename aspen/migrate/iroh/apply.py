@@ -7,8 +7,9 @@ from collections.abc import Mapping
 import msgspec
 
 from aspen.client import NodeClient
-from aspen.client.zones import NodeZones
+from aspen.client.zones import DryRunZones, NodeZones
 from aspen.migrate.core.description import Progress, absolute_name
+from aspen.migrate.core.findings import Consequence, Finding, by_urgency, is_ok
 from aspen.migrate.iroh.config import IrohServer
 from aspen.migrate.iroh.packets import PacketMover, PacketReport
 from aspen.migrate.iroh.settings import translate
@@ -28,6 +29,8 @@ class IrohReport(msgspec.Struct):
     zones: list[OriginReport]
     packets: PacketReport
     ok: bool
+    findings: list[Finding]
+    """All findings, with the most urgent first."""
 
 
 async def migrate_iroh(
@@ -44,11 +47,11 @@ async def migrate_iroh(
     served = set(map(absolute_name, node_dns["origins"])) if node_dns else set()
     unserved = [origin for origin in dns.origins if origin not in served]
 
-    zones = NodeZones(client)
+    zones = DryRunZones(client, {}) if dry_run else NodeZones(client)
     existing = {zone["name"] for zone in await zones.list_all()}
     # A root zone would make the cluster authoritative for every name.
     zone_reports = [
-        await move_origin(zones, dns, origin, exists=origin in existing, dry_run=dry_run)
+        await move_origin(zones, dns, origin, exists=origin in existing)
         for origin in dns.origins
         if origin != "."
     ]
@@ -57,6 +60,19 @@ async def migrate_iroh(
     mover = PacketMover(client, payloads_untrusted, eviction_s=eviction_s, dry_run=dry_run, progress=progress)
     packets = await mover.run()
     translation = translate(server)
-    has_failed_zone = any(report.result == "failed" for report in zone_reports)
-    ok = not (unserved or has_failed_zone or packets.failures)
-    return IrohReport(dry_run, translation.config, translation.problems, unserved, zone_reports, packets, ok)
+    findings = [Finding(Consequence.UNCHECKED, problem) for problem in translation.problems]
+    for origin in unserved:
+        message = f'the node serves no packets under "{origin}": add it to dns_server.origins on every node'
+        findings.append(Finding(Consequence.REFUSED, message))
+    findings += [finding for report in zone_reports for finding in report.findings]
+    findings += await mover.findings()
+    return IrohReport(
+        dry_run,
+        translation.config,
+        translation.problems,
+        unserved,
+        zone_reports,
+        packets,
+        is_ok(findings),
+        by_urgency(findings),
+    )

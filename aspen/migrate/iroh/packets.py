@@ -7,6 +7,7 @@ They are read back only after all have been copied, because a later one may have
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TypeVar
@@ -26,6 +27,7 @@ from aspen.errors import (
     PacketError,
 )
 from aspen.migrate.core.description import Progress
+from aspen.migrate.core.findings import Consequence, Finding
 from aspen.operations import pkarr
 from aspen.pkarr.core.packet import SignedPacket, order
 from aspen.state.packets.table import unpublishes
@@ -76,6 +78,7 @@ class PacketMover:
         self._report = PacketReport(len(payloads_untrusted))
         self._stored_keys: list[bytes] = []
         self._is_rate_limited = False
+        self._postdated = 0
 
     async def run(self) -> PacketReport:
         """Raises `ClientError` if the cluster stays unavailable. Other errors are in the report."""
@@ -87,6 +90,35 @@ class PacketMover:
             await self._for_each(self._stored_keys, self._verify, "verifying packets")
         self._report.failures.sort(key=lambda failure: (failure.error, failure.key))
         return self._report
+
+    async def findings(self) -> list[Finding]:
+        """Sum up what `run` has found. A dry run adds what it can tell about the cluster's policy."""
+        report = self._report
+        reasons = []
+        if report.failures:
+            reasons.append(f"{len(report.failures)} of the {report.total} packets can't be moved")
+        if not self._dry_run:
+            return [Finding(Consequence.NOT_MOVED, reason) for reason in reasons]
+        if self._postdated:
+            reasons.append(
+                f"the cluster will reject {self._postdated} of the {report.total} packets for a timestamp in "
+                "the future, unless you have raised pkarr.future_secs"
+            )
+        if 0 < (max_packets := await self._max_packets()) < len(self._stored_keys):
+            reasons.append(
+                f"{len(self._stored_keys)} packets don't fit, because pkarr.max_packets is {max_packets}"
+            )
+        unknown = "a dry run doesn't know the keys that the cluster denies, or the space that it has left"
+        return [
+            *(Finding(Consequence.NOT_MOVED, reason) for reason in reasons),
+            Finding(Consequence.UNCHECKED, unknown),
+        ]
+
+    async def _max_packets(self) -> int:
+        """Return the node's limit, or 0 if it has none."""
+        metrics = await self._client.request("GET", "/metrics")
+        sample = re.search(rb"^aspen_pkarr_max_packets (\S+)", metrics.body, re.MULTILINE)
+        return int(float(sample[1])) if sample else 0
 
     async def _for_each(
         self, keys: Sequence[bytes], action: Callable[[bytes], Awaitable[None]], step: str
@@ -122,6 +154,8 @@ class PacketMover:
             await self._publish(packet)
 
     async def _publish(self, packet: SignedPacket) -> None:
+        if packet.timestamp_us / 1_000 > time.time() * 1_000 + limits.PKARR_FUTURE_MS:
+            self._postdated += 1
         try:
             if not self._dry_run:
                 await self._with_retries(lambda: self._client.pkarr_put(packet.z32, packet.payload))

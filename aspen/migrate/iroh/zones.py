@@ -5,18 +5,17 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator
 from typing import Final
 
-import msgspec
-
 from aspen.client.zones import NodeZones
-from aspen.dns.wire.message import SOA
+from aspen.dns.wire.message import ALIAS, SOA
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone_file import record_text
 from aspen.errors import AspenError, ClientOutcomeUnknown, ClientUnavailable
 from aspen.migrate.core.content import read_zone_file
 from aspen.migrate.core.description import is_within
+from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.iroh.config import Dns
-from aspen.migrate.report import Result
+from aspen.migrate.report import PartReport, Result
 
 # iroh-dns-server uses these TTLs whatever its configuration says.
 _SOA_TTL_S: Final = 14 * 86_400
@@ -24,17 +23,18 @@ _NS_TTL_S: Final = 12 * 3_600
 _ADDRESS_TTL_S: Final = 3_600
 
 
-class OriginReport(msgspec.Struct):
+class OriginReport(PartReport):
     """What happened to the zone of an origin, or what would happen in a dry run."""
 
     name: str
     result: Result
-    problems: list[str] = []
+
+    @property
+    def subject(self) -> str:
+        return self.name
 
 
-async def move_origin(
-    zones: NodeZones, dns: Dns, origin: str, *, exists: bool, dry_run: bool
-) -> OriginReport:
+async def move_origin(zones: NodeZones, dns: Dns, origin: str, *, exists: bool) -> OriginReport:
     """Create the zone. One that exists is only compared, because it may already lead to the new nodes."""
     apex = name_from_text(origin)
     report = OriginReport(origin, "unchanged" if exists else "created")
@@ -47,13 +47,14 @@ async def move_origin(
         wanted = read_zone_file(apex, zone_file)
         if exists:
             present = read_zone_file(apex, await zones.export(origin))
-            report.problems += (f"the existing zone lacks {record}" for record in _missing(wanted, present))
-        elif not dry_run:
+            report.add(*_missing(apex, wanted, present))
+        else:
             await zones.import_zone(origin, chunks(), replace=False)
     except (ClientUnavailable, ClientOutcomeUnknown):
         raise
     except AspenError as error:
-        return OriginReport(origin, "failed", [str(error)])
+        report.result = "failed"
+        report.add(Finding(Consequence.NOT_MOVED, str(error)))
     return report
 
 
@@ -70,8 +71,12 @@ def _zone_file_lines(dns: Dns, apex: bytes) -> Iterator[str]:
             yield from (f"{owner} {_ADDRESS_TTL_S} {rrtype} {address}\n" for owner in owners)
 
 
-def _missing(wanted: list[ZoneRecord], present: list[ZoneRecord]) -> Iterator[str]:
+def _missing(apex: bytes, wanted: list[ZoneRecord], present: list[ZoneRecord]) -> Iterator[Finding]:
+    """Other data is the operator's choice, but clients notice if the origin has no such records at all."""
+    apex_types = {record.rrtype for record in present if record.owner == apex}
     known = {(record.owner, record.rrtype, record.rdata) for record in present}
     for record in wanted:
         if record.rrtype != SOA and (record.owner, record.rrtype, record.rdata) not in known:
-            yield " ".join(record_text(record).split())
+            is_gone = record.owner == apex and apex_types.isdisjoint((record.rrtype, ALIAS))
+            message = f"the existing zone lacks {' '.join(record_text(record).split())}"
+            yield Finding(Consequence.DIFFERENT_ANSWERS if is_gone else Consequence.NOTE, message)

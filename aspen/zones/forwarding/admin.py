@@ -65,12 +65,7 @@ class ForwardAdmin:
 
     async def put(self, suffix: str, servers: Sequence[str], view: str) -> ForwardDetails:
         """Create or replace the rule for a suffix and a view, which is empty for all clients."""
-        if not 1 <= len(servers) <= limits.DNS_UPSTREAM_RESOLVERS:
-            raise InputError(f"a forwarding rule needs 1 to {limits.DNS_UPSTREAM_RESOLVERS} servers")
-        addresses = tuple(dict.fromkeys(map(self._parse_server, servers)))
-        rule = ForwardRule(_parse_suffix(suffix), view and check_view_name(view), addresses)
-        if len(FORWARD_RULES.name(rule_key(rule))) > limits.SETTING_NAME_BYTES:
-            raise InputError("the domain has too many characters that must be escaped")
+        rule = parse_rule(suffix, servers, view, self._is_member)
         async with self._lock:
             for _ in range(limits.FORWARD_CHANGE_ATTEMPTS):
                 if await self._try_to_store(rule):
@@ -88,8 +83,8 @@ class ForwardAdmin:
             )
         key = rule_key(rule)
         stored = self._settings.under(FORWARD_RULES.prefix)
-        if FORWARD_RULES.name(key) not in stored and len(stored) >= limits.FORWARD_RULE_COUNT:
-            raise InputError(f"a cluster can have at most {limits.FORWARD_RULE_COUNT} forwarding rules")
+        if FORWARD_RULES.name(key) not in stored:
+            require_room(len(stored))
         return await propose_setting(self.proposer, FORWARD_RULES.swap(stored, {key: rule}))
 
     async def delete(self, suffix: str, view: str | None) -> ForwardRule:
@@ -112,19 +107,6 @@ class ForwardAdmin:
         await propose_setting(self.proposer, FORWARD_RULES.delete(rule_key(rule)))
         log.info("forward_rule_deleted", suffix=rule.suffix, view=rule.view)
         return rule
-
-    def _parse_server(self, text_untrusted: str) -> str:
-        parts = split_host_port(text_untrusted, DNS_PORT)
-        if parts is None:
-            raise InputError(f"{short_repr(text_untrusted)} is not an IP address with an optional port")
-        host_untrusted, port = parts
-        host = parse_address(host_untrusted)
-        text = host if port == DNS_PORT else format_address((host, port))
-        if ip_address(host).is_unspecified or ip_address(host).is_multicast:
-            raise InputError(f"{text} is not the address of a single host")
-        if self._is_member((host, port)):
-            raise InputError(f"{text} is a DNS address of this cluster, so forwarded queries would loop")
-        return text
 
     def _details(self, rule: ForwardRule) -> ForwardDetails:
         warnings = (*self._client_warnings(rule), *self._zone_warnings(rule))
@@ -159,6 +141,39 @@ class ForwardAdmin:
                 yield f"the rule hides the zone {rule.suffix} from {_clients(rule.view)}"
             else:
                 yield f"the rule has no effect, except below delegations, because {rule.suffix} is a zone"
+
+
+def parse_rule(
+    suffix: str, servers: Sequence[str], view: str, is_member: Callable[[Address], bool]
+) -> ForwardRule:
+    """Validate user input. Raises `InputError`."""
+    if not 1 <= len(servers) <= limits.DNS_UPSTREAM_RESOLVERS:
+        raise InputError(f"a forwarding rule needs 1 to {limits.DNS_UPSTREAM_RESOLVERS} servers")
+    addresses = tuple(dict.fromkeys(_parse_server(server, is_member) for server in servers))
+    rule = ForwardRule(_parse_suffix(suffix), view and check_view_name(view), addresses)
+    if len(FORWARD_RULES.name(rule_key(rule))) > limits.SETTING_NAME_BYTES:
+        raise InputError("the domain has too many characters that must be escaped")
+    return rule
+
+
+def require_room(rule_count: int) -> None:
+    """Raise `InputError` unless a cluster with this many rules can have another."""
+    if rule_count >= limits.FORWARD_RULE_COUNT:
+        raise InputError(f"a cluster can have at most {limits.FORWARD_RULE_COUNT} forwarding rules")
+
+
+def _parse_server(text_untrusted: str, is_member: Callable[[Address], bool]) -> str:
+    parts = split_host_port(text_untrusted, DNS_PORT)
+    if parts is None:
+        raise InputError(f"{short_repr(text_untrusted)} is not an IP address with an optional port")
+    host_untrusted, port = parts
+    host = parse_address(host_untrusted)
+    text = host if port == DNS_PORT else format_address((host, port))
+    if ip_address(host).is_unspecified or ip_address(host).is_multicast:
+        raise InputError(f"{text} is not the address of a single host")
+    if is_member((host, port)):
+        raise InputError(f"{text} is a DNS address of this cluster, so forwarded queries would loop")
+    return text
 
 
 def _parse_suffix(text_untrusted: str) -> str:

@@ -13,7 +13,7 @@ from aspen import limits
 from aspen.base.networks import NEGATION, is_negated
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.variant_name import ZoneName, check_view_name
-from aspen.dns.zones.views import ViewDefinition, check_totals, normalize_view
+from aspen.dns.zones.views import ViewDefinition, check_conflicts, check_totals, normalize_view
 from aspen.errors import InputError, ViewError, with_advice
 from aspen.state.level import LEVELS, NEGATED_NETWORKS_LEVEL
 from aspen.state.ports import Consistency, Proposer, propose_setting
@@ -135,7 +135,7 @@ class ViewAdmin:
         """Check the `edited` views, which are among `views`."""
         check_totals(views)
         for name, definition in edited.items():
-            _check_conflicts(definition, {other: views[other] for other in views if other != name})
+            check_conflicts(name, views)
             self._require_keys(definition)
 
     async def _swap(self, stored: Mapping[str, bytes], changed: Views) -> bool:
@@ -185,15 +185,6 @@ async def require_key_unused(proposer: Proposer, keys: TsigKeys, key_name: str) 
     for name, definition in VIEW_DEFINITIONS.all(keys.settings).items():
         if stored_key_name(key_name) in map(stored_key_name, definition.keys):
             raise ViewError.KeyInUse(f"the view {name} uses this key: remove it from there first")
-
-
-def _check_conflicts(definition: ViewDefinition, others: Views) -> None:
-    own = set(definition.selectors())
-    for name, other in others.items():
-        for selector in other.selectors():
-            if selector in own:
-                reason = f"{selector} belongs to the view {name}: remove it from there first"
-                raise ViewError.Conflict(reason)
 
 
 def _transfer_warnings(old: ViewDefinition, new: ViewDefinition) -> tuple[str, ...]:

@@ -1,5 +1,6 @@
 """Launches the PowerDNS Authoritative Server."""
 
+import shlex
 import sqlite3
 import subprocess
 from contextlib import closing
@@ -42,7 +43,7 @@ security-poll-suffix=
             database.executescript(SCHEMA.read_text())
         self.write_configuration()
         for arguments in pdnsutil_commands:
-            self._pdnsutil(*arguments.split())
+            self._pdnsutil(*shlex.split(arguments))
         return self.start_verbatim()
 
     def _pdnsutil(self, *arguments: str) -> None:
