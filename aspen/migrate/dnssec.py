@@ -14,6 +14,7 @@ from aspen.migrate.core.description import ZoneDescription
 if TYPE_CHECKING:
     from aspen.client import responses
 
+_NSEC3: Final = {"denial": "nsec3"}
 _KEY_TYPE_NAMES: Final = tuple(map(type_name, sorted(KEY_TYPES)))
 
 
@@ -37,13 +38,20 @@ class SigningMover:
             for key in zone.signing_keys
         ]
         await self._zones.import_signing_keys(zone.name, keys)
-        await self._zones.secure(zone.name)
+        await self._zones.secure(zone.name, _NSEC3 if zone.uses_nsec3 else None)
         if zone.key_records:
             await self.set_key_records()
 
     async def has_same_keys(self) -> bool:
         tags = {key["tag"] for key in await self._zones.signing_keys(self._zone.name)}
         return tags >= {ZoneKey(key).tag for key in self._zone.signing_keys}
+
+    async def lacks_nsec3(self) -> bool:
+        """Return True if the zone needs NSEC3, but has NSEC, as after a migration at feature level 7."""
+        return self._zone.uses_nsec3 and (await self._zones.dnssec(self._zone.name)).get("denial") != "nsec3"
+
+    async def switch_to_nsec3(self) -> None:
+        await self._zones.secure(self._zone.name, _NSEC3)
 
     async def preview_key_records(self) -> KeyRecordChanges:
         dry_run = DryRunZones(self._client, {})

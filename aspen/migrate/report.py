@@ -84,7 +84,7 @@ class ZoneReport(PartReport):
     result: Result = "unchanged"
     serial: int | None = None
     changes: list[str] = []
-    """What was changed in an existing zone: `records`, `serial`, `keys`, `primaries` or a setting."""
+    """What changed in an existing zone: `records`, `serial`, `keys`, `denial`, `primaries` or a setting."""
     settings: dict[str, Any] = {}
     primaries: tuple[str, ...] = ()
     error: str = ""

@@ -123,6 +123,9 @@ class ZoneMover:
                 await self._zones.delete(self._name)
             return report
         self._report_settings()
+        if self._zone.uses_nsec3 and self._zone.nsec3_changes:
+            changes = ", ".join(sorted(self._zone.nsec3_changes))
+            report.add(Finding(Consequence.NOTE, f"its NSEC3 parameters change: {changes}"))
         if not self._existed:
             report.result = "created"
             report.changes = []
@@ -326,6 +329,10 @@ class ZoneMover:
             report.changes.append("keys")
             if not self._migration.dry_run:
                 await self._signing.set_key_records()
+        if await self._signing.lacks_nsec3():
+            report.changes.append("denial")
+            if not self._migration.dry_run:
+                await self._signing.switch_to_nsec3()
 
     # --- variants -----------------------------------------------------------------------------
 
@@ -458,6 +465,9 @@ def _variant_report(variant: ZoneDescription, zone: ZoneDescription) -> ZoneRepo
     report.add(*variant.findings)
     if variant.error:
         report.fail(variant.error)
+    elif variant.uses_nsec3 and zone.signing_keys and not zone.uses_nsec3:
+        message = "it gets its zone's NSEC instead of NSEC3, so its names can be listed"
+        report.add(Finding(Consequence.WIDER_ACCESS, message))
     return report
 
 

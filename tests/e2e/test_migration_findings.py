@@ -12,6 +12,7 @@ import dns.query
 import pytest
 from structlog.testing import capture_logs
 
+from aspen.errors import LevelTooLow
 from aspen.migrate import Consequence
 from tests.support.cli.runner import aspen
 from tests.support.e2e.clients import HOST
@@ -223,6 +224,28 @@ def test_other_keys_and_requests_to_the_parent_stay_published(move, zone):
     assert "fully validated" in move.validate(zone, "www")
     (again,) = move.json("--zone", zone)["zones"]
     assert (again["dnssec"], again["result"]) == ("keys moved", "unchanged")
+
+
+@pytest.mark.parametrize("zone", ["plain.bind", "optout.bind", "plain.pdns", "optout.pdns", "narrow.pdns"])
+def test_nsec3_zone_stays_nsec3(move, zone):
+    proof = move.validate(zone, "missing")
+    assert "negative response, fully validated" in proof
+    assert "NSEC3 1 0 0 -" in proof
+    assert ("NSEC3" in move.says(zone, "note")) != zone.startswith("plain")
+    assert move.json("--zone", zone)["zones"][0]["result"] == "unchanged"
+
+
+def test_nsec3_zone_needs_action_until_the_cluster_is_upgraded(node, bind, monkeypatch):
+    async def too_low():
+        raise LevelTooLow("a member is older")
+
+    aspen("zone", "delete", "plain.bind", "--yes", *bind.addr)
+    with monkeypatch.context() as patch:
+        patch.setattr(node.forward_admin, "require_level", too_low)
+        assert bind.run("--zone", "plain.bind", code=1).stdout.startswith("Access becomes wider:")
+    assert "NSEC3" not in bind.validate("plain.bind", "missing")
+    assert bind.json("--zone", "plain.bind")["zones"][0]["changes"] == ["denial"]
+    assert "NSEC3" in bind.validate("plain.bind", "missing")
 
 
 def test_key_records_of_the_cluster_are_removed_only_on_request(bind):

@@ -225,8 +225,11 @@ def test_implicit_secondary_becomes_explicit(bind):
 
 def test_report_names_what_was_left_behind(bind):
     assert "forward.test.: Aspen asks nobody else" in bind.first.stdout
-    assert "split.test.: Aspen signs with NSEC instead of NSEC3" in bind.first.stdout
     assert "Compared 10 of 10 zones" in bind.first.stdout
+
+
+def test_secondary_gets_the_nsec3_chain(bind):
+    assert any(" in nsec3 1 0 0 - " in line for line in bind.at_nsd["split.test"])
 
 
 def test_progress_is_shown(bind):

@@ -131,6 +131,8 @@ class ZoneDescription(_WithFindings):
     """The DNSKEY, CDS and CDNSKEY records to publish beside those that Aspen generates."""
     uses_nsec3: bool = False
     """True if `signing_keys` are to sign the zone with NSEC3."""
+    nsec3_changes: set[str] = field(default_factory=set)
+    """How Aspen's NSEC3 chain will differ from the old server's."""
 
     @property
     def name(self) -> str:

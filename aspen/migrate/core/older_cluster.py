@@ -1,6 +1,6 @@
 """Rewrites a `ServerDescription` for a cluster at feature level 7.
 
-Such a cluster has no negated networks, no zones in views, and no forwarding rules.
+Such a cluster has no negated networks, no zones in views, no forwarding rules, and no NSEC3.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ def needs_level_8(server: ServerDescription) -> bool:
     entries = [entry for view in server.views for entry in view.networks]
     for zone in server.zones:
         entries += (*zone.settings.query_acl, *zone.settings.transfer_acl, *zone.settings.update_acl)
-    has_private_zones = any(zone.settings.views for zone in server.zones)
-    return bool(server.forwards) or has_private_zones or any(map(is_negated, entries))
+    has_newer_zones = any(zone.settings.views or zone.uses_nsec3 for zone in server.zones)
+    return bool(server.forwards) or has_newer_zones or any(map(is_negated, entries))
 
 
 def for_level_7(server: ServerDescription) -> ServerDescription:
@@ -68,6 +68,12 @@ def _rewrite_zone(
             message = "below feature level 8, the clients of other views aren't answered from its parent zone"
             findings.append(Finding(Consequence.REFUSED, message))
     query_acl = [] if admitted == EVERYWHERE else admitted.networks() or [NO_CLIENT]
+    if zone.uses_nsec3:
+        message = (
+            "below feature level 8, Aspen signs with NSEC instead of NSEC3, so the zone's names can be "
+            "listed: upgrade all members, and migrate again"
+        )
+        findings.append(Finding(Consequence.WIDER_ACCESS, message))
     error = zone.error
     if Addresses.parse_all(query_acl[ZONE_SETTING_ENTRIES:]).has_real_clients:
         error = error or "its query ACL is too long without negated networks, which need feature level 8"
@@ -78,7 +84,7 @@ def _rewrite_zone(
         transfer_acl=bounded(_without_negations(settings.transfer_acl), "transfer_acl", findings),
         update_acl=bounded(_without_negations(settings.update_acl), "update_acl", findings),
     )
-    return dataclasses.replace(zone, settings=settings, findings=findings, error=error)
+    return dataclasses.replace(zone, settings=settings, findings=findings, error=error, uses_nsec3=False)
 
 
 def _without_negations(acl: tuple[str, ...]) -> list[str]:

@@ -213,9 +213,8 @@ class ZoneTranslation:
             zone.records.append(
                 ZoneRecord(zone.apex, rrtype, DNSSEC_DNSKEY_TTL_S, _parse_content(rrtype, text))
             )
-        if zone.active_dnskeys and self._values("NSEC3NARROW") == ["1"]:
-            message = "narrow NSEC3 becomes an ordinary NSEC3 chain, from which hashed names can be collected"
-            zone.findings.append(Finding(Consequence.NOTE, message))
+        if self._values("NSEC3NARROW") == ["1"]:
+            zone.nsec3_changes.add("narrow NSEC3 becomes a full chain whose hashes can be collected")
 
     @property
     def _sends_notify(self) -> bool:

@@ -69,7 +69,7 @@ def prepare_signing(zone: ZoneDescription, keys: Mapping[bytes, StoredKey]) -> N
         _keep_other_dnskeys(zone, [record for record in published if record.rrtype == DNSKEY])
         _keep_ds_requests(zone, [record for record in published if record.rrtype != DNSKEY])
         zone.uses_nsec3 = bool(apex_rdatas(zone, NSEC3PARAM))
-        zone.findings += _nsec3_findings(zone)
+        zone.nsec3_changes.update(_nsec3_changes(zone))
     elif published:
         types = ", ".join(sorted({type_name(record.rrtype) for record in published}))
         message = f"its {types} records were left out, because the zone is not signed"
@@ -174,19 +174,14 @@ def _with_own_digest(zone: ZoneDescription, record: ZoneRecord) -> ZoneRecord:
     return record
 
 
-def _nsec3_findings(zone: ZoneDescription) -> Iterator[Finding]:
-    """Report how the zone's parameters differ from those of RFC 9276, which Aspen always uses."""
-    if not zone.uses_nsec3:
-        return
+def _nsec3_changes(zone: ZoneDescription) -> Iterator[str]:
+    """Describe how the zone's parameters differ from those of RFC 9276, which Aspen always uses."""
     # Both types start with the same fields (RFC 5155 §3.2), but only NSEC3 records are served with flags.
     rdatas = (record.rdata for record in zone.records if record.rrtype in (NSEC3, NSEC3PARAM))
-    changes = set()
     for _, flags, iterations, salt_bytes in set(map(_NSEC3_PARAMETERS.unpack_from, rdatas)):
         if salt_bytes:
-            changes.add("the salt is removed")
+            yield "the salt is removed"
         if iterations:
-            changes.add(f"the extra iterations go from {iterations} to 0")
+            yield f"the extra iterations go from {iterations} to 0"
         if flags & _OPT_OUT:
-            changes.add("opt-out is turned off")
-    if changes:
-        yield Finding(Consequence.NOTE, f"its NSEC3 parameters change: {', '.join(sorted(changes))}")
+            yield "opt-out is turned off"
