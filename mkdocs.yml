@@ -98,6 +98,7 @@ nav:
       - pkarr relay: reference/pkarr-relay.md
       - DNS protocol support: reference/dns.md
       - Zone files and record syntax: reference/zone-files.md
+      - Migration: reference/migration.md
       - Metrics: reference/metrics.md
       - Data directory: reference/data-directory.md
       - Glossary: reference/glossary.md

@@ -45,6 +45,7 @@ async def move_views(
         with recording_failure(report):
             if missing := [key for key in report.keys if key not in moved_keys]:
                 raise InputError(f"its key {missing[0]} was not moved")
+            normalize_view(ViewDefinition(report.networks, report.keys, report.secondaries))  # Validate it.
             if report.name in existing:
                 _plan_update(report, existing[report.name], migrated, may_replace=may_replace)
     set_view = _PreviewedViews(existing).set_view if dry_run else zones.set_view

@@ -204,6 +204,7 @@ class ZoneMover:
             changes.append("keys")
         elif signs_already:
             await self._update_signing()
+            needs_import |= "denial" in changes  # The switch may change the SOA, like any signing.
         if not (needs_import or needs_keys):
             return
         self._report.serial = serial

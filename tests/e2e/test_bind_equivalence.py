@@ -17,6 +17,7 @@ from structlog.testing import capture_logs
 
 from aspen.client.zones import NodeZones
 from aspen.errors import LevelTooLow
+from aspen.migrate import Consequence
 from tests.support.cli.runner import aspen
 from tests.support.e2e.ports import free_port
 from tests.support.peers.bind import BindPeer
@@ -76,8 +77,8 @@ def start_primary(folder, text: str, zones) -> BindPeer:
     return BindPeer(folder, "".join(map(clause.format, zones))).start()
 
 
-def migrate(node, *arguments):
-    return json.loads(aspen("migrate", *arguments, "--json", "--addr", url_of(node)).stdout)
+def migrate(node, *arguments, code=0):
+    return json.loads(aspen("migrate", *arguments, "--json", "--addr", url_of(node), code=code).stdout)
 
 
 @pytest.fixture(scope="module")
@@ -104,7 +105,7 @@ def site(tmp_path_factory):
         settings = {"forward_for": ["127.1.0.0/16"], "resolvers": [f"{HOST}:{public.port}"]}
         thread = stack.enter_context(node_in_thread(folder / "node", dns=settings))
         thread.run(level_raised(thread.node))
-        report = migrate(thread.node, "bind", named_conf)
+        report = migrate(thread.node, "bind", named_conf, code=1)
         yield SimpleNamespace(
             node=thread.node, port=port, named_conf=named_conf, report=report, directory=directory
         )
@@ -147,6 +148,11 @@ def test_no_complement_is_spelled_out(site):
     assert settings["example.test."]["query_acl"] == ["0.0.0.0/0", "::/0", "!127.2.6.0/24"]
 
 
+def test_only_the_static_stub_needs_action(site):
+    urgent = [each for each in site.report["findings"] if Consequence(each["consequence"]).needs_action]
+    assert [each["subject"] for each in urgent] == ["stub.test. in view internal"]
+
+
 def test_second_run_changes_nothing(site):
     report = migrate(site.node, "bind", site.named_conf, "--zone", "ad.test", "--zone", "office.test")
     assert [rule["suffix"] for rule in report["forwards"]] == ["ad.test."]
@@ -160,7 +166,9 @@ def test_cluster_at_level_7_gets_query_acls(site, empty_node, monkeypatch):
         raise LevelTooLow("upgrade first")
 
     monkeypatch.setattr(empty_node.forward_admin, "require_level", too_low)
-    report = migrate(empty_node, "bind", site.named_conf, "--zone", "ad.test", "--zone", "own.ad.test")
+    report = migrate(
+        empty_node, "bind", site.named_conf, "--zone", "ad.test", "--zone", "own.ad.test", code=1
+    )
     assert "ad.test. was not moved, because forwarding rules need feature level 8" in report["problems"]
     assert "!" not in json.dumps([report["views"], report["zones"]])
     assert not report["zones"][0]["settings"]["views"]

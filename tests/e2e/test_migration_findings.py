@@ -239,7 +239,7 @@ def test_nsec3_zone_needs_action_until_the_cluster_is_upgraded(node, bind, monke
     async def too_low():
         raise LevelTooLow("a member is older")
 
-    aspen("zone", "delete", "plain.bind", "--yes", *bind.addr)
+    aspen("zone", "delete", "plain.bind", *bind.addr)
     with monkeypatch.context() as patch:
         patch.setattr(node.forward_admin, "require_level", too_low)
         assert bind.run("--zone", "plain.bind", code=1).stdout.startswith("Access becomes wider:")
@@ -256,7 +256,7 @@ def test_key_records_of_the_cluster_are_removed_only_on_request(bind):
 
 
 def test_promoted_secondary_keeps_the_other_keys(bind):
-    aspen("zone", "delete", "shared.bind", "--yes", *bind.addr)
+    aspen("zone", "delete", "shared.bind", *bind.addr)
     aspen("zone", "secondary", "shared.bind", "--primary", f"{HOST}:{bind.old.port}", *bind.addr)
     bind.run("--zone", "shared.bind", "--dry-run")
     bind.run("--zone", "shared.bind")

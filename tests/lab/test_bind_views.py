@@ -43,6 +43,8 @@ from tests.support.real_node import level_raised, node_in_thread
 from tests.support.tiers import scaled
 from tests.support.waiting import wait_until
 
+KEY_WITHOUT_ACCESS = "Aspen allows queries by address only"
+"""The one finding that needs action: a view's key doesn't open a zone that has a query ACL."""
 pytestmark = [pytest.mark.slow, needs("named", "unbound")]
 
 BIND_PORT = bind_views.PORT
@@ -71,7 +73,10 @@ class Site:
                 return await migrate(client, server, replace=replace)
 
         report = asyncio.run(run())
-        assert report.ok == ok, [zone for zone in report.zones if not zone.ok]
+        urgent = [each for each in report.findings if each.consequence.needs_action]
+        unexpected = [each for each in urgent if KEY_WITHOUT_ACCESS not in each.message]
+        assert (not unexpected) == ok, str(unexpected)
+        assert report.ok == (not urgent)
         return msgspec.to_builtins(report)
 
 
@@ -265,7 +270,9 @@ def test_shared_zone_has_no_variants(site):
 
 def test_second_run_changes_nothing(site):
     selection = scaled(("--zone", UNSIGNED), nightly=())
-    printed = site.aspen("migrate", "bind", site.folder / "named.conf", *selection).stdout
+    printed = site.aspen(
+        "migrate", "bind", site.folder / "named.conf", *selection, code=0 if selection else 1
+    ).stdout
     assert "internal (unchanged)" in printed
     assert not re.search("created|updated|failed", printed)
 
@@ -294,12 +301,14 @@ def empty_site(site, tmp_path):
 
 
 def test_dry_run_creates_no_view(empty_site):
-    printed = empty_site.aspen("migrate", "bind", empty_site.folder / "named.conf", "--dry-run").stdout
+    printed = empty_site.aspen(
+        "migrate", "bind", empty_site.folder / "named.conf", "--dry-run", code=1
+    ).stdout
     assert "internal (created)" in printed
     assert "internal" not in empty_site.aspen("view", "list").stdout
 
 
 def test_single_view_is_replaced_only_on_request(empty_site):
-    empty_site.aspen("migrate", "bind", empty_site.folder / "named.conf", "--view", "internal")
+    empty_site.aspen("migrate", "bind", empty_site.folder / "named.conf", "--view", "internal", code=1)
     assert "--replace" in by_name(empty_site.migrate(ok=False))[f"{SIGNED}."]["error"]
     empty_site.migrate(replace=True)
