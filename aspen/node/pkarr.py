@@ -116,6 +116,8 @@ class Pkarr(Part):
         yield gauge("aspen_pkarr_max_packets", help_text, self._capacity.max_packets)
         help_text = "The setting `max_mib`, in bytes; 0 means no limit."
         yield gauge("aspen_pkarr_max_bytes", help_text, self._capacity.max_bytes)
+        help_text = "The setting `future_secs`."
+        yield gauge("aspen_pkarr_future_seconds", help_text, self.node.config.pkarr.future_secs)
 
 
 def _publish_rules(config: ClusterBootstrapConfig) -> PublishRules:

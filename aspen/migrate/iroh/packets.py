@@ -78,7 +78,7 @@ class PacketMover:
         self._report = PacketReport(len(payloads_untrusted))
         self._stored_keys: list[bytes] = []
         self._is_rate_limited = False
-        self._postdated = 0
+        self._published_us: list[int] = []
 
     async def run(self) -> PacketReport:
         """Raises `ClientError` if the cluster stays unavailable. Other errors are in the report."""
@@ -99,12 +99,16 @@ class PacketMover:
             reasons.append(f"{len(report.failures)} of the {report.total} packets can't be moved")
         if not self._dry_run:
             return [Finding(Consequence.NOT_MOVED, reason) for reason in reasons]
-        if self._postdated:
+        metrics = (await self._client.request("GET", "/metrics")).body.decode()
+        future_s = _gauge(metrics, "aspen_pkarr_future_seconds", limits.PKARR_FUTURE_MS // 1_000)
+        latest_us = (time.time() + future_s) * 1e6
+        if postdated := sum(timestamp_us > latest_us for timestamp_us in self._published_us):
             reasons.append(
-                f"the cluster will reject {self._postdated} of the {report.total} packets for a timestamp in "
-                "the future, unless you have raised pkarr.future_secs"
+                f"the cluster will reject {postdated} of the {report.total} packets for a timestamp more "
+                f"than {future_s} seconds ahead: raise pkarr.future_secs"
             )
-        if 0 < (max_packets := await self._max_packets()) < len(self._stored_keys):
+        max_packets = _gauge(metrics, "aspen_pkarr_max_packets", limits.PKARR_MAX_PACKETS)
+        if 0 < max_packets < len(self._stored_keys):
             reasons.append(
                 f"{len(self._stored_keys)} packets don't fit, because pkarr.max_packets is {max_packets}"
             )
@@ -113,12 +117,6 @@ class PacketMover:
             *(Finding(Consequence.NOT_MOVED, reason) for reason in reasons),
             Finding(Consequence.UNCHECKED, unknown),
         ]
-
-    async def _max_packets(self) -> int:
-        """Return the node's limit, or 0 if it has none."""
-        metrics = await self._client.request("GET", "/metrics")
-        sample = re.search(rb"^aspen_pkarr_max_packets (\S+)", metrics.body, re.MULTILINE)
-        return int(float(sample[1])) if sample else 0
 
     async def _for_each(
         self, keys: Sequence[bytes], action: Callable[[bytes], Awaitable[None]], step: str
@@ -154,8 +152,7 @@ class PacketMover:
             await self._publish(packet)
 
     async def _publish(self, packet: SignedPacket) -> None:
-        if packet.timestamp_us / 1_000 > time.time() * 1_000 + limits.PKARR_FUTURE_MS:
-            self._postdated += 1
+        self._published_us.append(packet.timestamp_us)
         try:
             if not self._dry_run:
                 await self._with_retries(lambda: self._client.pkarr_put(packet.z32, packet.payload))
@@ -204,6 +201,12 @@ class PacketMover:
 
     def _fail(self, key: bytes, code: str, reason: str) -> None:
         self._report.failures.append(PacketFailure(encode_key(key), code, reason))
+
+
+def _gauge(metrics: str, name: str, default: int) -> int:
+    """Return a setting from a node's metrics, or its default if the node is too old to export it."""
+    sample = re.search(rf"^{name} (\S+)", metrics, re.MULTILINE)
+    return int(float(sample[1])) if sample else default
 
 
 def _is_transient(error: ClientError) -> bool:
