@@ -420,8 +420,11 @@ class ZoneMover:
         if not self._existed or not (disables or self._audience_changes()):
             yield
             return
-        shared = self._shared_audience() | {"transfer_acl": [NO_CLIENT], "transfer_keys": []}
-        await self._configure({"enabled": False} if disables else shared)
+        if self._audience_changes():
+            no_transfers = {"transfer_acl": [NO_CLIENT], "transfer_keys": []}
+            await self._configure(self._shared_audience() | no_transfers)
+        if disables:
+            await self._configure({"enabled": False})
         try:
             yield
         except ClientError as error:
@@ -430,6 +433,7 @@ class ZoneMover:
             ):  # The records are the old ones.
                 await self._configure(self._old_settings)
             raise
+        await self._configure({"enabled": self._old_settings["enabled"]})
 
     async def _configure(self, wanted: Mapping[str, Any]) -> None:
         current = self._current_settings()
