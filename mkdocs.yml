@@ -95,6 +95,7 @@ nav:
       - HTTP API: reference/http-api.md
       - Python API: reference/python-api.md
       - PowerDNS API: reference/powerdns-api.md
+      - Migration from BIND: reference/bind-migration.md
       - pkarr relay: reference/pkarr-relay.md
       - DNS protocol support: reference/dns.md
       - Zone files and record syntax: reference/zone-files.md

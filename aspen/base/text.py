@@ -1,4 +1,4 @@
-"""Converts the keys, names and values that callers of the Python API pass as either text or bytes."""
+"""Converts what callers of the Python API pass as either text or bytes, and makes text safe to print."""
 
 from __future__ import annotations
 
@@ -48,3 +48,10 @@ def bytes_to_json(name: str, data: bytes) -> dict[str, str | None]:
     except UnicodeDecodeError:
         text = None
     return {name: text, f"{name}_base64": b64encode(data).decode()}
+
+
+def printable(text: str) -> str:
+    """Escape control characters, so that stored data cannot inject terminal escape sequences."""
+    if text.isprintable():
+        return text
+    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)

@@ -52,6 +52,9 @@ Replace = Annotated[
 def bind(
     nodes: Nodes,
     named_conf: Annotated[Path, argument("FILE", "BIND's configuration, such as /etc/bind/named.conf.")],
+    root: Annotated[
+        Path | None, option("DIR", "Root directory of BIND's chroot or container. FILE is looked up in it.")
+    ] = None,
     server: Server = None,
     view: Annotated[
         str | None, option("NAME", "Move only this view, as plain zones for its clients.")
@@ -71,7 +74,13 @@ def bind(
 
     def read(progress: Progress) -> Awaitable[ServerDescription]:
         return read_bind(
-            named_conf, server=server, view=view, zones=zone or (), key_directory=key_dir, progress=progress
+            named_conf,
+            root=root,
+            server=server,
+            view=view,
+            zones=zone or (),
+            key_directory=key_dir,
+            progress=progress,
         )
 
     _run(nodes, read, replace=replace, dry_run=dry_run)

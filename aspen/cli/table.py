@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import zip_longest
 from typing import TYPE_CHECKING
 
+from aspen.base.text import printable as printable
 from aspen.limits import TABLE_BATCH_ROWS
 
 if TYPE_CHECKING:
@@ -195,13 +196,6 @@ def _display_width(text: str) -> int:
     from rich.cells import cell_len
 
     return cell_len(text)
-
-
-def printable(text: str) -> str:
-    """Escape control characters, so that stored data cannot inject terminal escape sequences."""
-    if text.isprintable():
-        return text
-    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
 def pluralize(number: int, noun: str) -> str:

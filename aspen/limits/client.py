@@ -72,6 +72,15 @@ MIGRATE_KEY_FILE_BYTES: Final = 65_536
 # Blocks in BIND's configuration, and references to named lists, may be nested this deeply.
 MIGRATE_NESTING_DEPTH: Final = 32
 
+# BIND's configuration, or one of its zone files, may include this many files in all.
+MIGRATE_INCLUDED_FILES: Final = 200_000
+
+# A path in the old server's root may lead through this many symbolic links, as in Linux.
+MIGRATE_SYMBOLIC_LINKS: Final = 40
+
+# This much of a file is read to find a zone's serial or a process ID.
+MIGRATE_FILE_HEAD_BYTES: Final = 65_536
+
 # If a zone's content differs from what its secondaries have, its serial is raised by this much. The old
 # server may still be changing the zone, and must not reach the same serial with other content.
 MIGRATE_SERIAL_MARGIN: Final = 100

@@ -7,22 +7,20 @@ from its files, and BIND's own `named-compilezone` applies the journals.
 from __future__ import annotations
 
 import asyncio
-import os
-import re
-import shutil
-import subprocess
 from collections import ChainMap
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 from aspen.base.files import describe_os_error, read_bounded
 from aspen.dns.dnssec.keys import DNSKEY_ALGORITHM_OFFSET, key_tag
 from aspen.dns.dnssec.records import DNSKEY
-from aspen.errors import ConfigError, MasterFileError, NetworkError, ZoneError
-from aspen.limits import MIGRATE_READ_BYTES, MIGRATE_READ_MS, MIGRATE_SERVER_ADDRESSES
-from aspen.migrate import machine
+from aspen.errors import ConfigError, InputError, MasterFileError, NetworkError, ZoneError
+from aspen.limits import MIGRATE_READ_BYTES, MIGRATE_SERVER_ADDRESSES
+from aspen.migrate import bind_evidence, machine
+from aspen.migrate.bind_processes import named_processes
+from aspen.migrate.bind_programs import Installation, compile_zone, read_installation, read_version
+from aspen.migrate.bind_staging import ZONE_INCLUDE
 from aspen.migrate.core import content
 from aspen.migrate.core.access import Addresses
 from aspen.migrate.core.bind import (
@@ -30,9 +28,9 @@ from aspen.migrate.core.bind import (
     BindTranslation,
     BindZone,
     ZoneFiles,
-    candidate_addresses,
     translate_views,
 )
+from aspen.migrate.core.bind_listeners import candidate_addresses
 from aspen.migrate.core.bind_views import merge_views
 from aspen.migrate.core.description import (
     Progress,
@@ -42,23 +40,16 @@ from aspen.migrate.core.description import (
     select_zones,
 )
 from aspen.migrate.core.findings import Consequence, Finding
-from aspen.migrate.core.named_conf import Statement, parse_configuration
 from aspen.migrate.core.zone_checks import check_zone
 from aspen.migrate.key_files import read_key_directory, read_key_text
 from aspen.migrate.remote import RemoteServer, find_addresses, parse_address
-
-_PROGRAM_DIRECTORIES: Final = ("/usr/sbin", "/usr/local/sbin")
-_NO_CHECKS: Final = "-i none -k ignore -m ignore -M ignore -n ignore -r ignore -S ignore"
-"""The options that make `named-compilezone` accept every zone that `named` can be configured to load."""
-_INCLUDE: Final = re.compile(rb"^\$INCLUDE\b", re.IGNORECASE | re.MULTILINE)
-_KEYWORD: Final = re.compile(r"[a-z][a-z0-9-]*")
-_QUOTED_INPUT: Final = re.compile(r" near '.*")
-"""The part of BIND's error messages that quotes the configuration, and may therefore contain a secret."""
+from aspen.migrate.root import OUR_ROOT, TOP, Root
 
 
 async def read_bind(
     named_conf: Path,
     *,
+    root: Path | None = None,
     server: str | None = None,
     view: str | None = None,
     zones: Collection[str] = (),
@@ -69,17 +60,18 @@ async def read_bind(
 
     `server` is its DNS address, which defaults to one in `listen-on`. `view` selects a single view instead of
     all, and `zones` selects zones. `key_directory` has DNSSEC keys that the configuration doesn't lead to.
-    Raises `ConfigError`, `InputError` or `OSError`.
+    `root` is the root directory of its chroot or container, in which `named_conf` is then looked up.
+
+    Raises `ConfigError`, also if the running server contradicts the files, `InputError` or `OSError`.
     """
-    named_conf = await asyncio.to_thread(named_conf.resolve, strict=True)
-    configuration = await _read_configuration(named_conf)
-    views = await asyncio.to_thread(_translate, configuration, await _version(), server, view)
+    bind = await asyncio.to_thread(_open, named_conf, root)
+    views = await asyncio.to_thread(_translate, bind, server, view)
     names = [zone.name for each in views for zone in each.server.zones]
     names += [rule.suffix for each in views for rule in each.server.forwards]
     selected = select_zones(names, zones)
-    other_keys = await asyncio.to_thread(read_key_directory, key_directory)
+    other_keys = await asyncio.to_thread(read_key_directory, key_directory, bind.root)
     for translation in views:
-        await _read_view(translation, selected, named_conf.parent, other_keys, progress)
+        await _read_view(translation, selected, bind, other_keys, progress)
     description = (
         views[0].server if len(views) == 1 else await asyncio.to_thread(merge_views, views, selected)
     )
@@ -92,7 +84,7 @@ async def read_bind(
 async def _read_view(
     translation: BindTranslation,
     selected: Collection[str],
-    base: Path,
+    bind: Installation,
     other_keys: content.PrivateKeys,
     progress: Progress,
 ) -> None:
@@ -101,40 +93,48 @@ async def _read_view(
     bind_zones = [zone for zone in translation.zones if zone.description.name in selected]
     description.zones = [zone.description for zone in bind_zones]
     remote = RemoteServer(description.address, description.keys)
+    answers = bind_evidence.AnswerCheck(bind, translation, remote)
     suffix = f" in view {translation.name}" if translation.has_views else ""
     for position, zone in enumerate(bind_zones, 1):
         progress(f"reading {zone.description.name}{suffix}", position, len(bind_zones))
         # If there are views, only the files tell for certain which view the records belong to.
-        await _read_zone(zone, base, None if translation.has_views else remote, other_keys)
+        await _read_records(zone, bind, None if translation.has_views else remote)
+        await answers.check(zone)
+        await asyncio.to_thread(_complete_zone, zone, bind, other_keys)
     hosts = {name for zone in bind_zones for name in translation.notified_hosts(zone)}
     addresses = await find_addresses(hosts, description.zones, remote)
     for zone in bind_zones:
         translation.set_notify(zone, addresses)
 
 
-async def _read_configuration(named_conf: Path) -> Statement:
-    """Return the configuration with its includes. Raises `ConfigError`."""
-    # `named-checkconf` prints its warnings to standard output, before the configuration. They would become
-    # part of the first statement, which might be an ACL. A run without `-p` prints only the warnings.
-    warnings = await _run("named-checkconf", str(named_conf), directory=named_conf.parent)
-    printed = await _run("named-checkconf", "-p", str(named_conf), directory=named_conf.parent)
-    configuration = parse_configuration(printed.removeprefix(warnings).decode(errors="replace"))
-    if not all(
-        statement.words and _KEYWORD.fullmatch(statement.words[0]) for statement in configuration.block
-    ):
-        raise ConfigError("named-checkconf -p prints more than the configuration: fix its warnings first")
-    if configuration.find("options") is None:
-        raise ConfigError(
-            f"{named_conf} has no `options` block. If it is only a part of the configuration, its zones "
-            "would lose the access rules that they inherit: give the main file, or else add `options {};`"
-        )
-    return configuration
+def _open(named_conf: Path, directory: Path | None) -> Installation:
+    """Read the configuration, and check it against the running processes."""
+    root = OUR_ROOT if directory is None else Root(directory.absolute())
+    if not root.directory.is_dir():
+        raise InputError(f"the root {directory} is not a directory")
+    if root.is_ours:
+        bind = read_installation(root, named_conf.resolve(strict=True))
+    else:
+        bind = read_installation(root, root.inner_path(named_conf) or TOP / named_conf)
+    processes = named_processes()
+    if directory is None:
+        bind_evidence.check_chroots(bind, processes)
+    bind_evidence.check_reloaded(bind, processes)
+    return bind
 
 
-def _translate(
-    configuration: Statement, version: tuple[int, int], server: str | None, view: str | None
-) -> list[BindTranslation]:
+def _has_our_interfaces(root: Root) -> bool:
+    """A container may have a network of its own, even if it answers at one of our addresses."""
+    return root.is_ours or any(
+        each.shares_our_network and each.has_root(root.directory) for each in named_processes()
+    )
+
+
+def _translate(bind: Installation, server: str | None, view: str | None) -> list[BindTranslation]:
     """Translate the configuration for the address at which BIND shows this machine the most zones."""
+    configuration = bind.configuration
+    version = read_version()
+    has_our_interfaces = _has_our_interfaces(bind.root)
     interfaces = machine.interfaces()
     builtin_acls = {
         "localhost": Addresses.parse_all(interfaces.addresses),
@@ -146,7 +146,7 @@ def _translate(
         candidates = [parse_address(server)]
     translations = []
     for address in candidates:
-        known_acls = builtin_acls if machine.is_local(address[0]) else {}
+        known_acls = builtin_acls if has_our_interfaces and machine.is_local(address[0]) else {}
         host = BindHost(address, version, machine.source_address(address), known_acls)
         translations.append(translate_views(configuration, host, view))
         if not _hidden_zones(translations[-1]):
@@ -158,19 +158,20 @@ def _hidden_zones(views: Sequence[BindTranslation]) -> int:
     return sum(not zone.is_visible for view in views for zone in view.zones)
 
 
-async def _read_zone(
-    bind_zone: BindZone, base: Path, remote: RemoteServer | None, other_keys: content.PrivateKeys
-) -> None:
-    """Read a zone's content. Relative paths start at `base`."""
+async def _read_records(bind_zone: BindZone, bind: Installation, remote: RemoteServer | None) -> None:
     zone = bind_zone.description
-    files = bind_zone.files
     if remote is not None:
         with suppress(NetworkError, ZoneError.TransferFailed):  # The files have the same records.
             zone.records = await remote.transfer(zone.apex, zone.credentials)
     zone.source = "transfer" if zone.records else "files"
+    if zone.records:
+        zone.reference = "server"
+        return
     try:
-        zone.records = zone.records or content.read_zone_file(zone.apex, await _compile(zone, files, base))
+        text = await asyncio.to_thread(compile_zone, bind, zone.name, bind_zone.files)
+        zone.records = content.read_zone_file(zone.apex, text)
     except (ConfigError, MasterFileError) as error:
+        zone.reference = "server"
         if not zone.primaries:
             zone.error = f"BIND doesn't transfer it to us, and its file can't be read: {error}"
         elif bind_zone.notifies_name_servers:  # Aspen gets the records from the primaries.
@@ -180,40 +181,26 @@ async def _read_zone(
                     "its name servers are unknown, so only also-notify was carried over",
                 )
             )
+
+
+def _complete_zone(bind_zone: BindZone, bind: Installation, other_keys: content.PrivateKeys) -> None:
+    """Add the comments and the DNSSEC keys to a zone that has its records."""
+    zone = bind_zone.description
     if not (zone.error or zone.primaries):
-        await asyncio.to_thread(_read_comments, zone, files, base)
-    own_keys = await asyncio.to_thread(content.read_private_keys, _private_files(zone, files, base))
+        _read_comments(zone, bind_zone.files, bind)
+    if bind_zone.update_policy is not None:
+        zone.findings += bind_zone.update_policy.type_findings(zone.records)
+    own_keys = content.read_private_keys(_private_files(zone, bind_zone.files, bind))
     check_zone(zone, ChainMap(own_keys, other_keys))
 
 
-async def _compile(zone: ZoneDescription, files: ZoneFiles, base: Path) -> bytes:
-    """Return the zone as BIND would load it, in zone file format. Raises `ConfigError`."""
-    if files.file is None:
-        raise ConfigError("the zone has no file")
-    file = base / files.file
-    file_format = files.file_format
-    journal = f"{file}.jnl" if files.journal is None else str(base / files.journal)
-    signed_file = Path(f"{file}.signed")
-    has_signed_file = await asyncio.to_thread(signed_file.exists)
-    if files.inline_signing and not has_signed_file:
-        raise ConfigError(f"{signed_file} is missing: run `rndc sync`")
-    if has_signed_file and files.inline_signing is not False:
-        file = signed_file
-        file_format = "raw"
-        journal = f"{signed_file}.jnl"
-    options = (*_NO_CHECKS.split(), "-J", journal, "-f", file_format, "-F", "text", "-s", "full", "-o", "-")
-    return await _run(
-        "named-compilezone", *options, "--", zone.name, str(file), directory=base / files.directory
-    )
-
-
-def _read_comments(zone: ZoneDescription, files: ZoneFiles, base: Path) -> None:
+def _read_comments(zone: ZoneDescription, files: ZoneFiles, bind: Installation) -> None:
     if files.file is None or files.file_format != "text":
         return
     try:
-        text = read_bounded(base / files.file, MIGRATE_READ_BYTES)
+        text = read_bounded(bind.locate(files.file), MIGRATE_READ_BYTES)
         zone.comments = content.read_comments(zone, text)
-        if _INCLUDE.search(text):
+        if ZONE_INCLUDE.search(text):
             zone.findings.append(Finding(Consequence.NOTE, "comments in its $INCLUDE files were not moved"))
     except OSError as error:
         zone.findings.append(
@@ -227,46 +214,12 @@ def _read_comments(zone: ZoneDescription, files: ZoneFiles, base: Path) -> None:
         )
 
 
-def _private_files(zone: ZoneDescription, files: ZoneFiles, base: Path) -> Iterator[str]:
+def _private_files(zone: ZoneDescription, files: ZoneFiles, bind: Installation) -> Iterator[str]:
     """Yield the private key files of the zone's DNSKEY records, as far as they can be read."""
-    directories = {base / files.key_directory, (base / (files.file or "")).parent}
+    directories = {files.key_directory, files.file.parent if files.file else files.directory}
     for dnskey in content.apex_rdatas(zone, DNSKEY):
         algorithm = dnskey[DNSKEY_ALGORITHM_OFFSET]
         name = f"K{zone.name.replace('/', '%2F')}+{algorithm:03}+{key_tag(dnskey):05}.private"
         for directory in directories:
             with suppress(OSError):  # `check_zone` reports missing keys.
-                yield read_key_text(directory / name)
-
-
-# --- BIND's programs ----------------------------------------------------------------------------
-
-
-async def _run(program: str, *arguments: str, directory: Path | None = None) -> bytes:
-    """Run one of BIND's programs and return its output. Raises `ConfigError`."""
-    path = shutil.which(program, path=os.pathsep.join((*os.get_exec_path(), *_PROGRAM_DIRECTORIES)))
-    if path is None:
-        raise ConfigError(f"{program} is not installed; it is part of BIND (Debian: bind9-utils)")
-    try:
-        result = await asyncio.to_thread(
-            subprocess.run,
-            [path, *arguments],
-            cwd=directory,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            timeout=MIGRATE_READ_MS / 1_000,
-        )
-    except subprocess.TimeoutExpired:
-        raise ConfigError(f"{program} didn't finish within {MIGRATE_READ_MS // 1_000} seconds") from None
-    except OSError as error:
-        raise ConfigError(f"{program} can't run in {directory}: {describe_os_error(error)}") from None
-    if result.returncode:
-        lines = (result.stderr or result.stdout).decode(errors="replace").splitlines()
-        raise ConfigError(f"{program} failed: {'; '.join(_QUOTED_INPUT.sub('', line) for line in lines[:3])}")
-    return result.stdout
-
-
-async def _version() -> tuple[int, int]:
-    version = re.match(rb"(\d+)\.(\d+)", await _run("named-checkconf", "-v"))
-    if version is None:
-        raise ConfigError("named-checkconf -v doesn't print a version")
-    return int(version[1]), int(version[2])
+                yield read_key_text(bind.locate(directory / name))

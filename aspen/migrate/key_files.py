@@ -12,6 +12,7 @@ from aspen.limits import MIGRATE_KEY_FILE_BYTES, TSIG_FILE_BYTES
 from aspen.migrate.core.content import PrivateKeys, read_private_keys
 from aspen.migrate.core.description import KeyDescription, absolute_name
 from aspen.migrate.core.named_conf import parse_configuration, read_keys
+from aspen.migrate.root import OUR_ROOT, Root
 
 _PRIVATE_SUFFIXES: Final = (".private", ".pem")
 
@@ -40,11 +41,13 @@ def _parse_triple(text: str) -> list[KeyDescription]:
     ]
 
 
-def read_key_directory(directory: Path | None) -> PrivateKeys:
+def read_key_directory(directory: Path | None, root: Root = OUR_ROOT) -> PrivateKeys:
     """Return the supported DNSSEC keys in a directory. Raises `OSError`."""
     if directory is None:
         return {}
-    files = [file for file in directory.iterdir() if file.suffix in _PRIVATE_SUFFIXES]
+    files = [
+        root.follow(file) for file in root.follow(directory).iterdir() if file.suffix in _PRIVATE_SUFFIXES
+    ]
     return read_private_keys(map(read_key_text, files))
 
 

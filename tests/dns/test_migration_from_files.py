@@ -9,6 +9,7 @@ import pytest
 
 from aspen.errors import ConfigError
 from aspen.migrate import ServerDescription, read_bind
+from tests.support.e2e.moved_bind import write_files
 from tests.support.programs import needs
 
 pytestmark = needs("named-checkconf")
@@ -61,10 +62,12 @@ FILES = {
 }
 
 
-def read(folder: Path) -> ServerDescription:
+def read(folder: Path, **options) -> ServerDescription:
     with socket.socket() as stopped:  # The port is ours, and refuses connections.
         stopped.bind(("127.0.0.1", 0))
-        return asyncio.run(read_bind(folder / "named.conf", server=f"127.0.0.1:{stopped.getsockname()[1]}"))
+        return asyncio.run(
+            read_bind(folder / "named.conf", server=f"127.0.0.1:{stopped.getsockname()[1]}", **options)
+        )
 
 
 @pytest.fixture(scope="module", params=["\n", "\r\n"], ids=["LF", "CRLF"])
@@ -138,3 +141,49 @@ def test_part_of_a_configuration_is_refused(tmp_path):
     (tmp_path / "named.conf").write_text('zone "example.com" { type master; file "db.example"; };')
     with pytest.raises(ConfigError, match="no `options` block"):
         read(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        pytest.param("acl a " + "{" * 200_000, "nested too deeply|nesting", id="braces"),
+        pytest.param("\x1b[2J\x07 yes;", r"named\.conf:1: unknown option", id="control characters"),
+        pytest.param('include "named.conf";', "includes itself", id="loop"),
+        pytest.param('include "\0";', "null byte", id="null byte"),
+        pytest.param('include "absent";', "absent can't be read.*--root", id="missing include"),
+    ],
+)
+def test_unusable_configuration_is_explained(tmp_path, text, reason):
+    (tmp_path / "named.conf").write_text(text)
+    with pytest.raises(ConfigError, match=reason) as error:
+        read(tmp_path)
+    assert str(error.value).isprintable()
+
+
+def test_every_path_stays_in_the_root(tmp_path):
+    files = {
+        "named.conf": """
+            # include "/absent";
+            options { directory "/var/named"; INCLUDE /* relative */ "../../../access"; };
+            include "/var/named/*.conf";
+        """,
+        "access": "allow-query { 10.0.0.1; localnets; };",
+        "data/one.conf": 'zone "one.example" { type primary; file "db"; };',
+        "data/two.conf": 'zone "two.example" { type primary; file "/var/named/db"; };',
+        "data/.hidden.conf": "not read",
+        "data/db": ZONE,
+        "data/hosts": '$INCLUDE "/var/more hosts" lan ; with an origin\n',
+        "var/more hosts": "printer A 192.0.2.3\n",
+    }
+    write_files(tmp_path, files)
+    (tmp_path / "var/named").symlink_to("/data")
+    zones = read(tmp_path, root=tmp_path).zones
+    assert [(zone.name, len(zone.records)) for zone in zones] == [("one.example.", 6), ("two.example.", 6)]
+    assert zones[0].settings.query_acl == ("10.0.0.1/32",)  # A container has other networks than we do.
+    assert "depends on `localnets`" in zones[0].problems[0]
+
+
+def test_loop_of_links_in_the_root_is_an_error(tmp_path):
+    (tmp_path / "named.conf").symlink_to("/named.conf")
+    with pytest.raises(ConfigError, match="symbolic links"):
+        read(tmp_path, root=tmp_path)

@@ -189,3 +189,24 @@ def test_forwarders_are_reported_for_each_view():
         server.problems, "add 10.0.0.0/8 to each node's `forward_for`, with 192.0.2.1:53 in `resolvers`"
     )
     assert reports(server.problems, "the views in, guest use different forwarders")
+
+
+@pytest.mark.parametrize("condition", ["match-destinations { 10.0.0.1; };", "match-recursive-only yes;"])
+@pytest.mark.parametrize("file", ["in", "out"])
+def test_client_whose_view_is_unknown_gets_only_what_all_views_show(condition, file):
+    (merged,) = merge(view("in", INSIDE, condition + zone(file)), view("out")).zones
+    assert merged.settings.query_acl == (() if file == "out" else ("0.0.0.0/0", "::/0", "!10.0.0.0/8"))
+    assert reports(merged.problems, "queries from 10.0.0.0/8 are now refused") == (file == "in")
+
+
+def test_view_without_a_listener_takes_no_clients():
+    (merged,) = merge(view("in", INSIDE, "match-destinations { none; };" + zone("in")), view("out")).zones
+    assert (merged.settings.query_acl, merged.problems) == ((), [])
+
+
+@pytest.mark.parametrize("allowed", [f"!{INSIDE} any;", f"{INSIDE} 192.0.2.1;"])
+def test_recursion_opens_no_restricted_zone(allowed):
+    resolver = view("in", INSIDE, "recursion yes; allow-recursion { any; };")
+    (merged,) = merge(resolver, view("out", body=zone("out", f"allow-query {{ {allowed} }};"))).zones
+    assert merged.settings.query_acl
+    assert not admits(merged.settings.query_acl, "10.0.0.1")

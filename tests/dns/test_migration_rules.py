@@ -9,7 +9,8 @@ from aspen.dns.wire.name import name_from_text
 from aspen.errors import ConfigError, InputError
 from aspen.migrate.core import content, serials
 from aspen.migrate.core.access import loopback_findings
-from aspen.migrate.core.bind import BindHost, BindTranslation, candidate_addresses
+from aspen.migrate.core.bind import BindHost, BindTranslation
+from aspen.migrate.core.bind_listeners import candidate_addresses
 from aspen.migrate.core.delegations import check_delegations, children_by_parent
 from aspen.migrate.core.differences import compare_records
 from aspen.migrate.core.named_conf import parse_configuration
@@ -51,6 +52,9 @@ def bind_zone(options: str, before: str = ""):
         ("!{ !10.0.0.5; 10.0.0.0/8; }; any;", "10.0.0.5", "10.0.0.6"),
         ("10.0.0.1; none; 10.0.0.2;", "10.0.0.1", "10.0.0.2"),
         ("!2001:db8::/32; any;", "2001:db9::1", "2001:db8::1"),
+        ("{ 10.0.0.5; 10.0.0.6; }; !{ 10.0.0.6; };", "10.0.0.5", "10.0.0.6"),
+        ("10.0.0.5; any; 10.0.0.6; !{ any; };", "10.0.0.5", "10.0.0.6"),
+        ("10.0.0.5; !{ 10.0.0.5; none; };", "10.0.0.5", "10.0.0.6"),
         ("!::1; any;", "203.0.113.1", "::1"),
         ('10.0.0.1; !geoip country "XX"; any;', "10.0.0.1", "10.0.0.2"),
         ("10.0.0.1; !localnets; any;", "10.0.0.1", "10.0.0.2"),
@@ -150,6 +154,52 @@ def test_long_list_is_cut_and_reported():
     assert "needs 70 entries" in zone.problems[0]
 
 
+@pytest.mark.parametrize("option", ["allow-query", "allow-transfer", "allow-update"])
+def test_cut_list_names_who_is_refused(option):
+    (finding,) = bind_zone(f"{option} {{ {''.join(f'10.0.{2 * i}.1;' for i in range(65))} }};").findings
+    assert finding.consequence.needs_action
+    assert "from 10.0.128.1/32 are now refused" in finding.message
+
+
+@pytest.mark.parametrize("hosts", [1, 40])
+def test_denied_key_stays_denied(hosts):
+    zone = bind_zone(f"allow-update {{ !key a; {''.join(f'10.0.{2 * i}.1;' for i in range(hosts))} }};")
+    assert not admits(zone.settings.update_acl, "10.0.0.1", "a.")
+    assert admits(zone.settings.update_acl, "10.0.0.1")
+    assert bool(zone.findings) == (hosts == 40)
+
+
+@pytest.mark.parametrize(("kind", "more"), [("acl", "key a;"), ("acl", "!10.0.0.2;"), ("primaries", "")])
+def test_list_that_is_named_twice_is_evaluated_once(kind, more):
+    lists = f"{kind} l0 {{ 10.0.0.1; }};"
+    lists += "".join(f"{kind} l{i + 1} {{ l{i}; {more} l{i}; }};" for i in range(30))
+    option = "allow-query" if kind == "acl" else "also-notify"
+    (zone,) = translate(lists + zone_clause(f"{option} {{ l30; }};")).zones
+    assert [*zone.description.settings.query_acl, *zone.also_notify] == [
+        "10.0.0.1/32" if kind == "acl" else "10.0.0.1:53"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("option", "is_reported"),
+    [
+        ("listen-on { !10.0.0.1; any; };", True),
+        ("listen-on-v6 { ::1; };", True),
+        ("listen-on { 0.0.0.0/0; }; listen-on-v6 { none; };", False),
+        ("listen-on { localhost; };", False),
+    ],
+)
+def test_restricted_listeners_are_reported(option, is_reported):
+    assert bool(translate(f"options {{ recursion no; {option} }};").server.problems) == is_reported
+
+
+@pytest.mark.parametrize("destinations", ["localhost;", "localnets;", "10.0.0.0/8;"])
+def test_destinations_that_cover_all_listeners_restrict_nothing(destinations):
+    options = "options { listen-on { 10.0.0.1; }; listen-on-v6 { none; }; };"
+    zone = bind_zone(f"allow-query-on {{ {destinations} }};", options)
+    assert (zone.settings.query_acl, zone.findings) == ((), [])
+
+
 def test_recursive_acl_is_an_error():
     with pytest.raises(ConfigError, match="refers to itself"):
         bind_zone('allow-query { "x"; };', 'acl "x" { "x"; };')
@@ -243,6 +293,27 @@ def rules_of(policy: str) -> tuple[str, ...] | None:
 )
 def test_update_policy(policy, rules):
     assert rules_of(policy) == rules
+
+
+@pytest.mark.parametrize(
+    ("policy", "loss"),
+    [
+        ("deny a name x.example.com. ANY; grant a zonesub A;", "the names below example.com."),
+        ("deny a name x.example.com. A; grant a zonesub A TXT;", "A at the names below example.com."),
+        ("grant a name x.example.com. A(1) TXT;", "A(1)"),
+    ],
+)
+def test_narrowed_grant_names_what_is_lost(policy, loss):
+    (finding,) = bind_zone(f"update-policy {{ {policy} }};").findings
+    assert finding.consequence.needs_action
+    assert f"may no longer update {loss}," in finding.message
+
+
+@pytest.mark.parametrize(("record", "needs_action"), [("TXT text", False), ("TYPE999 \\# 0", True)])
+def test_grant_without_types_needs_action_for_a_rare_type(record, needs_action):
+    (zone,) = translate(zone_clause("update-policy { grant a zonesub; };")).zones
+    (finding,) = zone.update_policy.type_findings(content.read_zone_file(APEX, f"{SOA}@ {record}\n".encode()))
+    assert finding.consequence.needs_action == needs_action
 
 
 def test_grant_without_types_excludes_soa_and_ns():

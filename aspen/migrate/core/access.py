@@ -118,6 +118,15 @@ class Addresses:
         """Return the shortest address list for the set. It may have negated entries, so never cut it."""
         return list(_shortest_list(self))
 
+    def to_query_acl(self) -> tuple[str, ...]:
+        """Return the zone setting `query_acl`. If the set doesn't fit, its smallest networks are left out."""
+        if self == EVERYWHERE:
+            return ()
+        entries = self.entries()
+        if len(entries) > ZONE_SETTING_ENTRIES:
+            entries = self.networks()[:ZONE_SETTING_ENTRIES]
+        return tuple(entries) or (NO_CLIENT,)
+
     def _networks(self) -> Iterator[_Network]:
         for start, end in self.ranges:
             if start < _IPV6_START:
@@ -215,12 +224,15 @@ class Access:
     def __bool__(self) -> bool:
         return bool(self.unsigned) or any(self.by_key.values())
 
-    def summary(self) -> str:
-        """Describe some of the requests, as in `from 10.0.0.0/8` or `with the key a. from 10.0.0.0/8`."""
+    def summaries(self) -> Iterator[str]:
+        """Describe the requests, as in `from 10.0.0.0/8` and `with the key a. from 192.0.2.0/24`."""
         if self.unsigned:
-            return f"from {self.unsigned.summary()}"
-        keys = self.keys()
-        return f"with the key {', '.join(keys)} from {self.by_key[keys[0]].summary()}"
+            yield f"from {self.unsigned.summary()}"
+        for key in self.keys():
+            yield f"with the key {key} from {self.by_key[key].summary()}"
+
+    def summary(self) -> str:
+        return " or ".join(self.summaries())
 
     def needs_key(self, key: str) -> bool:
         """Return True if the key allows more than an unsigned request does."""
@@ -229,50 +241,6 @@ class Access:
     def keys(self) -> list[str]:
         """Return the keys that allow more than an unsigned request does."""
         return list(filter(self.needs_key, self.by_key))
-
-    def to_lists(self, what: str, findings: list[Finding]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-        """Return an ACL and a key list, as in the zone settings for transfers and updates.
-
-        Aspen can't deny a key where unsigned requests are allowed. That gives the key's holder nothing new,
-        because they could send the same request unsigned.
-        """
-        keys = self.keys()
-        unrestricted_keys = [key for key in keys if self.by_key[key] == EVERYWHERE]
-        listed = Access(
-            self.unsigned, {key: self.by_key[key] for key in keys if key not in unrestricted_keys}
-        )
-        acl = listed.to_acl(Addresses.entries)
-        # Only a list without negations can be cut safely. An exception for unsigned requests may also lock
-        # out a key that is allowed there.
-        if len(acl) > ZONE_SETTING_ENTRIES or listed - Access.parse_acl(acl):
-            acl = listed.to_acl(Addresses.networks)
-        return bounded(acl, what, findings), bounded(unrestricted_keys, what, findings)
-
-    def to_query_acl(self, what: str, findings: list[Finding]) -> tuple[str, ...]:
-        """Return the zone setting `query_acl`."""
-        if self.unsigned == EVERYWHERE:
-            return ()
-        if keys := self.keys():
-            findings.append(
-                Finding(
-                    Consequence.REFUSED,
-                    f"Aspen allows queries by address only, so the key {keys[0]} gives no access",
-                )
-            )
-        entries = self.unsigned.entries()
-        if len(entries) > ZONE_SETTING_ENTRIES:
-            entries = self.unsigned.networks()
-        return bounded(entries, what, findings) or (NO_CLIENT,)
-
-    def query_acl_error(self) -> str:
-        """Return the reason, if any, why `to_query_acl` would lock ordinary clients out of a public zone."""
-        count = len(self.unsigned.entries())
-        if count <= ZONE_SETTING_ENTRIES or not self.unsigned.is_most_of_internet:
-            return ""
-        return (
-            f"its query ACL needs {count} entries, but the limit is {ZONE_SETTING_ENTRIES}, and a shorter "
-            "one would refuse ordinary clients: move the exceptions to a firewall"
-        )
 
 
 EVERYONE: Final = Access(EVERYWHERE)
@@ -287,7 +255,7 @@ def shared_query_acl(first: Sequence[str], second: Sequence[str]) -> tuple[str, 
         shared &= Addresses.parse_list(acl)
     if (first or second) and not any(map(is_negated, (*first, *second))):  # The cluster may be at level 7.
         return bounded(shared.networks(), "query_acl", findings=[]) or (NO_CLIENT,)
-    return Access(shared).to_query_acl("query_acl", findings=[])
+    return shared.to_query_acl()
 
 
 def loopback_findings(zones: Iterable[ZoneDescription]) -> Iterator[Finding]:

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_address
+from itertools import takewhile
 from pathlib import PurePath
 from typing import Final, NamedTuple
 
@@ -19,8 +20,10 @@ from aspen.errors import ConfigError, InputError
 from aspen.limits import MIGRATE_NESTING_DEPTH
 from aspen.migrate.core import content
 from aspen.migrate.core.access import EVERYONE, EVERYWHERE, LOOPBACK, NOBODY, NOWHERE, Access, Addresses
-from aspen.migrate.core.bind_acl import AclEvaluator
+from aspen.migrate.core.access_lists import query_acl_error, to_lists, to_query_acl
+from aspen.migrate.core.bind_acl import AclEvaluator, Match
 from aspen.migrate.core.bind_forwards import FORWARDING_TYPES, server_addresses, translate_forward
+from aspen.migrate.core.bind_listeners import DEFAULT_PORT, Listeners
 from aspen.migrate.core.bind_options import ignored_options, server_findings
 from aspen.migrate.core.description import (
     ServerDescription,
@@ -38,7 +41,6 @@ _PRIMARY: Final = ("primary", "master")
 _SECONDARY: Final = ("secondary", "slave")
 _SERVER_LISTS: Final = ("primaries", "masters", "remote-servers")
 _DISABLED: Final = ("no", "false", "0")
-_DEFAULT_PORT: Final = "53"
 _CLOSED_TRANSFERS_SINCE: Final = (9, 20)
 """The version in which the default of `allow-transfer` changed from `any` to `none`."""
 _RESOLVER_ZONES: Final = (
@@ -49,13 +51,10 @@ _RESOLVER_ZONES: Final = (
     "1.0.0.127.in-addr.arpa.",
     "0.in-addr.arpa.",
     "255.in-addr.arpa.",
+    "0." * 31 + "ip6.arpa.",
     "1." + "0." * 31 + "ip6.arpa.",
 )
 """The zones that distributions configure for BIND's resolver (RFC 1912 §4.1)."""
-_LISTENER_FAMILIES: Final = {
-    "listen-on": Addresses.parse("0.0.0.0/0"),
-    "listen-on-v6": Addresses.parse("::/0"),
-}
 _RECURSION_ACLS: Final = ("allow-recursion", "allow-query-cache", "allow-query")
 """The first of these options that is set decides who may use recursion."""
 _DEFAULT_RECURSION_ACL: Final = Statement(block=(Statement(("localnets",)), Statement(("localhost",))))
@@ -75,6 +74,10 @@ class BindHost(NamedTuple):
     builtin_acls: Mapping[str, Addresses] = {}
     """The addresses of `localhost` and `localnets`. They are unknown if BIND runs on another machine."""
 
+    @property
+    def shares_our_network(self) -> bool:
+        return bool(self.builtin_acls)
+
 
 class ZoneFiles(NamedTuple):
     """The files in which BIND keeps a zone."""
@@ -83,7 +86,7 @@ class ZoneFiles(NamedTuple):
     """BIND's working directory."""
     file: PurePath | None
     file_format: str
-    journal: PurePath | None
+    journal: PurePath
     key_directory: PurePath
     inline_signing: bool | None
     """Whether BIND serves a signed copy of the file. None means that it does if the copy exists."""
@@ -96,11 +99,14 @@ class ZoneAccess(NamedTuple):
     transfers: Access
     updates: Access = NOBODY
 
+    def limited_to(self, clients: Access) -> ZoneAccess:
+        return ZoneAccess(self.queries & clients, self.transfers & clients, self.updates & clients)
+
     def apply_to(self, zone: ZoneDescription, findings: list[Finding]) -> None:
         """Set the zone's ACLs and key lists, and report what they can't express."""
-        transfer_acl, transfer_keys = self.transfers.to_lists("allow-transfer", findings)
-        query_acl = self.queries.to_query_acl("allow-query", findings)
-        update_acl, update_keys = self.updates.to_lists("the list of who may update", findings)
+        transfer_acl, transfer_keys = to_lists(self.transfers, "transfers", findings)
+        query_acl = to_query_acl(self.queries, findings)
+        update_acl, update_keys = to_lists(self.updates, "updates", findings)
         zone.settings = replace(
             zone.settings,
             query_acl=query_acl,
@@ -118,35 +124,14 @@ class BindZone:
     scope: Scope
     """The blocks from which the zone takes its options."""
     access: ZoneAccess
+    """The requests that the zone allows, and that certainly reach its view."""
+    own_access: ZoneAccess
+    """The requests that the zone allows, whether or not they reach its view."""
+    update_policy: UpdatePolicy | None = None
     is_visible: bool = False
     """True if BIND transfers or serves this view's copy of the zone to the host's `client_address`."""
     also_notify: list[str] = field(default_factory=list)
     notifies_name_servers: bool = False
-
-
-def _listening(options: Statement, acls: AclEvaluator) -> Iterator[tuple[Addresses, int]]:
-    """Yield the addresses and the port of each of BIND's listeners for plain DNS."""
-    port = Scope((options,)).value("port", _DEFAULT_PORT)
-    for keyword, family in _LISTENER_FAMILIES.items():
-        listeners = options.find_all(keyword)
-        if not listeners:
-            yield family, int(port)
-        for listener in listeners:
-            if not (listener.argument("tls") or listener.argument("http") or listener.argument("proxy")):
-                addresses = family & acls.evaluate(listener.block).possible.unsigned
-                yield addresses, int(listener.argument("port") or port)
-
-
-def candidate_addresses(configuration: Statement, interfaces: Sequence[str]) -> list[tuple[str, int]]:
-    """Return the addresses at which BIND may answer, given the addresses of this machine's interfaces."""
-    options = configuration.find("options") or Statement()
-    listeners = list(_listening(options, AclEvaluator(configuration, builtins={})))
-    local = [(host, port) for addresses, port in listeners for host in interfaces if host in addresses]
-    # The configuration may be a copy from another machine, whose addresses `listen-on` names.
-    networks = [(ip_network(text), port) for addresses, port in listeners for text in addresses.networks()]
-    named = [(str(network[0]), port) for network, port in networks if network.num_addresses == 1]
-    has_local_ipv4 = any(":" not in host for host, _ in local)
-    return local if has_local_ipv4 else [*named[:1], *local] or [("127.0.0.1", int(_DEFAULT_PORT))]
 
 
 def translate_views(configuration: Statement, host: BindHost, view: str | None) -> list[BindTranslation]:
@@ -174,23 +159,30 @@ class BindTranslation:
         """
         self._will_be_merged = will_be_merged
         self._configuration = configuration
-        self._host = host
+        self.host = host
         self._options = configuration.find("options") or Statement()
         self._acls = AclEvaluator(configuration, host.builtin_acls)
+        self._listeners = Listeners(configuration, host.builtin_acls.get("localhost", EVERYWHERE))
         self._views = [view for view in configuration.find_all("view") if _is_class_in(view)]
         self._view = self._select_view(view)
         self._scope = Scope((self._view, self._options) if self._views else (self._options,))
-        self._port = int(self._scope.value("port", _DEFAULT_PORT))
+        self._port = int(self._scope.value("port", DEFAULT_PORT))
         self._peers = [*self._view.find_all("server"), *configuration.find_all("server")]
         self._server_lists = {found.value.lower(): found for found in configuration.find_all(*_SERVER_LISTS)}
         self.server = ServerDescription(host.address, keys=read_keys(configuration, self._view))
         self.has_views = len(self._views) > 1
         self.name = self._view.value
-        self.clients = self._view_clients()
+        self.match = self._match(self._view)
+        """The requests that match the view, even if an earlier view takes them."""
+        reaching = self._reaching()
+        self.clients = reaching.certain
         """The requests that certainly reach the view."""
+        self.possible_clients = reaching.possible
+        self.server.findings += self._view_findings()
         self.zones: list[BindZone] = []
         self._translate_zones()
         self._drop_control_keys()
+        self.server.findings += self._listeners.findings()
         self.server.findings += server_findings(
             Scope((*self._scope.blocks, configuration)), self.loss_of_recursion()
         )
@@ -208,37 +200,58 @@ class BindTranslation:
             raise InputError(f"the server has the views {', '.join(views)}: select one with --view")
         return self._views[0] if views else self._configuration
 
-    def _view_clients(self) -> Access:
-        """Return the clients that certainly reach the selected view."""
-        findings = self.server.findings
-        blackhole = self._options.find("blackhole")
-        clients = EVERYONE if blackhole is None else ~self._acls.evaluate(blackhole.block).possible
-        for view in self._views[: self._views.index(self._view)] if self._views else ():
-            match_clients = view.find("match-clients")
-            clients -= (
-                EVERYONE if match_clients is None else self._acls.evaluate(match_clients.block).possible
-            )
-        scope = Scope((self._view,))
-        clients &= self._allowed(scope.find("match-clients"), EVERYONE, findings)
-        clients &= self._allowed_on(scope.find("match-destinations"), findings)
-        if scope.is_true("match-recursive-only"):
-            findings.append(
-                Finding(
-                    Consequence.REFUSED, "match-recursive-only has no equivalent, so the zones are closed"
-                )
-            )
-            clients = NOBODY
+    def _match(self, view: Statement) -> Match:
+        match = self._listeners.evaluate(view.find("match-destinations"))
+        if match_clients := view.find("match-clients"):
+            match &= self._acls.evaluate(match_clients.block)
+        if blackhole := self._options.find("blackhole"):
+            # BIND drops these requests before it looks at their keys.
+            certain, possible, _ = self._acls.evaluate(blackhole.block)
+            match &= ~Match(Access(certain.unsigned), Access(possible.unsigned))
+        return match._replace(certain=NOBODY) if Scope((view,)).is_true("match-recursive-only") else match
+
+    def _reaching(self) -> Match:
+        """Return the requests that match the selected view, and no earlier one."""
+        reaching = self.match
+        for view in takewhile(lambda view: view is not self._view, self._views):
+            reaching &= ~self._match(view)
+        return reaching
+
+    def _undecidable_conditions(self) -> Iterator[str]:
+        """Yield the reasons why Aspen can't tell whether a request reaches a view."""
+        lists = self._options.find_all("blackhole")
         for view in self._views:
-            if view is not self._view and not self._will_be_merged:
-                count = len(view.find_all("zone"))
-                findings.append(
-                    Finding(
-                        Consequence.NOTE,
-                        f"view {view.value} was not moved (zones: {count}), because --view selects another. "
-                        f"Its clients have no access to the zones of view {self._view.value}",
-                    )
+            lists += view.find_all("match-clients")
+            destinations = self._listeners.evaluate(view.find("match-destinations"))
+            if destinations.possible - destinations.certain:
+                yield "`match-destinations`"
+            if Scope((view,)).is_true("match-recursive-only"):
+                yield "`match-recursive-only`"
+        for option in lists:
+            yield from (
+                f"`{text}` in {option.words[0]}" for text in self._acls.evaluate(option.block).unknown
+            )
+
+    def undecided_finding(self, kind: str, requests: Access) -> Finding:
+        """Report that some of `possible_clients` are refused."""
+        conditions = " or ".join(dict.fromkeys(self._undecidable_conditions()))
+        return Finding(
+            Consequence.REFUSED,
+            f"{kind} {requests.summary()} are now refused, because Aspen can't evaluate {conditions}",
+        )
+
+    def _view_findings(self) -> Iterator[Finding]:
+        if self._will_be_merged:
+            return
+        if undecided := self.possible_clients - self.clients:
+            yield self.undecided_finding("requests", undecided)
+        for view in self._views:
+            if view is not self._view:
+                yield Finding(
+                    Consequence.NOTE,
+                    f"view {view.value} was not moved (zones: {len(view.find_all('zone'))}), because --view "
+                    f"selects another. Its clients have no access to the zones of view {self.name}",
                 )
-        return clients
 
     def allows_updates_with(self, key: str) -> bool:
         return any(zone.access.updates.needs_key(key) for zone in self.zones)
@@ -253,7 +266,7 @@ class BindTranslation:
 
     def loss_of_recursion(self) -> Consequence:
         """Return what it means that the view's resolver stays behind. Its own machine can keep using it."""
-        own_machine = LOOPBACK | self._host.builtin_acls.get("localhost", NOWHERE)
+        own_machine = LOOPBACK | self.host.builtin_acls.get("localhost", NOWHERE)
         return Consequence.NOT_MOVED if self.recursion_clients() - own_machine else Consequence.NOTE
 
     def forwarders(self) -> list[str]:
@@ -266,45 +279,30 @@ class BindTranslation:
         """Return the requests that an option certainly allows."""
         if option is None:
             return default
-        if option.words[1:] not in ((), ("transport", "tcp")):
-            findings.append(
-                Finding(
-                    Consequence.REFUSED, f"`{' '.join(option.words)}` has no equivalent, so it allows nothing"
-                )
-            )
-            return NOBODY
         match = self._acls.evaluate(option.block)
-        if match.certain != match.possible:
+        if option.words[1:] not in ((), ("transport", "tcp")):
+            reason = f"`{' '.join(option.words)}` has no equivalent"
+            return self._certain(match._replace(certain=NOBODY), reason, findings)
+        reason = f"{option.words[0]} depends on `{'`, `'.join(match.unknown)}`, which can't be evaluated here"
+        return self._certain(match, reason, findings)
+
+    def _certain(self, match: Match, reason: str, findings: list[Finding]) -> Access:
+        """Return the requests that certainly match, and report those that only may."""
+        if undecided := (match.possible - match.certain) & self.possible_clients:
             findings.append(
-                Finding(
-                    Consequence.REFUSED,
-                    f"{option.words[0]} depends on `{match.unknown[0]}`, which can't be evaluated here; "
-                    "only the clients that are allowed in any case have access",
-                )
+                Finding(Consequence.REFUSED, f"{reason}, so it now refuses requests {undecided.summary()}")
             )
         return match.certain
 
-    def _allowed_on(self, option: Statement | None, findings: list[Finding]) -> Access:
-        """Evaluate an option that matches the server's own address."""
-        if option is None or self._acls.evaluate(option.block).certain.unsigned == EVERYWHERE:
-            return EVERYONE
-        findings.append(
-            Finding(
-                Consequence.REFUSED,
-                f"{option.words[0]} has no equivalent, so queries are refused: set --query-acl",
-            )
-        )
-        return NOBODY
-
     def _read_access(self, zone: ZoneDescription, scope: Scope) -> ZoneAccess:
-        """Return who may query and transfer the zone."""
+        """Return the queries and transfers that the zone's options allow."""
         findings = zone.findings
-        queries = self.clients & self._allowed(scope.find("allow-query"), EVERYONE, findings)
-        queries &= self._allowed_on(scope.find("allow-query-on"), findings)
-        is_open_by_default = self._host.version < _CLOSED_TRANSFERS_SINCE
+        queries = self._allowed(scope.find("allow-query"), EVERYONE, findings)
+        destinations = self._listeners.evaluate(scope.find("allow-query-on"))
+        queries &= self._certain(destinations, "allow-query-on has no equivalent", findings)
+        is_open_by_default = self.host.version < _CLOSED_TRANSFERS_SINCE
         default = EVERYONE if is_open_by_default else NOBODY
-        transfers = self.clients & self._allowed(scope.find("allow-transfer"), default, findings)
-        return ZoneAccess(queries, transfers)
+        return ZoneAccess(queries, self._allowed(scope.find("allow-transfer"), default, findings))
 
     def _find_credentials(self, zone: BindZone) -> None:
         """Find out how we can read the zone from the running server."""
@@ -313,34 +311,38 @@ class BindTranslation:
         credentials = dict.fromkeys((None, *transfers.keys(), *queries.keys()))
         description.credentials = tuple(filter(self._reaches_view, credentials))
         zone.is_visible = self._admits_us(queries, description) or self._admits_us(transfers, description)
+        description.reference = "server" if zone.is_visible else "files"
 
     def _admits_us(self, access: Access, zone: ZoneDescription) -> bool:
-        address = self._host.client_address
+        address = self.host.client_address
         return address is not None and any(address in access.addresses(key) for key in zone.credentials)
 
     def _reaches_view(self, key: str | None) -> bool:
         """Return True if BIND answers our requests from the selected view when they use this key."""
-        address = self._host.client_address
+        address = self.host.client_address
         return not self.has_views or (address is not None and address in self.clients.addresses(key))
 
-    def _read_updates(
-        self, zone: ZoneDescription, scope: Scope, queries: Access
-    ) -> tuple[UpdatePolicy, Access]:
-        """Return what each key may update, and from where. BIND also applies `allow-query` to updates."""
-        statement = scope.find("update-policy")
+    def _read_updates(self, bind_zone: BindZone) -> UpdatePolicy:
+        """Set who may update, and return what each key may change. BIND also applies `allow-query`."""
+        zone = bind_zone.description
+        queries = bind_zone.access.queries
+        statement = bind_zone.scope.find("update-policy")
         if statement is None:
-            access = queries & self._allowed(scope.find("allow-update"), NOBODY, zone.findings)
-            return UpdatePolicy.unrestricted(zone.apex, access.keys()), access
-        is_public = all(queries.addresses(key) == EVERYWHERE for key in (None, *queries.by_key))
-        policy = read_policy(zone.apex, statement, self.server.keys, is_public=is_public)
-        return policy, queries & Access(by_key=dict.fromkeys(policy.listed_keys, EVERYWHERE))
+            allowed = self._allowed(bind_zone.scope.find("allow-update"), NOBODY, zone.findings)
+            policy = UpdatePolicy.unrestricted(zone.apex, (queries & allowed).keys())
+        else:
+            policy = read_policy(zone.apex, statement, self.server.keys, is_public=not ~queries)
+            allowed = Access(by_key=dict.fromkeys(policy.listed_keys, EVERYWHERE))
+        bind_zone.own_access = bind_zone.own_access._replace(updates=bind_zone.own_access.queries & allowed)
+        return policy
 
-    @staticmethod
-    def _set_updates(bind_zone: BindZone, policy: UpdatePolicy, access: Access) -> None:
+    def _set_updates(self, bind_zone: BindZone, policy: UpdatePolicy) -> None:
         zone = bind_zone.description
         zone.findings += policy.findings
-        listed = Access(access.unsigned, {key: access.addresses(key) for key in sorted(policy.listed_keys)})
-        bind_zone.access = bind_zone.access._replace(updates=listed)
+        bind_zone.update_policy = policy
+        updates = bind_zone.own_access.updates & self.clients
+        updates &= Access(updates.unsigned, dict.fromkeys(policy.listed_keys, EVERYWHERE))
+        bind_zone.access = bind_zone.access._replace(updates=updates)
         self_rules = {name: bounded(rules, name, zone.findings) for name, rules in policy.self_rules.items()}
         zone.settings = replace(zone.settings, **self_rules)
 
@@ -364,26 +366,27 @@ class BindTranslation:
                 )
                 continue
             zone = ZoneDescription(name_from_text(name))
-            bind_zone = BindZone(zone, _zone_files(scope), scope, self._read_access(zone, scope))
+            access = self._read_access(zone, scope)
+            bind_zone = BindZone(zone, _zone_files(scope), scope, access.limited_to(self.clients), access)
             self._find_credentials(bind_zone)
             if zone_type in _PRIMARY:
-                updates.append((bind_zone, *self._read_updates(zone, scope, bind_zone.access.queries)))
+                updates.append((bind_zone, self._read_updates(bind_zone)))
             else:
                 self._translate_secondary(zone, scope)
             self._translate_other_options(zone, scope)
             zone.findings += ignored_options(scope.blocks[:1])
             self.zones.append(self._with_notify(bind_zone))
             self.server.zones.append(zone)
-        for key, rules in assign_rules([policy for _, policy, _ in updates]).items():
+        for key, rules in assign_rules([policy for _, policy in updates]).items():
             self.server.keys[key].update_rules = rules
-        for bind_zone, policy, access in updates:
-            self._set_updates(bind_zone, policy, access)
+        for bind_zone, policy in updates:
+            self._set_updates(bind_zone, policy)
         for bind_zone in self.zones:
             # Merging replaces these lists, and reports what the merged ones can't express.
             findings = [] if self._will_be_merged else bind_zone.description.findings
             bind_zone.access.apply_to(bind_zone.description, findings)
             if not self._will_be_merged and not bind_zone.description.error:
-                bind_zone.description.error = bind_zone.access.queries.query_acl_error()
+                bind_zone.description.error = query_acl_error(bind_zone.access.queries)
 
     def _translate_forward(self, name: str, zone: Statement) -> None:
         try:
@@ -411,13 +414,13 @@ class BindTranslation:
 
     def _translate_secondary(self, zone: ZoneDescription, scope: Scope) -> None:
         primaries = scope.blocks[0].find(*_SERVER_LISTS) or Statement()
-        zone.primaries = tuple(dict.fromkeys(self._targets(primaries, self._port, None, zone.findings)))
+        zone.primaries = tuple(self._targets(primaries, zone.findings))
         if not zone.primaries:
             zone.error = "none of its primaries can be used"
         zone.is_signed_by_server = _zone_files(scope).inline_signing is not False
         for keyword, reason in _UNSUPPORTED_ZONE_OPTIONS.items():
             option = scope.find(keyword)
-            if option is not None and self._acls.evaluate(option.block).possible != NOBODY:
+            if option is not None and self._acls.evaluate(option.block).possible:
                 zone.findings.append(Finding(Consequence.REFUSED, f"{keyword}: {reason}"))
 
     def _translate_other_options(self, zone: ZoneDescription, scope: Scope) -> None:
@@ -447,36 +450,33 @@ class BindTranslation:
 
     # --- primaries and secondaries ------------------------------------------------------------
 
-    def _targets(
-        self, servers: Statement, port: int, key: str | None, findings: list[Finding], depth: int = 0
-    ) -> Iterator[str]:
-        """Yield the servers in a list. Its entries inherit `port` and `key`, and may name other lists."""
-        if depth > MIGRATE_NESTING_DEPTH:
-            raise ConfigError(f"the server list {servers.value} refers to itself")
-        list_port = int(servers.argument("port") or port)
-        for entry in servers.block:
-            name = entry.words[0]
-            entry_port = int(entry.argument("port") or list_port)
-            entry_key = entry.argument("key") or key
-            named = self._server_lists.get(name.lower())
-            if entry.argument("tls") not in (None, "none"):
-                findings.append(
-                    Finding(
-                        Consequence.DIFFERENT_ANSWERS,
-                        f"the server {name} was left out, because it is reached over TLS",
-                    )
-                )
-            elif "%" in name:
-                findings.append(
-                    Finding(
-                        Consequence.DIFFERENT_ANSWERS,
-                        f"the server {name} was left out, because its address is link-local",
-                    )
-                )
-            elif named is not None:
-                yield from self._targets(named, entry_port, entry_key, findings, depth + 1)
-            else:
-                yield self._target(name, entry_port, entry_key)
+    def _targets(self, servers: Statement, findings: list[Finding]) -> list[str]:
+        """Return the servers in a list. It may name other lists, which inherit its port and its key."""
+        expanded: set[tuple[str, int, str | None]] = set()
+
+        def leave_out(name: str, reason: str) -> None:
+            message = f"the server {name} was left out, because {reason}"
+            findings.append(Finding(Consequence.DIFFERENT_ANSWERS, message))
+
+        def expand(servers: Statement, port: int, key: str | None, depth: int) -> Iterator[str]:
+            if depth > MIGRATE_NESTING_DEPTH:
+                raise ConfigError(f"the server list {servers.value} refers to itself")
+            for entry in servers.block:
+                name = entry.words[0]
+                entry_port = int(entry.argument("port") or servers.argument("port") or port)
+                entry_key = entry.argument("key") or key
+                named = self._server_lists.get(name.lower())
+                if entry.argument("tls") not in (None, "none"):
+                    leave_out(name, "it is reached over TLS")
+                elif "%" in name:
+                    leave_out(name, "its address is link-local")
+                elif named is None:
+                    yield self._target(name, entry_port, entry_key)
+                elif (name, entry_port, entry_key) not in expanded:
+                    yield from expand(named, entry_port, entry_key, depth + 1)
+                    expanded.add((name, entry_port, entry_key))
+
+        return list(dict.fromkeys(expand(servers, self._port, key=None, depth=0)))
 
     def _target(self, address: str, port: int, key: str | None = None) -> str:
         """Format a target. Without a key of its own, it gets the key of the closest `server` statement."""
@@ -491,7 +491,7 @@ class BindTranslation:
         is_primary_only = mode in ("primary-only", "master-only")
         if mode not in _DISABLED and not (is_primary_only and zone.description.primaries):
             also_notify = zone.scope.find("also-notify") or Statement()
-            zone.also_notify = list(self._targets(also_notify, self._port, None, zone.description.findings))
+            zone.also_notify = self._targets(also_notify, zone.description.findings)
             zone.notifies_name_servers = mode != "explicit"
         return zone
 
@@ -519,10 +519,10 @@ class BindTranslation:
 
     def _is_own(self, address: str) -> bool:
         """Return True if a NOTIFY to this address would reach the old server itself."""
-        if (address, self._port) == self._host.address:
+        if (address, self._port) == self.host.address:
             return True
-        interfaces = self._host.builtin_acls.get("localhost", NOWHERE)
-        listeners = _listening(self._options, self._acls)
+        interfaces = self.host.builtin_acls.get("localhost", NOWHERE)
+        listeners = self._listeners.endpoints
         return any(port == self._port and address in addresses & interfaces for addresses, port in listeners)
 
     # --- the server ---------------------------------------------------------------------------
@@ -547,7 +547,6 @@ def _is_class_in(statement: Statement) -> bool:
 def _zone_files(scope: Scope) -> ZoneFiles:
     directory = PurePath(scope.value("directory", "."))
     file = scope.value("file")
-    journal = scope.value("journal")
     default_format = "text" if scope.choice("type") in _PRIMARY else "raw"
     has_policy = scope.value("dnssec-policy", "none") != "none"
     inline_signing = scope.find("inline-signing")
@@ -556,7 +555,7 @@ def _zone_files(scope: Scope) -> ZoneFiles:
         directory,
         directory / file if file else None,
         scope.choice("masterfile-format", default_format),
-        directory / journal if journal else None,
+        directory / scope.value("journal", f"{file}.jnl"),
         directory / scope.value("key-directory", "."),
         default_inline_signing if inline_signing is None else inline_signing.is_true,
     )

@@ -46,7 +46,7 @@ _FILES_AND_PROCESS: Final = """
 _RESOLVER: Final = """
     allow-query-cache allow-query-cache-on allow-recursion allow-recursion-on dnssec-validation
     empty-zones-enable forward managed-keys max-cache-size max-cache-ttl max-ncache-ttl recursive-clients
-    trust-anchors trusted-keys
+    disable-algorithms disable-ds-digests trust-anchors trusted-keys
 """
 """The options of BIND's resolver, which is reported as a whole."""
 _KNOWN: Final = frozenset((*_REASONS, *f"{_TRANSLATED} {_FILES_AND_PROCESS} {_RESOLVER}".split()))
@@ -67,12 +67,6 @@ def server_findings(scope: Scope, loss_of_recursion: Consequence) -> Iterator[Fi
             loss_of_recursion,
             "recursion: Aspen doesn't resolve names by itself, but it can forward queries. If other "
             "machines use BIND as their resolver, set `forward_for` and `resolvers` on each node",
-        )
-    listeners = [listener for block in scope.blocks for listener in block.find_all("listen-on")]
-    if listeners and not any(element.words == ("any",) for each in listeners for element in each.block):
-        yield Finding(
-            Consequence.UNCHECKED,
-            "listen-on: Aspen serves the zones on all addresses that its nodes listen on",
         )
     yield from ignored_options(scope.blocks)
 

@@ -7,7 +7,8 @@ one zone and its variants:
 - If the default view lacks the zone, it exists only in the views that have it. If their copies differ, the
   zone has only what they have in common. No view's own records can then reach a client of another view.
 - A zone and its variants share their ACLs. These allow what BIND allows in any view, provided that Aspen
-  serves the request from the right copy. The clients of a view that lacks a public zone are refused.
+  serves the request from the right copy. The clients of a view that lacks a public zone are refused,
+  unless BIND resolves its names for them.
 """
 
 from __future__ import annotations
@@ -23,10 +24,11 @@ from msgspec.structs import replace
 from aspen.dns.dnssec.keys import StoredKey
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.wire.message import NS, SOA
-from aspen.dns.wire.name import label_offsets
+from aspen.dns.wire.name import label_offsets, name_from_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.migrate.core import content
-from aspen.migrate.core.access import EVERYONE, EVERYWHERE, NOBODY, Access
+from aspen.migrate.core.access import EVERYONE, EVERYWHERE, NOBODY, NOWHERE, Access, Addresses
+from aspen.migrate.core.access_lists import query_acl_error
 from aspen.migrate.core.bind import BindTranslation, BindZone, ZoneAccess
 from aspen.migrate.core.description import (
     KeyDescription,
@@ -35,6 +37,7 @@ from aspen.migrate.core.description import (
     ViewDescription,
     ZoneDescription,
     bounded,
+    is_within,
 )
 from aspen.migrate.core.differences import differing_rrsets
 from aspen.migrate.core.findings import Consequence, Finding
@@ -179,8 +182,6 @@ class _ZoneMerger:
             zone.records = self._common_records()
             zone.comments = {}
             zone.reference = "none"
-        else:
-            zone.reference = "server" if self._main.zone.is_visible else "files"
         zone.variants = [
             self._variant(copy)
             for copy in self._all_copies
@@ -238,7 +239,6 @@ class _ZoneMerger:
         variant = dataclasses.replace(
             copy.description,
             view=self._described[copy.view.name].name,
-            reference="server" if copy.zone.is_visible else "files",
             error=self._errors.get(copy.view.name, ""),
             findings=[],
         )
@@ -285,15 +285,16 @@ class _ZoneMerger:
         routed = self._routed_to(self._copies)
         for copy in self._copies:
             _, transfers, updates = copy.zone.access
-            # Unsigned transfers don't count, because BIND used to allow them to everybody by default.
-            keys = transfers.keys()
-            signed_transfers = Access(by_key={key: transfers.addresses(key) for key in keys})
-            if lost := (updates | signed_transfers) - routed:
+            if self._lacking_views_answer():
+                # Those answers matter more than unsigned transfers, which BIND used to allow by default.
+                keys = transfers.keys()
+                transfers = Access(by_key={key: transfers.addresses(key) for key in keys})
+            if lost := (updates | transfers) - routed:
                 self._findings.append(
                     Finding(
                         Consequence.NOTE,
                         f"it has a query ACL instead of views, because updates or transfers {lost.summary()} "
-                        "select no view: add their key to `match-clients`, and migrate again",
+                        "select no view. To change that, require a key of `match-clients` for them",
                     )
                 )
                 return False
@@ -309,19 +310,24 @@ class _ZoneMerger:
 
     def _merge_settings(self, zone: ZoneDescription) -> None:
         queries = reduce(or_, (copy.zone.access.queries for copy in self._copies), NOBODY)
+        queries |= Access(Addresses.union(map(self._resolving_clients, self._lacking_views())))
         transfers = self._routable("transfers", lambda copy: copy.zone.access.transfers)
         updates = self._routable("updates", self._updates)
-        access = ZoneAccess(queries, transfers, updates)
+        if self._is_view_only:
+            access = ZoneAccess(*map(self._without_foreign_keys, (queries, transfers, updates)))
+        else:
+            queries |= self._served_alike(lambda access: access.queries)
+            transfers |= self._served_alike(lambda access: access.transfers) - self._routed_to(self._separate)
+            access = ZoneAccess(queries, transfers, updates)
         needs_no_acl = (
             self._is_view_only and not self._errors and all(map(self._admits_whole_view, self._copies))
         )
         (access._replace(queries=EVERYONE) if needs_no_acl else access).apply_to(zone, self._findings)
-        zone.error = zone.error or queries.query_acl_error()
+        zone.error = zone.error or query_acl_error(queries)
         if self._is_view_only:
             views = sorted(self._described[copy.view.name].name for copy in self._all_copies)
             zone.settings = replace(zone.settings, views=tuple(views))
-        for copy in self._separate:
-            self._findings += self._key_findings(copy, access)
+        self._findings += self._undecided_findings(access)
         notify = [target for copy in self._copies for target in copy.description.settings.notify]
         zone.settings = replace(zone.settings, notify=bounded(notify, "notify", self._findings))
         if len({copy.description.settings.rotate_addresses for copy in self._copies}) > 1:
@@ -336,7 +342,7 @@ class _ZoneMerger:
         for name in filter(updates.needs_key, updates.by_key):
             key = self._keys.get(name)
             if key is not None and key.update_rules != copy.view.server.keys[name].update_rules:
-                del by_key[name]
+                by_key[name] &= updates.unsigned
                 self._findings.append(
                     Finding(
                         Consequence.REFUSED,
@@ -371,34 +377,85 @@ class _ZoneMerger:
                 )
         return routable
 
-    def _key_findings(self, copy: _Copy, merged: ZoneAccess) -> Iterator[Finding]:
-        """Report where a view's key gets more than in BIND, because unsigned requests are allowed there."""
-        for key in self._described[copy.view.name].keys:
-            for kind, in_aspen, in_bind in zip(ZoneAccess._fields, merged, copy.zone.access, strict=True):
-                extra = (in_aspen.unsigned & copy.view.clients.addresses(key)) - in_bind.addresses(key)
-                if extra:
-                    yield Finding(
-                        Consequence.WIDER_ACCESS,
-                        f"view {copy.view.name}: unlike BIND, Aspen allows {kind} with the key {key} from "
-                        f"{extra.summary()}, because it allows unsigned ones from there",
-                    )
+    def _without_foreign_keys(self, access: Access) -> Access:
+        """Drop the exceptions for keys that select a view in which the zone doesn't exist."""
+        foreign = {key for view in self._lacking_views() for key in self._described[view.name].keys}
+        return Access(
+            access.unsigned, {key: value for key, value in access.by_key.items() if key not in foreign}
+        )
 
-    # --- other differences --------------------------------------------------------------------
+    def _served_alike(self, allowed_by: Callable[[ZoneAccess], Access]) -> Access:
+        """Return the requests that get the zone's own records in every view that they may reach."""
+        if all(view.clients == view.possible_clients for view in self._views):
+            return NOBODY  # Each request is already accounted for by its own view.
+        separate = {copy.view.name for copy in self._separate}
+        allowed = {
+            copy.view.name: allowed_by(copy.zone.own_access)
+            for copy in self._copies
+            if copy.view.name not in separate
+        }
+        requests = reduce(or_, (view.match.certain for view in self._views))
+        for view in self._views:
+            requests -= view.possible_clients - allowed.get(view.name, NOBODY)
+        return requests
+
+    def _undecided_findings(self, merged: ZoneAccess) -> Iterator[Finding]:
+        """Report the requests that are refused because their view is unknown."""
+        for view, zone in self._copies:
+            undecided = zone.own_access.limited_to(view.possible_clients - view.clients)
+            for kind, in_bind, in_aspen in zip(ZoneAccess._fields, undecided, merged, strict=True):
+                if refused := in_bind - in_aspen:
+                    yield view.undecided_finding(f"view {view.name}: {kind}", refused)
+
+    # --- views that lack the zone -------------------------------------------------------------
+
+    def _lacking_views(self) -> list[BindTranslation]:
+        return [view for view in self._views if all(copy.view is not view for copy in self._all_copies)]
+
+    def _has_parent_zone(self, view: BindTranslation) -> bool:
+        apex = self._main.description.apex
+        ancestors = {apex[offset:] for offset in label_offsets(apex) if offset}
+        return any(zone.description.apex in ancestors for zone in view.zones)
+
+    def _lacking_views_answer(self) -> bool:
+        """Return True if a query ACL would take answers away from the clients of other views."""
+        return any(
+            self._has_parent_zone(view) or view.server.forwards or view.loss_of_recursion().needs_action
+            for view in self._lacking_views()
+        )
+
+    def _resolving_clients(self, view: BindTranslation) -> Addresses:
+        """Return the clients for which a view looks up a public zone like any resolver on the internet."""
+        main = self._main.zone
+        is_forwarded = any(
+            is_within(main.description.apex, name_from_text(rule.suffix)) for rule in view.server.forwards
+        )
+        if (
+            is_forwarded
+            or self._has_parent_zone(view)
+            or not main.access.queries.unsigned.is_most_of_internet
+        ):
+            return NOWHERE
+        return view.recursion_clients() & main.own_access.queries.unsigned
 
     def _absence_findings(self) -> Iterator[Finding]:
         """Report the views that lack the zone, but in which BIND doesn't simply refuse its names."""
-        apex = self._main.description.apex
-        ancestors = {apex[offset:] for offset in label_offsets(apex) if offset}
-        present = {copy.view.name for copy in self._all_copies}
-        for view in self._views:
+        for view in self._lacking_views():
             is_forwarded = any(rule.suffix == self._main.description.name for rule in view.server.forwards)
-            if view.name in present or is_forwarded or not view.clients:
+            if is_forwarded or not view.clients:
                 continue
-            refused = f"view {view.name} lacks it, so its clients are refused"
-            if any(zone.description.apex in ancestors for zone in view.zones):
+            lacks_it = f"view {view.name} lacks it"
+            refused = f"{lacks_it}, so its clients are refused"
+            if self._has_parent_zone(view):
                 yield Finding(Consequence.REFUSED, f"{refused}, but BIND answers them from a parent zone")
-            elif view.recursion_clients():
+            elif view.recursion_clients() - self._resolving_clients(view):
                 yield Finding(view.loss_of_recursion(), f"{refused}, but BIND resolves its names for them")
+            elif view.recursion_clients():
+                yield Finding(
+                    Consequence.NOTE, f"{lacks_it} and resolves its names, so its clients get the public zone"
+                )
+
+    # --- dynamic updates ----------------------------------------------------------------------
 
     def _update_findings(self) -> Iterator[Finding]:
         """Report the views that see other dynamic updates than in BIND."""

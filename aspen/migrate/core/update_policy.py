@@ -8,15 +8,17 @@ rules would allow more than that zone's own.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from aspen.dns.text.presentation import type_name, type_number
 from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.update_rules import normalize_self_rule
 from aspen.errors import InputError
 from aspen.limits import TSIG_KEY_RULES
+from aspen.migrate.core.content import is_from_signer
 from aspen.migrate.core.description import is_within
 from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.core.named_conf import Statement
@@ -78,6 +80,8 @@ class UpdatePolicy:
     """The keys that the zone must list in its settings. The others have only the grants of `self_rules`."""
     self_rules: dict[str, list[str]] = field(default_factory=dict)
     """The entries of the zone settings `update_self` and `update_selfsub`."""
+    keys_with_default_types: set[str] = field(default_factory=set)
+    """The keys that get `_DEFAULT_TYPES` for a rule without types."""
     findings: list[Finding] = field(default_factory=list)
 
     @staticmethod
@@ -86,7 +90,21 @@ class UpdatePolicy:
         return UpdatePolicy(apex, {key: _subtree(apex) for key in keys}, set(keys))
 
     def allows(self, key: str, grant: Grant) -> bool:
-        return any(own.covers(grant) for own in self.grants[key])
+        return any(own.covers(grant) for own in self.grants.get(key, ()))
+
+    def type_findings(self, records: Iterable[ZoneRecord]) -> Iterator[Finding]:
+        """Report the types that a rule without types no longer covers. That matters if the zone uses one."""
+        if not self.keys_with_default_types:
+            return
+        used = {type_name(record.rrtype) for record in records if not is_from_signer(record, self.apex)}
+        loss = f"the key {', '.join(sorted(self.keys_with_default_types))} may no longer update"
+        advice = "name the types in update-policy"
+        if lost := used - _DEFAULT_TYPES - {"SOA", "NS"}:
+            yield Finding(Consequence.REFUSED, f"{loss} its {', '.join(sorted(lost))} records: {advice}")
+        else:
+            yield Finding(
+                Consequence.UNCHECKED, f"{loss} rare types, which the zone doesn't have. If needed, {advice}"
+            )
 
 
 def read_policy(apex: bytes, statement: Statement, keys: Collection[str], *, is_public: bool) -> UpdatePolicy:
@@ -109,7 +127,8 @@ def read_policy(apex: bytes, statement: Statement, keys: Collection[str], *, is_
         elif not is_supported or _granted_types(rule.types) == frozenset():
             policy.findings.append(
                 Finding(
-                    Consequence.REFUSED, f"update-policy `{rule.text}` has no equivalent, and was left out"
+                    Consequence.REFUSED,
+                    f"update-policy `{rule.text}` has no equivalent, so its updates are refused",
                 )
             )
         else:
@@ -144,7 +163,12 @@ def _add_grant(
     is_self_rule: bool,
 ) -> None:
     types = _granted_types(rule.types)
-    is_complete = types is None or len(types) >= len(set(rule.types))
+    if types is not None and (counted := [word for word in rule.types if not _type_name(word)]):
+        message = (
+            f"update-policy `{rule.text}`: {rule.identity} may no longer update {', '.join(counted)}, "
+            "because Aspen can't limit the number of records"
+        )
+        policy.findings.append(Finding(Consequence.REFUSED, message))
     is_self_rule &= _PLAIN_IDENTITY.fullmatch(rule.identity) is not None
     if is_self_rule:
         type_list = ",".join(sorted(types)) if types and rule.types else ""
@@ -153,19 +177,31 @@ def _add_grant(
     for key in _matching_keys(rule.identity, keys):
         for grant in _rule_grants(policy.apex, rule, key, types):
             allowed = _expressible(grant, denials.get(key, ()))
-            is_complete &= allowed == grant
-            if allowed is not None:
-                policy.grants.setdefault(key, []).append(allowed)
-                if not is_self_rule:
-                    policy.listed_keys.add(key)
-    if not is_complete:
-        policy.findings.append(
-            Finding(
-                Consequence.REFUSED,
-                f"update-policy `{rule.text}` was narrowed or left out, because Aspen has no deny rules, no "
-                "limits on the number of records, and no rules for a literal `*`",
-            )
-        )
+            if allowed != grant and not policy.allows(key, grant):
+                policy.findings.append(_loss(rule, key, grant, allowed))
+            if allowed is None:
+                continue
+            policy.grants.setdefault(key, []).append(allowed)
+            if not is_self_rule:
+                policy.listed_keys.add(key)
+                if not rule.types:
+                    policy.keys_with_default_types.add(key)
+
+
+def _loss(rule: _Rule, key: str, grant: Grant, allowed: Grant | None) -> Finding:
+    """Describe the part of a grant that isn't `allowed`."""
+    names = f"the names below {name_to_text(grant.name)}" if grant.is_below else name_to_text(grant.name)
+    if allowed is None or allowed.types is None:
+        lost = names
+    else:
+        types = sorted((grant.types or _DEFAULT_TYPES | {"SOA", "NS", "rare types"}) - allowed.types)
+        lost = f"{', '.join(types)} at {names}"
+    missing = "rules for a literal `*`" if b"*" in grant.name else "deny rules: grant only what the key needs"
+    return Finding(
+        Consequence.REFUSED,
+        f"update-policy `{rule.text}`: the key {key} may no longer update {lost}, "
+        f"because Aspen has no {missing}",
+    )
 
 
 def _matching_keys(identity: str, keys: Collection[str]) -> Iterator[str]:

@@ -112,11 +112,19 @@ def _secondaries(view: BindTranslation, view_keys: Collection[str]) -> Iterator[
     for zone in view.zones:
         notified = (parse_target(entry).host for entry in zone.also_notify if key_of(entry) not in view_keys)
         yield from (host for host in notified if host in view.clients.unsigned)
-        for access in (zone.access.transfers, zone.access.updates):
+        own = zone.own_access
+        for access, listed in ((zone.access.transfers, own.transfers), (zone.access.updates, own.updates)):
             for key in (None, *(key for key in access.by_key if key not in view_keys)):
-                for addresses in (access.addresses(key) & view.clients.unsigned).split():
-                    if addresses.size <= MIGRATE_SECONDARY_NETWORK_ADDRESSES:
-                        yield from (str(host) for text in addresses.networks() for host in ip_network(text))
+                # The pieces into which an earlier view cuts a network don't count as single machines.
+                hosts = _single_machines(listed.addresses(key) & view.match.certain.unsigned)
+                allowed = access.addresses(key) & view.clients.unsigned
+                yield from (host for host in hosts if host in allowed)
+
+
+def _single_machines(addresses: Addresses) -> Iterator[str]:
+    for part in addresses.split():
+        if part.size <= MIGRATE_SECONDARY_NETWORK_ADDRESSES:
+            yield from (str(host) for text in part.networks() for host in ip_network(text))
 
 
 def _always_gets(host: str, view: BindTranslation, assigned_keys: Mapping[str, Collection[str]]) -> bool:
