@@ -81,11 +81,18 @@ def _rewrite_zone(
         settings,
         views=(),
         query_acl=bounded(query_acl, "query_acl", findings),
-        transfer_acl=bounded(_without_negations(settings.transfer_acl), "transfer_acl", findings),
-        update_acl=bounded(_without_negations(settings.update_acl), "update_acl", findings),
+        transfer_acl=_without_negations(settings.transfer_acl, "transfer_acl", findings),
+        update_acl=_without_negations(settings.update_acl, "update_acl", findings),
     )
     return dataclasses.replace(zone, settings=settings, findings=findings, error=error, uses_nsec3=False)
 
 
-def _without_negations(acl: tuple[str, ...]) -> list[str]:
-    return Access.parse_acl(acl).to_acl(Addresses.networks) if any(map(is_negated, acl)) else list(acl)
+def _without_negations(acl: tuple[str, ...], setting: str, findings: list[Finding]) -> tuple[str, ...]:
+    if not any(map(is_negated, acl)):
+        return bounded(acl, setting, findings)
+    access = Access.parse_acl(acl)
+    rewritten = bounded(access.to_acl(Addresses.networks), setting, findings)
+    if extra := Access.parse_acl(rewritten) - access:
+        message = f"below feature level 8, {setting} can't refuse requests {extra.summary()}"
+        findings.append(Finding(Consequence.WIDER_ACCESS, message))
+    return rewritten
