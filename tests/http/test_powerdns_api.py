@@ -115,7 +115,7 @@ def test_zone_creation_with_default_name_servers_and_alias(url):
         ),
         Row("a loop", f"POST {ZONES}", 422, BARE | {"rrsets": [loop]}, "itself"),
         Row("two lines", f"POST {ZONES}", 422, BARE | {"rrsets": [two_lines]}),
-        Row("no NSEC3", f"POST {ZONES}", 422, BARE | {"nsec3param": "1 0 0 -"}, "NSEC"),
+        Row("NSEC3 without DNSSEC", f"POST {ZONES}", 422, BARE | {"nsec3param": "1 0 0 -"}, "NSEC"),
         Row("", f"POST {ZONES}", 201, BARE | {"rrsets": [pdns.ALIAS]}, f'"content": "{NS}".*"ALIAS"'),
         refused("it would be hidden", address, has="has an ALIAS"),
         refused("it would have no address", rrset("lb", "ALIAS", "example.net."), has="the cluster serves"),

@@ -1,4 +1,4 @@
-"""The handlers for a zone's DNSSEC keys, which PowerDNS calls cryptokeys.
+"""The handlers for a zone's DNSSEC keys, which PowerDNS calls cryptokeys, and the zone's DNSSEC fields.
 
 Aspen keeps signing a zone until its parent has removed the DS record. Clients expect to see the effect of
 their request at once, so this API reports such a zone as unsigned.
@@ -8,7 +8,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from aspen.dns.dnssec.rollover import Stage, ZoneKeys
+from msgspec.structs import replace
+
+from aspen.dns.dnssec.records import NSEC3PARAM
+from aspen.dns.dnssec.rollover import PolicyChange, Stage, ZoneKeys
+from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import name_to_text
 from aspen.errors import HttpError, InputError, SigningKeyUnusable
 from aspen.http.ignored import IgnoredInputLog
@@ -16,7 +20,8 @@ from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.powerdns import operations, representations
-from aspen.zones.powerdns.requests import PowerDnsKey, decode_body
+from aspen.zones.powerdns.requests import PowerDnsKey, PowerDnsZone, decode_body
+from aspen.zones.signing.denial import parse_nsec3param, require_nsec3
 
 
 class DnssecRoutes:
@@ -50,12 +55,47 @@ class DnssecRoutes:
                 return self._lasting_keys(apex) is not None
         return True
 
-    async def set_signing(self, apex: bytes, signed: bool) -> None:
-        if signed == self.stays_signed(apex):
-            return
-        if signed:
+    def nsec3param(self, apex: bytes) -> str:
+        """Return the value of a zone's field `nsec3param`."""
+        with self._zones.reading(apex) as zone:
+            rdata = b"" if zone is None else zone.nsec3param
+        return format_rdata(NSEC3PARAM, rdata).lower() if rdata and self.stays_signed(apex) else ""
+
+    async def check_nsec3param(
+        self, apex: bytes, requested: PowerDnsZone, ignored: list[str], *, is_secondary: bool
+    ) -> PowerDnsZone:
+        """Return a request that has `nsec3param` only if the zone must be signed with it.
+
+        The zone may not exist yet. Raises `InputError`, `ZoneError.RuleBroken` or `LevelTooLow`.
+        """
+        is_signed = self.stays_signed(apex)
+        will_be_signed = is_signed if requested.dnssec is None else requested.dnssec
+        without_field = replace(requested, nsec3param=None)
+        if not requested.changes_nsec3param(self.nsec3param(apex)):
+            # An unsigned zone may have used NSEC3 before, so an empty value matters when signing starts.
+            return requested if will_be_signed and not is_signed else without_field
+        if requested.nsec3param:
+            parse_nsec3param(requested.nsec3param)
+        info = self._zones.info(apex)
+        if is_secondary or (info is not None and info.presigned is not None):
+            ignored.append("nsec3param: another server signs this zone")
+            return without_field
+        if not requested.nsec3param:
+            return requested if will_be_signed else without_field
+        if not will_be_signed:
+            raise InputError('only a signed zone can use NSEC3: send `nsec3param` with `"dnssec": true`')
+        await require_nsec3(self._dnssec_admin.changes.proposer, apex)
+        return requested
+
+    async def set_signing(self, apex: bytes, requested: PowerDnsZone) -> None:
+        """Apply the fields `dnssec` and `nsec3param` of a request that `check_nsec3param` has returned."""
+        if requested.nsec3param:
+            await self._dnssec_admin.secure(apex, PolicyChange(nsec3param=requested.nsec3param))
+        elif requested.nsec3param == "":
+            await self._dnssec_admin.secure(apex, PolicyChange(denial="nsec"))
+        elif requested.dnssec and not self.stays_signed(apex):
             await self._dnssec_admin.secure(apex)
-        else:
+        elif requested.dnssec is False and self.stays_signed(apex):
             await self._dnssec_admin.unsecure(apex, force=False)
 
     def _keys_by_tag(self, apex: bytes) -> dict[str, dict[str, object]]:

@@ -15,13 +15,16 @@ from aspen.operations import Operation
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.powerdns import operations
+from aspen.zones.powerdns.dnssec_routes import DnssecRoutes
 from aspen.zones.powerdns.requests import PowerDnsMetadata, decode_body
 from aspen.zones.powerdns.zone_settings import require_permission
 
+_NSEC3PARAM: Final = "NSEC3PARAM"
 _ZONE_FIELDS: Final = {
     metadata.API_RECTIFY: "api_rectify",
     metadata.PRIMARY_KEY: "slave_tsig_key_ids",
     metadata.SOA_EDIT_API: "soa_edit_api",
+    _NSEC3PARAM: "nsec3param",
 }
 """The kinds that are written through a field of the zone, as in PowerDNS."""
 
@@ -29,9 +32,10 @@ _ZONE_FIELDS: Final = {
 class MetadataRoutes:
     """The caller of a handler must have checked that the zone exists and that the client may access it."""
 
-    def __init__(self, zones: LmdbZones, editor: ZoneEditor) -> None:
+    def __init__(self, zones: LmdbZones, editor: ZoneEditor, dnssec: DnssecRoutes) -> None:
         self._zones = zones
         self._editor = editor
+        self._dnssec = dnssec
 
     def handlers(self) -> dict[Operation, Handler]:
         return {
@@ -42,12 +46,19 @@ class MetadataRoutes:
             operations.DELETE_METADATA: self.delete,
         }
 
+    def _read(self, apex: bytes) -> metadata.Metadata:
+        with self._zones.existing(apex) as zone:
+            values = metadata.read_metadata(zone.settings)
+            if zone.presigned is None and (nsec3param := self._dnssec.nsec3param(apex)):
+                values[_NSEC3PARAM] = (nsec3param,)
+        return values
+
     async def list_all(self, _call: Call, apex: bytes) -> object:
-        settings = self._zones.existing(apex).settings
-        return [_metadata_entry(settings, kind) for kind in metadata.read_metadata(settings)]
+        values = self._read(apex)
+        return [_metadata_entry(values, kind) for kind in sorted(values)]
 
     async def show(self, _call: Call, apex: bytes, kind: str) -> object:
-        return _metadata_entry(self._zones.existing(apex).settings, _require_known(_kind_from_path(kind)))
+        return _metadata_entry(self._read(apex), _require_known(_kind_from_path(kind)))
 
     async def add(self, call: Call, apex: bytes, body: bytes) -> object:
         requested = decode_body(body, PowerDnsMetadata)
@@ -68,6 +79,10 @@ class MetadataRoutes:
     async def _write(
         self, call: Call, apex: bytes, kind: str, values: Sequence[str], *, append: bool
     ) -> object:
+        if kind == _NSEC3PARAM:  # A client may write back what it has read.
+            current = self._read(apex)
+            if tuple(values) == current.get(kind, ()):
+                return _metadata_entry(current, kind)
         if _require_known(kind) in _ZONE_FIELDS:
             raise InputError(f"Unsupported metadata kind {kind!r}: set the zone's `{_ZONE_FIELDS[kind]}`")
 
@@ -78,7 +93,7 @@ class MetadataRoutes:
             require_permission(call.caller, old, new)
             return validate_zone_settings(new)
 
-        return _metadata_entry(await self._editor.reconfigure(apex, change), kind)
+        return _metadata_entry(metadata.read_metadata(await self._editor.reconfigure(apex, change)), kind)
 
 
 def _kind_from_path(raw_untrusted: str) -> str:
@@ -91,5 +106,5 @@ def _require_known(kind: str) -> str:
     return kind
 
 
-def _metadata_entry(settings: ZoneSettings, kind: str) -> dict[str, object]:
-    return {"kind": kind, "metadata": metadata.read_metadata(settings).get(kind, ()), "type": "Metadata"}
+def _metadata_entry(values: metadata.Metadata, kind: str) -> dict[str, object]:
+    return {"kind": kind, "metadata": values.get(kind, ()), "type": "Metadata"}

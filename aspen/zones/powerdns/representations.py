@@ -117,7 +117,7 @@ def zone_fields(zone: LmdbZone | ZoneSummary, *, signed: bool, catalog: bytes | 
     }
 
 
-def zone_details(settings: ZoneSettings) -> dict[str, object]:
+def zone_details(settings: ZoneSettings, nsec3param: str) -> dict[str, object]:
     """Return the fields that are shown for a single zone, but not in a list of zones."""
     values = metadata.read_metadata(settings)
 
@@ -128,7 +128,7 @@ def zone_details(settings: ZoneSettings) -> dict[str, object]:
         "api_rectify": metadata.stored_value(settings, metadata.API_RECTIFY) == "1",
         "master_tsig_key_ids": key_ids(metadata.TRANSFER_KEYS),
         "nsec3narrow": False,
-        "nsec3param": "",
+        "nsec3param": nsec3param,
         "slave_tsig_key_ids": key_ids(metadata.PRIMARY_KEY),
         "soa_edit": metadata.stored_value(settings, metadata.SOA_EDIT),
         "soa_edit_api": metadata.stored_value(settings, metadata.SOA_EDIT_API),

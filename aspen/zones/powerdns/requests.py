@@ -63,6 +63,7 @@ class PowerDnsZone(msgspec.Struct, frozen=True):
     masters: tuple[str, ...] | None = None
     dnssec: bool | None = None
     nsec3param: str | None = None
+    """The parameters of NSEC3, such as `1 0 0 -`, or empty for NSEC."""
     nsec3narrow: bool | None = None
     presigned: bool | None = None
     serial: Annotated[int, msgspec.Meta(ge=0, le=_MAX_SERIAL)] | None = None
@@ -78,14 +79,15 @@ class PowerDnsZone(msgspec.Struct, frozen=True):
     def __post_init__(self) -> None:
         if self.kind and self.kind.lower() not in (*_IS_SECONDARY, "producer"):
             raise ValueError("`kind` must be Native, Master or Slave; use `aspen zone consume` for a catalog")
-        if self.nsec3param:
-            raise ValueError("Aspen signs with NSEC: leave `nsec3param` empty")
         if self.zone and (self.rrsets or self.nameservers):
             raise ValueError("`zone` contains all records: omit `rrsets` and `nameservers`")
 
     @property
     def is_secondary(self) -> bool | None:
         return _IS_SECONDARY.get(self.kind.lower(), False) if self.kind else None
+
+    def changes_nsec3param(self, current: str) -> bool:
+        return self.nsec3param is not None and self.nsec3param.lower() != current
 
     @property
     def has_records(self) -> bool:

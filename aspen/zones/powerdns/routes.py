@@ -79,7 +79,7 @@ class PowerDnsRoutes:
         self._views = views
         self._variant_routes = VariantRoutes(changes, views, self._dnssec, aliases, ignored_log)
         self._view_routes = ViewRoutes(changes.proposer, views, self._variant_routes)
-        self._metadata_routes = MetadataRoutes(changes.zones, ZoneEditor(changes))
+        self._metadata_routes = MetadataRoutes(changes.zones, ZoneEditor(changes), self._dnssec)
         self._tsig_routes = TsigRoutes(changes.proposer, TsigKeys(LmdbSettings(changes.zones.store)))
         self.zone_search = ZoneSearch(changes.zones)
         self._started_s = time.monotonic()
@@ -232,7 +232,7 @@ class PowerDnsRoutes:
         with self._zones.existing(apex) as base:
             zone = in_view(base, zone_name.view)
             fields = self._zone_fields(call, base, zone_name, self._zones.catalog())
-            fields |= representations.zone_details(zone.settings)
+            fields |= representations.zone_details(zone.settings, self._dnssec.nsec3param(apex))
             if not call.query["rrsets"]:
                 return fields
             hidden_types = apex_records.hidden_types(base)

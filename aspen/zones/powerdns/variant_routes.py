@@ -10,6 +10,8 @@ from collections.abc import AsyncIterator
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import NS
 from aspen.dns.wire.name import name_to_text
@@ -62,8 +64,10 @@ class VariantRoutes:
         if self.exists(name):
             raise ZoneError.Exists(f"there is a variant {name} already")
         self._require_zone(name)
-        # For a new zone, `"dnssec": false` only means that the client doesn't ask for signatures.
-        self._check_shared_fields(name, new, signed=new.dnssec or None)
+        # For a new zone, `"dnssec": false` and an empty `nsec3param` don't ask for anything.
+        self._check_shared_fields(
+            name, replace(new, dnssec=new.dnssec or None, nsec3param=new.nsec3param or None)
+        )
         await self._create_view(call, name.view)
         await self._import(call, name, new)
 
@@ -76,7 +80,7 @@ class VariantRoutes:
             raise InputError("a variant can't be renamed")
         if requested.nameservers and {*map(str.lower, requested.nameservers)} != self._nameservers(name):
             raise InputError("`nameservers` applies only to a new variant: replace the NS RRset instead")
-        self._check_shared_fields(name, requested, signed=requested.dnssec)
+        self._check_shared_fields(name, requested)
         if requested.has_records:
             await self._import(call, name, requested)
 
@@ -98,7 +102,7 @@ class VariantRoutes:
             rdatas = (in_view(zone, name.view).node(name.apex) or {})[NS].rdatas
         return {format_rdata(NS, rdata).lower() for rdata in rdatas}
 
-    def _check_shared_fields(self, name: ZoneName, requested: PowerDnsZone, *, signed: bool | None) -> None:
+    def _check_shared_fields(self, name: ZoneName, requested: PowerDnsZone) -> None:
         """Reject fields that would be read back differently, because they belong to the zone."""
         with self._zones.existing(name.apex) as zone:
             settings = zone.settings
@@ -106,7 +110,8 @@ class VariantRoutes:
         differs = {
             "`kind` and `masters`": requested.is_secondary or requested.masters or requested.presigned,
             "`nsec3narrow`": requested.nsec3narrow,
-            "`dnssec`": signed not in (None, self._dnssec.stays_signed(name.apex)),
+            "`nsec3param`": requested.changes_nsec3param(self._dnssec.nsec3param(name.apex)),
+            "`dnssec`": requested.dnssec not in (None, self._dnssec.stays_signed(name.apex)),
             "`serial`": (requested.serial or 0) > _PLACEHOLDER_SERIAL
             and is_newer(requested.serial or 0, serial),
             "`kind`, `account`, `soa_edit_api` and other settings": (

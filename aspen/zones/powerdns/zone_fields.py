@@ -78,7 +78,7 @@ class FieldFilter:
     def _drop_unsupported(self) -> None:
         requested = self._requested
         catalog = self._zones.catalog()
-        self._drop("nsec3narrow", "Aspen signs with NSEC")
+        self._drop("nsec3narrow", "Aspen signs a zone in advance, so its NSEC3 chain can't be narrow")
         if self._info is None or self._info.presigned is None:
             self._drop("presigned", "use `aspen zone import --presigned`")
         if requested.catalog and not _is_name_of(requested.catalog, catalog):

@@ -124,8 +124,7 @@ class ZoneRoutes:
         if imported_serial != serial:  # The request had its own SOA record.
             bounds = [serial] if new.serial else bounds_for(imported_serial)
             await self._raise_serial(call, apex, bounds)
-        if new.dnssec:
-            await self._dnssec.set_signing(apex, signed=True)
+        await self._dnssec.set_signing(apex, new)
 
     async def _create_secondary(
         self, call: Call, apex: bytes, new: PowerDnsZone, settings: ZoneSettings
@@ -172,8 +171,7 @@ class ZoneRoutes:
                 await self._set_primaries(call, apex, primaries if is_secondary else None)
         if requested.has_records:
             await self._import_records(call, apex, requested)
-        if requested.dnssec is not None:
-            await self._dnssec.set_signing(apex, signed=requested.dnssec)
+        await self._dnssec.set_signing(apex, requested)
         if settings != old_settings:
             await self._editor.reconfigure(apex, change_settings)
         bounds = [requested.serial] if requested.serial else []
@@ -205,6 +203,7 @@ class ZoneRoutes:
             raise InputError("a secondary zone gets its records from its primary")
         if is_secondary and usable.masters == ():
             raise InputError("a secondary zone needs at least one address in `masters`")
+        usable = await self._dnssec.check_nsec3param(apex, usable, ignored, is_secondary=is_secondary)
         self._ignored_log.record(call.caller, ignored, zone=name_to_text(apex))
         return usable
 
