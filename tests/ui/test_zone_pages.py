@@ -144,6 +144,33 @@ def test_signing_waits_for_caches_if_the_domain_is_known(page, ui_node, registry
     assert not answers(ui_node, name, "DNSKEY")
 
 
+def test_zone_is_signed_with_nsec3_and_switches(page, ui_node, registry, name):
+    registry.rcode = NXDOMAIN
+    link(page, "New zone").click()
+    page.get_by_label("Domain name").fill(name)
+    page.get_by_label("Use NSEC3").check()
+    button(page, f"Create {name}").click()
+    shows(page, "The domain is new")
+    link(page, "All steps").click()
+    shows(page, "NSEC3 (1 0 0 -)")
+    look(page, "nsec3")
+    for kind, other, served in (("NSEC", "NSEC3", []), ("NSEC3", "NSEC", ["1 0 0 -"])):
+        button(page, f"Switch to {kind}…").click()
+        button(page, f"Use {kind}").click()
+        expect(button(page, f"Switch to {other}…")).to_be_visible()
+        assert answers(ui_node, name, "NSEC3PARAM") == served
+
+    for had_nsec3 in (True, False):
+        api(ui_node, "DELETE", f"/v1/zones/{name}/dnssec?force=true")
+        page.reload()
+        expect(page.get_by_label("Use NSEC3")).to_be_checked(checked=had_nsec3)
+        look(page, "unsigned")
+        page.get_by_label("Use NSEC3").click()
+        with page.expect_response(lambda response: "check-parent" in (response.request.post_data or "")):
+            button(page, "Enable DNSSEC").click()
+        assert bool(answers(ui_node, name, "NSEC3PARAM")) != had_nsec3
+
+
 def test_files_are_shown_before_they_are_imported(page, ui_node, name):
     visit(page, "zones/new/file")
     pick(page, FILE.format(name, "nowhere"))

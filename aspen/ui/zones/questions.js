@@ -12,7 +12,7 @@ import { loadFormDraft, saveFormDraft } from "./kept.js";
 import { parseInput } from "./parse.js";
 import { findingText, warningList } from "./records/findings.js";
 import { relativeName, toUnicode } from "./records/names.js";
-import { sign as signZone } from "./signing.js";
+import { NSEC3_LABEL, sign as signZone } from "./signing.js";
 import { viewsField } from "./views/private.js";
 import { findingSentence, furtherWarnings } from "./wording.js";
 
@@ -163,6 +163,7 @@ export async function guidedSetup({ signal, go, zones: allZones, query }) {
     views: text("views"),
   };
   const sign = input({ type: "checkbox", checked: draft.sign ?? true });
+  const usesNsec3 = input({ type: "checkbox", checked: draft.usesNsec3 ?? false, disabled: !sign.checked });
   const preview = h("div");
   const hostFields = h("div");
   const webHint = h("span");
@@ -253,7 +254,7 @@ export async function guidedSetup({ signal, go, zones: allZones, query }) {
     for (const zone of sign.checked ? created : []) {
       const warn = ({ message }) =>
         notify(`Could not sign ${stripDot(zone.name)}. ${toSentence(message)}`, { kind: "warn" });
-      await signZone(zone).catch(warn);
+      await signZone(zone, usesNsec3.checked ? "nsec3" : undefined).catch(warn);
     }
     const list = `#/zones?q=${encodeURIComponent(controls.domain.value.trim())}`;
     go(plan.zones.length > 1 ? list : zonePage(created[0].name, plan.views.length ? "" : "/registrar"));
@@ -265,6 +266,7 @@ export async function guidedSetup({ signal, go, zones: allZones, query }) {
     hostFields,
     await viewsField(controls.views, signal),
     labelledCheck("Enable DNSSEC", sign),
+    labelledCheck(NSEC3_LABEL, usesNsec3),
   ];
   const formElement = form(fields, create, run);
   let timer = 0;
@@ -273,7 +275,8 @@ export async function guidedSetup({ signal, go, zones: allZones, query }) {
     timer = setTimeout(refresh, PREVIEW_DELAY_MS);
     const entered = Object.entries(controls).map(([name, { value }]) => [name, value]);
     const shown = Object.fromEntries(entered.filter(([name]) => controls[name].isConnected));
-    saveFormDraft("new-zone", { ...shown, sign: sign.checked });
+    saveFormDraft("new-zone", { ...shown, sign: sign.checked, usesNsec3: usesNsec3.checked });
+    usesNsec3.disabled = !sign.checked;
   });
   await refresh();
   return [formElement, preview];

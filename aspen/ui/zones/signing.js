@@ -5,6 +5,7 @@ import { json, send } from "../api.js";
 import { button, notify } from "../changes.js";
 import { dialog } from "../dialog.js";
 import { announce, detailList, errorState, h, loadingState, note, redraw, show } from "../dom.js";
+import { labelledCheck } from "../form.js";
 import { stripDot, toSentence } from "../format.js";
 import { mayWriteIn } from "../rights.js";
 import { zonePage, zoneRoute } from "./hosts.js";
@@ -15,12 +16,25 @@ const POLL_INTERVAL_MS = 20_000;
 const SIGNING_TIMEOUT_MS = 1_800_000;
 const INTRODUCTION =
   "Aspen signs all records and renews the signatures. You add one DS record at your registrar.";
+export const NSEC3_LABEL = "Use NSEC3, so that the zone’s names can’t be listed";
 /** Actions that require confirmation, as `[title, explanation, button label, request]`. */
 const ROLLOVER = [
   "Roll over key",
   "The zone stays signed throughout. In a few hours, this page will show a new DS record for your registrar.",
   "Start rollover",
   ["POST", { step: "rollover" }],
+];
+const SWITCH_TO_NSEC3 = [
+  "Switch to NSEC3",
+  "Answers will reveal only hashes of the zone’s names. The zone stays signed, with the same DS record.",
+  "Use NSEC3",
+  ["POST", { policy: { denial: "nsec3" } }],
+];
+const SWITCH_TO_NSEC = [
+  "Switch to NSEC",
+  "Anyone will be able to list the zone’s names. The zone stays signed, with the same DS record.",
+  "Use NSEC",
+  ["POST", { policy: { denial: "nsec" } }],
 ];
 const DISABLE = [
   "Disable DNSSEC",
@@ -35,7 +49,12 @@ const FORCE_DISABLE = [
   ["DELETE", undefined, "?force=true"],
 ];
 
-function keyFacts({ keys, expires_at_ms: expires, renews_at_ms: renews }) {
+function denialFact({ denial, nsec3param }) {
+  return denial && ["Denial of existence", denial === "nsec3" ? `NSEC3 (${nsec3param})` : "NSEC"];
+}
+
+function keyFacts(status) {
+  const { keys, expires_at_ms: expires, renews_at_ms: renews } = status;
   const key = ({ tag, role, since_ms: since, lifetime_s: lifetimeS }) => {
     const label = role === "csk" ? "Key" : `Key (${role.toUpperCase()})`;
     const expiry = lifetimeS
@@ -44,7 +63,8 @@ function keyFacts({ keys, expires_at_ms: expires, renews_at_ms: renews }) {
     return [label, `${tag}, ${expiry}`];
   };
   const signatures = expires && ["Signatures", `valid until ${formatDay(expires)}`];
-  return detailList([...keys.map(key), signatures, renews && ["Next renewal", formatDay(renews)]]);
+  const renewal = renews && ["Next renewal", formatDay(renews)];
+  return detailList([...keys.map(key), signatures, renewal, denialFact(status)]);
 }
 
 function stepList(status, steps) {
@@ -73,9 +93,10 @@ let justSigned = null;
 
 /**
  * Sign a zone. The next DNSSEC view checks the parent zone, because a new domain can skip the initial wait.
+ * Without `denial`, the zone keeps NSEC3 if it has used that before.
  */
-export async function sign({ name }) {
-  await send("POST", zoneRoute(name, "/dnssec"), {}, { timeoutMs: SIGNING_TIMEOUT_MS });
+export async function sign({ name }, denial) {
+  await send("POST", zoneRoute(name, "/dnssec"), { policy: { denial } }, { timeoutMs: SIGNING_TIMEOUT_MS });
   justSigned = name;
 }
 
@@ -104,17 +125,25 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
   };
   const confirmStep = (step) => change("POST", { step }).then(() => done("Step confirmed."));
   const actions = mayWriteIn(zone, "zone") && !zone.secondary && { checkParent, confirmStep, checkedAt: 0 };
-  const enableSigning = () => sign(zone).then(() => done(`Signed ${name}.`));
+  const signWith = (denial) => sign(zone, denial).then(() => done(`Signed ${name}.`));
+  const enableForm = () => {
+    const hadNsec3 = Boolean(status.had_nsec3);
+    const usesNsec3 = h("input", { type: "checkbox", checked: hadNsec3 });
+    const otherDenial = hadNsec3 ? "nsec" : "nsec3";
+    const enable = () => signWith(usesNsec3.checked === hadNsec3 ? undefined : otherDenial);
+    const submit = button("Enable DNSSEC", enable, { class: "primary" });
+    return h("div", null, labelledCheck(NSEC3_LABEL, usesNsec3), h("p", { class: "buttons" }, submit));
+  };
   const confirmButton = ([title, explanation, action, request]) => {
     const options = { action, run: () => change(...request), danger: title === FORCE_DISABLE[0], signal };
     return button(`${title}…`, async () => (await dialog(title, advice(explanation), options)) && reload());
   };
   const buttons = () => {
-    if (!status.signed) return button("Enable DNSSEC", enableSigning, { class: "primary" });
     if (!status.steps.length) return confirmButton(FORCE_DISABLE);
     if (currentStage() === "leave")
-      return [button("Keep DNSSEC enabled", enableSigning), confirmButton(FORCE_DISABLE)];
-    return [!currentStage() && confirmButton(ROLLOVER), confirmButton(DISABLE)];
+      return [button("Keep DNSSEC enabled", () => signWith()), confirmButton(FORCE_DISABLE)];
+    const switchDenial = confirmButton(status.denial === "nsec3" ? SWITCH_TO_NSEC : SWITCH_TO_NSEC3);
+    return [!currentStage() && confirmButton(ROLLOVER), switchDenial, confirmButton(DISABLE)];
   };
   const content = () => {
     const scope = zone.catalog ? "all zones" : "this zone";
@@ -122,14 +151,15 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
     const readOnlyReason = zone.secondary
       ? "A secondary zone can only be signed by its primary."
       : permissionText;
-    const end = actions
-      ? h("p", { class: "buttons" }, buttons())
-      : note("Read-only access. ", readOnlyReason);
+    const controls = () => (status.signed ? h("p", { class: "buttons" }, buttons()) : enableForm());
+    const end = actions ? controls() : note("Read-only access. ", readOnlyReason);
     const block = (title, ...body) => h("div", { class: "step" }, h("h2", null, title), body);
     if (!status.signed) return block("DNSSEC is disabled", advice(INTRODUCTION), end);
     const ds = status.ds && [advice("Add this DS record at your registrar:"), dsFields(status)];
-    if (!status.steps.length)
-      return block("Signed", h("p", null, status.next), ds, !isBrief && end);
+    if (!status.steps.length) {
+      const details = !isBrief && h("div", null, detailList([denialFact(status)]), end);
+      return block("Signed", h("p", null, status.next), ds, details);
+    }
     const steps = describeSteps(status, actions);
     const { title, body } = steps.find(({ state }) => state === "now") ?? steps.at(-1);
     const all = note(h("a", { href: zonePage(zone.name, "/signing") }, "All steps"));
