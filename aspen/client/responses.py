@@ -284,6 +284,7 @@ class SigningStatus(TypedDict):
     warning_summaries: list[str]
     denial: Literal["", "nsec", "nsec3"]
     nsec3param: str
+    had_nsec3: bool
 
 
 class SigningKeyDetails(TypedDict):

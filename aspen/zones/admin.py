@@ -37,6 +37,7 @@ from aspen.zones.primary.catalog import create_catalog
 from aspen.zones.review.change import Review, as_remarks
 from aspen.zones.review.subject import ADMINISTRATOR, Reader
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
+from aspen.zones.signing.previous_nsec3 import inherit_nsec3param
 from aspen.zones.transaction.draft import PermissionCheck, ZoneDraft
 from aspen.zones.user_zone import read_owner
 
@@ -214,6 +215,7 @@ class ZoneAdmin:
             result = await copy_zone(
                 self._editor, source, apex, keep_targets=keep_targets, may_read=self._user.reader.may_read
             )
+        await inherit_nsec3param(self._changes.proposer, self._changes.zones, apex, source.apex)
         return _with_remarks(result, findings, apex)
 
 

@@ -34,13 +34,13 @@ def generate(folder: Path, *options: str, algorithm: int = 13, zone: str = ZONE)
     return folder / f"{stem}.private"
 
 
-def import_signed_zone(folder: Path, algorithm: int = 13) -> tuple[Path, Path]:
+def import_signed_zone(folder: Path, algorithm: int = 13, *options: str) -> tuple[Path, Path]:
     """Import a zone that BIND has signed, without its DNSSEC records. Return the KSK and the ZSK."""
     size = ("-b", "1024") if algorithm == 10 else ()
     ksk = generate(folder, "-f", "KSK", *size, algorithm=algorithm)
     zsk = generate(folder, *size, algorithm=algorithm)
     (folder / "zone").write_text(HEAD.format(1))
-    run(folder, "dnssec-signzone", "-S", "-o", ZONE, "-f", "signed", "zone")
+    run(folder, "dnssec-signzone", "-S", *options, "-o", ZONE, "-f", "signed", "zone")
     aspen("zone", "import", ZONE, folder / "signed", "--drop-dnssec")
     return ksk, zsk
 
@@ -63,6 +63,28 @@ def test_bind_signs_with_exported_keys(algorithm, server, tmp_path):
     exported.mkdir()
     aspen("zone", "dnssec-key", "export", ZONE, "--to", exported)
     run(exported, "dnssec-signzone", "-S", "-o", ZONE, "-f", "signed", "../zone")
+
+
+def nsec3param_after_signing(zone: str, *options: str) -> str:
+    return json.loads(aspen("zone", "secure", zone, "--json", *options).stdout)["nsec3param"]
+
+
+def test_nsec3_outlasts_a_move_a_copy_and_a_pause_in_signing(server, tmp_path):
+    aspen(*IMPORT, *import_signed_zone(tmp_path, 13, "-3", "ab"))
+    assert nsec3param_after_signing(ZONE) == "1 0 0 -"
+    aspen("zone", "copy", ZONE, "example.net")
+    assert nsec3param_after_signing("example.net") == "1 0 0 -"
+    for options, expected in ((("--nsec3param", "1 0 1 12"), "1 0 1 12"), (("--denial", "nsec"), "")):
+        assert nsec3param_after_signing(ZONE, *options) == expected
+        aspen("zone", "unsecure", ZONE, "--force")
+        assert nsec3param_after_signing(ZONE) == expected
+
+
+def test_signing_warns_if_an_older_cluster_cannot_keep_nsec3(server, tmp_path, monkeypatch):
+    aspen(*IMPORT, *import_signed_zone(tmp_path, 13, "-3", "-"))
+    set_limit(monkeypatch, "CLUSTER_LEVEL_WAIT_MS", limits.CLUSTER_LEVEL_FAST_CHECK_MS)
+    server.run(lower_level(server, 7))
+    assert "NSEC instead of NSEC3" in aspen("zone", "secure", ZONE).stderr
 
 
 def test_new_algorithms_need_their_feature_level(server, tmp_path, monkeypatch):

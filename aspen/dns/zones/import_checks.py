@@ -30,6 +30,7 @@ from aspen.limits import (
 _TYPES_WITH_NAMES: Final = frozenset({2, 5, 6, 12, 15, 33, 39, 64, 65})
 """NS, CNAME, SOA, PTR, MX, SRV, DNAME, SVCB, HTTPS."""
 _DNSKEY: Final = 48
+_NSEC3PARAM: Final = 51
 _CDS_TYPES: Final = frozenset({59, 60})
 """CDS and CDNSKEY, which ask the parent zone to publish a DS record."""
 _NS_AND_DNAME: Final = frozenset({NS, DNAME})
@@ -99,6 +100,7 @@ class ImportValidator:
         self._dnssec_count = 0
         self.dropped_dnskeys: list[bytes] = []
         """The RDATA of the zone's DNSKEY records, if `drop_dnssec` has skipped them."""
+        self.has_dropped_nsec3 = False
         self._last_owners: dict[int, bytes] = {}
         """The owners of the most recent NS record and the most recent DNAME record."""
         self._errors: list[ImportRemark] = []
@@ -181,6 +183,8 @@ class ImportValidator:
             self._dnssec_count += 1
             if rrtype == _DNSKEY and owner == self._apex and len(self.dropped_dnskeys) < DNSSEC_PREVIOUS_KEYS:
                 self.dropped_dnskeys.append(rdata)
+            if rrtype == _NSEC3PARAM and owner == self._apex:
+                self.has_dropped_nsec3 = True
             return False
         if not owner.endswith(self._apex) or relative_to(owner, self._apex) is None:
             self._out_of_zone_count += 1

@@ -46,6 +46,7 @@ from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.signing.delegation import child_ds_records, local_parent
 from aspen.zones.signing.incremental import KeyRingUpdate, new_keys
 from aspen.zones.signing.previous_keys import forget_previous_keys, key_warnings, previous_keys
+from aspen.zones.signing.previous_nsec3 import default_nsec3param, remember_nsec3param
 from aspen.zones.signing.whole_zone import PRESIGNED
 from aspen.zones.transaction.attributes import ZoneAttributes
 
@@ -54,6 +55,11 @@ log = structlog.get_logger("aspen.dnssec")
 _LONE_KSK_WARNING: Final = (
     "the key will sign the whole zone, as a combined signing key (CSK). If the previous server also has a "
     "ZSK, import both keys"
+)
+_NSEC3_NOT_KEPT: Final = with_advice(
+    "the zone now uses NSEC instead of NSEC3, so its names can be listed. Switch it back once all members "
+    "are upgraded",
+    ", with `aspen zone secure --denial nsec3`",
 )
 
 
@@ -102,11 +108,14 @@ class DnssecAdmin:
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
         signer = self._signers.get(apex)
         previous = previous_keys(self.changes.proposer, self.changes.zones, apex)
+        had_nsec3 = bool(default_nsec3param(self.changes.proposer, self._zones, apex))
         await signer.sign(requested, _policy_update(requested, self._now_s()))
         await self.rollovers.start(signer, self._now_s())
         await forget_previous_keys(self.changes.proposer, self.changes.zones, apex)
         await ZoneAttributes(self.changes.proposer, self.changes.zones, apex).mark_reconfigured()
         status = await self.status(apex)
+        if had_nsec3 and status.denial == "nsec" and requested.denial is None:
+            status = status.with_warnings(_NSEC3_NOT_KEPT)
         keys = signer.keys()
         if keys is None:
             return status
@@ -121,6 +130,8 @@ class DnssecAdmin:
         """
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
         signer = self._signers.get_active(apex)
+        nsec3param = default_nsec3param(self.changes.proposer, self._zones, apex)
+        await remember_nsec3param(self.changes.proposer, self._zones, apex, nsec3param)
         await signer.start_unsigning(force=force)
         await self.rollovers.advance(signer, self._now_s())
         await ZoneAttributes(self.changes.proposer, self.changes.zones, apex).mark_reconfigured()

@@ -208,7 +208,7 @@ class OfflineSigner(Signer):
         with zones.existing(apex) as zone:
             check_editable(zone)
             if policy.asks_for_nsec3:  # Reject bad parameters before anything changes.
-                await choose_nsec3param(self._proposer, zone, policy)
+                await choose_nsec3param(self._proposer, zones, apex, policy)
         rejections = await self._changes.delegations.prepare_signing(apex)
         if rejections:
             child, rejection = rejections[0]

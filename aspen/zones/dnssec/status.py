@@ -36,6 +36,7 @@ from aspen.limits import (
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.dnssec.signers import Signers
 from aspen.zones.signing.delegation import child_ds_records, find_undelegated, local_parent, signed_parent
+from aspen.zones.signing.previous_nsec3 import default_nsec3param
 
 _NOT_SIGNED: Final = "{name} is not signed. To sign it, run `aspen zone secure {name}`."
 _CANT_DECRYPT: Final = (
@@ -108,6 +109,8 @@ class SigningStatus(msgspec.Struct, frozen=True):
     """How the zone proves that a name doesn't exist. Empty if it is unsigned."""
     nsec3param: str = ""
     """The NSEC3PARAM record data, in zone file format, if the zone uses NSEC3."""
+    had_nsec3: bool = False
+    """True if the zone is unsigned, and would be signed with NSEC3 by default because it used that before."""
 
     def with_warnings(self, *messages: Message) -> SigningStatus:
         return msgspec.structs.replace(
@@ -140,7 +143,10 @@ async def _zone_status(signers: Signers, zone: LmdbZone) -> SigningStatus:
     name = name_to_text(apex)
     dnssec = zone.dnssec_node(apex)
     if not dnssec:
-        status = SigningStatus(name, zone.serial, signed=False, next=_NOT_SIGNED.format(name=name))
+        had_nsec3 = bool(default_nsec3param(signers.changes.proposer, signers.changes.zones, apex))
+        status = SigningStatus(
+            name, zone.serial, signed=False, next=_NOT_SIGNED.format(name=name), had_nsec3=had_nsec3
+        )
         parent = signed_parent(signers.changes.zones, signers.origins, apex)
         if parent is None or not child_ds_records(parent, apex):
             return status

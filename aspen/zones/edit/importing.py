@@ -15,6 +15,7 @@ import msgspec
 
 from aspen import limits
 from aspen.base.tasks import Pace
+from aspen.dns.dnssec.nsec3 import RECOMMENDED_NSEC3PARAM
 from aspen.dns.dnssec.records import NSEC3PARAM, RRSIG, ZonePart, expiration, zone_part
 from aspen.dns.text.presentation import check_rdata
 from aspen.dns.zones.export_marker import Destination
@@ -31,6 +32,7 @@ from aspen.zones.aliases.importing import add_imported_aliases, imported_aliases
 from aspen.zones.annotations.importing import ImportedAnnotations
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.signing.previous_keys import remember_previous_keys
+from aspen.zones.signing.previous_nsec3 import remember_nsec3param
 from aspen.zones.transaction.draft import ZoneDraft
 from aspen.zones.transaction.staging import Stage
 from aspen.zones.variants.importing import ImportScope, find_import_scope
@@ -164,6 +166,8 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
 
         result = await changes.commit(name, build, author)
         await remember_previous_keys(changes.proposer, zones, name.apex, self._validator.dropped_dnskeys)
+        if self._validator.has_dropped_nsec3 and not name.view:
+            await remember_nsec3param(changes.proposer, zones, name.apex, RECOMMENDED_NSEC3PARAM)
         all_warnings = (*self._validator.warnings(), *warnings)
         return ImportResult(**msgspec.structs.asdict(result), warnings=all_warnings, scope=scope)
 

@@ -23,7 +23,8 @@ from aspen.errors import InputError, LevelTooLow, ZoneError
 from aspen.state.level import LEVELS
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import ZoneNsec3Chunk
-from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.reader import LmdbZones
+from aspen.zones.signing.previous_nsec3 import default_nsec3param
 
 log = structlog.get_logger("aspen.dnssec")
 
@@ -31,7 +32,7 @@ DENIAL_RULE: Final = "denial"
 _MAX_APEX_BYTES: Final = limits.DNS_NAME_BYTES - 1 - HASH_LABEL_BYTES
 
 
-async def choose_nsec3param(proposer: Proposer, zone: LmdbZone, policy: PolicyChange) -> bytes:
+async def choose_nsec3param(proposer: Proposer, zones: LmdbZones, apex: bytes, policy: PolicyChange) -> bytes:
     """Return the NSEC3PARAM RDATA to sign a zone with, or empty bytes for NSEC.
 
     Unless the policy says otherwise, a zone keeps its kind of chain, even if another server has built that.
@@ -39,18 +40,19 @@ async def choose_nsec3param(proposer: Proposer, zone: LmdbZone, policy: PolicyCh
     """
     if policy.denial == "nsec" and policy.nsec3param is not None:
         raise _refusal("NSEC has no parameters: omit `nsec3param`, or choose NSEC3")
-    if policy.denial == "nsec" or not (policy.asks_for_nsec3 or zone.nsec3param):
+    default = default_nsec3param(proposer, zones, apex)
+    if policy.denial == "nsec" or not (policy.asks_for_nsec3 or default):
         return b""
     try:
-        await require_nsec3(proposer, zone.apex)
+        await require_nsec3(proposer, apex)
     except LevelTooLow as error:
         if policy.asks_for_nsec3:
             raise
-        log.warning("nsec3_not_kept", zone=name_to_text(zone.apex), reason=str(error))
+        log.warning("nsec3_not_kept", zone=name_to_text(apex), reason=str(error))
         return b""
     if policy.nsec3param is not None:
         return parse_nsec3param(policy.nsec3param)
-    return zone.nsec3param if zone.nsec3param and zone.presigned is None else RECOMMENDED_NSEC3PARAM
+    return default or RECOMMENDED_NSEC3PARAM
 
 
 async def require_nsec3(proposer: Proposer, apex: bytes) -> None:

@@ -58,7 +58,7 @@ from aspen.state.zones.commands import (
     ZoneUpdate,
 )
 from aspen.state.zones.content import Content, changed_names, walk_content
-from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.serving import advance_serial, diff_nodes, put_serial
 from aspen.state.zones.tables import Presigned, ZoneInfo, ZoneTables, next_serial
 from aspen.state.zones.variant_reader import VariantZone
@@ -101,9 +101,10 @@ class _SigningJob(NamedTuple):
 class FullZoneSigner:
     """Runs the DNSSEC operations that cover a whole zone."""
 
-    def __init__(self, proposer: Proposer, store: TableStore, change_signer: ChangeSigner) -> None:
+    def __init__(self, proposer: Proposer, zones: LmdbZones, change_signer: ChangeSigner) -> None:
         self._proposer = proposer
-        self._store = store
+        self._zones = zones
+        self._store = zones.store
         self._change_signer = change_signer
 
     async def sign(self, apex: bytes, policy: PolicyChange) -> ZoneResult:
@@ -126,7 +127,7 @@ class FullZoneSigner:
                 snapshot = transactions.enter_context(self._store.read())
                 current = self._zone_info(snapshot, apex, zone.zone_id)
                 reader = LmdbZone(self._store, snapshot, apex, current)
-                nsec3param = await choose_nsec3param(self._proposer, reader, policy)
+                nsec3param = await choose_nsec3param(self._proposer, self._zones, apex, policy)
                 if not current.signatures_id or current.presigned is not None:
                     job = _SigningJob(apex, current, snapshot, keys, nsec3param, sealed_keys)
                 elif nsec3param == reader.nsec3param:

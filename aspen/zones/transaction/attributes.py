@@ -1,6 +1,6 @@
 """Small facts that the cluster remembers about a zone in order to warn operators or stop a mistake.
 
-Attributes never affect DNS answers. They are stored in the cluster's settings, which members of every version
+DNS queries never read attributes. They are stored in the cluster's settings, which members of every version
 replicate, and are written after the change that they describe. If that second write fails, the change still
 counts as successful, so readers must tolerate a missing attribute.
 """

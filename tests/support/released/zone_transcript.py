@@ -42,7 +42,7 @@ NEW_FIELDS = {
     "query_acl": ("views",),
     "reason": ("summary", "data", "target"),
     "waits_for": ("parent_problem", "parent_server"),
-    "steps": ("needs_signed_parent", "warning_summaries", "denial", "nsec3param"),
+    "steps": ("needs_signed_parent", "warning_summaries", "denial", "nsec3param", "had_nsec3"),
 }
 """The fields that 714f7384 doesn't send, by a field that identifies the objects that have them."""
 CORRECTIONS = (
