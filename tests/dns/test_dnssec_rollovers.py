@@ -28,7 +28,7 @@ from tests.support.dns.rollover_model import (
 )
 from tests.support.dns.rollover_model import leader as leader
 from tests.support.dns.signed_world import DAY_S, FILE_HEAD, HOUR_S, SPREAD_S, ZONE, ds_for, refused
-from tests.support.tiers import seeds
+from tests.support.tiers import scaled, seeds
 
 DONE = "no action is needed."
 
@@ -56,6 +56,29 @@ async def test_sign_roll_over_and_unsign(seed, leader):
     with refused("about to become unsigned"):
         await leader.ds_seen()
     assert await leader.live(lambda: not leader.is_signed(), seed) == {Stage.LEAVE, Stage.PUBLISH}
+
+
+@pytest.mark.parametrize("kind", scaled(["KSK and ZSK", "13 to 15"], nightly=list(ROLLOVERS)))
+@pytest.mark.parametrize("switches", [(), ("nsec", "nsec3")], ids=["", "switching at each stage"])
+async def test_rollover_with_nsec3(kind, switches, leader):
+    before, change, expected = ROLLOVERS[kind]
+    leader.denial = "nsec3"
+    await leader.change("add x.empty A 192.0.2.1")
+    await leader.trusted(before)
+    await leader.begin(change)
+
+    async def seen() -> None:
+        leader.check()
+        for denial in switches:
+            await leader.secure(PolicyChange(denial=denial))
+            leader.look()
+            leader.check()
+
+    assert await leader.live(seen=seen) | {Stage.PRESIGN} == expected | {Stage.PRESIGN}
+    await leader.renew()
+    assert (await leader.status()).denial == "nsec3"
+    assert all(map(leader.keys().have_signed, leader.made().values()))
+    leader.check()
 
 
 async def test_rollover_started_under_a_future_clock_ends_in_time(leader):

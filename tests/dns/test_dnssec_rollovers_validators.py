@@ -31,8 +31,9 @@ SECONDARIES += [(Nsd, "CSK"), (Bind, "CSK")]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", KINDS)
-async def test_resolvers_validate_at_each_stage(kind, leader, tmp_path):
+@pytest.mark.parametrize(("kind", "denial"), [*((kind, "nsec") for kind in KINDS), ("13 to 15", "nsec3")])
+async def test_resolvers_validate_at_each_stage(kind, denial, leader, tmp_path):
+    leader.denial = denial
     folders = []
 
     async def validate() -> None:

@@ -7,6 +7,7 @@ the exact moment at which a step is due.
 import random
 import struct
 from contextlib import suppress
+from itertools import cycle
 
 import pytest
 
@@ -58,9 +59,11 @@ class Secondary:
 
 
 class Walk:
-    def __init__(self, member: RolloverWorld, seed: int) -> None:
+    def __init__(self, member: RolloverWorld, seed: int, denials: tuple[str, ...]) -> None:
         self.member = member
         self.rng = random.Random(seed)
+        self.denials = cycle(denials)
+        member.denial = next(self.denials)
         self.kind = ("parent elsewhere", "parent here", "moved in")[seed % 3]
         self.zones = [ZONE, ABOVE] if self.kind == "parent here" else [ZONE]
         self.secondaries: list[Secondary] = []
@@ -147,7 +150,9 @@ class Walk:
         soa = f"ns1 hostmaster {member.serial(zone) + 1} {timers} 300"
         notified = [each for each in self.secondaries if each.address]
         if act == "secure":
-            await member.secure(PolicyChange(algorithm=algorithm, single_type_signing=single))
+            await member.secure(
+                PolicyChange(algorithm=algorithm, single_type_signing=single, denial=next(self.denials))
+            )
         elif act == "rollover":
             await member.roll_over(role)
         elif act == "unsecure" and self.kind != "moved in":
@@ -171,12 +176,17 @@ class Walk:
             notified[0].is_cut_off = not notified[0].is_cut_off
 
 
-@pytest.mark.parametrize("seed", [*seeds(2, nightly=6), 2062, 3016])
-async def test_no_walk_makes_a_zone_bogus(seed, tmp_path):
+WALKS = [(seed, ("nsec",)) for seed in (*seeds(2, nightly=6), 2062, 3016)]
+WALKS += [(seed, ("nsec3", "nsec")) for seed in seeds(2, nightly=6)]
+"""A seed, and the kinds of denial chain that the operator chooses in turn."""
+
+
+@pytest.mark.parametrize(("seed", "denials"), WALKS)
+async def test_no_walk_makes_a_zone_bogus(seed, denials, tmp_path):
     member = RolloverWorld(
         tmp_path / "store", now_s=1_800_000_000
     )  # a fixed start time makes the walk reproducible
-    walk = Walk(member, seed)
+    walk = Walk(member, seed, denials)
     await walk.begin()
     member.fate = seed if seed & 1 else None
     try:

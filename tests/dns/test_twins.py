@@ -8,6 +8,7 @@ import pytest
 from tests.support.real_node import set_limit
 from tests.support.tiers import scaled, seeds
 from tests.support.twins.comparison import differences, twins
+from tests.support.twins.dns_probes import chain_walk, nsec3_hash
 from tests.support.twins.leaks import LEAKS
 
 
@@ -21,7 +22,8 @@ def without_delays(monkeypatch):
 @pytest.mark.parametrize("seed", seeds(1, nightly=12))
 async def test_outsider_cannot_tell_the_twins_apart(tmp_path, seed):
     async with twins(tmp_path, seed) as operator:
-        for _ in range(scaled(2, nightly=5)):
+        for number in range(scaled(3, nightly=6)):
+            await operator.use_denial("nsec3" if number % 2 else "nsec")
             await operator.run_round(repetitions=3)
             if report := await differences(operator):
                 pytest.fail(report)
@@ -35,3 +37,6 @@ async def test_planted_leak_is_noticed(tmp_path, monkeypatch, leak):
     async with twins(tmp_path, seed=0) as operator:
         for probe, evidence in leak.evidence.items():
             assert evidence in await differences(operator, [probe])
+        if leaked_name := leak.evidence.get(chain_walk):
+            await operator.use_denial("nsec3")
+            assert nsec3_hash(leaked_name) in await differences(operator, [chain_walk])

@@ -31,6 +31,14 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 OTHER_RECORDS = 29  # records other than the hosts and the SOA
+CHAIN_CHANGES = [
+    ["add new.a.b.@ A 192.0.2.1"],
+    ["add new-host.sub2.@ A 192.0.2.1", "add *.sub2.@ TXT wild"],
+    ["add sub2.@ NS ns1", f"add sub2.@ DS 1 13 2 {'0f' * 32}"],
+    ["delete sub2.@ NS"],
+    ["delete sub2.@ DS", "delete *.sub2.@", "delete new.a.b.@"],
+    ["add new.a.b.@ A 192.0.2.1", "delete *.@"],
+]
 
 
 @pytest.fixture
@@ -95,16 +103,9 @@ def test_signed_zone_is_transferred_and_resigned_after_a_month_of_downtime(prima
     secondaries = [stack.enter_context(kind(tmp_path, primary.port)) for kind in (ValidatingKnot, Nsd, Bind)]
     primary.start(*(secondary.address for secondary in secondaries))
     unsigned = contents_at(primary.port, signed=True)
-    changes = [
-        ["add new.a.b.@ A 192.0.2.1"],
-        ["add new-host.sub2.@ A 192.0.2.1", "add *.sub2.@ TXT wild"],
-        ["add sub2.@ NS ns1", f"add sub2.@ DS 1 13 2 {'0f' * 32}"],
-        ["delete sub2.@ NS"],
-        ["delete sub2.@ DS", "delete *.sub2.@", "delete new.a.b.@"],
-        ["add new.a.b.@ A 192.0.2.1", "delete *.@"],
-    ]
-    assert len(replicate(primary, secondaries, call(primary, "POST")["serial"], changes)) > 3 * len(unsigned)
-    assert secondaries[0].log().count("incremental validation successful") == len(changes)
+    serial = call(primary, "POST")["serial"]
+    assert len(replicate(primary, secondaries, serial, CHAIN_CHANGES)) > 3 * len(unsigned)
+    assert secondaries[0].log().count("incremental validation successful") == len(CHAIN_CHANGES)
     assert [zone["signed"] for zone in call(primary, "GET", "")["zones"]] == [True]
     before = call(primary, "GET")
     downtime_s = 30 * 86_400
@@ -118,6 +119,29 @@ def test_signed_zone_is_transferred_and_resigned_after_a_month_of_downtime(prima
     )
     after = call(primary, "GET")
     assert (after["serial"] > before["serial"], after["ds"]) == (True, before["ds"])
+
+
+@pytest.mark.parametrize("hosts", [100])
+def test_secondaries_follow_an_nsec3_zone_and_its_switches(primary, stack, tmp_path):
+    def secure(*options: str) -> int:
+        run(*ASPEN, "zone", "secure", ZONE, *options, "--addr", primary.http)
+        return call(primary, "GET")["serial"]
+
+    def proof_at(port: int) -> set[str]:
+        question = (f"missing.ns1.{ZONE}", "+dnssec", "+noall", "+authority")
+        return set(run("dig", f"@{HOST}", "-p", str(port), *question).lower().splitlines())
+
+    secondaries = [stack.enter_context(kind(tmp_path, primary.port)) for kind in (ValidatingKnot, Bind)]
+    primary.start(*(secondary.address for secondary in secondaries))
+    replicate(primary, secondaries, secure("--denial=nsec3"), CHAIN_CHANGES)
+    assert secondaries[0].log().count("incremental validation successful") == len(CHAIN_CHANGES)
+    for option in ("--denial=nsec", "--denial=nsec3", "--nsec3param=1 0 1 ab"):
+        serial = secure(option)
+        for secondary in secondaries:
+            secondary.wait_serial(serial)
+            assert contents_at(secondary.port) == contents_at(primary.port)
+            assert proof_at(secondary.port) == proof_at(primary.port) != set()
+    assert "validation failed" not in secondaries[0].log()
 
 
 @pytest.mark.parametrize("hosts", [20])

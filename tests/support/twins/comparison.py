@@ -17,7 +17,7 @@ PROBES: tuple[Probe, ...] = (
     dns_probes.tls_queries,
     dns_probes.quic_queries,
     dns_probes.https_queries,
-    dns_probes.nsec_walk,
+    dns_probes.chain_walk,
     dns_probes.transfers,
     dns_probes.catalog_queries,
     dns_probes.other_opcodes,

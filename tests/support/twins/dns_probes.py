@@ -4,6 +4,7 @@ The normalization may remove only the differences that docs/explanation/security
 """
 
 import asyncio
+import base64
 import re
 import ssl
 from collections.abc import AsyncIterator, Iterable, Sequence
@@ -14,6 +15,7 @@ from typing import Any
 
 import aiohttp
 import dns.asyncquery
+import dns.dnssec
 import dns.edns
 import dns.flags
 import dns.message
@@ -23,6 +25,7 @@ import dns.quic
 import dns.rcode
 import dns.rrset
 import dns.update
+import pytest
 from dns.rdatatype import RdataType
 
 from tests.support.dns.loopback import framed, next_message
@@ -43,6 +46,7 @@ Observations = AsyncIterator[tuple[str, Any]]
 _KEY_TYPES = (RdataType.DNSKEY, RdataType.CDNSKEY, RdataType.CDS, RdataType.DS)
 _HIDDEN_ZONES = (*VIEW_ONLY_ZONES, SECONDARY_ZONE, ACL_CHILD, *COPIES)
 _CATALOG_LABELS = 60
+_NSEC3_GUESSES = 1_000_000
 
 
 def _records(rrsets: Iterable[dns.rrset.RRset]) -> list[str]:
@@ -134,7 +138,41 @@ async def https_queries(twin: Twin, names: Sequence[str]) -> Observations:
                     yield f"{name} {description}", _summary(dns.message.from_wire(await reply.read()))
 
 
-async def nsec_walk(twin: Twin, _names: Sequence[str]) -> Observations:
+async def chain_walk(twin: Twin, _names: Sequence[str]) -> Observations:
+    """Collect every link of the signed zone's denial chain."""
+    reply = await twin.exchange(_query(SIGNED, "NSEC3PARAM"), OUTSIDER)
+    async for observation in _nsec3_walk(twin) if reply.answer else _nsec_walk(twin):
+        yield observation
+
+
+def nsec3_hash(name: str) -> str:
+    return dns.dnssec.nsec3_hash(name, salt=None, iterations=0, algorithm=1).lower()
+
+
+async def _nsec3_walk(twin: Twin) -> Observations:
+    """Ask for names whose hashes no known link covers, until the ring is closed."""
+    links: dict[str, str] = {}
+    for number in range(_NSEC3_GUESSES):
+        name = f"guess{number}.{SIGNED}"
+        if _is_covered(nsec3_hash(name), links):
+            continue
+        for rrset in (await twin.exchange(_query(name), OUTSIDER)).authority:
+            if rrset.rdtype == RdataType.NSEC3:
+                links[rrset.name[0].decode()] = base64.b32hexencode(rrset[0].next).decode().lower()
+                yield str(rrset.name), _records([rrset])
+        assert _is_covered(nsec3_hash(name), links), name
+        if set(links.values()) <= links.keys():
+            return
+    pytest.fail(f"the NSEC3 records form no ring: {links}")
+
+
+def _is_covered(hashed: str, links: dict[str, str]) -> bool:
+    return any(
+        start < hashed < end if start < end else not end <= hashed <= start for start, end in links.items()
+    )
+
+
+async def _nsec_walk(twin: Twin) -> Observations:
     """Ask for DS records, because any other query at a delegation would go to the child."""
     apex = dns.name.from_text(SIGNED)
     chain = [apex]

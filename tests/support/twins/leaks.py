@@ -36,7 +36,7 @@ LEAKS = {
     ),
     "a signed parent publishes private children": Leak(
         {"zones.signing.placement.Placement.answers_throughout": _always(True)},
-        {dns_probes.nsec_walk: "secret.example.com", dns_probes.transfers: "dc1.closed.example.com"},
+        {dns_probes.chain_walk: "secret.example.com", dns_probes.transfers: "dc1.closed.example.com"},
     ),
     "a new update key reaches the public zone silently": Leak(
         {"zones.review.change.run_checks": _always(())},

@@ -82,6 +82,13 @@ class Operator:
         await self._run_shuffled(private)
         await self._finish_round()
 
+    async def use_denial(self, denial: str) -> None:
+        """Sign the public zone and its private child with this kind of chain."""
+        request = {"policy": {"denial": denial}}
+        await self.full.admin("POST", f"/v1/zones/{VIEW_ONLY_ZONES[0]}/dnssec", request)
+        for twin in self.twins:
+            assert (await twin.admin("POST", f"/v1/zones/{SIGNED}/dnssec", request))["denial"] == denial
+
     async def _run_shuffled(self, operations: list[Callable[[], Awaitable[None]]]) -> None:
         for operation in self._random.sample(operations, len(operations)):
             await operation()

@@ -11,13 +11,13 @@ import dns.rrset
 import dns.xfr
 import dns.zone
 import pytest
-from dns.rdatatype import DNSKEY, NS, NSEC, RRSIG
+from dns.rdatatype import DNSKEY, NS, NSEC, NSEC3, NSEC3PARAM, RRSIG
 
 from tests.support.zone_model.formats import absolute, relative
 from tests.support.zone_model.interfaces import TIMEOUT_S, Target, tsig_key
 from tests.support.zone_model.model import Key, RRset, rrset
 
-_NOT_MODELLED = {"SOA", "RRSIG", "NSEC", "DNSKEY", "CDS", "CDNSKEY"}
+_NOT_MODELLED = {"SOA", "RRSIG", "NSEC", "NSEC3", "NSEC3PARAM", "DNSKEY", "CDS", "CDNSKEY"}
 Records = dict[Key, RRset]
 
 
@@ -44,6 +44,15 @@ def address_for(server: tuple[str, int], name: str, client: str) -> str:
     return str(response.answer[0][0]) if response.answer else dns.rcode.to_text(response.rcode())
 
 
+def _rrsets_of(zone: dns.zone.Zone) -> list[dns.rrset.RRset]:
+    return [dns.rrset.from_rdata_list(name, each.ttl, each) for name, each in zone.iterate_rdatasets()]
+
+
+def _nsec3_links(rrsets: Iterable[dns.rrset.RRset]) -> dict[str, str]:
+    """Return the data of the NSEC3 records by their hashes."""
+    return {each.name[0].decode(): "\n".join(map(str, each)) for each in rrsets if each.rdtype == NSEC3}
+
+
 class DnsObserver:
     """A secondary server and a validating client of one zone in one view."""
 
@@ -61,7 +70,7 @@ class DnsObserver:
         """Update a zone by IXFR, or by AXFR if it is empty, and return its RRsets."""
         query, _ = dns.xfr.make_query(zone, keyring=self._key)
         dns.query.inbound_xfr(self._host, zone, query, self._port, TIMEOUT_S)
-        return [dns.rrset.from_rdata_list(name, each.ttl, each) for name, each in zone.iterate_rdatasets()]
+        return _rrsets_of(zone)
 
     def _records(self, rrsets: Iterable[dns.rrset.RRset]) -> Records:
         return {
@@ -74,7 +83,9 @@ class DnsObserver:
         with pytest.raises(dns.xfr.TransferError, match="NOTAUTH"):
             self._transfer(self._empty_zone())
 
-    def check_transfers(self, served: Records, optional: Records, *, is_signed: bool) -> Records:
+    def check_transfers(
+        self, served: Records, optional: Records, *, is_signed: bool, nsec3param: str
+    ) -> Records:
         """Return `served`, with those of the `optional` records that the zone has."""
         full = self._empty_zone()
         rrsets = self._transfer(full)
@@ -83,15 +94,20 @@ class DnsObserver:
         assert transferred == served
         assert self._records(self._transfer(self._copy)) == served
         assert self._copy == full
-        assert any(each.rdtype in (RRSIG, NSEC, DNSKEY) for each in rrsets) == is_signed
+        assert any(each.rdtype in (RRSIG, NSEC, NSEC3, NSEC3PARAM, DNSKEY) for each in rrsets) == is_signed
         if is_signed:
             cuts = {each.name for each in rrsets if each.rdtype == NS} - {full.origin}
             without_glue = [each for each in rrsets if each.name.parent() not in cuts]
-            self._check_chain(without_glue)
+            unused_types = (NSEC,) if nsec3param else (NSEC3, NSEC3PARAM)
+            assert not any(each.rdtype in unused_types for each in rrsets)
+            if nsec3param:
+                self._check_nsec3_chain(without_glue, nsec3param)
+            else:
+                self._check_nsec_chain(without_glue)
             self._verify([each for each in without_glue if each.name not in cuts or each.rdtype != NS])
         return served
 
-    def _check_chain(self, rrsets: list[dns.rrset.RRset]) -> None:
+    def _check_nsec_chain(self, rrsets: list[dns.rrset.RRset]) -> None:
         names = sorted({each.name for each in rrsets if each.rdtype not in (NSEC, RRSIG)})
         chain = {each.name: each[0] for each in rrsets if each.rdtype == NSEC}
         assert sorted(chain) == names
@@ -99,6 +115,42 @@ class DnsObserver:
             next_name, *types = str(chain[name]).split()
             assert next_name == str(following)
             assert set(types) == {each.rdtype.name for each in rrsets if each.name == name}
+
+    def _hash(self, name: dns.name.Name) -> str:
+        (parameters,) = self._copy.find_rdataset(self._copy.origin, NSEC3PARAM)
+        return dns.dnssec.nsec3_hash(
+            name, parameters.salt, parameters.iterations, parameters.algorithm
+        ).lower()
+
+    def _check_nsec3_chain(self, rrsets: list[dns.rrset.RRset], nsec3param: str) -> None:
+        """Every name has a link, and so has every empty non-terminal (RFC 5155 §7.1)."""
+        ordinary = [each for each in rrsets if NSEC3 not in (each.rdtype, each.covers)]
+        names = {self._hash(name): name for each in ordinary for name in self._path_to(each.name)}
+        hashes = sorted(names)
+        chain = _nsec3_links(rrsets)
+        assert sorted(chain) == hashes
+        for hashed, following in zip(hashes, [*hashes[1:], hashes[0]], strict=True):
+            types = sorted({each.rdtype for each in ordinary if each.name == names[hashed]})
+            assert chain[hashed] == " ".join([nsec3param, following, *(each.name for each in types)])
+
+    def _path_to(self, name: dns.name.Name) -> list[dns.name.Name]:
+        """Return the names from the apex down to this one."""
+        return [name.split(depth)[1] for depth in range(len(self._copy.origin), len(name) + 1)]
+
+    def _check_nsec3_proof(self, response: dns.message.Message) -> None:
+        """A negative answer has exactly the links that RFC 5155 §7.2.2 to §7.2.5 require."""
+        chain = _nsec3_links(_rrsets_of(self._copy))
+        path = self._path_to(response.question[0].name)
+        existing = [name for name in path if self._hash(name) in chain]
+        encloser = existing[-1]
+        proved = [encloser]
+        if existing != path:
+            proved += [path[len(existing)], dns.name.from_text("*", encloser)]
+        owners = [
+            max((owner for owner in chain if owner <= hashed), default=max(chain))
+            for hashed in map(self._hash, proved)
+        ]
+        assert _nsec3_links(response.authority) == {owner: chain[owner] for owner in owners}
 
     def _verify(self, rrsets: list[dns.rrset.RRset]) -> None:
         apex = self._copy.origin
@@ -120,5 +172,8 @@ class DnsObserver:
         answer = (dns.rcode.to_text(response.rcode()), self._records(response.answer))
         assert answer == expected_answer(served, self._zone, name, rrtype), query.question
         if is_signed:
-            assert response.answer or any(each.rdtype == NSEC for each in response.authority)
+            if not response.answer and self._copy.get_rdataset(self._copy.origin, NSEC3PARAM):
+                self._check_nsec3_proof(response)
+            else:
+                assert response.answer or any(each.rdtype == NSEC for each in response.authority)
             self._verify(response.answer + response.authority)

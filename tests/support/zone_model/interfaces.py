@@ -91,8 +91,9 @@ class Http:
     def restrict(self, target: Target, views: tuple[str, ...], query_acl: tuple[str, ...]) -> None:
         self.send("PATCH", str(target), {"settings": {"views": views, "query_acl": query_acl}})
 
-    def sign(self, target: Target) -> None:
-        self.send("POST", f"{target}/dnssec", {})
+    def sign(self, target: Target, nsec3param: str) -> None:
+        policy = {"nsec3param": nsec3param} if nsec3param else {"denial": "nsec"}
+        self.send("POST", f"{target}/dnssec", {"policy": policy})
 
     def unsign(self, target: Target) -> None:
         self.send("DELETE", f"{target}/dnssec?force=true")
@@ -186,8 +187,8 @@ class CommandLine:
         options += [f"--query-acl={network}" for network in query_acl or [""]]
         self.run("zone", "configure", target, *options)
 
-    def sign(self, target: Target) -> None:
-        self.run("zone", "secure", target)
+    def sign(self, target: Target, nsec3param: str) -> None:
+        self.run("zone", "secure", target, f"--nsec3param={nsec3param}" if nsec3param else "--denial=nsec")
 
     def unsign(self, target: Target) -> None:
         self.run("zone", "unsecure", target, "--force")
@@ -219,8 +220,8 @@ class PowerDns:
     def delete(self, target: Target) -> None:
         self._send("DELETE", f"/zones/{target}")
 
-    def sign(self, target: Target) -> None:
-        self._send("PUT", f"/zones/{target}", {"dnssec": True})
+    def sign(self, target: Target, nsec3param: str) -> None:
+        self._send("PUT", f"/zones/{target}", {"dnssec": True, "nsec3param": nsec3param})
 
     def content(self, target: Target) -> Content:
         server_suffix = f"..{target.view}" if target.view else ""

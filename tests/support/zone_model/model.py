@@ -181,6 +181,8 @@ class Zone:
     """The zone's own content, under the empty string, and what each variant stores."""
     history: dict[str, list[Entry]] = field(default_factory=lambda: {view: [] for view in ("", *VIEWS)})
     is_signed: bool = False
+    nsec3param: str = ""
+    """Empty for NSEC. It matters only while the zone is signed."""
     views: tuple[str, ...] = ()
     query_acl: tuple[str, ...] = ()
     took_delegation: bool = False

@@ -52,6 +52,8 @@ DELEGATION = {("sub", "NS"): rrset(300, f"ns1.{CHILD}."), ("ns1.sub", "A"): rrse
 _KEYS = [key_name(view) for view in ("", *VIEWS)]
 _QUESTIONS = [(name, rrtype) for name in (*NAMES, "b.www") for rrtype in (*ADDRESSES, "TXT", "CNAME")]
 _QUESTIONS_PER_CHECK = 3
+_NSEC3PARAMS = ("", "", "1 0 0 -", "1 0 2 ab12")
+"""Half of the choices stand for NSEC."""
 
 
 class Walk(ExitStack):
@@ -86,6 +88,9 @@ class Walk(ExitStack):
                 zone = self._rng.choice((PARENT, PARENT, CHILD, OFFICE))
                 if operation in (self._restrict, self._change_access):
                     zone = OFFICE
+                signed_zones = [name for name, each in self._zones.items() if each.is_signed]
+                if operation == self._switch_denial and signed_zones:
+                    zone = self._rng.choice(signed_zones)
                 (view,) = self._rng.choices(("", *VIEWS), weights=(2, 2, 1))
                 if zone not in self._zones:
                     self._take_step(self._bring_back, Target(zone))
@@ -94,7 +99,13 @@ class Walk(ExitStack):
     def _take_step(self, operation: Callable[[Target], None], target: Target) -> None:
         self._step += 1
         operation(target)
-        if operation in (self._bring_back, self._delete, self._toggle_signing, self._back_up_or_restore):
+        if operation in (
+            self._bring_back,
+            self._delete,
+            self._toggle_signing,
+            self._switch_denial,
+            self._back_up_or_restore,
+        ):
             self._check(PARENT, CHILD, OFFICE)
         else:
             self._check(target.zone)
@@ -112,6 +123,7 @@ class Walk(ExitStack):
             self._undo: 9,
             self._delete: 3,
             self._toggle_signing: 2,
+            self._switch_denial: 3,
             self._restrict: 3,
             self._change_access: 3,
             self._back_up_or_restore: 2,
@@ -305,9 +317,21 @@ class Walk(ExitStack):
         zone = self._zones[target.zone]
         if zone.is_signed:
             self._call(self._interface(), "unsign", Target(target.zone))
+            zone.is_signed = False
+            self._delegate()
         else:
-            self._call(self._interface(self._powerdns), "sign", Target(target.zone))
-        zone.is_signed = not zone.is_signed
+            self._sign(zone, self._rng.choice(_NSEC3PARAMS))
+
+    def _switch_denial(self, target: Target) -> None:
+        """Give a zone the other kind of chain, or other parameters. This also signs an unsigned zone."""
+        zone = self._zones[target.zone]
+        others = [each for each in _NSEC3PARAMS if each != zone.nsec3param]
+        self._sign(zone, self._rng.choice(others))
+
+    def _sign(self, zone: Zone, nsec3param: str) -> None:
+        self._call(self._interface(self._powerdns), "sign", Target(zone.name), nsec3param)
+        zone.is_signed = True
+        zone.nsec3param = nsec3param
         self._delegate()
 
     def _delegate(self) -> None:
@@ -421,7 +445,7 @@ class Walk(ExitStack):
             return
         served = zone.shown(target.view).served()
         served = observer.check_transfers(
-            served, zone.spare_placeholders(target.view), is_signed=zone.is_signed
+            served, zone.spare_placeholders(target.view), is_signed=zone.is_signed, nsec3param=zone.nsec3param
         )
         for name, rrtype in self._rng.sample(_QUESTIONS, _QUESTIONS_PER_CHECK):
             observer.check_answer(served, name, rrtype, is_signed=zone.is_signed)
