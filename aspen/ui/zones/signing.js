@@ -16,7 +16,7 @@ const POLL_INTERVAL_MS = 20_000;
 const SIGNING_TIMEOUT_MS = 1_800_000;
 const INTRODUCTION =
   "Aspen signs all records and renews the signatures. You add one DS record at your registrar.";
-export const NSEC3_LABEL = "Use NSEC3, so that the zone’s names can’t be listed";
+export const NSEC3_LABEL = "Use NSEC3, which makes the zone’s contents harder to list";
 /** Actions that require confirmation, as `[title, explanation, button label, request]`. */
 const ROLLOVER = [
   "Roll over key",
