@@ -81,6 +81,16 @@ async def test_rollover_with_nsec3(kind, switches, leader):
     leader.check()
 
 
+async def test_name_with_only_a_cds_does_not_stall_a_rollover(leader):
+    """RFC 9615 has such names. With NSEC3, they have no other signature."""
+    leader.denial = "nsec3"
+    await leader.change(f"add _dsboot CDS 1 13 2 {'0f' * 32}")
+    assert await leader.trusted() == {Stage.SETTLE, Stage.JOIN}
+    await leader.roll_over()
+    assert await leader.live() == {Stage.PUBLISH, Stage.SUBMIT, Stage.RESIGN}
+    leader.verify("dnssec-verify", "-z", "-o", ZONE)
+
+
 async def test_rollover_started_under_a_future_clock_ends_in_time(leader):
     await leader.trusted()
     leader.now_s += 365 * DAY_S

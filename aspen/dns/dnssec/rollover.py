@@ -402,8 +402,9 @@ class ZoneKeys:
 
     def have_signed(self, dnssec: Node) -> bool:
         """Return True if a name's DNSSEC records were signed by exactly the current zone-signing keys."""
+        ksk_types = dnssec.keys() & KEY_TYPES  # Below the apex, these types are ordinary records.
         tags = {
-            rrsig_key_tag(rrsig) for rrsig in dnssec[RRSIG].rdatas if type_covered(rrsig) not in KEY_TYPES
+            rrsig_key_tag(rrsig) for rrsig in dnssec[RRSIG].rdatas if type_covered(rrsig) not in ksk_types
         }
         return tags == {key.tag for key in self.zone_signers}
 
