@@ -559,7 +559,13 @@ def powerdns(migration):
 def patch_powerdns(migration: MigrationLab, zone: str, rrsets: list[dict]) -> None:
     body = json.dumps({"rrsets": [rrset | {"changetype": "REPLACE"} for rrset in rrsets]})
     path = f"/api/v1/servers/localhost/zones/{zone}."
-    assert migration.hosts[POWERDNS].http(8081, "PATCH", path, body, {"X-API-Key": API_KEY}).status == 204
+
+    def is_accepted() -> bool:
+        status = migration.hosts[POWERDNS].http(8081, "PATCH", path, body, {"X-API-Key": API_KEY}).status
+        assert status in (204, 500)  # PowerDNS fails if its own NOTIFY thread has locked the SQLite database.
+        return status == 204
+
+    wait_until(is_accepted, "PowerDNS accepts the change")
 
 
 def test_powerdns_moves_without_a_wrong_answer(powerdns):
