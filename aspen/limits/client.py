@@ -91,6 +91,17 @@ MIGRATE_SERVER_ADDRESSES: Final = 8
 # If BIND lets at most this many adjacent addresses transfer or update a view, they become its secondaries.
 MIGRATE_SECONDARY_NETWORK_ADDRESSES: Final = 8
 
+# Access to a zone is probed from this many addresses, and with this many keys of each of its lists.
+MIGRATE_PROBED_ADDRESSES: Final = 8
+MIGRATE_PROBED_KEYS: Final = 4
+
+# This many zones get all of those probes, and at most this many that have the same rules.
+MIGRATE_PROBED_ZONES: Final = 200
+MIGRATE_PROBED_ALIKE_ZONES: Final = 10
+
+# After this many probes without a response, an address sends no more over that transport.
+MIGRATE_UNANSWERED_PROBES: Final = 2
+
 # The maximum size of a file that lists zones.
 MIGRATE_ZONE_LIST_BYTES: Final = 16 << 20
 

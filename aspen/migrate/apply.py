@@ -14,6 +14,7 @@ from aspen.dns.answer.transfer import may_be_newer
 from aspen.dns.wire.name import label_offsets, name_from_text
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import AspenError, ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
+from aspen.migrate.access_check import AccessCheck
 from aspen.migrate.comparison import compare_with, preview_comparison
 from aspen.migrate.core.access import loopback_findings
 from aspen.migrate.core.content import external_aliases
@@ -77,6 +78,7 @@ async def migrate(
     served = {name for name, zone in existing.items() if zone["settings"]["enabled"]}
     served -= {zone.name for zone in ordered}
     children = children_by_parent([*ordered, *await _other_zones(client, server, existing)])
+    access = await AccessCheck.create(server)
     moved: list[tuple[ZoneDescription, ZoneReport]] = []
     for position, zone in enumerate(ordered, 1):
         progress(f"{'checking' if dry_run else 'moving'} {zone.name}", position, len(ordered))
@@ -85,6 +87,7 @@ async def migrate(
         for view in (*zone.settings.views, *(variant.view for variant in zone.variants)):
             if view in failed_views:  # Its clients would get the records of another view.
                 restricted.error = f"the view {view} was not moved"
+        await access.check(restricted, existing[zone.name]["settings"] if zone.name in existing else {})
         mover = ZoneMover(migration, restricted, existing.get(zone.name))
         report = await mover.run()
         if not report.error:
@@ -97,7 +100,7 @@ async def migrate(
             await (_preview_comparison if dry_run else _compare)(migration, zone, report)
     zone_reports = sorted((report for _, report in moved), key=lambda report: report.name)
     forward_reports = await move_forwards(client, server, failed_views, dry_run=dry_run)
-    server_findings = [*server.findings, *loopback_findings(ordered)]
+    server_findings = [*server.findings, *loopback_findings(ordered), *access.findings()]
     parts = (*key_reports, *view_reports, *forward_reports, *zone_reports)
     findings = by_urgency([*server_findings, *(finding for part in parts for finding in part.findings)])
     return MigrationReport(

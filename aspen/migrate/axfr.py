@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.catalog import CatalogParser
+from aspen.dns.zones.catalog import CatalogParser, QueryRule
 from aspen.dns.zones.record_input import apex_from_text, apply_setting_changes
 from aspen.dns.zones.zone import ZoneSettings, make_rrset
 from aspen.errors import InputError, ZoneError
@@ -62,13 +62,15 @@ async def read_axfr(
     remote = RemoteServer(description.address, description.keys)
     private_keys = await asyncio.to_thread(read_key_directory, key_directory)
     apexes = set(map(apex_from_text, zones))
-    if catalog is not None:
-        apexes.update(await _catalog_members(remote, apex_from_text(catalog), credentials))
+    members = {} if catalog is None else await _catalog_members(remote, apex_from_text(catalog), credentials)
+    apexes.update(members)
     for position, apex in enumerate(sorted(apexes, key=name_to_text), 1):
         zone = ZoneDescription(
             apex, chosen_settings=chosen_settings, source="transfer", credentials=credentials
         )
         description.zones.append(zone)
+        if (rule := members.get(apex)) and "query_acl" not in chosen_settings:
+            _restrict(zone, rule)
         progress(f"reading {zone.name}", position, len(apexes))
         try:
             zone.records = await remote.transfer(apex, credentials)
@@ -85,11 +87,22 @@ def _normalized(settings: Mapping[str, Any]) -> dict[str, Any]:
     return {name: stored[name] for name in settings}
 
 
-async def _catalog_members(remote: RemoteServer, apex: bytes, credentials: Credentials) -> Collection[bytes]:
+async def _catalog_members(
+    remote: RemoteServer, apex: bytes, credentials: Credentials
+) -> dict[bytes, QueryRule | None]:
+    """Return each member of a catalog with its `allow-query`."""
     rrsets: dict[RRsetKey, list[bytes]] = {}
     for record in await remote.transfer(apex, credentials):
         rrsets.setdefault((record.owner, record.rrtype), []).append(record.rdata)
     parser = CatalogParser(apex)
     for (owner, rrtype), rdatas in rrsets.items():
         parser.feed(owner, {rrtype: make_rrset(rrtype, 0, rdatas)})
-    return parser.finish().labels.keys()
+    catalog = parser.finish()
+    return {member: catalog.query_rule(label) for member, label in catalog.labels.items()}
+
+
+def _restrict(zone: ZoneDescription, rule: QueryRule) -> None:
+    zone.chosen_settings = {**(zone.chosen_settings or {}), "query_acl": list(rule.acl)}
+    zone.findings.append(Finding(Consequence.NOTE, "its query ACL is the catalog's allow-query"))
+    if rule.error:
+        zone.error = f"{rule.error}: move the zone with --zone and --query-acl"

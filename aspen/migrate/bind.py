@@ -199,7 +199,7 @@ def _read_comments(zone: ZoneDescription, files: ZoneFiles, bind: Installation) 
         return
     try:
         text = read_bounded(bind.locate(files.file), MIGRATE_READ_BYTES)
-        zone.comments = content.read_comments(zone, text)
+        content.read_comments(zone, text)
         if ZONE_INCLUDE.search(text):
             zone.findings.append(Finding(Consequence.NOTE, "comments in its $INCLUDE files were not moved"))
     except OSError as error:

@@ -43,8 +43,10 @@ from tests.support.real_node import level_raised, node_in_thread
 from tests.support.tiers import scaled
 from tests.support.waiting import wait_until
 
-KEY_WITHOUT_ACCESS = "Aspen allows queries by address only"
-"""The one finding that needs action: a view's key doesn't open a zone that has a query ACL."""
+KEY_WITHOUT_ACCESS = re.compile(
+    r"Aspen allows queries by address only|allows queries from \S+ with the key \w+, which"
+)
+"""The one difference that needs action: a view's key doesn't open a zone that has a query ACL."""
 pytestmark = [pytest.mark.slow, needs("named", "unbound")]
 
 BIND_PORT = bind_views.PORT
@@ -74,7 +76,7 @@ class Site:
 
         report = asyncio.run(run())
         urgent = [each for each in report.findings if each.consequence.needs_action]
-        unexpected = [each for each in urgent if KEY_WITHOUT_ACCESS not in each.message]
+        unexpected = [each for each in urgent if not KEY_WITHOUT_ACCESS.search(each.message)]
         assert (not unexpected) == ok, str(unexpected)
         assert report.ok == (not urgent)
         return msgspec.to_builtins(report)

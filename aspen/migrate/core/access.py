@@ -13,7 +13,7 @@ from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_network, summarize_address_range
 from typing import Final
 
-from aspen.base.networks import NEGATION, Networks, is_negated
+from aspen.base.networks import NEGATION, NO_CLIENT, Networks, is_negated
 from aspen.dns.wire.notification import parse_target
 from aspen.limits import ZONE_ACLS_CACHED, ZONE_SETTING_ENTRIES
 from aspen.migrate.core.description import ZoneDescription, bounded
@@ -22,8 +22,6 @@ from aspen.migrate.core.findings import Consequence, Finding
 _IPV6_START: Final = 1 << 32
 """Both address families share one number line, on which IPv6 follows IPv4."""
 _END: Final = _IPV6_START + (1 << 128)
-NO_CLIENT: Final = "0.0.0.0/32"
-"""An ACL entry that matches no client, for settings in which an empty list has another meaning."""
 
 _NETWORKS_IN_SUMMARY: Final = 3
 

@@ -15,13 +15,14 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from aspen.dns.wire.name import name_from_text
+from aspen.dns.wire.name import ROOT, name_from_text
 from aspen.errors import ConfigError, InputError
 from aspen.limits import MIGRATE_NESTING_DEPTH
 from aspen.migrate.core import content
 from aspen.migrate.core.access import EVERYONE, EVERYWHERE, LOOPBACK, NOBODY, NOWHERE, Access, Addresses
 from aspen.migrate.core.access_lists import query_acl_error, to_lists, to_query_acl
 from aspen.migrate.core.bind_acl import AclEvaluator, Match
+from aspen.migrate.core.bind_catalogs import catalog_findings
 from aspen.migrate.core.bind_forwards import FORWARDING_TYPES, server_addresses, translate_forward
 from aspen.migrate.core.bind_listeners import DEFAULT_PORT, Listeners
 from aspen.migrate.core.bind_options import ignored_options, server_findings
@@ -171,6 +172,7 @@ class BindTranslation:
         self._server_lists = {found.value.lower(): found for found in configuration.find_all(*_SERVER_LISTS)}
         self.server = ServerDescription(host.address, keys=read_keys(configuration, self._view))
         self.has_views = len(self._views) > 1
+        self.server.omits_views = self.has_views and not will_be_merged
         self.name = self._view.value
         self.match = self._match(self._view)
         """The requests that match the view, even if an earlier view takes them."""
@@ -183,6 +185,7 @@ class BindTranslation:
         self._translate_zones()
         self._drop_control_keys()
         self.server.findings += self._listeners.findings()
+        self.server.findings += self._catalog_findings()
         self.server.findings += server_findings(
             Scope((*self._scope.blocks, configuration)), self.loss_of_recursion()
         )
@@ -303,6 +306,11 @@ class BindTranslation:
         is_open_by_default = self.host.version < _CLOSED_TRANSFERS_SINCE
         default = EVERYONE if is_open_by_default else NOBODY
         return ZoneAccess(queries, self._allowed(scope.find("allow-transfer"), default, findings))
+
+    def _catalog_findings(self) -> Iterator[Finding]:
+        if option := self._scope.find("catalog-zones"):
+            inherited = self._read_access(ZoneDescription(ROOT), self._scope).limited_to(self.clients)
+            yield from catalog_findings(option, inherited.queries.unsigned, has_views=self.has_views)
 
     def _find_credentials(self, zone: BindZone) -> None:
         """Find out how we can read the zone from the running server."""

@@ -14,7 +14,6 @@ from aspen.migrate.core.named_conf import Scope, Statement
 
 _REASONS: Final = {
     "blackhole": "its addresses were removed from each zone's ACLs, but a firewall is a better place for it",
-    "catalog-zones": "the member zones of catalogs were not moved: run `aspen zone consume` for each catalog",
     "response-policy": "Aspen doesn't apply response policy zones",
     "rate-limit": "response rate limiting is a setting of each node",
     "forwarders": "forwarding is a setting of each node (`resolvers` and `forward_for`)",
@@ -23,7 +22,6 @@ _REASONS: Final = {
 }
 _CONSEQUENCES: Final = {
     "blackhole": Consequence.NOTE,
-    "catalog-zones": Consequence.NOT_MOVED,
     "response-policy": Consequence.NOT_MOVED,
     "rate-limit": Consequence.NOTE,
     "forwarders": Consequence.NOTE,  # They only matter for recursion, which has its own finding.
@@ -36,7 +34,7 @@ _TRANSLATED: Final = """
     acl allow-new-zones allow-notify allow-query allow-query-on allow-transfer allow-update
     allow-update-forwarding also-notify auto-dnssec dnssec-policy in-view inline-signing key listen-on
     listen-on-v6 masters match-clients match-destinations match-recursive-only notify notify-to-soa options
-    port primaries recursion remote-servers rrset-order server type update-policy view zone
+    port primaries recursion remote-servers rrset-order server type update-policy view zone catalog-zones
 """
 _FILES_AND_PROCESS: Final = """
     bindkeys-file controls directory dump-file file geoip-directory journal key-directory key-store logging

@@ -17,14 +17,13 @@ from aspen.dns.dnssec.keys import (
 from aspen.dns.dnssec.records import KEY_TYPES, NSEC, NSEC3, NSEC3PARAM, RRSIG
 from aspen.dns.wire.message import AAAA, ALIAS, NS, SOA, A
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text, read_name
-from aspen.dns.zones.annotation import Comment
 from aspen.dns.zones.entry_checks import ZONEMD
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileReader
 from aspen.errors import InputError, MasterFileError
 from aspen.limits import ZONE_TTL_DEFAULT_S
-from aspen.migrate.core.description import RRsetKey, ZoneDescription
+from aspen.migrate.core.description import ZoneDescription
 from aspen.migrate.core.findings import Consequence, Finding
 
 _BIND_SIGNING_STATE: Final = 65_534
@@ -65,8 +64,8 @@ def read_zone_file(apex: bytes, text_untrusted: bytes) -> list[ZoneRecord]:
     return records
 
 
-def read_comments(zone: ZoneDescription, text_untrusted: bytes) -> dict[RRsetKey, list[Comment]]:
-    """Return the comments that a zone file has on the zone's RRsets. Raises `MasterFileError`."""
+def read_comments(zone: ZoneDescription, text_untrusted: bytes) -> None:
+    """Give a zone the comments that a zone file has on its RRsets. Raises `MasterFileError`."""
     annotations: list[ZoneFileAnnotation] = []
     # The records come from the old server, so lines that only it understands can be skipped here.
     reader = ZoneFileReader(zone.apex, ZONE_TTL_DEFAULT_S, on_error=lambda _error: None)
@@ -76,12 +75,12 @@ def read_comments(zone: ZoneDescription, text_untrusted: bytes) -> dict[RRsetKey
     served = {
         (record.owner, record.rrtype) for record in zone.records if not is_from_signer(record, zone.apex)
     }
-    comments: dict[RRsetKey, list[Comment]] = {}
     for annotation in annotations:
         rrset = (annotation.record.owner, annotation.record.rrtype)
         if rrset in served:
-            comments.setdefault(rrset, []).extend(annotation.comments)
-    return comments
+            for comment in annotation.comments:
+                zone.comments.setdefault(rrset, []).append(comment)
+                zone.commented_rdatas.setdefault(rrset, []).append(annotation.record.rdata)
 
 
 def external_aliases(zone: ZoneDescription, apexes: Collection[bytes]) -> Iterator[str]:

@@ -12,7 +12,7 @@ from msgspec.structs import asdict, replace
 from aspen.dns.dnssec.keys import StoredKey, ZoneKey
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.text.presentation import type_name
-from aspen.dns.wire.message import SOA
+from aspen.dns.wire.message import ALIAS, SOA
 from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
 from aspen.dns.wire.tsig import TsigKey
 from aspen.dns.zones.annotation import Comment, comment_to_text
@@ -134,6 +134,9 @@ class ZoneDescription(_WithFindings):
     nsec3_changes: set[str] = field(default_factory=set)
     """How Aspen's NSEC3 chain will differ from the old server's."""
 
+    commented_rdatas: dict[RRsetKey, list[bytes]] = field(default_factory=dict, repr=False)
+    """The data of the record that each of an RRset's `comments` is about, as far as that is known."""
+
     @property
     def name(self) -> str:
         return f"{name_to_text(self.apex)}.{self.view}" if self.view else name_to_text(self.apex)
@@ -154,14 +157,26 @@ class ZoneDescription(_WithFindings):
 
     def zone_file(self, serial: int) -> Iterator[str]:
         """Yield the lines of a zone file that has this serial, including comments and disabled records."""
+        remaining = {rrset: dict(enumerate(comments)) for rrset, comments in self.comments.items()}
+
+        def line(record: ZoneRecord) -> str:
+            """A comment on a record's line stays with that record."""
+            rrset = (record.owner, record.rrtype)
+            rdatas = self.commented_rdatas.get(rrset, [])
+            comment = None
+            if record.rrtype not in (SOA, ALIAS) and record.rdata in rdatas:
+                comment = remaining.get(rrset, {}).pop(rdatas.index(record.rdata), None)
+            ending = "" if comment is None else " " + comment_to_text(comment)
+            return f"{record_text(record)}{ending}\n"
+
         for record in self.records:
             if record.rrtype == SOA:
                 record = record._replace(rdata=_with_serial(record.rdata, serial))
-            yield record_text(record) + "\n"
+            yield line(record)
         for record in self.disabled:
-            yield f";aspen-disabled {record_text(record)}\n"
-        for (owner, rrtype), comments in self.comments.items():
-            for comment in comments:
+            yield f";aspen-disabled {line(record)}"
+        for (owner, rrtype), comments in remaining.items():
+            for comment in comments.values():
                 yield f";aspen-comment {name_to_text(owner)} {type_name(rrtype)} {comment_to_text(comment)}\n"
 
 
@@ -186,6 +201,9 @@ class ServerDescription(_WithFindings):
             finding.as_note() if finding.consequence is Consequence.NOT_MOVED else finding
             for finding in self.findings
         ]
+
+    omits_views: bool = False
+    """True if the operator has selected one of several views."""
 
     def drop_unused_keys(self) -> None:
         """Leave out the keys that none of the zones and views needs."""

@@ -10,10 +10,10 @@ from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace
 
-from aspen.base.networks import is_negated
+from aspen.base.networks import NO_CLIENT, is_negated
 from aspen.dns.wire.name import label_offsets
 from aspen.limits import ZONE_SETTING_ENTRIES
-from aspen.migrate.core.access import EVERYWHERE, NO_CLIENT, Access, Addresses
+from aspen.migrate.core.access import EVERYWHERE, Access, Addresses
 from aspen.migrate.core.description import ServerDescription, ZoneDescription, bounded
 from aspen.migrate.core.findings import Consequence, Finding
 

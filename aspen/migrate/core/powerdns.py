@@ -150,6 +150,7 @@ def _read_rrset(zone: ZoneDescription, rrset: ApiRRset) -> None:
     if rrset.comments:
         comments = [Comment(item.content, item.account, item.modified_at) for item in rrset.comments]
         zone.comments[owner, rrtype] = comments
+        zone.commented_rdatas[owner, rrtype] = rdatas  # PowerDNS-Admin pairs the lists by position.
     if rrtype == ALIAS:
         zone.is_exact_copy = False  # Aspen transfers the target's addresses instead.
 

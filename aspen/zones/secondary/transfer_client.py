@@ -160,7 +160,7 @@ class IncomingTransfer:
 
     async def _send_query(self, opt: bytes) -> bytes:
         """Connect to the primary, send the query, and return the first message of the response."""
-        self._query = _build_query(self.apex, self._soa, opt)
+        self._query = build_transfer_query(self.apex, self._soa, opt)
         query, self._verifier = sign_request(self._query, self._key, self._client.now_s())
         self._session = await self._connect()
         self.is_connected = True
@@ -320,7 +320,7 @@ class IncomingTransfer:
         return f"{server} answers {name} to the transfer of {zone}"
 
 
-def _build_query(apex: bytes, soa: ZoneRecord | None, opt: bytes) -> bytes:
+def build_transfer_query(apex: bytes, soa: ZoneRecord | None, opt: bytes) -> bytes:
     """Build an AXFR query (RFC 5936 §2.1) or, if `soa` is given, an IXFR query (RFC 1995 §3)."""
     flags = 0
     authority_count = 0 if soa is None else 1
