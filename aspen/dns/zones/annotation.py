@@ -116,8 +116,7 @@ _DECODER: Final = msgspec.msgpack.Decoder(Annotation)
 def _inherited_record_ids(old: Sequence[StoredComment], new: Sequence[Comment]) -> dict[int, bytes]:
     """Match new comments with the old ones that they continue, and return their record IDs by position.
 
-    A comment continues one with the same content, preferably at the same position. If as many old comments
-    remain as new ones, they were reworded. Blank ones need not count, because the dashboard drops them.
+    A comment continues one with the same content, preferably at the same position. The rest may be reworded.
     """
     record_ids: dict[int, bytes] = {}
     unmatched: dict[str, list[int]] = {}
@@ -131,12 +130,19 @@ def _inherited_record_ids(old: Sequence[StoredComment], new: Sequence[Comment]) 
             record_ids[position] = old[unmatched[comment.content].pop(0)].record_id
     added = [position for position in range(len(new)) if position not in record_ids]
     removed = sorted(position for positions in unmatched.values() for position in positions)
-    if len(removed) != len(added):
-        removed = [position for position in removed if old[position].comment.content]
-    if len(removed) == len(added):
-        for position, old_position in zip(added, removed, strict=True):
-            record_ids[position] = old[old_position].record_id
+    record_ids.update(_reworded([old[position] for position in removed], added))
     return record_ids
+
+
+def _reworded(removed: Sequence[StoredComment], added: Sequence[int]) -> Iterator[tuple[int, bytes]]:
+    """If as many comments were added as removed, yield each new position with the old record ID.
+
+    Blank comments need not count, because the dashboard drops them.
+    """
+    if len(removed) != len(added):
+        removed = [stored for stored in removed if stored.comment.content]
+    if len(removed) == len(added):
+        yield from zip(added, (stored.record_id for stored in removed), strict=True)
 
 
 def record_id(rdata: bytes) -> bytes:

@@ -225,13 +225,6 @@ class Edit(msgspec.Struct, frozen=True):
     """True if a variant is to discard what it has for the type, or for the whole name if there is no type."""
 
     @property
-    def commented_records(self) -> tuple[ZoneRecord, ...]:
-        """The record that each comment is about, if a verbatim `set` has a comment for each record."""
-        records = (*self.records, *(self.disabled or ()))
-        is_verbatim_set = self.as_sent is not None and (self.removes == "rrset" or self.rrtype == ALIAS)
-        return records if is_verbatim_set and len(self.comments or ()) >= len(records) else ()
-
-    @property
     def needs_annotation(self) -> bool:
         """True if the edit adds comments or disabled records, or disables or enables records."""
         return bool(self.switch or self.comments or self.disabled)

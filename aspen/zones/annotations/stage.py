@@ -125,7 +125,7 @@ class _RRsetDraft:
         """Apply an edit of this RRset, and return the edit that makes the same change to served records."""
         records = self._by_key(record.rdata for record in edit.records)
         if edit.comments is not None:
-            self._annotation.set_comments(edit.comments, [record.rdata for record in edit.commented_records])
+            self._annotation.set_comments(edit.comments, _commented_rdatas(edit))
         if edit.switch is not None:
             return self._switch(edit, records)
         if edit.removes == "records":
@@ -192,6 +192,13 @@ class _RRsetDraft:
             annotation.prune(self._rrtype, self._served.values())
         record = annotation_record(self._owner, self._rrtype, annotation)
         return None if record.rdata == self.stored else record
+
+
+def _commented_rdatas(edit: Edit) -> list[bytes]:
+    """Return the record that each comment is about, if a verbatim `set` has a comment for each record."""
+    rdatas = [record.rdata for record in (*edit.records, *(edit.disabled or ()))]
+    is_verbatim_set = edit.as_sent is not None and (edit.removes == "rrset" or edit.rrtype == ALIAS)
+    return rdatas if is_verbatim_set and len(edit.comments or ()) >= len(rdatas) else []
 
 
 def _error(reason: str, edit: Edit) -> ZoneError:

@@ -7,7 +7,7 @@ order of records, so each comment remembers its record instead (see `StoredComme
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.text.tokens import parse_name
@@ -27,12 +27,10 @@ def align_comments(
     """
     if not rrset.comments or len(rrset.comments) == len(contents) == 1:
         return list(contents), rrset.comments
-    stored_comments, data_by_id = _read_stored(zone, rrset)
     paired: dict[str, Comment] = {}
     general = []
     surplus = []  # Their record is deleted, isn't listed, or already has a comment.
-    for stored in stored_comments:
-        data = data_by_id.get(stored.record_id)
+    for stored, data in _read_comments(zone, rrset):
         if data is not None and data in contents and data not in paired:
             paired[data] = stored.comment
         elif stored.record_id:
@@ -50,8 +48,8 @@ def align_comments(
     return [*paired, *unpaired], [*paired.values(), *general, *blanks, *surplus]
 
 
-def _read_stored(zone: LmdbZone, rrset: UserRRset) -> tuple[list[StoredComment], dict[bytes, str]]:
-    """Return an RRset's comments, and the data of its records by `record_id`."""
+def _read_comments(zone: LmdbZone, rrset: UserRRset) -> Iterator[tuple[StoredComment, str | None]]:
+    """Yield each comment of an RRset with the data of its record, if it has one."""
     rrtype = read_user_type(rrset.type)
     node = zone.annotated_node(parse_name(rrset.name, ROOT))
     annotation = read_annotation(node, rrtype)
@@ -60,4 +58,6 @@ def _read_stored(zone: LmdbZone, rrset: UserRRset) -> tuple[list[StoredComment],
         rdatas += [parse_name(target, ROOT) for target in rrset.data]
     elif rrtype in node:
         rdatas += node[rrtype].rdatas
-    return annotation.comments, {record_id(rdata): format_rdata(rrtype, rdata) for rdata in rdatas}
+    data_by_id = {record_id(rdata): format_rdata(rrtype, rdata) for rdata in rdatas}
+    for stored in annotation.comments:
+        yield stored, data_by_id.get(stored.record_id)

@@ -59,6 +59,11 @@ CORRECTIONS = (
     "aspen.zones.bulk.copying._published_variant",
     "aspen.audit.auditor.zone_notes",
     "aspen.zones.review.variants._answering_child",
+    "aspen.zones.primary.update._is_always_ignored",
+    "aspen.zones.annotations.stage._commented_rdatas",
+    "aspen.dns.zones.annotation._reworded",
+    "aspen.dns.zones.annotation.Annotation.follow_edited_record",
+    "aspen.zones.powerdns.comments._read_comments",
 )
 """The functions that correct wrong results of 714f7384, which other tests cover.
 
