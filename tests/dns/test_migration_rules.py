@@ -333,6 +333,13 @@ def test_key_keeps_full_access_where_it_had_it():
     )
 
 
+def test_restricted_key_is_reported_where_an_address_is_enough():
+    text = zone_clause("update-policy { grant a name example.com. TXT; };")
+    text += zone_clause("allow-update { 10.0.0.1; };", "example.net")
+    (problem,) = translate(text).server.zones[1].problems
+    assert "with the key a., whose rules" in problem
+
+
 def test_rules_for_a_parent_do_not_open_its_child():
     text = zone_clause('allow-update { key "a"; };')
     text += zone_clause("update-policy { grant a zonesub TXT; };", "child.example.com")

@@ -351,6 +351,8 @@ class BindTranslation:
         updates = bind_zone.own_access.updates & self.clients
         updates &= Access(updates.unsigned, dict.fromkeys(policy.listed_keys, EVERYWHERE))
         bind_zone.access = bind_zone.access._replace(updates=updates)
+        if updates.unsigned:
+            zone.findings += policy.foreign_rule_findings(self.server.keys.values())
         self_rules = {name: bounded(rules, name, zone.findings) for name, rules in policy.self_rules.items()}
         zone.settings = replace(zone.settings, **self_rules)
 

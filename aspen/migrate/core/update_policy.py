@@ -19,7 +19,7 @@ from aspen.dns.zones.update_rules import normalize_self_rule
 from aspen.errors import InputError
 from aspen.limits import TSIG_KEY_RULES
 from aspen.migrate.core.content import is_from_signer
-from aspen.migrate.core.description import is_within
+from aspen.migrate.core.description import KeyDescription, is_within
 from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.core.named_conf import Statement
 
@@ -91,6 +91,15 @@ class UpdatePolicy:
 
     def allows(self, key: str, grant: Grant) -> bool:
         return any(own.covers(grant) for own in self.grants.get(key, ()))
+
+    def foreign_rule_findings(self, keys: Iterable[KeyDescription]) -> Iterator[Finding]:
+        """Report the keys whose rules for other zones also apply here, where BIND only checks the address."""
+        if names := [key.name for key in keys if key.update_rules and key.name not in self.grants]:
+            yield Finding(
+                Consequence.UNCHECKED,
+                f"check that nobody signs its updates with the key {', '.join(names)}, whose rules for other "
+                "zones now apply here too",
+            )
 
     def type_findings(self, records: Iterable[ZoneRecord]) -> Iterator[Finding]:
         """Report the types that a rule without types no longer covers. That matters if the zone uses one."""
