@@ -81,7 +81,7 @@ class Walk(ExitStack):
             request(self._handle, "PUT", f"/v1/views/{view}", {"keys": [key_name(view)]})
         self._create(Target(PARENT))
         if starts_signed:
-            self._toggle_signing(Target(PARENT))
+            self._sign(self._zones[PARENT], nsec3param="")
         self._check(PARENT)
         for _ in range(rounds):
             for operation in self._shuffled_operations():
@@ -323,8 +323,11 @@ class Walk(ExitStack):
             self._sign(zone, self._rng.choice(_NSEC3PARAMS))
 
     def _switch_denial(self, target: Target) -> None:
-        """Give a zone the other kind of chain, or other parameters. This also signs an unsigned zone."""
+        """Give a zone the other kind of chain, or other parameters. An unsigned zone gets NSEC first."""
         zone = self._zones[target.zone]
+        if not zone.is_signed:
+            self._sign(zone, nsec3param="")
+            self._check(zone.name)
         others = [each for each in _NSEC3PARAMS if each != zone.nsec3param]
         self._sign(zone, self._rng.choice(others))
 
