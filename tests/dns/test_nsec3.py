@@ -2,11 +2,9 @@
 
 import pytest
 
-from aspen.dns.dnssec.nsec3 import hash_name
 from aspen.dns.dnssec.records import DNSKEY, NSEC, NSEC3, NSEC3PARAM, RRSIG, type_covered
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.wire.message import A
-from aspen.dns.wire.name import name_from_text
 from aspen.errors import LevelTooLow
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.settings import SettingPut
@@ -30,9 +28,12 @@ def links(member):
     return {record for record in member.served() if record.rrtype == NSEC3}
 
 
-def test_rfc5155_appendix_a_hash():
-    parameters = bytes.fromhex("01 00 000c 04 aabbccdd")
-    assert hash_name(name_from_text("example"), parameters) == b"0p9mhaveqvm6t7vbl5lop2u3t2rp3tom"
+async def test_rfc5155_appendix_a_hash(member):
+    await member.create(zone="example")
+    await member.secure(PolicyChange(nsec3param="1 0 12 aabbccdd"), "example")
+    reply = member.server().ask("example.", "TXT")
+    owners = [str(rrset.name) for rrset in reply.authority if rrset.rdtype == NSEC3]
+    assert owners == ["0p9mhaveqvm6t7vbl5lop2u3t2rp3tom.example."]
 
 
 async def test_nsec_is_the_default_and_a_zone_keeps_its_choice(member):
