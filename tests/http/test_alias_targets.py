@@ -22,6 +22,7 @@ from aspen.state.level import CLUSTER_SETTING
 from aspen.state.settings import SettingPut
 from aspen.zones.aliases.failures import AliasFailure, AliasFailures
 from tests.support.dns.forwarding import ScriptedResolver
+from tests.support.e2e.ports import free_port
 from tests.support.node_handle import NodeHandle, quiet_node
 from tests.support.real_node import set_limit, url_of
 from tests.support.state.zone_helpers import (
@@ -505,8 +506,9 @@ async def test_provider_alias_is_imported(alias_node, text):
 async def test_migration_reports_aliases_that_are_not_followed(alias_node, problem_count, dry_run):
     apex = b"\x05moved\x00"
     zone = ZoneDescription(apex, records=read_zone_file(apex, (HEAD + "@ ALIAS lb.test.").encode()))
+    stopped_server = ServerDescription(("127.0.0.1", free_port()), [zone])
     async with NodeClient(url_of(alias_node.node)) as client:
-        report = await migrate(client, ServerDescription(alias_node.dns_address, [zone]), dry_run=dry_run)
+        report = await migrate(client, stopped_server, dry_run=dry_run)
     (moved,) = report.zones
     assert moved.result == "created"
     assert sum("alias_outside" in problem for problem in moved.problems) == problem_count
