@@ -20,16 +20,18 @@ from aspen.dns.answer.lookup import get_parent_name
 from aspen.dns.answer.respond import DnsTransport, size_limit
 from aspen.dns.dnssec.nsec3 import HASH_LABEL_BYTES, hash_name
 from aspen.dns.dnssec.proofs import Proofs
-from aspen.dns.dnssec.records import NSEC3, RRSIG, seconds_left
+from aspen.dns.dnssec.records import RRSIG, seconds_left
 from aspen.dns.wire.message import QUESTION_FIXED_BYTES, SOA
 from aspen.dns.wire.name import HEADER_BYTES, ROOT
 from aspen.dns.wire.writer import Records, ReplyWriter
-from aspen.dns.zones.zone import WILDCARD, Node, SignedZone, ZoneReader, negative_ttl
+from aspen.dns.zones.zone import WILDCARD, SignedZone, ZoneReader, negative_ttl
 from aspen.limits import DNS_PROOFS, DNS_UDP_EDNS_BYTES
 
 _POINTER_FLAGS: Final = 0xC000
 _NSEC3_TYPE_AND_CLASS: Final = b"\x00\x32\x00\x01"
 _RRSIG_TYPE_AND_CLASS: Final = b"\x00\x2e\x00\x01"
+_HASH_LENGTH: Final = bytes((HASH_LABEL_BYTES,))
+_TTL_AND_LENGTH_BYTES: Final = 6
 _ALL_GAPS: Final = b""
 
 
@@ -86,34 +88,27 @@ class _Nsec3Prefix(_Section):
 
         name_end = HEADER_BYTES + len(qname)
         apex = ROOT if zone.apex == ROOT else _pointer(name_end - len(zone.apex))
-        self._link_owner_bytes = 1 + HASH_LABEL_BYTES + len(zone.apex)
+        self._apex = zone.apex
         self._after_hash = apex + _NSEC3_TYPE_AND_CLASS
         self._rrsig_start = _pointer(name_end + QUESTION_FIXED_BYTES + len(self.wire)) + _RRSIG_TYPE_AND_CLASS
 
     def for_name(self, zone: SignedZone, name: bytes, now_s: int) -> tuple[int, bytes] | None:
         if not self._is_usable or name in self._owners:
             return None
-        (owner, link), _ = zone.nsec3(hash_name(name, self._nsec3param))
+        link_hash, records = zone.encoded_nsec3(hash_name(name, self._nsec3param))
+        if not records or len(link_hash) != HASH_LABEL_BYTES or not link_hash.isalnum():
+            return None  # The zone's primary has signed it incorrectly.
+        label = _HASH_LENGTH + link_hash
+        owner = label + self._apex
         if owner in self._owners:
             return self.count, self.wire
-        if owner == name or owner in self._earlier_names or len(owner) != self._link_owner_bytes:
+        if owner == name or self._earlier_names.find(owner) >= 0:
             return None  # The pipeline would compress the owner differently.
-        return self._with_link(owner, link, now_s)
-
-    def _with_link(self, owner: bytes, link: Node, now_s: int) -> tuple[int, bytes] | None:
-        nsec3 = link.get(NSEC3)
-        rrsigs = link.get(RRSIG)
-        if nsec3 is None or rrsigs is None or len(nsec3.rdatas) > 1:
-            return None  # The zone's primary has signed it incorrectly.
-        ttl = nsec3.ttl.to_bytes(4, "big")
-        rdata = nsec3.rdatas[0]
-        label = owner[: 1 + HASH_LABEL_BYTES]
-        pieces = [self.wire, label, self._after_hash, ttl, len(rdata).to_bytes(2, "big"), rdata]
-        for rrsig in rrsigs.rdatas:
-            if seconds_left(rrsig, now_s) < 0:
+        for index in range(1, len(records)):
+            if seconds_left(records[index][_TTL_AND_LENGTH_BYTES:], now_s) < 0:
                 return None
-            pieces += [self._rrsig_start, ttl, len(rrsig).to_bytes(2, "big"), rrsig]
-        return self.count + 1 + len(rrsigs.rdatas), b"".join(pieces)
+        pieces = [self.wire, label, self._after_hash, self._rrsig_start.join(records)]
+        return self.count + len(records), b"".join(pieces)
 
 
 def _pointer(offset: int) -> bytes:

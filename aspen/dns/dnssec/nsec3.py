@@ -36,7 +36,7 @@ def hash_name(name: bytes, nsec3param: bytes) -> bytes:
     salt = nsec3param[NSEC3_SALT_OFFSET:]
     digest = name
     for _ in range(1 + nsec3_iterations(nsec3param)):
-        digest = sha1(digest + salt, usedforsecurity=False).digest()
+        digest = sha1(digest + salt).digest()  # noqa: S324 -- NSEC3 has no other algorithm
     return _to_label(digest)
 
 

@@ -160,6 +160,13 @@ class SignedZone(SearchableZone, Protocol):
         """
         ...
 
+    def encoded_nsec3(self, hashed: bytes) -> tuple[bytes, list[bytes]]:
+        """Like `nsec3`, but return the record's own hash, and the record followed by its signatures.
+
+        Each of them is in wire format, from the TTL on. The list is empty if the zone is signed incorrectly.
+        """
+        ...
+
 
 class AliasRecord(Protocol):
     """An ALIAS. Its addresses are stored in the zone as ordinary records."""

@@ -175,7 +175,7 @@ def _with_own_digest(zone: ZoneDescription, record: ZoneRecord) -> ZoneRecord:
 
 
 def _nsec3_changes(zone: ZoneDescription) -> Iterator[str]:
-    """Describe how the zone's parameters differ from those of RFC 9276, which Aspen always uses."""
+    """Describe how the zone's parameters differ from those of RFC 9276, which a migrated zone gets."""
     # Both types start with the same fields (RFC 5155 §3.2), but only NSEC3 records are served with flags.
     rdatas = (record.rdata for record in zone.records if record.rrtype in (NSEC3, NSEC3PARAM))
     for _, flags, iterations, salt_bytes in set(map(_NSEC3_PARAMETERS.unpack_from, rdatas)):

@@ -81,8 +81,6 @@ def key_to_name(key: bytes) -> bytes:
     """Decode a key into a relative name. This is the inverse of `name_key`."""
     if not key:
         return b""
-    if key.isalnum():
-        return len(key).to_bytes(1, "big") + key  # Fast path for a single plain label, such as a hash.
     labels = key.split(_SEPARATOR)
     if b"\1" in key:
         labels = [label.replace(b"\1\1", b"\0").replace(b"\1\2", b"\1") for label in labels]
@@ -131,6 +129,23 @@ def find_rrsig(value: bytes, rrtype: int) -> bytes:
             has_another = remaining > 1 and value.startswith(covered, offset + _LENGTH_BYTES)
             return b"" if has_another else value[start:offset]
     return b""
+
+
+def slice_nsec3(value: bytes) -> list[bytes]:
+    """Return the fields for `SignedZone.encoded_nsec3`, without decoding the node of an NSEC3 record."""
+    rrsigs = []
+    offset = _RRSET_BYTES
+    for _ in range(value[_COUNT_OFFSET] << 8 | value[_COUNT_OFFSET + 1]):
+        start = offset
+        offset += _LENGTH_BYTES + (value[offset] << 8 | value[offset + 1])
+        rrsigs.append(value[start:offset])
+    if offset == len(value) or value[offset + _COUNT_OFFSET] << 8 | value[offset + _COUNT_OFFSET + 1] != 1:
+        return []
+    ttl = value[offset + _TTL_OFFSET : offset + _COUNT_OFFSET]
+    records = [ttl + value[offset + _RRSET_BYTES :]]
+    for rrsig in rrsigs:
+        records.append(ttl + rrsig)
+    return records
 
 
 def encode_answer_rrset(value: bytes, rrtype: int) -> EncodedRRset | None:
@@ -183,20 +198,23 @@ def has_descendants(txn: Txn, table: Any, key: bytes) -> bool:
     return bool(cursor.set_range(below) and cursor.key().startswith(below))
 
 
-def cursor_before(txn: Txn, table: Any, prefix: bytes, key: bytes) -> Any:
-    """Return a cursor at the entry before a key, or None if the content is empty.
+def entry_before(txn: Txn, table: Any, prefix: bytes, key: bytes) -> tuple[bytes, bytes]:
+    """Return the stored key and value before a name key. Both are empty if the content is.
 
     As in a denial chain, the last entry precedes the first.
     """
     cursor = txn.cursor(table)
-    if _move_before(cursor, prefix + key) and cursor.key().startswith(prefix):
-        return cursor
-    next_prefix = content_prefix(_U64.unpack(prefix)[0] + 1)
-    return cursor if _move_before(cursor, next_prefix) and cursor.key().startswith(prefix) else None
+    stored_key, value = _step_back(cursor, prefix + key)
+    if not stored_key.startswith(prefix):
+        stored_key, value = _step_back(cursor, content_prefix(_U64.unpack(prefix)[0] + 1))
+        if not stored_key.startswith(prefix):
+            return b"", b""
+    return stored_key, value
 
 
-def _move_before(cursor: Any, key: bytes) -> bool:
-    return bool(cursor.prev() if cursor.set_range(key) else cursor.last())
+def _step_back(cursor: Any, key: bytes) -> tuple[bytes, bytes]:
+    has_entry = cursor.prev() if cursor.set_range(key) else cursor.last()
+    return cursor.item() if has_entry else (b"", b"")
 
 
 def is_between(start: bytes, key: bytes, end: bytes) -> bool:

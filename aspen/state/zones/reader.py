@@ -43,15 +43,16 @@ from aspen.state.zones.catalog_apex import CATALOG_APEX
 from aspen.state.zones.content import (
     Content,
     content_prefix,
-    cursor_before,
     decode_node,
     encode_answer_rrset,
+    entry_before,
     find_rrsig,
     has_descendants,
     key_to_name,
     name_key,
     nsec3_half,
     read_node,
+    slice_nsec3,
     walk_content,
 )
 from aspen.state.zones.tables import (
@@ -98,6 +99,7 @@ class LmdbZone:
         presigned = info.presigned
         self._nsec3_id = nsec3_half(self.signatures_id) if presigned is None else presigned.nsec3_id
         self._nsec3param = b"" if presigned is None else presigned.nsec3param
+        self._chain_prefix = b""
         self.variants = info.variants
         self.view = ""
         """The view whose records this reader shows, or empty for the zone itself."""
@@ -253,11 +255,16 @@ class LmdbZone:
         found = key[_ID_BYTES:]
         return (key_to_name(found) + self.apex, decode_node(value)), found == hashed
 
+    def encoded_nsec3(self, hashed: bytes) -> tuple[bytes, list[bytes]]:
+        """Implement `SignedZone.encoded_nsec3`, for the fast path of UDP queries."""
+        key, value = self._link_before(hashed + b"\0")
+        return key[_ID_BYTES:], slice_nsec3(value)
+
     def _link_before(self, key: bytes) -> tuple[bytes, bytes]:
         """Return the stored key and value of the link before a name key."""
-        prefix = content_prefix(self._nsec3_id or self.signatures_id)
-        entry: tuple[bytes, bytes] = cursor_before(self._txn, self._rrsets, prefix, key).item()
-        return entry
+        if not self._chain_prefix:
+            self._chain_prefix = content_prefix(self._nsec3_id or self.signatures_id)
+        return entry_before(self._txn, self._rrsets, self._chain_prefix, key)
 
     def walk_dnssec(self) -> Iterator[tuple[bytes, Node]]:
         """Yield the names that have DNSSEC records, with those records, in canonical order."""

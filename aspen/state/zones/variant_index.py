@@ -16,7 +16,7 @@ from aspen.dns.dnssec.chains import next_in_chain
 from aspen.dns.dnssec.records import NSEC
 from aspen.dns.wire.name import label_offsets
 from aspen.dns.zones.zone import EncodedRRset
-from aspen.state.zones.content import content_prefix, name_key
+from aspen.state.zones.content import name_key
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
 
@@ -85,7 +85,6 @@ class _IndexedZone(VariantZone):
     def __init__(self, zone: LmdbZone, view: str, index: _Index) -> None:
         super().__init__(zone, view)
         self._index = index
-        self._chain_prefix = content_prefix(self.variant.signatures_id)
 
     def ready(self, owner: bytes, rrtype: int) -> EncodedRRset | None:
         index = self._index
@@ -112,5 +111,5 @@ class _IndexedZone(VariantZone):
             next_key = index.next_keys[previous]
             is_last = not next_key
             if is_last or next_key >= key:
-                return self._chain_prefix + index.chain_keys[previous]
+                return self._own_chain_prefix + index.chain_keys[previous]
         return self.base.gap(name)

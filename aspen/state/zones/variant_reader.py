@@ -29,10 +29,10 @@ from aspen.state.zones.content import (
     Content,
     content_prefix,
     count_records,
-    cursor_before,
     decode_node,
     encode_answer_rrset,
     encode_node,
+    entry_before,
     find_rrsig,
     has_descendants,
     is_between,
@@ -260,10 +260,9 @@ class VariantZone(LmdbZone):
 
     def _own_link_before(self, key: bytes, *, may_end_at_key: bool) -> tuple[bytes, bytes] | None:
         """Return the stored key and value of the variant's link that covers a name key, if it has one."""
-        cursor = cursor_before(self._txn, self._rrsets, self._own_chain_prefix, key)
-        if cursor is None:
+        stored_key, value = entry_before(self._txn, self._rrsets, self._own_chain_prefix, key)
+        if not stored_key:
             return None
-        stored_key, value = cursor.item()
         next_key = _next_key(value, self.apex)
         covers = is_between(stored_key[_ID_BYTES:], key, next_key) or (may_end_at_key and next_key == key)
         return (stored_key, value) if covers else None
