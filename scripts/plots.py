@@ -75,7 +75,7 @@ INTRODUCTIONS: Final = {
     "renewals": "A renewal republishes a packet's records with a new timestamp and signature.",
     "storm": "Clients open TLS connections at a multiple of the rate that the relay can "
     "serve, and retry as iroh does. The node runs as root, so it can use the socket filter. "
-    "The load generator shares the node's cores, and takes about half of them in the larger storm. "
+    "The load generator shares the node's cores, and takes about a third of them. "
     "Meanwhile, probes measure the effect on other clients. A probe fails if it takes more than two "
     "seconds, and the latencies exclude failed probes.",
     "endpoints": "The endpoints publish to a three-node cluster. The leader and a front-end worker are "
