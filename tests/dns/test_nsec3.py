@@ -28,6 +28,11 @@ def links(member):
     return {record for record in member.served() if record.rrtype == NSEC3}
 
 
+def deep_names(count):
+    """Return records that need 100 links each."""
+    return [f"{'x.' * 99}d{index} A 192.0.2.1" for index in range(count)]
+
+
 async def test_rfc5155_appendix_a_hash(member):
     await member.create(zone="example")
     await member.secure(PolicyChange(nsec3param="1 0 12 aabbccdd"), "example")
@@ -108,6 +113,14 @@ async def test_edits_and_a_rollover_during_a_switch(member, denial):
     assert all(map(member.keys().have_signed, member.made().values()))
     assert not member.imports()
     member.check()
+
+
+async def test_few_records_with_a_long_chain_are_switched_without_a_diff(member):
+    await member.signed(*deep_names(50))
+    for policy in (WITH_NSEC3, WITH_NSEC):
+        serial = member.serial()
+        await member.secure(policy)
+        assert member.differences(serial) is None
 
 
 async def test_renewal_reaches_every_link(zone):

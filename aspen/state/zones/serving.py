@@ -10,6 +10,7 @@ transfer the whole zone.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -21,8 +22,9 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
 from aspen.limits.format import ZONE_DIFFERENCE_RECORDS
 from aspen.state.apply import ApplyContext
+from aspen.state.store.environment import pairs_under
 from aspen.state.zones.commands import ZoneResult, ZoneStatus
-from aspen.state.zones.content import Content, nsec3_half, walk_content
+from aspen.state.zones.content import Content, content_prefix, nsec3_half, walk_content
 from aspen.state.zones.tables import (
     VariantInfo,
     ZoneCounters,
@@ -65,7 +67,13 @@ def serve_contents(
     max_diff_records = before.records + records if plain_import else 2 * max(before.records, records)
     old_nodes = None  # This stays None if no diff is to be computed.
     # A primary may send an equal or older serial, for which there can be no diff.
-    if old is not None and is_newer(serial, before.serial) and max_diff_records <= ZONE_DIFFERENCE_RECORDS:
+    if (
+        old is not None
+        and is_newer(serial, before.serial)
+        and max_diff_records <= ZONE_DIFFERENCE_RECORDS
+        and not _has_long_nsec3_chain(context, tables, old)
+        and not _has_long_nsec3_chain(context, tables, new)
+    ):
         old_nodes = _load_nodes(context, tables, old)
     for content in changed:
         content.flush()
@@ -91,6 +99,18 @@ def serve_contents(
     tables.put_counters(new.zone_id, counters)
     context.dns_changed = True
     return ZoneResult(ZoneStatus.DONE, serial, records)
+
+
+def _has_long_nsec3_chain(context: ApplyContext, tables: ZoneTables, info: ZoneInfo) -> bool:
+    """Return True if Aspen's NSEC3 chain for a zone is too long for a diff.
+
+    The number of records doesn't tell, because each empty non-terminal has a link too.
+    """
+    nsec3_id = nsec3_half(info.signatures_id)
+    if not nsec3_id:
+        return False
+    links = pairs_under(context.txn, tables.rrsets, content_prefix(nsec3_id))
+    return next(islice(links, ZONE_DIFFERENCE_RECORDS, None), None) is not None
 
 
 def _with_variants(new: ZoneInfo, old: ZoneInfo) -> ZoneInfo:
