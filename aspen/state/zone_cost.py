@@ -19,6 +19,15 @@ from aspen.state.zones.content import content_prefix, name_key
 from aspen.state.zones.tables import StageInfo, ZoneInfo, ZoneTables
 
 
+def check_diff_size(records: int) -> None:
+    """Raise `CommandTooLarge` if one diff can't remove and add this many records."""
+    if records > ZONE_DIFF_COMMAND_RECORDS:
+        raise CommandTooLarge(
+            f"with its signatures, this change has more than {ZONE_DIFF_COMMAND_RECORDS} records: "
+            "change fewer records at a time"
+        )
+
+
 def check_zone_cost(store: TableStore, command: Command) -> None:
     """Raise `CommandTooLarge` if a command has too many records, or touches names that store too much data.
 
@@ -31,11 +40,7 @@ def check_zone_cost(store: TableStore, command: Command) -> None:
             raise CommandTooLarge(f"a command can have at most {ZONE_EDIT_CHANGES} changes")
         owners = {change.owner for change in command.changes}
     elif isinstance(command, zones.ZoneSignedDiff | zones.ZoneRefresh):
-        if len(command.removed) + len(command.added) > ZONE_DIFF_COMMAND_RECORDS:
-            raise CommandTooLarge(
-                f"with its signatures, this change has more than {ZONE_DIFF_COMMAND_RECORDS} records: "
-                "change fewer records at a time"
-            )
+        check_diff_size(len(command.removed) + len(command.added))
         owners = {record.owner for records in (command.removed, command.added) for record in records}
     elif isinstance(command, zones.ZoneStage | zones.ZoneChunk):
         owners = {record.owner for record in command.records}

@@ -5,10 +5,11 @@ import pytest
 from aspen.dns.dnssec.records import DNSKEY, NSEC, NSEC3, NSEC3PARAM, RRSIG, type_covered
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.wire.message import A
-from aspen.errors import LevelTooLow
+from aspen.dns.wire.name import name_from_text
+from aspen.errors import CommandTooLarge, LevelTooLow
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.settings import SettingPut
-from aspen.state.zones.commands import ZoneChunk, ZoneCollect
+from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneChunk, ZoneCollect, ZoneEdit
 from tests.support.dns.signed_world import DAY_S, FILE_HEAD, ZONE, IxfrSecondary, each_denial, hosts, refused
 from tests.support.dns.variant_world import HASH_OF_A
 
@@ -121,6 +122,13 @@ async def test_few_records_with_a_long_chain_are_switched_without_a_diff(member)
         serial = member.serial()
         await member.secure(policy)
         assert member.differences(serial) is None
+
+
+async def test_edit_with_too_many_links_is_not_signed_in_vain(zone):
+    owners = [name_from_text(f"{'x.' * 99}d{index}.{ZONE}") for index in range(201)]
+    changes = tuple(RecordUpdate(ChangeKind.ADD, owner, A, 300, bytes(4)) for owner in owners)
+    with pytest.raises(CommandTooLarge, match="change fewer records"):
+        zone.signed_step(ZoneEdit(name_from_text(ZONE), changes))
 
 
 async def test_renewal_reaches_every_link(zone):

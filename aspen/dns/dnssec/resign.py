@@ -7,7 +7,7 @@ non-terminals that appear or disappear with the name. The result equals what sig
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final, Protocol
 
 from aspen.dns.dnssec.chains import next_in_chain, read_link
@@ -48,11 +48,16 @@ class StoredDnssec(Protocol):
 
 
 def resign(
-    zone: ChangedZone, stored: StoredDnssec, changed: Iterable[bytes], signer: ZoneSigner
+    zone: ChangedZone,
+    stored: StoredDnssec,
+    changed: Iterable[bytes],
+    signer: ZoneSigner,
+    check_size: Callable[[int], None] | None = None,
 ) -> dict[bytes, Node]:
     """Re-sign the `changed` owners, which were modified or are due for renewal, and repair the chain.
 
     Return the new DNSSEC records by owner. An owner that loses all of them maps to an empty node.
+    Before anything is signed, `check_size` gets a lower bound for the number of changed records.
     """
     apex = zone.apex
     chain = signer.chain
@@ -73,6 +78,8 @@ def resign(
     ring = _Ring(stored, apex, first=chain.link_owner(apex))
     new_links = {owner for owner, bitmap in bitmaps.items() if bitmap is not None}
     old_links = {owner for owner in bitmaps if chain.rrtype in ring.old_records(owner)}
+    if check_size is not None:
+        check_size(2 * len(old_links ^ new_links))  # Each link has a signature.
     removed = old_links - new_links
     neighbors = ring.change(removed, added=new_links - old_links)
 

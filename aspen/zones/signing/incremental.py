@@ -33,6 +33,7 @@ from aspen.dns.zones.zone import Node
 from aspen.errors import CertificateError, SigningKeyUnusable
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.store.environment import TableStore, Txn
+from aspen.state.zone_cost import check_diff_size
 from aspen.state.zones.apply import SEALED_RINGS
 from aspen.state.zones.commands import (
     VariantChanges,
@@ -209,7 +210,7 @@ class ChangeSigner:
         return ZoneSigner(apex, keys, int(self.now_s()), foreign_keys, nsec3param)
 
     def update(self, command: ZoneUpdate | ZoneEdit) -> SignedChange | ZoneResult | None:
-        """Sign a record change.
+        """Sign a record change. May raise `CommandTooLarge`.
 
         Returns a `ZoneResult` if there is nothing to propose, and None if the zone is no longer signed.
         """
@@ -231,7 +232,7 @@ class ChangeSigner:
             _check_keys(apex_dnssec, keys)
             signer = self.signer(apex, keys, foreign_keys, reader.nsec3param)
             dnssec_removed, dnssec_added, variant_signer = dnssec_difference(
-                reader, content, content.changed_owners(), signer
+                reader, content, content.changed_owners(), signer, check_diff_size
             )
             variants = tuple(variant_signer.follow(variant.view) for variant in info.variants)
         removed = tuple([record for record in update.removed if zone_part(record, apex) is ZonePart.RECORDS])
@@ -305,7 +306,11 @@ def _check_keys(apex_dnssec: Node, keys: ZoneKeys) -> None:
 
 
 def dnssec_difference(
-    zone: LmdbZone, content: ChangedZone, changed: Iterable[bytes], signer: ZoneSigner
+    zone: LmdbZone,
+    content: ChangedZone,
+    changed: Iterable[bytes],
+    signer: ZoneSigner,
+    check_size: Callable[[int], None] | None = None,
 ) -> tuple[tuple[ZoneRecord, ...], tuple[ZoneRecord, ...], VariantSigner]:
     """Return the DNSSEC records to remove and to add after the names in `changed` have changed.
 
@@ -314,7 +319,7 @@ def dnssec_difference(
     changed = tuple(changed)
     apex = content.apex
     relative_end = -len(apex)  # `diff_nodes` takes names relative to the apex.
-    nodes = resign(content, zone, changed, signer)
+    nodes = resign(content, zone, changed, signer, check_size)
     old_nodes = {owner[:relative_end]: zone.all_dnssec(owner) for owner in nodes}
     new_nodes = {owner[:relative_end]: node for owner, node in nodes.items()}
     removed, added = diff_nodes(apex, old_nodes, new_nodes)
