@@ -67,6 +67,7 @@ _SUMMARIES: Final = {
     (DNSSEC, "unsigned"): "signing disabled",
     (DNSSEC, "presigned"): "now signed by another server",
     (DNSSEC, "nsec3_enabled"): "switched from NSEC to NSEC3",
+    (DNSSEC, "nsec3_changed"): "NSEC3 parameters changed",
     (DNSSEC, "nsec3_disabled"): "switched from NSEC3 to NSEC",
     (MEMBER, "listed"): "node {name} was a member when the audit log began",
     (MEMBER, "removal_requested"): "removal of node {name} requested",

@@ -108,3 +108,15 @@ def test_presigned_zone_keeps_the_parameters_of_its_signer(api, tmp_path):
         assert any(entry["event"] == "input_ignored" for entry in logs) == is_ignored
     api.ok("DELETE", METADATA)
     assert api.zone()["nsec3param"] == "1 0 0 ab"
+
+
+def test_each_change_of_the_chain_is_audited(api):
+    api.create()
+    for nsec3param in ("", RECOMMENDED, RECOMMENDED, "1 0 0 ab", ""):
+        api.ok("PUT", ZONE, {"dnssec": True, "nsec3param": nsec3param})
+    summaries = [entry["summary"] for entry in api.ok("GET", "/v1/audit?kind=dnssec").json()["entries"]]
+    assert [summary for summary in reversed(summaries) if "NSEC3" in summary] == [
+        "switched from NSEC to NSEC3",
+        "NSEC3 parameters changed",
+        "switched from NSEC3 to NSEC",
+    ]

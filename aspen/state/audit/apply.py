@@ -184,6 +184,14 @@ def _configuration_events(old: _ZoneState, new: _ZoneState) -> Iterator[_Event]:
     elif (old.info.signatures_id ^ new.info.signatures_id) & WITH_NSEC3:
         action = "nsec3_enabled" if new.info.signatures_id & WITH_NSEC3 else "nsec3_disabled"
         yield _Event(DNSSEC, action, effect)
+    elif _has_new_nsec3_parameters(old.info, new.info):
+        yield _Event(DNSSEC, "nsec3_changed", effect)
+
+
+def _has_new_nsec3_parameters(old: ZoneInfo, new: ZoneInfo) -> bool:
+    """Return True if an NSEC3 chain was replaced without an import, which only new parameters cause."""
+    is_replaced = old.signatures_id != new.signatures_id and old.content_id == new.content_id
+    return is_replaced and bool(new.signatures_id & WITH_NSEC3)
 
 
 def _signing_state(info: ZoneInfo) -> str:
