@@ -131,6 +131,12 @@ async def test_edit_with_too_many_links_is_not_signed_in_vain(zone):
         zone.signed_step(ZoneEdit(name_from_text(ZONE), changes))
 
 
+async def test_labels_below_a_missing_name_do_not_change_the_proof(zone):
+    await zone.change("add x.empty A 192.0.2.1")
+    for name in (f"missing.{ZONE}.", f"missing.empty.{ZONE}."):
+        assert zone.server().ask("x." * 100 + name, "A").authority == zone.server().ask(name, "A").authority
+
+
 async def test_renewal_reaches_every_link(zone):
     await zone.change("add x.empty A 192.0.2.1", "add sub NS ns1", "set @ 300 SOA ns1 h 1 3600 600 86400 77")
     for _ in range(5):

@@ -16,7 +16,7 @@ from typing import Final
 
 from aspen.dns.dnssec.nsec3 import hash_name
 from aspen.dns.dnssec.records import NSEC, NSEC3
-from aspen.dns.wire.name import label_offsets, relative_to
+from aspen.dns.wire.name import ancestor_offsets, label_offsets, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import WILDCARD, Node, SignedZone
 from aspen.limits import DNSSEC_HASHES
@@ -153,8 +153,8 @@ class _Nsec3Denial:
 
         The proof consists of the encloser's NSEC3 and the NSEC3 that covers the next closer name.
         """
-        encloser = name
-        link, _ = self._find(name)
+        encloser = self._highest_missing_ancestor(name) or name
+        link, _ = self._find(encloser)
         next_closer = link
         is_match = False
         while not is_match and len(encloser) > len(self._zone.apex):
@@ -162,6 +162,13 @@ class _Nsec3Denial:
             encloser = encloser[1 + encloser[0] :]
             link, is_match = self._find(encloser)
         return encloser, link, next_closer
+
+    def _highest_missing_ancestor(self, name: bytes) -> bytes | None:
+        """Find where a proof can start, so that a query with many labels doesn't cost a hash for each."""
+        for offset in sorted(ancestor_offsets(name, self._zone.apex), reverse=True):
+            if self._zone.node(name[offset:]) is None:
+                return name[offset:]
+        return None
 
     def _find(self, name: bytes) -> tuple[Link, bool]:
         """Return the NSEC3 that matches or covers a name's hash, and True if it is an exact match."""
