@@ -54,10 +54,13 @@ async def migrate(
     or a key is recorded in the report. Raises `ClientError` if the cluster becomes unavailable, or
     `InputError` if the server has no zones.
     """
+    server = server.with_added_problems()
     if needs_level_8(server) and not await _has_level_8(client):
         server = for_level_7(server)
     if not server.zones and not server.forwards:
-        raise InputError("; ".join(("the old server has no zones that can be moved", *server.problems)))
+        raise InputError(
+            "; ".join(("the old server has no zones that can be moved", *messages(server.findings)))
+        )
     existing = {zone["name"]: zone for zone in await NodeZones(client).list_all()}
     keys = KeyMover(client, server, dry_run=dry_run)
     key_reports = await keys.move_all(existing)

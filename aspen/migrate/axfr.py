@@ -78,6 +78,7 @@ async def read_axfr(
             zone.error = str(error)
             continue
         check_zone(zone, private_keys)
+    description.fill_problems()
     return description
 
 

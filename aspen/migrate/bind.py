@@ -78,6 +78,7 @@ async def read_bind(
     description.forwards = [rule for rule in description.forwards if rule.suffix in selected]
     if zones:
         description.narrow_to_selection()
+    description.fill_problems()
     return description
 
 

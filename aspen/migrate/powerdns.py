@@ -153,6 +153,7 @@ async def read_powerdns(
         translation.translate(addresses, own)
     if zones:
         description.narrow_to_selection()
+    description.fill_problems()
     return description
 
 

@@ -139,3 +139,14 @@ async def test_limits_that_zones_reach_together(client, stopped, monkeypatch):
     zones = [zone(name="a", variants=[large]), zone(aliases, "b"), zone(aliases, "c"), zone(name="d")]
     expected = {"a.": "a variant can differ", "c.": "ALIAS", "d.": "has reached the limit"}
     await check_both_runs(client, ServerDescription(stopped, zones, views=[INSIDE]), expected)
+
+
+async def test_problems_that_the_caller_adds_are_reported(client, stopped):
+    server = ServerDescription(stopped, [zone(problems=["passed"])])
+    server.zones[0].problems.append("appended")
+    server.problems = ["assigned"]
+    for dry_run in (True, False):
+        report = await migrate(client, server, dry_run=dry_run)
+        assert report.problems == ["assigned"]
+        assert report.zones[0].problems[:2] == ["passed", "appended"]
+        assert report.ok

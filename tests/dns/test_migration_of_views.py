@@ -34,7 +34,9 @@ def merge(*views: str) -> ServerDescription:
         refresh_s = 9 if file == "slow" else 2
         text = f'@ SOA ns1 host 1 {refresh_s} 3 4 5\n@ NS ns1\nsame TXT all\nfile TXT "{file}"\n'
         each.description.records = content.read_zone_file(each.description.apex, text.encode())
-    return merge_views(translations, {each.description.name for each in zones})
+    server = merge_views(translations, {each.description.name for each in zones})
+    server.fill_problems()
+    return server
 
 
 def reports(problems, text: str) -> bool:

@@ -32,7 +32,9 @@ SOA = "@ 60 SOA ns1 hostmaster 1 2 3 4 5\n"
 
 def translate(text: str, view: str | None = None, version=(9, 18)) -> BindTranslation:
     host = BindHost(("127.0.0.1", 53), version, "127.0.0.1")
-    return BindTranslation(parse_configuration(KEYS + text), host, view)
+    translation = BindTranslation(parse_configuration(KEYS + text), host, view)
+    translation.server.fill_problems()
+    return translation
 
 
 def zone_clause(options: str = "", name: str = "example.com") -> str:
@@ -427,7 +429,7 @@ def test_auto_ns_becomes_addresses():
 def test_secondary_that_relied_on_notify_is_reported():
     zone = powerdns_zone({}, {"primary": "yes", "only-notify": "0.0.0.0/0"})
     assert zone.settings.notify == ("10.0.0.2:53",)
-    assert "10.0.0.2 could transfer the zone only right after a NOTIFY" in zone.problems[0]
+    assert "10.0.0.2 could transfer the zone only right after a NOTIFY" in zone.findings[0].message
 
 
 def test_powerdns_secondary_uses_its_key():
@@ -436,7 +438,8 @@ def test_powerdns_secondary_uses_its_key():
 
 def test_lua_records_are_reported():
     rrset = ApiRRset("example.com.", "LUA", 60, [ApiRecord('A "ifportup(443, {})"')])
-    assert "LUA was left out" in read_zone(ApiZone("z", "example.com.", "Native", rrsets=[rrset])).problems[0]
+    zone = read_zone(ApiZone("z", "example.com.", "Native", rrsets=[rrset]))
+    assert "LUA was left out" in zone.findings[0].message
 
 
 # --- serials and comparison ---------------------------------------------------------------------

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import base64
+import dataclasses
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any, Literal, Self
 
 from msgspec.structs import asdict, replace
 
@@ -33,15 +34,6 @@ Progress = Callable[[str, int, int], None]
 
 def ignore_progress(_step: str, _position: int, _total: int) -> None:
     """The default `Progress`."""
-
-
-class _WithFindings:
-    findings: list[Finding]
-
-    @property
-    def problems(self) -> list[str]:
-        """The messages of `findings`."""
-        return messages(self.findings)
 
 
 @dataclass
@@ -76,7 +68,7 @@ class ViewDescription:
 
 
 @dataclass
-class ForwardDescription(_WithFindings):
+class ForwardDescription:
     """A forwarding rule."""
 
     suffix: str
@@ -87,7 +79,7 @@ class ForwardDescription(_WithFindings):
 
 
 @dataclass
-class ZoneDescription(_WithFindings):
+class ZoneDescription:
     """A zone with its content and settings, or all that one view shows of a zone."""
 
     apex: bytes
@@ -111,8 +103,8 @@ class ZoneDescription(_WithFindings):
     """The serials that the old server shows to its secondaries, if they differ from the one in `records`."""
     credentials: tuple[str | None, ...] = (None,)
     """The TSIG keys with which the old server may show us this zone. None stands for unsigned requests."""
-    findings: list[Finding] = field(default_factory=list)
-    """What can't be carried over."""
+    problems: list[str] = field(default_factory=list)
+    """The messages of `findings` as the reader left them. A caller may add its own to the report."""
     error: str = ""
     """If set, the zone can't be moved at all, for this reason."""
     view: str = ""
@@ -133,7 +125,8 @@ class ZoneDescription(_WithFindings):
     """True if `signing_keys` are to sign the zone with NSEC3."""
     nsec3_changes: set[str] = field(default_factory=set)
     """How Aspen's NSEC3 chain will differ from the old server's."""
-
+    findings: list[Finding] = field(default_factory=list)
+    """What can't be carried over."""
     commented_rdatas: dict[RRsetKey, list[bytes]] = field(default_factory=dict, repr=False)
     """The data of the record that each of an RRset's `comments` is about, as far as that is known."""
 
@@ -154,6 +147,10 @@ class ZoneDescription(_WithFindings):
     @property
     def other_dnskeys(self) -> list[ZoneRecord]:
         return [record for record in self.key_records if record.rrtype == DNSKEY]
+
+    def with_added_problems(self) -> Self:
+        variants = [variant.with_added_problems() for variant in self.variants]
+        return dataclasses.replace(self, findings=_all_findings(self), variants=variants)
 
     def zone_file(self, serial: int) -> Iterator[str]:
         """Yield the lines of a zone file that has this serial, including comments and disabled records."""
@@ -181,7 +178,7 @@ class ZoneDescription(_WithFindings):
 
 
 @dataclass
-class ServerDescription(_WithFindings):
+class ServerDescription:
     """Everything that a migration moves, and what it can't."""
 
     address: tuple[str, int]
@@ -189,10 +186,26 @@ class ServerDescription(_WithFindings):
     zones: list[ZoneDescription] = field(default_factory=list)
     keys: dict[str, KeyDescription] = field(default_factory=dict)
     """The TSIG keys by name."""
-    findings: list[Finding] = field(default_factory=list)
-    """What can't be carried over, apart from the findings of the zones that are moved."""
+    problems: list[str] = field(default_factory=list)
+    """The messages of `findings` as the reader left them. A caller may add its own to the report."""
     views: list[ViewDescription] = field(default_factory=list)
     forwards: list[ForwardDescription] = field(default_factory=list)
+    findings: list[Finding] = field(default_factory=list)
+    """What can't be carried over, apart from the findings of the zones that are moved."""
+    omits_views: bool = False
+    """True if the operator has selected one of several views."""
+
+    def fill_problems(self) -> None:
+        """Copy the messages of all findings to `problems`. This is the last step of each reader."""
+        self.problems = messages(self.findings)
+        for zone in self.zones:
+            for each in (zone, *zone.variants):
+                each.problems = messages(each.findings)
+
+    def with_added_problems(self) -> Self:
+        """Return a copy that has a finding for each message that the caller has added to `problems`."""
+        zones = [zone.with_added_problems() for zone in self.zones]
+        return dataclasses.replace(self, findings=_all_findings(self), zones=zones)
 
     def narrow_to_selection(self) -> None:
         """Account for the operator's choice of some zones: all others are meant to stay behind."""
@@ -201,9 +214,6 @@ class ServerDescription(_WithFindings):
             finding.as_note() if finding.consequence is Consequence.NOT_MOVED else finding
             for finding in self.findings
         ]
-
-    omits_views: bool = False
-    """True if the operator has selected one of several views."""
 
     def drop_unused_keys(self) -> None:
         """Leave out the keys that none of the zones and views needs."""
@@ -234,6 +244,12 @@ def _with_serial(soa: bytes, serial: int) -> bytes:
     names = soa[:-SOA_NUMBERS_BYTES]
     timers = soa[4 - SOA_NUMBERS_BYTES :]  # The serial is the first of the 32-bit numbers.
     return names + serial.to_bytes(4, "big") + timers
+
+
+def _all_findings(description: ServerDescription | ZoneDescription) -> list[Finding]:
+    known = set(messages(description.findings))
+    added = (problem for problem in description.problems if problem not in known)
+    return [*description.findings, *(Finding(Consequence.UNCHECKED, problem) for problem in added)]
 
 
 def format_target(host: str, port: int, key: str | None = None) -> str:
