@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from pathlib import Path
@@ -14,7 +15,7 @@ from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, print_table, printable, read_stdin
 from aspen.cli.dry_run import DryRun
 from aspen.cli.failures import Exit
-from aspen.cli.migrate_findings import action_lines, remark_lines, verdict
+from aspen.cli.migrate_findings import action_lines, finding_lines, remark_lines, verdict
 from aspen.cli.migrate_iroh import iroh_dns_server
 from aspen.cli.names import zone_argument
 from aspen.cli.zone.compare import KeyFile, difference_lines
@@ -221,7 +222,20 @@ def _run(
 
 
 def _print_report(report: MigrationReport) -> None:
-    _print_lines(action_lines(report.findings))
+    outcome = ["Dry run: nothing was changed."] if report.dry_run else _comparison_lines(report)
+    comparison = [*_difference_lines(report), *outcome]
+    if sys.stdout.isatty():
+        _print_lines(action_lines(report.findings))
+        _print_moved(report)
+        _print_lines(comparison)
+        _print_lines(remark_lines(report.findings))
+    else:  # Scripts expect the table's header on the first line, and the outcome on the last.
+        _print_moved(report)
+        _print_lines(finding_lines(report.findings))
+        _print_lines(comparison)
+
+
+def _print_moved(report: MigrationReport) -> None:
     rows = [(zone.name, zone.type, str(zone.records), zone.dnssec, _outcome(zone)) for zone in report.zones]
     print_table(None, ("zone", "type", "records", "DNSSEC", "result"), rows)
     if report.dry_run:
@@ -231,9 +245,6 @@ def _print_report(report: MigrationReport) -> None:
     _print_list("Forwarding rules:", rules)
     key_counts = Counter(key.result for key in report.keys)
     print(f"TSIG keys: {', '.join(f'{count} {result}' for result, count in key_counts.items()) or 'none'}.")
-    _print_lines(_difference_lines(report))
-    _print_lines(["Dry run: nothing was changed."] if report.dry_run else _comparison_lines(report))
-    _print_lines(remark_lines(report.findings))
 
 
 def _print_lines(lines: Iterable[str]) -> None:

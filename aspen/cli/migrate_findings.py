@@ -29,7 +29,7 @@ _SHOWN_SUBJECTS: Final = 3
 def action_lines(findings: Sequence[Finding]) -> Iterator[str]:
     """Yield the start of a report. The findings must be sorted by urgency."""
     if urgent := [finding for finding in findings if finding.consequence.needs_action]:
-        yield from _sections(urgent)
+        yield from finding_lines(urgent)
         yield ""
 
 
@@ -37,17 +37,19 @@ def remark_lines(findings: Sequence[Finding]) -> Iterator[str]:
     """Yield the end of a report."""
     if remarks := [finding for finding in findings if not finding.consequence.needs_action]:
         yield ""
-        yield from _sections(remarks)
+        yield from finding_lines(remarks)
 
 
 def verdict(findings: Sequence[Finding]) -> str:
     """Explain the exit code, because the start of a long report has scrolled away."""
     count = sum(finding.consequence.needs_action for finding in findings)
     subject = "1 finding needs" if count == 1 else f"{count} findings need"
-    return f"{subject} action before you switch over: see the start of the report."
+    heading = _HEADINGS[findings[0].consequence].removesuffix(":")
+    return f'{subject} action before you switch over: start at "{heading}" in the report.'
 
 
-def _sections(findings: Sequence[Finding]) -> Iterator[str]:
+def finding_lines(findings: Sequence[Finding]) -> Iterator[str]:
+    """Yield a section for each consequence."""
     for consequence, section in groupby(findings, key=lambda finding: finding.consequence):
         subjects: dict[str, list[str]] = {}
         for finding in section:

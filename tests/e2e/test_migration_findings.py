@@ -14,7 +14,7 @@ from structlog.testing import capture_logs
 
 from aspen.errors import LevelTooLow
 from aspen.migrate import Consequence
-from tests.support.cli.runner import aspen
+from tests.support.cli.runner import aspen, on_terminal
 from tests.support.e2e.clients import HOST
 from tests.support.e2e.ports import free_port
 from tests.support.peers.bind import BindPeer
@@ -55,6 +55,9 @@ class Move:
 
     def run(self, *options, code=0):
         return aspen(*self._command, *options, code=code)
+
+    def on_terminal(self, *options, code=0):
+        return on_terminal(*self._command, *options, code=code)
 
     def json(self, *options, code=0):
         return json.loads(self.run("--json", *options, code=code).stdout)
@@ -242,7 +245,7 @@ def test_nsec3_zone_needs_action_until_the_cluster_is_upgraded(node, bind, monke
     aspen("zone", "delete", "plain.bind", *bind.addr)
     with monkeypatch.context() as patch:
         patch.setattr(node.forward_admin, "require_level", too_low)
-        assert bind.run("--zone", "plain.bind", code=1).stdout.startswith("Access becomes wider:")
+        assert bind.on_terminal("--zone", "plain.bind", code=1).startswith("Access becomes wider:")
     assert "NSEC3" not in bind.validate("plain.bind", "missing")
     assert bind.json("--zone", "plain.bind")["zones"][0]["changes"] == ["denial"]
     assert "NSEC3" in bind.validate("plain.bind", "missing")
@@ -286,6 +289,9 @@ def test_report_starts_with_what_needs_action_and_ends_with_lint(bind):
         "Notes:",
         "Lint:",
     ]
-    assert result.stdout.startswith("Not moved:")
-    assert result.stdout.endswith("more, which --json lists\n")
+    assert result.stdout.startswith("zone\ttype\t")
+    assert result.stdout.splitlines()[-1].startswith("Compared ")
+    screen = bind.on_terminal(code=1)
+    assert screen.startswith("Not moved:")
+    assert screen.endswith("more, which --json lists\n")
     assert "3 findings need action" in result.stderr

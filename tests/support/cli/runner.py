@@ -35,7 +35,7 @@ class _Screen(io.StringIO):
         return True
 
 
-def on_terminal(*arguments) -> str:
+def on_terminal(*arguments, code=0) -> str:
     """Run a command in this process, and return what it prints if standard output is a wide terminal."""
     with (
         patch.dict(os.environ, COLUMNS="200", TERM="xterm"),
@@ -43,7 +43,7 @@ def on_terminal(*arguments) -> str:
         pytest.raises(SystemExit) as ended,
     ):
         app(list(map(str, arguments)), prog_name="aspen")
-    assert ended.value.code == 0, screen.getvalue()
+    assert ended.value.code == code, screen.getvalue()
     return screen.getvalue()
 
 
