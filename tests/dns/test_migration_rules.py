@@ -202,6 +202,20 @@ def test_destinations_that_cover_all_listeners_restrict_nothing(destinations):
     assert (zone.settings.query_acl, zone.findings) == ((), [])
 
 
+@pytest.mark.parametrize(
+    ("option", "consequence"),
+    [
+        ("", "not_moved"),
+        ("allow-recursion { localnets; };", "not_moved"),
+        ("allow-recursion { localhost; };", "note"),
+        ("allow-recursion { none; };", "note"),
+    ],
+)
+def test_recursion_for_unknown_local_networks_needs_action(option, consequence):
+    (finding,) = translate(f"options {{ {option} }};").server.findings
+    assert finding.consequence == consequence
+
+
 def test_recursive_acl_is_an_error():
     with pytest.raises(ConfigError, match="refers to itself"):
         bind_zone('allow-query { "x"; };', 'acl "x" { "x"; };')

@@ -261,16 +261,23 @@ class BindTranslation:
 
     def recursion_clients(self) -> Addresses:
         """Return the addresses for which the view resolves names outside its zones."""
+        return self.clients.unsigned & self._acls.evaluate(self._recursion_acl().block).certain.unsigned
+
+    def _recursion_acl(self) -> Statement:
         if not self._scope.is_true("recursion", default=True):
-            return NOWHERE
+            return Statement()
         options = (self._scope.find(keyword) for keyword in _RECURSION_ACLS)
-        option = next(filter(None, options), _DEFAULT_RECURSION_ACL)
-        return self.clients.unsigned & self._acls.evaluate(option.block).certain.unsigned
+        return next(filter(None, options), _DEFAULT_RECURSION_ACL)
 
     def loss_of_recursion(self) -> Consequence:
         """Return what it means that the view's resolver stays behind. Its own machine can keep using it."""
         own_machine = LOOPBACK | self.host.builtin_acls.get("localhost", NOWHERE)
-        return Consequence.NOT_MOVED if self.recursion_clients() - own_machine else Consequence.NOTE
+        # Where they are unknown, `localnets` may contain other machines, but `localhost` can't.
+        acls = AclEvaluator(self._configuration, {"localhost": LOOPBACK, **self.host.builtin_acls})
+        clients = (
+            self.possible_clients.unsigned & acls.evaluate(self._recursion_acl().block).possible.unsigned
+        )
+        return Consequence.NOT_MOVED if clients - own_machine else Consequence.NOTE
 
     def forwarders(self) -> list[str]:
         """Return the resolvers to which the view forwards queries, as `ADDRESS:PORT`."""
