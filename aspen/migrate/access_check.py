@@ -78,7 +78,11 @@ class AccessCheck:
         if unclear := describe_probes(probe for probe in verdicts if probe not in observed):
             message = f"the old server didn't show whether it allows {unclear}"
             zone.findings.append(Finding(Consequence.UNCHECKED, message))
-        _report(zone, compare_access(zone.settings, self._views, observed), self._loss_of_access)
+        differences = compare_access(zone.settings, self._views, observed)
+        if _may_be_frozen(zone, differences) and _has_same_access(zone.settings, current):
+            # The last run before a switch must deliver the records, and it allows nothing new.
+            differences = differences._replace(is_certainly_wider=False)
+        _report(zone, differences, self._loss_of_access)
 
     def findings(self) -> Iterator[Finding]:
         """Describe the limits of the comparison, once all zones have been checked."""
@@ -152,8 +156,19 @@ def _loopback_addresses(entries: Iterable[str]) -> Iterator[str]:
             yield str(next(iter(Entry(entry.partition("#")[0]).network.hosts())))
 
 
+def _may_be_frozen(zone: ZoneDescription, differences: AccessDifferences) -> bool:
+    """After `rndc freeze`, BIND refuses updates in the same way as if its rules denied them."""
+    return zone.source != "api" and {probe.request for probe in differences.wider} == {Request.UPDATE}
+
+
+def _has_same_access(settings: ZoneSettings, current: Mapping[str, Any]) -> bool:
+    return all(set(getattr(settings, name)) == set(current.get(name, ())) for name in _ACCESS_SETTINGS)
+
+
 def _report(zone: ZoneDescription, differences: AccessDifferences, loss_of_access: Consequence) -> None:
     wider = f"the old server refuses {describe_probes(differences.wider)}, which Aspen would allow"
+    if _may_be_frozen(zone, differences):
+        wider += " (if the zone is only frozen, run `rndc thaw`)"
     if differences.is_certainly_wider and zone.chosen_settings is not None:
         zone.error = f"{wider}: name its clients with --query-acl, or pass --query-acl '' for everyone"
     elif differences.is_certainly_wider:

@@ -123,6 +123,20 @@ async def test_difference_that_nat_could_explain_is_only_reported(client, bind):
     assert "transfers from 127.0.0.1" in messages(report, "wider_access")
 
 
+async def test_frozen_zone_gets_its_last_changes(client, bind):
+    # BIND refuses these updates, as it does in a frozen zone.
+    server = misread(await read_bind(bind.config_path, zones=["private.test"]), update_keys=("k.",))
+    assert "rndc thaw" in (await migrate(client, server)).zones[0].error
+    earlier = deepcopy(server)
+    earlier.address = (HOST, free_port())
+    earlier.zones[0].records.pop()
+    await migrate(client, earlier)
+
+    report = await migrate(client, server)
+    assert (report.zones[0].result, report.zones[0].comparison.different) == ("updated", 0)
+    assert "rndc thaw" in messages(report, "wider_access")
+
+
 async def test_narrower_access_needs_action(client, bind):
     server = await read_bind(bind.config_path, zones=["open.test"])
     report = await migrate(
