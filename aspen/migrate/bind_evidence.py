@@ -33,9 +33,10 @@ from aspen.migrate.remote import RemoteServer
 from aspen.migrate.root import Root
 
 _DEFAULT_PID_FILE: Final = "/run/named/named.pid"
-_RELOAD: Final = "Run `rndc reload` first"
+_RELOAD: Final = "Run `rndc reload` first, or restart BIND if it can't rewrite its PID file"
 _RELOAD_OR_ROOT: Final = (
-    "If they were edited, run `rndc reload`. If BIND runs in a chroot or a container, give its root in --root"
+    "If they were edited, run `rndc reload`. If BIND runs in a chroot or a container, give its root in "
+    "--root. Otherwise, select the other zones with --zone, and move this one with `aspen migrate axfr`"
 )
 
 

@@ -231,6 +231,16 @@ def test_edited_configuration_must_be_reloaded(tmp_path, node, port):
         migrate_bind(node, main, code=0)
 
 
+def test_lost_zone_file_does_not_block_the_server(tmp_path, node, port):
+    body = zone("corp.test", file="dynamic/records") + zone("blog.test")
+    main = install(tmp_path, port, "recursion no; allow-transfer { any; };", body)
+    with start_named(tmp_path, main):
+        (tmp_path / "var/named/dynamic/records").unlink()
+        assert_stops(node, main, "move this one with `aspen migrate axfr`")
+        migrate_bind(node, main, "--zone", "blog.test", code=0)
+        aspen("migrate", "axfr", f"{HOST}:{port}", "--zone", "corp.test", "--addr", url_of(node))
+
+
 @pytest.mark.parametrize(
     ("file", "old", "new", "reason"),
     [
