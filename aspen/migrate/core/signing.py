@@ -20,6 +20,7 @@ from aspen.dns.dnssec.keys import (
     ds_matches_key,
     key_tag,
 )
+from aspen.dns.dnssec.nsec3 import NSEC3_OPT_OUT
 from aspen.dns.dnssec.records import (
     CDNSKEY,
     CDS,
@@ -43,7 +44,6 @@ from aspen.migrate.core.findings import Consequence, Finding
 
 _ALGORITHM_OFFSETS: Final = {CDS: 2, CDNSKEY: DNSKEY_ALGORITHM_OFFSET}
 _NSEC3_PARAMETERS: Final = struct.Struct("!BBHB")
-_OPT_OUT: Final = 1
 
 
 def can_move_keys(zone: ZoneDescription, keys: Mapping[bytes, StoredKey]) -> bool:
@@ -183,5 +183,5 @@ def _nsec3_changes(zone: ZoneDescription) -> Iterator[str]:
             yield "the salt is removed"
         if iterations:
             yield f"the extra iterations go from {iterations} to 0"
-        if flags & _OPT_OUT:
+        if flags & NSEC3_OPT_OUT:
             yield "opt-out is turned off"
