@@ -1,29 +1,31 @@
-"""Runs the examples of docs/how-to/pkarr.md against a node, and checks the settings there and in iroh.md."""
+"""Runs the examples of docs/how-to/pkarr.md and docs/reference/pkarr-relay.md against a node."""
 
 import asyncio
-import re
-import tomllib
-from collections.abc import Iterator
 
 import pytest
 
 from aspen.base.z32 import decode_key
-from aspen.config import setting_types
-from tests.support.cli.documented import ROOT, blocks_for, run
+from aspen.identity import Identity
+from aspen.pkarr.core.records import build_message
+from tests.support.cli.documented import ROOT, blocks, blocks_for, run
+from tests.support.e2e.clients import sign, texts
+from tests.support.e2e.cluster import running
+from tests.support.pkarr import dht_nodes
 from tests.support.programs import needs
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-DOCUMENT = "".join((ROOT / "docs/how-to" / page).read_text("utf-8") for page in ("pkarr.md", "iroh.md"))
-
-
-def blocks(kind: str) -> list[str]:
-    return re.findall(rf"```{kind}\n(.*?)```", DOCUMENT, flags=re.DOTALL)
+GUIDE = "how-to/pkarr.md"
+REFERENCE = "reference/pkarr-relay.md"
 
 
 @needs("curl")
 def test_documented_commands_work(request, single_node, tmp_path):
-    printed = [run(block, tmp_path, single_node.ports) for block in blocks_for(request)["how-to/pkarr.md"]]
+    documented = blocks_for(request)
+    publish, delete = documented[GUIDE]
+    (inspect,) = documented[REFERENCE]
+    printed = [run(block, tmp_path, single_node.ports) for block in (publish, inspect, delete)]
     assert "signature verified" in printed[0]
     assert "answer 1 of 1: " in printed[1]
     assert "deleted all records of" in printed[2]
@@ -31,24 +33,27 @@ def test_documented_commands_work(request, single_node, tmp_path):
     assert single_node.request("GET", f"/pkarr/{key}").status == 404
 
 
-def setting_names(table: dict, prefix: str = "") -> Iterator[str]:
-    for name, value in table.items():
-        if isinstance(value, dict):
-            yield from setting_names(value, f"{prefix}{name}.")
-        else:
-            yield prefix + name
+def test_node_exchanges_packets_with_the_dht(request, tmp_path):
+    """The DHT consists of libtorrent nodes on loopback."""
+    (settings,) = blocks_for(request)[GUIDE]
+    config = tmp_path / "aspen.toml"
+    with dht_nodes.running() as dht:
+        config.write_text(f'{settings}dht_bootstrap_nodes = ["{dht[0]}", "{dht[1]}"]\n')
+        stranger = Identity.generate()
+        dht[3].put(stranger.seed, build_message(stranger.endpoint_id, ['@ TXT "only in the DHT"']))
+        with running(tmp_path, 1, settings={"ASPEN_CONFIG": str(config)}) as (node,):
+            found = wait_until(lambda: texts(node.dig(f"{stranger.z32}.aspen.local")), "the key resolves", 30)
+            assert found == ['"only in the DHT"']
 
-
-def test_settings_on_the_pages_exist():
-    types = setting_types()
-    for block in blocks("toml"):
-        assert set(setting_names(tomllib.loads(block))) <= types.keys()
+            packet = sign("addr=192.0.2.7:7")
+            assert node.request("PUT", f"/{packet.z32}", packet.payload).status == 204
+            wait_until(lambda: dht[7].get(packet.identity.endpoint_id), "the packet is in the DHT", 30)
 
 
 def test_python_example_fetches_a_packet(single_node, tmp_path):
     script = "aspen pkarr publish --key bob.key '@ A 192.0.2.1' >/dev/null; aspen pkarr show bob.key"
     key = run(script, tmp_path, single_node.ports).strip()
-    (code,) = blocks("python")
+    (code,) = (block.code for block in blocks(ROOT / "docs" / REFERENCE) if block.language == "python")
     example = {}
     exec(code, example)
     url = f"http://127.0.0.1:{single_node.ports['http']}/pkarr"

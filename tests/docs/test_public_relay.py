@@ -1,6 +1,6 @@
-"""Follows docs/how-to/iroh.md on an isolated network, with Pebble in place of Let's Encrypt.
+"""Follows docs/tutorials/iroh.md on an isolated network, with Pebble in place of Let's Encrypt.
 
-iroh's Python package can only use the guide's redirect. The nightly tier also builds an endpoint in Rust,
+iroh's Python package can only use the reference's redirect. The nightly tier also builds an endpoint in Rust,
 which publishes and resolves by itself.
 """
 
@@ -26,7 +26,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, needs("dig", "curl", "knotd", "knotc", "keymgr", "unbound", "pebble")]
 
-PAGE = "how-to/iroh.md"
+PAGE = "tutorials/iroh.md"
 URL = "https://dns.example.com"
 ADMIN_TOKEN = "5f0c1d7e9a3b48c6b2e4d8f1a7c3906e"
 FAST = {"ASPEN_PROFILE": "lan"}

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from tests.support import SUPPORT
-from tests.support.cli.documented import ROOT, blocks, blocks_for, fill_placeholders
+from tests.support.cli.documented import ROOT, blocks, blocks_for
 from tests.support.iroh.old_store import CURRENT, RECORDING
 from tests.support.lab.machines import Machine, Running, on_one_lan
 from tests.support.programs import needs
@@ -17,7 +17,6 @@ from tests.support.waiting import wait_until
 
 CLUSTER_SECRET = "of this machine alone, which nobody guesses"
 OTHER_SERVERS = shlex.join([sys.executable, str(SUPPORT / "lab/other_servers.py")])
-OTHER_KEY = "yyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyy"
 
 
 pytestmark = [pytest.mark.slow, needs("openssl", "curl", "dig")]
@@ -32,25 +31,22 @@ def first_toml_block(page: str) -> str:
 def machine(tmp_path_factory):
     """Yield a machine on which no node is running."""
     with on_one_lan(tmp_path_factory.mktemp("alone"), 1, ETCDCTL_API="3") as (created,):
-        created.host.set_hosts({name: "192.0.2.1" for name in ("dns.example.com", "old.example")})
+        created.host.set_hosts({"old.example": "192.0.2.1"})
         yield created
 
 
 @pytest.fixture(scope="module")
-def https_machine(machine):
-    """Start a node with HTTPS as in docs/how-to/encrypted-dns.md, and make curl trust its certificate."""
+def node_machine(machine):
+    """Start a node, and make curl trust a certificate for the old pkarr relay."""
     machine.run(
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -days 2 "
-        "-addext subjectAltName=DNS:dns.example.com,DNS:old.example -keyout privkey.pem -out fullchain.pem"
+        "-addext subjectAltName=DNS:old.example -keyout privkey.pem -out fullchain.pem"
     )
-    machine.run("cat privkey.pem fullchain.pem >both.pem && cp fullchain.pem privkey.pem /etc/aspen/")
+    machine.run("cat privkey.pem fullchain.pem >both.pem")
     machine.environment["CURL_CA_BUNDLE"] = str(machine.home / "fullchain.pem")
     settings = 'init = true\nnode_id = 1\nprofile = "lan"\nhost = "192.0.2.1"\ndns_server.workers = 0\n'
     settings += 'data_dir = "/var/lib/aspen"\niroh.enable_mdns = false\n'
-    machine.write(
-        "/etc/aspen/aspen.toml",
-        f'{settings}\n{first_toml_block("how-to/encrypted-dns.md")}host = "192.0.2.1"\n',
-    )
+    machine.write("/etc/aspen/aspen.toml", settings)
     machine.start(
         "aspen node run --config /etc/aspen/aspen.toml", "node_started", ASPEN_COOKIE=CLUSTER_SECRET
     )
@@ -96,39 +92,22 @@ def test_auto_cluster_waits_for_peers(machine):
 # --- with a node --------------------------------------------------------------------------------
 
 
-@needs("kdig")
-def test_dns_over_https_by_name(request, https_machine):
-    shown = https_machine.run(only_block(request))
-    assert "status: NOERROR" in shown
-    assert '"Status":0' in shown
-    assert shown.count("aspen.test.") >= 4  # the question and the answer of two queries
-
-
-def test_keys_are_denied(request, https_machine):
-    script = only_block(request)
-    shown = https_machine.run(fill_placeholders(script, key=[OTHER_KEY, OTHER_KEY]))
-    assert OTHER_KEY in shown
-    assert "abuse" in shown
-    *_, listing, _ = script.splitlines()
-    assert OTHER_KEY not in https_machine.run(listing)
-
-
-def test_packets_migrate_from_another_pkarr_server(request, https_machine):
-    https_machine.run("aspen pkarr publish --key their.key --out packet '@ 60 A 192.0.2.7'")
-    key = https_machine.run("aspen pkarr show their.key").strip()
-    (https_machine.home / "packet").rename(https_machine.home / key)
-    https_machine.start(f"{OTHER_SERVERS} pkarr {key} both.pem", "serving")
-    https_machine.run(f"aspen pkarr resolve {key}", code=3)
-    https_machine.run(only_block(request), KEY=key)
-    assert "192.0.2.7" in https_machine.run(f"aspen pkarr resolve {key}")
-    assert https_machine.run(f"dig @192.0.2.1 -p 5300 +short {key}.aspen.local A") == "192.0.2.7\n"
+def test_packets_migrate_from_another_pkarr_server(request, node_machine):
+    node_machine.run("aspen pkarr publish --key their.key --out packet '@ 60 A 192.0.2.7'")
+    key = node_machine.run("aspen pkarr show their.key").strip()
+    (node_machine.home / "packet").rename(node_machine.home / key)
+    node_machine.start(f"{OTHER_SERVERS} pkarr {key} both.pem", "serving")
+    node_machine.run(f"aspen pkarr resolve {key}", code=3)
+    node_machine.run(only_block(request), KEY=key)
+    assert "192.0.2.7" in node_machine.run(f"aspen pkarr resolve {key}")
+    assert node_machine.run(f"dig @192.0.2.1 -p 5300 +short {key}.aspen.local A") == "192.0.2.7\n"
 
 
 def test_iroh_dns_server_is_replaced(request, tmp_path):
     """Another host publishes over HTTPS and queries DNS. Unlike in the guide, the certificate is
     self-signed.
     """
-    translate, migrate = blocks_for(request)["how-to/migrate.md"]
+    translate, migrate, check = blocks_for(request)["how-to/migrate-iroh.md"]
     config = (SUPPORT / "iroh/config.toml").read_text().replace("lets_encrypt", "self_signed")
     with on_one_lan(tmp_path, 2) as (one, client):
         one.write("config.toml", config)
@@ -147,7 +126,7 @@ def test_iroh_dns_server_is_replaced(request, tmp_path):
         for name in (f"_iroh.{key}.dns.example", f"_iroh.{key}"):
             assert "relay=https" in client.run(f"{dig} {name} TXT")
         assert "203.0.113.10" in client.run(f"{dig} dns.example A")
-        assert "192.0.2.7:7842" in client.run(f"{dig} _iroh.{CURRENT[7].z32}.dns.example TXT")
+        assert "192.0.2.7:7842" in client.run(check, KEY=CURRENT[7].z32)
         client.run(f"{curl}/healthz && {curl}/readyz?for=dns")
 
 
@@ -182,49 +161,49 @@ def fake_consul(node: Machine) -> Running:
 
 @needs("jq")
 @pytest.mark.parametrize("start", [fake_consul, pytest.param(real_consul, marks=needs("consul"))])
-def test_keys_migrate_from_consul(request, https_machine, start):
-    from_server, from_file = blocks_for(request)["how-to/migrate.md"]
-    consul = start(https_machine)
+def test_keys_migrate_from_consul(request, node_machine, start):
+    from_server, from_file = blocks_for(request)["how-to/migrate-consul-etcd.md"]
+    consul = start(node_machine)
     try:
-        assert "imported 3 keys" in https_machine.run(from_server)
-        https_machine.run("aspen kv get app/leader", code=3)
-        assert "imported 4 keys" in https_machine.run(from_file)
+        assert "imported 3 keys" in node_machine.run(from_server)
+        node_machine.run("aspen kv get app/leader", code=3)
+        assert "imported 4 keys" in node_machine.run(from_file)
         for key, value in KEYS.items():
-            https_machine.run(f"aspen kv get {key} --output value")
-            assert (https_machine.home / "value").read_bytes() == value
+            node_machine.run(f"aspen kv get {key} --output value")
+            assert (node_machine.home / "value").read_bytes() == value
     finally:
         consul.kill()
-        https_machine.run("aspen kv delete app/leader")
+        node_machine.run("aspen kv delete app/leader")
 
 
-def test_write_with_a_revision_precondition(https_machine):
+def test_write_with_a_revision_precondition(node_machine):
     """This is the guide's equivalent of Consul's `-cas -modify-index=N`."""
-    https_machine.run("aspen kv put --if-revision 0 counted one")
-    https_machine.run("aspen kv put --if-revision 0 counted two", code=6)
-    revision = json.loads(https_machine.run("aspen kv get --json counted"))["mod_revision"]
-    https_machine.run(f"aspen kv put --if-revision {revision} counted two")
-    https_machine.run(f"aspen kv put --if-revision {revision} counted three", code=6)
-    assert https_machine.run("aspen kv get counted") == "two\n"
+    node_machine.run("aspen kv put --if-revision 0 counted one")
+    node_machine.run("aspen kv put --if-revision 0 counted two", code=6)
+    revision = json.loads(node_machine.run("aspen kv get --json counted"))["mod_revision"]
+    node_machine.run(f"aspen kv put --if-revision {revision} counted two")
+    node_machine.run(f"aspen kv put --if-revision {revision} counted three", code=6)
+    assert node_machine.run("aspen kv get counted") == "two\n"
 
 
 @needs("etcd", "etcdctl", "jq")
-def test_keys_migrate_from_etcd(request, https_machine):
+def test_keys_migrate_from_etcd(request, node_machine):
     script = only_block(request)
-    https_machine.start("etcd --data-dir /var/lib/etcd", "ready to serve client requests")
-    assert "imported 0 keys" in https_machine.run(script)
-    https_machine.run("etcdctl put /here/one 1 && etcdctl put there 'and more' && etcdctl put nothing ''")
-    lease = https_machine.run("etcdctl lease grant 600").split()[1]
-    https_machine.run(f"etcdctl put --lease={lease} /services/one 192.0.2.1")
-    assert "imported 3 keys" in https_machine.run(script)
-    assert https_machine.run("aspen kv get /here/one") == "1\n"
-    assert https_machine.run("aspen kv get there") == "and more\n"
-    assert https_machine.run("aspen kv get nothing").strip() == ""
-    https_machine.run("aspen kv get /services/one", code=3)
+    node_machine.start("etcd --data-dir /var/lib/etcd", "ready to serve client requests")
+    assert "imported 0 keys" in node_machine.run(script)
+    node_machine.run("etcdctl put /here/one 1 && etcdctl put there 'and more' && etcdctl put nothing ''")
+    lease = node_machine.run("etcdctl lease grant 600").split()[1]
+    node_machine.run(f"etcdctl put --lease={lease} /services/one 192.0.2.1")
+    assert "imported 3 keys" in node_machine.run(script)
+    assert node_machine.run("aspen kv get /here/one") == "1\n"
+    assert node_machine.run("aspen kv get there") == "and more\n"
+    assert node_machine.run("aspen kv get nothing").strip() == ""
+    node_machine.run("aspen kv get /services/one", code=3)
 
 
-def test_zone_migrates_from_another_name_server(request, https_machine):
+def test_zone_migrates_from_another_name_server(request, node_machine):
     lines = ["$ORIGIN example.com.", "$TTL 300", "@ SOA ns1 hostmaster 7 3600 600 86400 60", "@ NS ns1"]
     lines += ["ns1 A 192.0.2.1", "www A 192.0.2.80"]
-    (https_machine.home / "example.com.db").write_text("\n".join(lines) + "\n")
-    https_machine.run(only_block(request))
-    assert https_machine.run("dig @192.0.2.1 -p 5300 +short www.example.com A") == "192.0.2.80\n"
+    (node_machine.home / "example.com.db").write_text("\n".join(lines) + "\n")
+    node_machine.run(only_block(request))
+    assert node_machine.run("dig @192.0.2.1 -p 5300 +short www.example.com A") == "192.0.2.80\n"

@@ -1,4 +1,4 @@
-"""Migrates packets from a real iroh-dns-server as in docs/how-to/migrate.md, and compares the answers."""
+"""Migrates packets from a real iroh-dns-server as in the manual, and compares the answers."""
 
 import os
 import re
@@ -14,7 +14,7 @@ from tests.support.e2e.cluster import running
 from tests.support.programs import needs
 from tests.support.waiting import wait_until
 
-PAGE = Path(__file__).parents[2] / "docs" / "how-to/migrate.md"
+PAGE = Path(__file__).parents[2] / "docs" / "how-to/migrate-iroh.md"
 ORIGIN = "dns.example"
 
 

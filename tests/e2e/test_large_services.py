@@ -73,7 +73,7 @@ def test_haproxy_holds_every_instance(service_node, tmp_path_factory, request, t
     """HAProxy uses the configuration from the manual, but resolves the service more often."""
     folder = tmp_path_factory.mktemp("haproxy")
     [[documented]] = blocks_for(request).values()
-    text = documented.replace("aspen.test", ORIGIN.rstrip("."))
+    text = documented.replace("aspen.example.com", ORIGIN.rstrip("."))
     if transport == "udp":
         text = text.replace("tcp@", "").replace("accepted_payload_size 65535", "accepted_payload_size 8192")
     for number in (1, 2, 3):

@@ -339,7 +339,7 @@ def test_documented_commands_move_bind(request, migration):
         migration.wait_served(BIND, ["example.com"])
         with migration.nsd(CLIENT, "transfer", [], ["example.com"]):
             migration.wait_served(NSD, ["example.com"])
-            script = "".join(blocks_for(request)["how-to/migrate.md"])
+            script = "".join(blocks_for(request)["how-to/migrate-bind.md"])
             migration.shell(BIND, script.replace("/etc/bind/", "").replace("192.0.2.9", BIND))
     assert migration.serial(NODES[1], "example.com") > 2026120101
 
@@ -442,7 +442,7 @@ zone:
 
 def test_documented_command_moves_knot(request, migration):
     (migration.hosts[BIND].folder / "transfer.key").write_text(f"hmac-sha256:transfer:{secret('transfer')}\n")
-    (script,) = blocks_for(request)["how-to/migrate.md"]
+    (script,) = blocks_for(request)["how-to/migrate-other.md"]
     with migration.knot(KNOT, {"knot.test.zone": zone_text("knot.test")}):
         migration.wait_served(BIND, ["knot.test"])
         printed = migration.shell(BIND, script.replace("/var/lib/", "").replace("192.0.2.9", BIND))
@@ -451,7 +451,7 @@ def test_documented_command_moves_knot(request, migration):
 
 
 def test_documented_command_moves_nsd(request, migration):
-    (script,) = blocks_for(request)["how-to/migrate.md"]
+    script = "".join(blocks_for(request)["how-to/migrate-other.md"]).replace("example.com", "one.nsd.test")
     (migration.hosts[NSD].folder / "transfer.key").write_text(key_clause("transfer"))
     with migration.nsd(BIND, "transfer", [], ["one.nsd.test", "two.nsd.test"]) as nsd:
         migration.wait_served(NSD, ["one.nsd.test", "two.nsd.test"])
@@ -620,5 +620,7 @@ def test_documented_commands_move_powerdns(request, migration):
     commands = ["create-zone example.org ns.example.net", "secure-zone example.org"]
     with migration.powerdns("disable-axfr=yes", commands):
         migration.wait_served(POWERDNS, ["example.org"])
-        printed = migration.shell(POWERDNS, "".join(blocks_for(request)["how-to/migrate.md"]))
+        move, compare = blocks_for(request)["how-to/migrate-powerdns.md"]
+        printed = migration.shell(POWERDNS, move)
+        migration.shell(POWERDNS, compare.replace("192.0.2.9", POWERDNS))
     assert "all 3 records match" in printed

@@ -1,4 +1,4 @@
-"""Minimal fakes of the servers that docs/how-to/migrate.md migrates from.
+"""Minimal fakes of the servers that the migration guides migrate from.
 
 `python other_servers.py consul FILE` serves FILE, a key listing in the format of Consul's HTTP API, at
 `/v1/kv/?recurse`.

@@ -1,4 +1,4 @@
-//! An iroh endpoint that is configured as in docs/how-to/iroh.md, and trusts the CA in `SSL_CERT_FILE`.
+//! An iroh endpoint that is configured as in docs/tutorials/iroh.md, and trusts the CA in `SSL_CERT_FILE`.
 //!
 //!     iroh-endpoint                 publish, print the endpoint ID, and greet everyone who connects
 //!     iroh-endpoint https|dns ID    look the endpoint up in only this way, and print its greeting
