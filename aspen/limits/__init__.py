@@ -4,6 +4,8 @@ The suffix of a name is its unit, and a name without a suffix is a count. A limi
 one module uses it, so that this package gives a complete picture of sizes and timeouts. Import limits from
 this package rather than from its modules.
 
+If users can reach a limit, add it to `scripts/limits.md.in`, from which the manual's list is generated.
+
 The values in `format.py` are not tunable. They are part of the replicated format and must never change.
 """
 

@@ -56,7 +56,7 @@ ROLLBACK_GAP: Final = 10_000_000_000
 ROLLBACKS_KEPT: Final = 64
 # `aspen kv import` writes up to this many bytes of keys and values in one command.
 KV_IMPORT_BYTES: Final = 1_048_576
-# This is the maximum size of an input line of `aspen kv import`, and of the JSON body of a transaction.
+# This is the maximum size of an input line of `aspen kv import`, and of the input of `aspen kv txn`.
 KV_JSON_BYTES: Final = 8 * 1_048_576
 
 # --- Watches ----------------------------------------------------------------------------------

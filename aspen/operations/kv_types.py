@@ -16,8 +16,7 @@ import msgspec
 class KvEntry(msgspec.Struct, frozen=True, eq=False):
     """A key with its value and metadata.
 
-    In version 0.1.0, entries were tuples. For compatibility, an entry can still be unpacked, and compared to
-    a tuple.
+    For compatibility, an entry can also be unpacked like a tuple, and compared to one.
     """
 
     key: bytes
