@@ -2,7 +2,7 @@
 
 Each check is a small function that returns a `Check`: a status and, if there is a problem, a description of
 it. The HTTP health routes and `aspen health` report all checks. The service manager's watchdog uses only the
-liveness checks. docs/how-to/troubleshoot.md lists the checks and their remedies.
+liveness checks. docs/reference/health.md lists the checks and their remedies.
 """
 
 from __future__ import annotations

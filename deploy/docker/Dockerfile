@@ -26,7 +26,7 @@ RUN ln -s /usr/local/lib/aspen/bin/aspen /usr/local/lib/aspen/bin/aspen-node /us
 USER 10001:10001
 WORKDIR /var/lib/aspen
 # The admin routes are reachable only inside the container. Use `docker exec … aspen cluster status`.
-# To serve them to other machines, set ASPEN_ADMIN_TOKEN and an empty ASPEN_ADMIN_ADDR (docs/how-to/containers.md).
+# To serve them to other machines, set ASPEN_ADMIN_TOKEN and an empty ASPEN_ADMIN_ADDR (docs/how-to/docker.md).
 ENV ASPEN_DATA_DIR=/var/lib/aspen \
     ASPEN_HOST=0.0.0.0 \
     ASPEN_HTTP_ADDR=0.0.0.0:8080 \

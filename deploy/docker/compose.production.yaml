@@ -1,5 +1,5 @@
 # Extends compose.yaml for clients on other machines: an admin token, HTTPS, published ports and backups.
-# It needs the files .env, secrets/tls.crt and secrets/tls.key. See docs/how-to/containers.md.
+# It needs the files .env, secrets/tls.crt and secrets/tls.key. See docs/how-to/docker.md.
 
 x-node: &node
   secrets: [tls.crt, tls.key]

@@ -1,5 +1,5 @@
 # Three Aspen nodes with a nightly backup, for the namespace `default`. Before you apply this file, create the Secrets
-# `aspen` and `aspen-tls` as described in docs/how-to/containers.md.
+# `aspen` and `aspen-tls` as described in docs/how-to/kubernetes.md.
 #
 # `make manifest` generates this file from deploy/helm/aspen. To change it, change the chart.
 ---

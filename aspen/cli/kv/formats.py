@@ -63,7 +63,7 @@ output can be imported."""
 
 _FORMAT_HINT: Final = (
     'expected one key per line, as in {"key": "a", "value": "1"}, or with key_base64 and value_base64, and '
-    "an optional ttl (to migrate from Consul or etcd, see docs/how-to/migrate.md)"
+    "an optional ttl (to migrate from Consul or etcd, see docs/how-to/migrate-consul-etcd.md)"
 )
 
 

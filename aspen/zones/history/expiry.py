@@ -1,4 +1,4 @@
-"""Enforces the retention limits of the zone history, which docs/how-to/zone-history.md describes."""
+"""Enforces the retention limits of the zone history, which docs/reference/zones.md describes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# The defaults of the Aspen chart. See docs/how-to/containers.md.
+# The defaults of the Aspen chart. See docs/how-to/kubernetes.md.
 
 # The name of the StatefulSet and the prefix of all other names. By default, it is derived from the release's name.
 fullnameOverride: ""
@@ -86,7 +86,7 @@ dnsService:
   externalTrafficPolicy: Local
   loadBalancerSourceRanges: []
 
-# A Service for a public pkarr relay (docs/how-to/iroh.md). It publishes DNS on port 53 and HTTPS on port 443, without
+# A Service for a public pkarr relay (docs/tutorials/iroh.md). It publishes DNS on port 53 and HTTPS on port 443, without
 # the admin routes. Those move to port 8081 inside the cluster, which has no TLS, so adminAccess must be http or local.
 # The certificate comes from tls.existingSecret, or as settings.dns_server.https_config says.
 publicService:
