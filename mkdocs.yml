@@ -41,39 +41,39 @@ validation:
   anchors: warn
 
 nav:
-  - Home: index.md
+  - Aspen: index.md
   - Tutorials:
       - Getting started: tutorials/getting-started.md
       - Serve a public domain: tutorials/public-domain.md
+      - Run a pkarr relay for iroh: tutorials/iroh.md
   - How-to guides:
-      - Run a cluster:
-          - Install: how-to/install.md
-          - Production cluster: how-to/production.md
-          - Run in containers: how-to/containers.md
-          - Add and remove members: how-to/membership.md
+      - Operate:
+          - Install Aspen: how-to/install.md
+          - Set up a production cluster: how-to/production.md
+          - Run with Docker: how-to/docker.md
+          - Run on Kubernetes: how-to/kubernetes.md
+          - Replace, add and remove nodes: how-to/membership.md
           - Configure peer discovery: how-to/discovery.md
+          - Connect nodes behind NAT: how-to/nat-relays.md
           - Deploy across regions: how-to/multi-region.md
           - Back up and restore: how-to/backup.md
-          - Upgrade: how-to/upgrade.md
+          - Upgrade and roll back: how-to/upgrade.md
           - Troubleshoot: how-to/troubleshoot.md
           - Tune performance: how-to/tune.md
-          - Use the command line: how-to/command-line.md
           - Use the dashboard: how-to/dashboard.md
-          - Put a resolver in front: how-to/resolvers.md
-          - Migrate from another server: how-to/migrate.md
-      - Secure a cluster:
+      - Secure:
           - Control access: how-to/access-control.md
-          - Rotate secrets: how-to/rotate-secrets.md
-          - Run behind a reverse proxy: how-to/reverse-proxy.md
-          - Keep client addresses behind a load balancer: how-to/load-balancer.md
-          - Dashboard proxies and single sign-on: how-to/dashboard-proxy.md
-          - Serve encrypted DNS: how-to/encrypted-dns.md
-      - Manage DNS zones:
-          - Create and edit zones: how-to/zones.md
-          - Manage reverse DNS: how-to/reverse-dns.md
-          - Change many records at once: how-to/bulk-changes.md
-          - Review and undo changes: how-to/zone-history.md
+          - Set up single sign-on: how-to/single-sign-on.md
           - Read the audit log: how-to/audit-log.md
+          - Rotate secrets: how-to/rotate-secrets.md
+          - Serve encrypted DNS: how-to/encrypted-dns.md
+          - Run behind a proxy or load balancer: how-to/proxies.md
+      - DNS:
+          - Create and edit zones: how-to/zones.md
+          - Point a name at another with ALIAS: how-to/alias.md
+          - Change many records at once: how-to/bulk-changes.md
+          - Manage reverse DNS: how-to/reverse-dns.md
+          - Review and undo changes: how-to/zone-history.md
           - Sign zones with DNSSEC: how-to/dnssec.md
           - Roll over DNSSEC keys: how-to/key-rollover.md
           - Fail over with health checks: how-to/failover.md
@@ -81,34 +81,58 @@ nav:
           - Keep a zone private: how-to/private-zones.md
           - Run as a hidden primary: how-to/hidden-primary.md
           - Serve secondary zones: how-to/secondary-zones.md
+          - Use catalog zones: how-to/catalog-zones.md
           - Accept dynamic updates: how-to/dynamic-updates.md
           - Use PowerDNS clients: how-to/powerdns-clients.md
           - Forward other names: how-to/forwarding.md
-      - Build applications:
+          - Put a resolver in front: how-to/resolvers.md
+      - Migrate:
+          - Migrate from BIND: how-to/migrate-bind.md
+          - Migrate from PowerDNS: how-to/migrate-powerdns.md
+          - Migrate from other name servers: how-to/migrate-other.md
+          - Migrate from iroh-dns-server: how-to/migrate-iroh.md
+          - Migrate from Consul or etcd: how-to/migrate-consul-etcd.md
+      - Applications:
           - Publish pkarr records: how-to/pkarr.md
-          - Run a public relay for iroh: how-to/iroh.md
           - Register services: how-to/services.md
           - Use the key-value store: how-to/kv.md
+          - Use locks and leases: how-to/locks.md
   - Reference:
-      - Command line: reference/cli.md
-      - Configuration: reference/configuration.md
-      - HTTP API: reference/http-api.md
-      - Python API: reference/python-api.md
-      - PowerDNS API: reference/powerdns-api.md
-      - Migration from BIND: reference/bind-migration.md
-      - pkarr relay: reference/pkarr-relay.md
-      - DNS protocol support: reference/dns.md
-      - Zone files and record syntax: reference/zone-files.md
-      - Migration: reference/migration.md
-      - Metrics: reference/metrics.md
-      - Data directory: reference/data-directory.md
-      - Glossary: reference/glossary.md
+      - Interfaces:
+          - Command line: reference/cli.md
+          - Configuration: reference/configuration.md
+          - HTTP API: reference/http-api.md
+          - Python API: reference/python-api.md
+          - PowerDNS API: reference/powerdns-api.md
+          - Dashboard: reference/dashboard.md
+      - Data and protocols:
+          - Zones: reference/zones.md
+          - Records and zone files: reference/zone-files.md
+          - DNSSEC: reference/dnssec.md
+          - DNS server: reference/dns.md
+          - Zone transfers and dynamic updates: reference/transfers.md
+          - pkarr relay: reference/pkarr-relay.md
+          - Key-value store and services: reference/kv.md
+          - Migration: reference/migration.md
+      - Operation:
+          - Cluster and service: reference/cluster.md
+          - Containers: reference/containers.md
+          - Access control and audit log: reference/access.md
+          - TLS and proxies: reference/tls-and-proxies.md
+          - Health: reference/health.md
+          - Metrics: reference/metrics.md
+          - Data directory: reference/data-directory.md
+      - General:
+          - Limits: reference/limits.md
+          - Compatibility: reference/compatibility.md
+          - Glossary: reference/glossary.md
   - Explanation:
       - Consistency: explanation/consistency.md
-      - Front-end workers: explanation/front-end.md
-      - Health checks: explanation/health-checks.md
-      - Variants: explanation/variants.md
       - Security model: explanation/security.md
+      - Health checks: explanation/health-checks.md
+      - Front-end workers: explanation/front-end.md
       - Performance: explanation/performance.md
+  - Development:
+      - Contributing: contributing.md
       - Architecture: explanation/architecture.md
-  - Contributing: contributing.md
+      - How variants are stored and signed: explanation/variants.md

@@ -7,7 +7,8 @@ block names that test:
     <!-- run by: tests/…::test_… -->     the test gets the block from `blocks_for(request)`
     <!-- run by: .ci/run -->             CI runs the block, which includes the test suite
 
-Blocks in other languages must parse. Blocks marked `text`, or without a language, are not checked.
+A configuration in a guide always has such a test, which starts a node from it. Other blocks must parse,
+unless they are marked `text` or have no language.
 """
 
 import ast
@@ -62,6 +63,11 @@ def test_every_block_is_found_and_none_is_exempt():
     fences = sum(len(re.findall(r"^\s*```", page.read_text("utf-8"), re.MULTILINE)) for page in PAGES)
     assert 2 * len(ALL) == fences > 60
     assert [f"{block.name}: {block.what}" for block in ALL if block.how == "not run"] == []
+
+
+def test_every_configuration_in_a_guide_is_run():
+    guides = [block for block in ALL if block.name.startswith(("how-to/", "tutorials/"))]
+    assert [block.name for block in guides if block.language == "toml" and not block.how] == []
 
 
 def test_run_by_marks_name_a_test_that_uses_the_block():

@@ -11,6 +11,7 @@ import yaml
 
 from aspen.config import RENAMED_SETTINGS, setting_types
 from tests.support.cli.documented import PAGES, ROOT
+from tests.support.releases import RELEASES
 
 sys.path.append(str(ROOT / "scripts"))
 
@@ -61,6 +62,51 @@ def test_menu_and_index_list_every_page():
     assert sorted(re.findall(r"[\w-]+\.md", str(site["nav"]))) == sorted(page.name for page in DOCS)
     assert site["theme"]["font"] is False  # otherwise browsers load fonts from a third party
     assert [page.name for page in DOCS if f"({page.relative_to(ROOT / 'docs')})" not in index] == ["index.md"]
+
+
+def menu_entries(entries):
+    for entry in entries:
+        [(title, target)] = entry.items()
+        yield from menu_entries(target) if isinstance(target, list) else [(title, target)]
+
+
+def test_titles_are_the_menu_entries():
+    site = yaml.safe_load((ROOT / "mkdocs.yml").read_text("utf-8"))
+    for title, page in menu_entries(site["nav"]):
+        assert re.search(r"^# (.*)", DOCS[ROOT / "docs" / page], re.MULTILINE)[1] == title
+        assert page == "index.md" or f"[{title}]({page})" in DOCS[ROOT / "docs/index.md"]
+
+
+def test_guides_have_prerequisites_a_check_and_likely_failures():
+    headings = ["## Before you start", "## Check the result", "## If it doesn't work"]
+    for page, text in DOCS.items():
+        if page.parent.name == "how-to" and page.name != "troubleshoot.md":
+            assert [line for line in text.splitlines() if line in headings] == headings, page.name
+
+
+def test_only_the_upgrade_guide_names_versions_and_feature_levels():
+    names = "|".join(re.escape(release.name) for release in RELEASES)
+    mention = re.compile(rf"(?<![\d.])(?:{names})(?!\.?\d)|\blevels?\s\d")
+    assert [page.name for page, text in DOCS.items() if mention.search(text)] == ["upgrade.md"]
+
+
+def test_references_from_other_files_resolve():
+    """Messages, comments and alerts name pages and their sections."""
+    folders = (ROOT / name for name in ("aspen", "bench", "deploy", "examples", "tests"))
+    files = [*ROOT.glob("*.md"), *(file for folder in folders for file in folder.rglob("*"))]
+    broken = []
+    for file in files:
+        if file.is_file() and file.suffix != ".pyc":
+            text = file.read_text("utf-8", errors="replace")
+            for page, anchor in re.findall(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?", text):
+                if ROOT / page not in DOCS or (anchor and anchor not in anchors(DOCS[ROOT / page])):
+                    broken.append(f"{file.relative_to(ROOT)}: {page}#{anchor}")
+    assert broken == []
+
+
+def anchors(text):
+    headings = re.findall(r"^#+ (.*)", text, re.MULTILINE)
+    return {re.sub(r"[- ]+", "-", re.sub(r"[^\w -]", "", heading.lower())) for heading in headings}
 
 
 def test_links_resolve_within_the_site():
