@@ -11,7 +11,8 @@ from aspen.api.zones import ZoneClient
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.dns.wire.name import name_to_text
-from tests.support.cli.documented import blocks_for
+from tests.support.cli.documented import ROOT, blocks, blocks_for
+from tests.support.cli.guides import follow_guide
 from tests.support.cli.runner import aspen
 from tests.support.real_node import level_raised, node_in_thread, set_limit, url_of
 
@@ -57,10 +58,10 @@ def token(name, options):
 def test_documented_commands_succeed(request, server, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     create("example.com")
-    Path("records.txt").write_text("www 300 A 192.0.2.1\n")
-    for block in blocks_for(request)["how-to/bulk-changes.md"]:
-        for line in block.splitlines():
-            sh(line.removeprefix("aspen "))
+    page = "how-to/bulk-changes.md"
+    Path("records.txt").write_text(blocks(ROOT / "docs" / page)[0].code)
+    follow_guide(page, blocks_for(request)[page])
+    assert "example.net. 3600 IN MX 10 mail.provider.example." in records("example.net")
 
 
 # --- pasting --------------------------------------------------------------------------------------

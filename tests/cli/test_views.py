@@ -8,6 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from tests.support.cli.documented import blocks_for
+from tests.support.cli.guides import follow_guide
 from tests.support.cli.runner import aspen
 from tests.support.real_node import level_raised, node_in_thread, set_limit, url_of
 
@@ -57,9 +58,8 @@ def variant(empty_node):
 
 
 def test_guide_commands_succeed(request, empty_node):
-    (blocks,) = blocks_for(request).values()
-    for line in "".join(blocks).splitlines():
-        sh(line.removeprefix("aspen "))
+    ((page, scripts),) = blocks_for(request).items()
+    follow_guide(page, scripts)
 
 
 def test_forwarding_guide_commands_succeed(request, empty_node):
@@ -76,9 +76,8 @@ def test_forwarding_guide_commands_succeed(request, empty_node):
 
 
 def test_private_zone_guide_commands_succeed(request, empty_node):
-    (blocks,) = blocks_for(request).values()
-    for line in "".join(blocks).splitlines():
-        sh(line.removeprefix("aspen "))
+    ((page, scripts),) = blocks_for(request).items()
+    follow_guide(page, scripts)
     assert "10.20.0.80" in sh("dig shop.example.net --as 10.0.0.7")
     assert "only in internal and lab" in sh("zone list")
     assert "private zones\toffice.lan." in sh("view show lab")

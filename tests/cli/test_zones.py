@@ -23,6 +23,7 @@ from aspen.state.zones.commands import (
     ZoneSetPrimaries,
 )
 from tests.support.cli.documented import blocks_for
+from tests.support.cli.guides import follow_guide
 from tests.support.cli.runner import aspen, on_terminal
 from tests.support.dns.dns_zones import read_master_file
 from tests.support.node_handle import quiet_handle
@@ -73,10 +74,17 @@ def sh(server, monkeypatch):
 
 @pytest.mark.parametrize("page", ["how-to/zones.md", "how-to/zone-history.md"])
 def test_documented_commands_succeed(request, sh, page):
-    lines = [line for block in blocks_for(request)[page] for line in block.splitlines()]
-    assert len(lines) > 5
-    for line in lines:
-        sh(line.removeprefix("aspen "))
+    scripts = blocks_for(request)[page]
+    assert len(scripts) > 5
+    follow_guide(page, scripts)
+
+
+def test_documented_settings_are_set_and_cleared(request, sh):
+    sh(CREATE)
+    ((script,),) = blocks_for(request).values()
+    _, shown, cleared = (sh(line.removeprefix("aspen ")).stdout for line in script.splitlines())
+    assert "192.0.2.0/24" in shown
+    assert "192.0.2." not in cleared
 
 
 # --- zones ----------------------------------------------------------------------------------------

@@ -10,7 +10,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.support.cli.documented import blocks_for
+from tests.support.cli.documented import ROOT, blocks, blocks_for
 from tests.support.lab.hosting import HOSTING, RESOLVER, HostingLab
 from tests.support.lab.lab import Lab
 from tests.support.lab.signed_zone import KNOT, TOKEN, VIA_NODES, ZONE, Observer
@@ -49,8 +49,12 @@ zones:
 
 @pytest.fixture(scope="module")
 def hosting(tmp_path_factory):
+    """Start the nodes from the configuration in the guide."""
+    (config,) = (block.code for block in blocks(ROOT / "docs/how-to/alias.md") if block.language == "toml")
+    config_file = tmp_path_factory.mktemp("config") / "aspen.toml"
+    config_file.write_text(config)
     with closing(Lab(tmp_path_factory.mktemp("hosting"))) as lab:
-        yield HostingLab(lab, LIMITS)
+        yield HostingLab(lab, LIMITS, config_file)
 
 
 def follow(hosting: HostingLab, label: str, target_ttl: int = 1) -> str:
@@ -70,10 +74,20 @@ def alias_health(node) -> str:
 
 def test_documented_command_prints_the_addresses(request, hosting):
     hosting.publish("shop", f"60 A {ADDRESS}", "60 AAAA 2001:db8::7")
-    ((script,),) = blocks_for(request).values()
+    ((_config, script),) = blocks_for(request).values()
     assert f"shop.{HOSTING} has {ADDRESS}, 2001:db8::7; it is looked up" in hosting.shell(script)
     hosting.wait_addresses(ZONE, [ADDRESS], [KNOT])
     hosting.aspen("record", "delete", ZONE, "ALIAS")
+
+
+def test_documented_alias_follows_a_name_in_the_zone(request, hosting):
+    hosting.aspen("record", "set", f"www.{ZONE}", "A", "192.0.2.1")
+    ((set_alias, check),) = blocks_for(request).values()
+    hosting.shell(set_alias)
+    hosting.wait_addresses(ZONE, ["192.0.2.1"], [*(node.on.address for node in hosting.nodes), KNOT])
+    assert hosting.shell(check).startswith("192.0.2.1\n")
+    hosting.aspen("record", "delete", ZONE, "ALIAS")
+    hosting.aspen("record", "delete", f"www.{ZONE}")
 
 
 def test_changes_reach_the_secondary_across_an_election(hosting):
