@@ -1,11 +1,11 @@
-"""Follows docs/how-to/containers.md with a real Docker daemon and Compose."""
+"""Follows docs/how-to/docker.md with a real Docker daemon and Compose."""
 
 from collections.abc import Iterator
 
 import pytest
 
 from tests.support.cli.documented import blocks_for
-from tests.support.containers.shell import IMAGE_PYTHON, PAGE, Deployment, documented
+from tests.support.containers.shell import DOCKER_GUIDE, IMAGE_PYTHON, Deployment, documented
 
 pytestmark = pytest.mark.nightly
 
@@ -17,7 +17,7 @@ def client_python(image: str) -> str:
 
 
 def test_single_container(request, shell, under_load):
-    (start,) = blocks_for(request)[PAGE]
+    (start,) = blocks_for(request)[DOCKER_GUIDE]
     request.addfinalizer(lambda: shell.run("docker rm --force aspen-single; docker volume rm aspen-single"))
     assert '"Aspen"' in shell.run(start)
     node = Deployment(shell, "docker exec aspen-single", client_python(shell.name), "127.0.0.1,5300,8080")
@@ -73,7 +73,7 @@ def test_compose_restart(shell, compose, under_load):
 
 
 def test_compose_rolling_upgrade(request, shell, compose, under_load):
-    (upgrade,) = blocks_for(request)[PAGE]
+    (upgrade,) = blocks_for(request)[DOCKER_GUIDE]
     shell.build_next_image(shell.name)
     with under_load(compose):
         shell.run(IN_PROJECT + upgrade)
@@ -82,7 +82,7 @@ def test_compose_rolling_upgrade(request, shell, compose, under_load):
 
 
 def test_compose_restore(request, shell, compose, under_load):
-    back_up, restore = blocks_for(request)[PAGE]
+    back_up, restore = blocks_for(request)[DOCKER_GUIDE]
     nightly_backup = documented("run --rm backup").partition("&&")[2]
     shell.run(IN_PROJECT + nightly_backup + back_up)
     compose.aspen("zone create after-the-backup.test --ns ns.example.net.")

@@ -1,4 +1,4 @@
-"""Follows docs/how-to/containers.md with Helm and a real Kubernetes cluster. The cases share one release."""
+"""Follows docs/how-to/kubernetes.md with Helm and a real Kubernetes cluster. The cases share one release."""
 
 import json
 import os
@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.cli.documented import blocks_for, fill_placeholders
-from tests.support.containers.shell import IMAGE_PYTHON, PAGE, Deployment, Shell, documented
+from tests.support.containers.shell import IMAGE_PYTHON, KUBERNETES_GUIDE, Deployment, Shell, documented
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.nightly
@@ -85,7 +85,7 @@ def test_restart_of_all_pods(shell, release, under_load):
 
 
 def test_rolling_upgrade(request, shell, release, under_load):
-    (upgrade,) = blocks_for(request)[PAGE]
+    (upgrade,) = blocks_for(request)[KUBERNETES_GUIDE]
     voters = release.wait_for_voters(3)
     with under_load(release):
         shell.run(fill_placeholders(upgrade, new_tag=f"{shell.name}-next"))
@@ -96,7 +96,7 @@ def test_rolling_upgrade(request, shell, release, under_load):
 
 def test_lost_volume_then_eviction(request, shell, release, under_load):
     """Like a drain, the test repeats the eviction until it is granted."""
-    (discard_volume,) = blocks_for(request)[PAGE]
+    (discard_volume,) = blocks_for(request)[KUBERNETES_GUIDE]
     voters = release.wait_for_voters(3)
     with under_load(release):
         shell.run(discard_volume)
@@ -118,7 +118,7 @@ def test_lost_volume_then_rolling_update(shell, release, under_load):
 
 
 def test_restore(request, shell, release, under_load):
-    start_pod, restore = blocks_for(request)[PAGE]
+    start_pod, restore = blocks_for(request)[KUBERNETES_GUIDE]
     shell.run("kubectl create job first-backup --from=cronjob/aspen-backup")
     shell.run("kubectl wait job/first-backup --for condition=Complete --timeout 5m")
     release.aspen("zone create after-the-backup.test --ns ns.example.net.")

@@ -1,4 +1,4 @@
-"""Follows docs/how-to/containers.md, with a lab machine in place of each container.
+"""Follows the Docker and Kubernetes guides, with a lab machine in place of each container.
 
 Such a machine has the container's environment variables, secrets and command, all unchanged.
 """
@@ -36,7 +36,9 @@ pytestmark = [
     pytest.mark.skipif(not all(map(shutil.which, PROGRAMS)), reason=f"needs {', '.join(PROGRAMS)}"),
 ]
 
-PAGE = "how-to/containers.md"
+DOCKER_GUIDE = "how-to/docker.md"
+KUBERNETES_GUIDE = "how-to/kubernetes.md"
+REFERENCE = "reference/containers.md"
 HOST_ADDRESS = "192.0.2.10"
 CLIENT_ADDRESS = "192.0.2.7"
 GATEWAY = "10.88.0.1"
@@ -160,7 +162,8 @@ def publish_ports(site: Site, services: list[dict]) -> None:
 
 
 def test_compose_serves_other_machines(request, site):
-    start, create_tokens, register, prometheus, crontab = blocks_for(request)[PAGE]
+    start, create_tokens, register, crontab = blocks_for(request)[DOCKER_GUIDE]
+    (prometheus,) = blocks_for(request)[REFERENCE]
     folder = site.operator.home / "deploy/docker"
     fake_engines(site.state)
     (site.state / "created").write_text("image aspen\n")
@@ -215,7 +218,8 @@ def assert_cron_job_backs_up(site: Site) -> None:
 
 
 def test_manifest_serves_other_pods(request, site):
-    apply, connect, register, prometheus = blocks_for(request)[PAGE]
+    apply, connect, register = blocks_for(request)[KUBERNETES_GUIDE]
+    (prometheus,) = blocks_for(request)[REFERENCE]
     site.run(apply)
     start_pods(site)
     client = client_pod(site, connect)
@@ -229,8 +233,10 @@ def test_manifest_serves_other_pods(request, site):
 @needs("helm")
 def test_chart_serves_other_pods(request, site):
     """The generated Secrets work, and the ServiceMonitor describes a scrape that succeeds."""
-    install, monitor = blocks_for(request)[PAGE]
-    (connect,) = (block.code for block in blocks(ROOT / "docs" / PAGE) if "get secret" in block.code)
+    install, monitor = blocks_for(request)[KUBERNETES_GUIDE]
+    (connect,) = (
+        block.code for block in blocks(ROOT / "docs" / KUBERNETES_GUIDE) if "get secret" in block.code
+    )
     site.run(install)
     start_pods(site)
     client = client_pod(site, connect)

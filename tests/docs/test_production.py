@@ -1,4 +1,4 @@
-"""Follows the production guide from start to end, on four machines that boot systemd."""
+"""Follows the production guide on machines that boot systemd, and then the guides that repair its cluster."""
 
 import json
 import re
@@ -23,6 +23,7 @@ pytestmark = pytest.mark.slow
 
 NODES = ("192.0.2.1", "192.0.2.2", "192.0.2.3")
 CLIENT = "192.0.2.4"
+REPLACEMENT = "192.0.2.5"
 BACKUPS = "/var/backups/aspen"
 SCRAPE_FASTER = ("sed -e", "sed -e s/15s/1s/ -e")
 """Shortens the scrape interval, because a rate needs two samples."""
@@ -36,13 +37,15 @@ OF_OTHER_FEATURES = re.compile(
 
 @pytest.fixture
 def site(lab, tmp_path) -> Iterator[tuple[list[Machine], Machine, Host]]:
-    """Yield three nodes and a client with Aspen installed, and the client's network namespace."""
+    """Yield four servers and a client with Aspen installed, and the client's network namespace."""
     skip_unless_systemd_boots()
     require("prometheus")
     installed = tmp_path / "installed"
     install(installed)
     lan = lab.network("lan")
-    hosts = [lab.host(f"host-{address}").plug(lan, f"{address}/24") for address in (*NODES, CLIENT)]
+    hosts = [
+        lab.host(f"host-{address}").plug(lan, f"{address}/24") for address in (*NODES, REPLACEMENT, CLIENT)
+    ]
     with ExitStack() as stack:
         machines = []
         for host in hosts:
@@ -57,11 +60,10 @@ def site(lab, tmp_path) -> Iterator[tuple[list[Machine], Machine, Host]]:
 
 
 def test_production_guide(request, site):
-    nodes, client, client_host = site
+    (*nodes, replacement), client, client_host = site
     blocks = blocks_for(request)
-    secrets, settings, start, verify, backups, tokens, *for_client = blocks["how-to/production.md"]
+    secrets, settings, start, backups, tokens, *for_client, verify = blocks["how-to/production.md"]
     trust, register, look_up, monitor, query_up = for_client
-    (restore,) = blocks["how-to/backup.md"]
     first = nodes[0]
 
     first.block(secrets)
@@ -101,7 +103,10 @@ def test_production_guide(request, site):
     wait_until(are_all_up, "Prometheus scrapes all three nodes", 60, 0.5)
     check_monitoring(first, client)
     in_namespace(client_host.namespace, partial(check_dashboard, operator_token))
-    check_restore(nodes, restore)
+    client.systemctl("stop prometheus.service")
+    check_troubleshooting(first, client, operator_token, blocks["how-to/troubleshoot.md"])
+    check_replacement(nodes, replacement, client, blocks["how-to/membership.md"])
+    check_restore([*nodes[:2], replacement], blocks["how-to/backup.md"])
 
 
 def copy(source: Machine, path: str, target: Machine, target_path: str) -> None:
@@ -186,15 +191,54 @@ def check_dashboard(token: str) -> None:
         browser.shows(page, f"{CLIENT}:80")
 
 
-def check_restore(nodes: list[Machine], restore: str) -> None:
+def check_troubleshooting(node: Machine, client: Machine, token: str, blocks: list[str]) -> None:
+    doctor, undo = blocks
+    local, remote = fill_placeholders(doctor, token=token).splitlines()
+    assert "0 problems" in node.block(local)
+    assert ") answers, version" in client.block(remote)
+    look_up = f"dig @{NODES[0]} +short example.com NS"
+    node.block("aspen zone delete example.com")
+    wait_until(lambda: client.block(look_up) == "", "the zone is gone", 30, 0.2)
+    node.block(undo)
+    wait_until(lambda: "ns1.example.net" in client.block(look_up), "the zone is back", 30, 0.2)
+
+
+def check_replacement(nodes: list[Machine], replacement: Machine, client: Machine, blocks: list[str]) -> None:
+    """A machine with a new address replaces the third node, which then rejoins as a spare."""
+    remove, start, rejoin, verify = blocks
+    first, _, failed = nodes
+
+    def roles() -> list[str]:
+        members = json.loads(first.block("aspen cluster status --json"))["members"]
+        return sorted(member["role"] for member in members)
+
+    failed.systemctl("stop aspen.service")
+    wait_until(lambda: "silent" in first.block("aspen cluster status"), "the failure is noticed", 60, 0.5)
+    first.block(remove)
+    for name in first.do("ls", "/etc/aspen").split():
+        copy(first, f"/etc/aspen/{name}", replacement, f"/etc/aspen/{name}")
+    replacement.block(start)
+    wait_until(lambda: roles() == ["voter"] * 3, "the new node is a voter", 60, 0.2)
+    wait_consistent(first)
+    assert replacement.block(verify).count("alike") == 3
+    assert "ns1.example.net" in client.block(f"dig @{REPLACEMENT} +short example.com NS")
+
+    failed.block(rejoin)
+    wait_consistent(first)
+    assert roles() == ["learner", "voter", "voter", "voter"]
+    failed.systemctl("stop aspen.service")
+
+
+def check_restore(nodes: list[Machine], blocks: list[str]) -> None:
     """After all nodes have lost their data, the cluster forms again from a nightly backup."""
+    move_aside, restore, verify = blocks
     first, *others = nodes
     first.block("aspen kv put kept yes && systemctl start aspen-backup.service")
     newest = first.block(f"ls {BACKUPS}/*.backup").splitlines()[-1]
-    on_each(nodes, "systemctl stop aspen.service && find /var/lib/aspen -mindepth 1 -delete")
+    on_each(nodes, move_aside)
     first.block(restore.replace(" aspen.backup ", f" {newest} "))
     for node in others:
         node.block("systemctl start aspen.service")
     wait_consistent(first)
-    assert first.block("aspen cluster check").count("alike") == 3
+    assert first.block(verify).count("alike") == 3
     assert others[0].block("aspen kv get kept") == "yes"

@@ -5,6 +5,7 @@ import re
 import pytest
 
 from tests.support.cli.documented import blocks_for
+from tests.support.lab.guide_settings import configure
 from tests.support.lab.machines import Machine, on_one_lan
 from tests.support.lab.public_dns import NODE_COMMAND, RESOLVER_ADDRESS, Registry
 from tests.support.programs import needs
@@ -72,24 +73,26 @@ def test_public_domain_is_delegated_and_validates(request, tmp_path):
         wait_until(lambda: "ad" in response_flags(first.run(validate))[0], "the answer validates", 30, 0.5)
 
 
-@needs("dig", "curl")
+@needs("dig", "curl", "openssl")
 def test_anycast_address_is_withdrawn_during_a_partition(request, tmp_path):
-    learner_config, stale_config, health_check, query = blocks_for(request)["how-to/multi-region.md"]
-    stale_settings = stale_config.removeprefix("[dns_server]\n").replace("60000", "2000")
+    learner_config, timeouts, stale_config, health_check, query = blocks_for(request)[
+        "how-to/multi-region.md"
+    ]
+    stale_settings = stale_config.replace("60000", "2000")
 
     with on_one_lan(tmp_path, 2, **FAST_TIMEOUTS) as (voter, learner):
 
         def is_announced() -> bool:
             return ANYCAST_ADDRESS in learner.run("ip address show dev lo")
 
-        voter.write(CONFIG_FILE, f'host = "{voter.host.address}"\ninit = true\n')
+        configure(voter, timeouts, "init = true", without=("auto_cluster",))
         voter.start(NODE_COMMAND, until="", ASPEN_CLUSTER_SECRET=CLUSTER_SECRET)
         wait_for_replication(voter)
         voter.run("aspen zone create example.com --ns ns1 --record 'ns1 300 A 192.0.2.1'")
         voter.run(f"ip route add {ANYCAST_ADDRESS} via {learner.host.address}")
 
         script = learner.start(health_check, until="")
-        learner.write(CONFIG_FILE, learner_config.replace("192.0.2.4", learner.host.address) + stale_settings)
+        configure(learner, learner_config, timeouts, stale_settings, without=("auto_cluster",))
         ticket = voter.run("aspen cluster ticket --signed").strip()
         learner.start(NODE_COMMAND, until="", ASPEN_TICKET=ticket)
         wait_until(is_announced, "the learner announces the address", 60, 0.2)

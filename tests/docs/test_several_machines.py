@@ -36,10 +36,10 @@ def run_lifecycle(
     pages: dict[str, list[str]], one: Machine, two: Machine, three: Machine, four: Machine
 ) -> None:
     """Bootstrap, grow and shrink a cluster, rotate a key, back up, recover and restore."""
-    grow, shrink, keygen, node_run = pages["how-to/membership.md"]
+    keygen, node_run, grow, nightly, restore = pages["reference/cluster.md"]
+    (shrink,) = pages["how-to/membership.md"]
     (rotate,) = pages["how-to/rotate-secrets.md"]
-    (doctor,) = pages["how-to/troubleshoot.md"]
-    nightly, restore, preview, recover = pages["how-to/backup.md"]
+    preview, recover = pages["how-to/backup.md"]
 
     ids = [each.run(keygen).strip() for each in (one, two, three)]
     nodes = [
@@ -92,13 +92,14 @@ def run_lifecycle(
     assert two.run(f"aspen kv get kept {elsewhere}") == "what matters\n"
     two.run(f"aspen kv get newer {elsewhere}", code=3)
     two.write("/etc/aspen/aspen.toml", f'node_id = 2\nhost = "192.0.2.2"\ncookie = "{CLUSTER_SECRET}"\n')
-    here, healthy = two.run(fill_placeholders(doctor, token=token)).split("0 problems")[:2]
+    doctor = f"aspen doctor /etc/aspen/aspen.toml && aspen doctor {elsewhere}"
+    here, healthy = two.run(doctor).split("0 problems")[:2]
     assert "UDP 192.0.2.2:7300 is free" in here
     assert ") answers, version" in healthy
 
 
 def test_five_machines_bootstrap_a_cluster(request, tmp_path):
-    (together,) = blocks_for(request)["how-to/membership.md"]
+    (together,) = blocks_for(request)["reference/cluster.md"]
     with on_one_lan(tmp_path, 5, **FAST_TIMEOUTS) as machines:
         script = fill_placeholders(together, your_secret=shlex.quote(CLUSTER_SECRET))
         for each in machines:

@@ -1,4 +1,4 @@
-"""Runs the manual's installation and upgrade commands on a fresh machine with systemd."""
+"""Runs the manual's installation and compaction commands on a fresh machine with systemd."""
 
 import json
 from subprocess import CalledProcessError
@@ -14,7 +14,6 @@ from tests.support.packaging.booted import (
     skip_unless_systemd_boots,
     wheels,
 )
-from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +37,7 @@ def fresh_machine(tmp_path_factory):
 
 def test_documented_install(request, fresh_machine):
     machine, environment = fresh_machine
-    install, enable, sockets = blocks_for(request)["how-to/install.md"]
+    install, enable, sockets, verify = blocks_for(request)["how-to/install.md"]
     # The service must start even if the installation ran with a strict umask.
     output = machine.block(f"umask 077\n{install}", **environment)
     assert "Without compiled modules" in output
@@ -60,7 +59,7 @@ def test_documented_install(request, fresh_machine):
     assert machine.block(f"unshare --mount sh -c '{as_in_an_image}'") == output
     as_nobody = "setpriv --reuid=nobody --regid=nogroup --clear-groups"
     assert "aspen.env (Permission denied" in machine.block(f"! {as_nobody} {check} 2>&1")
-    shown = machine.block(enable)
+    shown = machine.block(enable + verify)
     assert "ready" in shown
     assert "node_started" in shown  # in the journal
     assert machine.answers_dns("-p", "5300")
@@ -80,23 +79,3 @@ def test_documented_compaction(request, fresh_machine):
     for block in (in_place, elsewhere):
         assert "compacted the store" in machine.block(block)
         assert machine.do("/usr/local/bin/aspen", "kv", "get", "kept").strip() == "as it was"
-
-
-def test_documented_upgrade(request, fresh_machine):
-    """The node installed above leads a cluster of two, whose other member runs on the same machine."""
-    machine, environment = fresh_machine
-    (upgrade,) = blocks_for(request)["how-to/upgrade.md"]
-    ticket = machine.do("/usr/local/bin/aspen", "cluster", "ticket", "--signed")
-    machine.write("/etc/aspen/two.env", f"ASPEN_TICKET={ticket}\n")
-    settings = 'host = "127.0.0.1"\nquic_port = 7302\nhttp_addr = "127.0.0.1:8082"\ndns_server.port = 5302\n'
-    machine.write("/etc/aspen/two.toml", settings)
-    machine.do("systemctl", "start", "aspen@two.service")
-    wait_until(lambda: "2 voters" in machine.journal(), "the second node is a voter", 60, 0.3)
-    old_program = "/usr/local/lib/aspen/of-before"
-    old_pid = machine.show(SERVICE, "MainPID")
-    machine.do("touch", old_program)
-    assert "ready" in machine.block(upgrade, **environment)
-    assert machine.show(SERVICE, "MainPID") != old_pid
-    assert machine.run("test", "-e", old_program).returncode == 1
-    status = json.loads(machine.do("/usr/local/bin/aspen", "cluster", "status", "--json"))
-    assert [member["role"] for member in status["members"]] == ["voter", "voter"]

@@ -158,7 +158,7 @@ class ContainerNode(NodeProcess):
 
 
 def run_block(block: str, node: ContainerNode, state: Path) -> str:
-    """Run a block of docs/how-to/containers.md against the node, with a fake `docker`."""
+    """Run a block of docs/how-to/docker.md against the node, with a fake `docker`."""
     (published,) = (port.split(":")[1] for port in SERVICES["aspen-1"]["ports"] if "/udp" in port)
     script = fake_engines(state)
     (state / "exec/aspen-1").write_text('exec "$@"')
@@ -197,7 +197,7 @@ def test_compose_variables_form_a_cluster(request, tmp_path):
             command = [sys.executable, "-c", script.replace(":8080", f":{port}")]
             assert subprocess.call(command, env=proxy) == code
     if found("dig") and found("openssl"):
-        build, start = blocks_for(request)["how-to/containers.md"]
+        build, start = blocks_for(request)["how-to/docker.md"]
         shutil.copytree(COMPOSE.parent, tmp_path / "deploy/docker", ignore=shutil.ignore_patterns(".env"))
         shown = run_block(f"{build}cd {tmp_path}\n{start}", nodes[0], tmp_path / "state")
         assert '"Aspen"' in shown

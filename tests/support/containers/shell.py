@@ -12,7 +12,8 @@ from pathlib import Path
 from tests.support.cli.documented import ROOT, blocks
 from tests.support.waiting import wait_until
 
-PAGE = "how-to/containers.md"
+DOCKER_GUIDE = "how-to/docker.md"
+KUBERNETES_GUIDE = "how-to/kubernetes.md"
 IMAGE_PYTHON = "/usr/local/lib/aspen/bin/python"
 TIMEOUT_S = 900
 _SHARED_NAME = re.compile(r"aspen(?=-single|_aspen-)|(?<=--tag )aspen|(?<=:8080 )aspen$", re.MULTILINE)
@@ -20,8 +21,9 @@ _SHARED_NAME = re.compile(r"aspen(?=-single|_aspen-)|(?<=--tag )aspen|(?<=:8080 
 
 
 def documented(text: str) -> str:
-    """Return the only block of the page that contains the text."""
-    (code,) = (block.code for block in blocks(ROOT / "docs" / PAGE) if text in block.code)
+    """Return the only block of the two guides that contains the text."""
+    pages = (ROOT / "docs" / name for name in (DOCKER_GUIDE, KUBERNETES_GUIDE))
+    (code,) = (block.code for page in pages for block in blocks(page) if text in block.code)
     return code
 
 

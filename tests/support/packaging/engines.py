@@ -1,6 +1,6 @@
 """Fake `docker`, `kubectl` and `helm` commands, run as `engines.py docker …`.
 
-They accept only the commands and options used in docs/how-to/containers.md. Like the real tools, they fail on
+They accept only the commands and options used in the container guides. Like the real tools, they fail on
 missing files, services, pods, images, required Compose variables and secrets. They start nothing, and only
 record what they were asked to create in the directory that `ENGINE_STATE` names:
 
