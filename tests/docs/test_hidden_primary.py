@@ -1,108 +1,114 @@
-"""Follows docs/how-to/hidden-primary.md with three nodes and a real Knot, NSD or BIND secondary.
+"""Follows docs/how-to/hidden-primary.md, and publishes a catalog as in docs/how-to/catalog-zones.md.
 
-The guide's addresses are replaced with loopback ports. One secondary plays both `ns1` and `ns2`.
+Three nodes and a real Knot, NSD or BIND secondary have the guide's addresses. The secondary `ns2` is down.
 """
 
 import re
-from pathlib import Path
+from contextlib import closing
 
-import dns.message
-import dns.query
-import dns.rcode
 import pytest
 
-from tests.support.cli.documented import blocks_for, run
-from tests.support.e2e.clients import dns_query, texts
-from tests.support.e2e.cluster import Cluster, running
-from tests.support.e2e.secondaries import HOST, Bind, Knot, Nsd, Server, serial_at
+from tests.support.cli.documented import blocks_for, fill_placeholders
+from tests.support.lab.lab import Host, HostNode, agree_on_leader
+from tests.support.lab.machines import Machine
+from tests.support.lab.relayed import NO_MDNS, bootstrap_cluster
+from tests.support.peers.bind import BindPeer
+from tests.support.peers.daemon import Peer
+from tests.support.peers.knot import KnotPeer
+from tests.support.peers.nsd import NsdPeer
 from tests.support.programs import needs
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, needs("dig")]
 
-SECONDARY_ADDRESS = r"(?:198\.51\.100\.53|203\.0\.113\.53)"
-OTHER_CLIENT = "127.0.0.2"
+NODES = ("192.0.2.1", "192.0.2.2", "192.0.2.3")
+SECONDARY = "198.51.100.53"
+OTHER_CLIENT = "203.0.113.99"
 
 
-def on_loopback(text: str, cluster: Cluster, secondary_port: int) -> str:
-    """Replace the guide's addresses in a command or a configuration with those of the test's servers."""
-    for number, node in enumerate(cluster, 1):
-        text = re.sub(rf"192\.0\.2\.{number}(@| port | -p )5300", rf"{HOST}\g<1>{node.dns_port}", text)
-    text = re.sub(r"192\.0\.2\.[123]\b", HOST, text)
-    text = re.sub(rf"--notify '{SECONDARY_ADDRESS}", f"--notify '{HOST}:{secondary_port}", text)
-    text = re.sub(rf"@{SECONDARY_ADDRESS}", f"@{HOST} -p {secondary_port}", text)
-    return re.sub(SECONDARY_ADDRESS, HOST, text)
+def start_cluster(hosts: list[Host]) -> list[HostNode]:
+    """Start nodes that listen on port 53 of their own addresses, as in the production guide."""
+    nodes = [host.node(number, **NO_MDNS, ASPEN_PROFILE="lan") for number, host in enumerate(hosts, 1)]
+    for node in nodes:
+        node.bind = node.on.address
+        node.arguments = ["--dns-port", "53"]
+    bootstrap_cluster(nodes)
+    return nodes
 
 
-def documented_secondary(program: type[Server], folder: Path) -> Server:
-    """Create a server whose keys, primaries and zones come from its `from_guide` attribute."""
-
-    class Documented(program):
-        from_guide = ""
-
-        def write_configuration(self) -> None:
-            text = self.from_guide
-            if program is Knot:
-                # Without `storage`, Knot would write zone files to its system-wide directory.
-                template = "  - id: from-aspen\n"
-                assert template in text
-                text = text.replace(template, f'{template}    storage: "{self.folder}"\n')
-            if catalog_options := re.search(r"^options \{\n(.*?)^\};\n", text, re.M | re.DOTALL):
-                # BIND allows only one `options` block.
-                self.options += catalog_options[1]
-                text = text.replace(catalog_options[0], "")
-            self.config_path.write_text(self.common_settings() + text)
-
-    return Documented(folder)
+def start_secondary(program: type[Peer], host: Host, text: str) -> None:
+    """Start a server whose keys, primaries and zones come from the guide."""
+    folder = host.folder
+    if program is KnotPeer:
+        # Without `storage`, Knot would write zone files to its system-wide directory.
+        template = "  - id: from-aspen\n"
+        assert template in text
+        text = text.replace(template, f'{template}    storage: "{folder}"\n')
+    if catalog_options := re.search(r"^options \{\n(.*?)^\};\n", text, re.M | re.DOTALL):
+        # BIND allows only one `options` block.
+        server = BindPeer(folder, text.replace(catalog_options[0], ""), host=host)
+        server.options = catalog_options[1]
+    else:
+        server = program(folder, text, host=host)
+    server.start()
 
 
-def wait_for_address(secondary: Server, name: str, address: str) -> None:
-    def is_served() -> bool:
-        return texts(dns_query(secondary.port, name, "A"), "A") == [address]
-
-    wait_until(is_served, f"the secondary serves {name}", 60)
+def kill_leader(nodes: list[HostNode]) -> HostNode:
+    """Kill the leader, and return its successor."""
+    wait_until(lambda: agree_on_leader(nodes), "the nodes agree on a leader")
+    leader = nodes[nodes[0].status_field("leader_id") - 1]
+    leader.kill()
+    others = {node.node_id: node for node in nodes if node is not leader}
+    witness, _ = others.values()
+    return wait_until(lambda: others.get(witness.status_field("leader_id")), "there is a new leader")
 
 
 @pytest.mark.parametrize(
-    ("program", "has_catalog"), [(Knot, False), (Nsd, False), (Bind, False), (Knot, True), (Bind, True)]
+    ("program", "has_catalog"),
+    [(KnotPeer, False), (NsdPeer, False), (BindPeer, False), (KnotPeer, True), (BindPeer, True)],
 )
-def test_secondary_serves_the_zones(request, tmp_path, program, has_catalog):
-    blocks = blocks_for(request)["how-to/hidden-primary.md"]
-    add_key, create_zone, set_soa, knot, nsd, bind, transfer, change, restrict = blocks[:9]
-    create_catalog, knot_catalog, bind_catalog, create_member = blocks[9:]
-    configuration = {Knot: knot, Nsd: nsd, Bind: bind}[program]
+def test_secondary_serves_the_zones(request, lab, program, has_catalog):
+    blocks = blocks_for(request)
+    *create_zone, knot, nsd, bind, restrict, transfer, change = blocks["how-to/hidden-primary.md"]
+    create_catalog, knot_catalog, bind_catalog, create_member = blocks["how-to/catalog-zones.md"]
+    configuration = {KnotPeer: knot, NsdPeer: nsd, BindPeer: bind}[program]
     if has_catalog:
         without_zone = re.split(r"^zone\b", configuration, flags=re.MULTILINE)[0]
-        configuration = without_zone + {Knot: knot_catalog, Bind: bind_catalog}[program]
+        configuration = without_zone + {KnotPeer: knot_catalog, BindPeer: bind_catalog}[program]
 
-    with documented_secondary(program, tmp_path) as secondary, running(tmp_path / "nodes", 3) as cluster:
+    lan = lab.network("lan")
+    for number, address in enumerate((*NODES, SECONDARY, OTHER_CLIENT)):
+        lab.host(str(number)).plug(lan, f"{address}/24").ip("route add default dev lan")
+    *node_hosts, secondary_host, client = lab.hosts
+    nodes = start_cluster(node_hosts)
 
-        def shell(script: str) -> str:
-            return run(on_loopback(script, cluster, secondary.port), tmp_path, cluster.leader().ports)
+    def served(name: str, rrtype: str) -> str:
+        return client.run("dig", f"@{SECONDARY}", "+short", name, rrtype).strip()
 
-        shell(add_key + create_zone + set_soa)
+    with closing(Machine(node_hosts[0])) as first, closing(Machine(secondary_host)) as secondary:
+        first.run("".join(create_zone))
         if has_catalog:
-            shell(create_catalog)
-        secret = re.search(r'secret "(.+)"', (tmp_path / "transfer.key").read_text())[1]
-        secondary.from_guide = on_loopback(configuration, cluster, secondary.port).replace("<secret>", secret)
-        secondary.start()
-        wait_until(lambda: serial_at(secondary.port, "example.com"), "the secondary has the zone", 60)
-        (soa,) = texts(dns_query(secondary.port, "example.com", "SOA"), "SOA")
+            first.run(create_catalog)
+        key = first.run("cat transfer.key")
+        secret = re.search(r'secret "(.+)"', key)[1]
+        start_secondary(program, secondary_host, fill_placeholders(configuration, secret=secret))
+        soa = wait_until(lambda: served("example.com", "SOA"), "the secondary has the zone", 60, 0.1)
         assert soa == "ns1.example.com. hostmaster.example.com. 2 7200 900 1209600 300"
 
-        assert "XFR size" in shell(transfer)
-        shell(change)
-        wait_for_address(secondary, "www.example.com", "192.0.2.80")
+        first.run(restrict)
+        query = f"dig +tcp @{NODES[0]} example.com SOA"
+        assert "status: REFUSED" in client.run(*query.split())
+        assert "status: NOERROR" in first.run(query)
 
-        shell(restrict)
-        query = dns.message.make_query("example.com", "SOA")
-        response = dns.query.tcp(query, HOST, timeout=5, port=cluster.leader().dns_port, source=OTHER_CLIENT)
-        assert response.rcode() == dns.rcode.REFUSED
+        secondary.write("transfer.key", key)
+        assert "XFR size" in secondary.run(transfer)
+        first.run(change)
+        wait_until(lambda: served("www.example.com", "A") == "192.0.2.80", "the change arrives", 60, 0.1)
 
         if has_catalog:
-            shell(create_member)
-            wait_until(lambda: serial_at(secondary.port, "example.org"), "the catalog adds the zone", 60)
+            first.run(create_member)
+            wait_until(lambda: served("example.org", "SOA"), "the catalog adds the zone", 60, 0.1)
 
-        cluster.leader().kill()
-        shell("aspen record set www.example.com A 192.0.2.81")
-        wait_for_address(secondary, "www.example.com", "192.0.2.81")
+    result = kill_leader(nodes).on.aspen("record", "set", "www.example.com", "A", "192.0.2.81")
+    assert result.returncode == 0, result
+    wait_until(lambda: served("www.example.com", "A") == "192.0.2.81", "the next change arrives", 60, 0.1)

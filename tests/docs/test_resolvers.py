@@ -51,9 +51,9 @@ PACKET = sign("from=pkarr", more=("@ A 192.168.1.40",))
 OUTSIDE_ALIAS = "docs.corp.example.com A"
 ANSWERS = {
     "git.corp.example.com A": ["192.168.1.10"],
-    "web.service.aspen.test A": [SERVICE_ADDRESS],
-    "_web._tcp.service.aspen.test SRV": ["1 1 80 web-1.id.web.service.aspen.test."],
-    f"{PACKET.z32}.aspen.test A": ["192.168.1.40"],
+    "web.service.aspen.example.com A": [SERVICE_ADDRESS],
+    "_web._tcp.service.aspen.example.com SRV": ["1 1 80 web-1.id.web.service.aspen.example.com."],
+    f"{PACKET.z32}.aspen.example.com A": ["192.168.1.40"],
     "nas.home.arpa A": ["192.168.1.20"],
     "-x 192.168.1.20": ["nas.home.arpa."],
     OUTSIDE_ALIAS: [f"{OUTSIDE_NAME}.", OUTSIDE_ADDRESS],
@@ -96,6 +96,8 @@ def start_aspen(server: machines.Machine) -> HostNode:
     for address in NODE_ADDRESSES[1:]:
         server.run(f"ip address add {address}/24 dev eth0")
     node = server.host.node(1, init=True, ASPEN_PROFILE="lan", ASPEN_DNS_SERVER_HOST="0.0.0.0")
+    node.settings["ASPEN_DNS_SERVER_ORIGINS"] = "aspen.example.com"
+    node.arguments = ["--dns-port", "53"]
     node.start()
     node.wait_ready()
     server.run(ZONES)
@@ -176,7 +178,7 @@ def configure(machine: Machine, resolver: Resolver, config: str, commands: str) 
 def documented(resolver: Resolver) -> list[str]:
     """Return the configuration and the commands that the page gives for a resolver."""
     test = f"::test_{resolver.unit.replace('-', '_')}_resolves_every_name"
-    return [block.code for block in blocks(ROOT / "docs" / PAGE) if test in block.what]
+    return [block.code for block in blocks(ROOT / "docs" / PAGE) if test in block.what][:2]
 
 
 def dig(machine: Machine, resolver: Resolver, query: str) -> str:
@@ -193,7 +195,9 @@ def is_validated(machine: Machine, resolver: Resolver, name: str) -> bool:
 
 
 def test_unbound_resolves_every_name(request, resolver_lab):
-    configure(resolver_lab.resolver, UNBOUND, *blocks_for(request)[PAGE])
+    config, commands, check = blocks_for(request)[PAGE]
+    configure(resolver_lab.resolver, UNBOUND, config, commands)
+    assert resolver_lab.server.run(check).split() == [SERVICE_ADDRESS, OUTSIDE_ADDRESS]
     assert answers(resolver_lab.resolver, UNBOUND) == ANSWERS
     assert is_validated(resolver_lab.resolver, UNBOUND, OUTSIDE_NAME)
 

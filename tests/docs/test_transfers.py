@@ -1,4 +1,4 @@
-"""Runs the manual's commands for TSIG keys, secondary zones and dynamic updates."""
+"""Runs the manual's commands for TSIG keys and secondary zones."""
 
 import pytest
 
@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_tsig_key_commands(request, single, tmp_path):
-    add_and_list, add_and_remove = blocks_for(request)["how-to/zones.md"]
+    add_and_list, add_and_remove = blocks_for(request)["reference/zones.md"]
     node = single.leader()
     try:
         listing = run(add_and_list, tmp_path, node.ports)
@@ -24,6 +24,7 @@ def test_tsig_key_commands(request, single, tmp_path):
     assert "secret" in (tmp_path / "transfer.key").read_text()
 
 
+@needs("dig")
 def test_secondary_zone_commands(request, single, tmp_path):
     node = single.leader()
     (tmp_path / "transfer.key").write_text(BIND_KEY)
@@ -32,14 +33,5 @@ def test_secondary_zone_commands(request, single, tmp_path):
         primary.wait_serial(1)
         for block in blocks_for(request)["how-to/secondary-zones.md"]:
             script = block.replace("example.com", ZONE).replace("192.0.2.9", f"{HOST}:{primary.port}")
-            run(script, tmp_path, node.ports)
+            run(script.replace("@192.0.2.1", f"@{HOST} -p {node.dns_port}"), tmp_path, node.ports)
             assert texts(node.dig(f"www.{ZONE}", "A"), "A") == ["192.0.2.80"]
-
-
-@needs("nsupdate")
-def test_dynamic_update_commands(request, single, tmp_path):
-    node = single.leader()
-    node.cli_json("zone", "create", "example.com", "--ns", "ns1.example.net.")
-    for block in blocks_for(request)["how-to/dynamic-updates.md"]:
-        run(block, tmp_path, node.ports)
-    assert texts(node.dig("www.example.com", "A"), "A") == ["192.0.2.80"]

@@ -60,14 +60,14 @@ def test_members_follow_the_catalog(producer_class, cluster, follower, tmp_path)
 
 
 def test_catalog_commands(request, cluster, follower, tmp_path):
-    consume, confirm, stop = blocks_for(request)["how-to/secondary-zones.md"]
+    consume, confirm, stop, show = blocks_for(request)["how-to/catalog-zones.md"]
     with BindProducer(tmp_path, notified=[follower.dns_port]) as producer:
         producer.produce([FIRST])
         run(consume.replace("192.0.2.9", f"{HOST}:{producer.port}"), tmp_path, follower.ports)
         wait_served(cluster, FIRST, 1)
         producer.produce([])
         wait_until(lambda: held_removals(follower) == 1, "the removal is held")
-        assert "--confirm-removals" in run(f"aspen zone show {CATALOG}", tmp_path, follower.ports)
+        assert "--confirm-removals" in run(show, tmp_path, follower.ports)
         run(confirm, tmp_path, follower.ports)
         wait_served(cluster, FIRST, None)
         assert "stopped consuming" in run(stop, tmp_path, follower.ports)

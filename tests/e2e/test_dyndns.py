@@ -32,7 +32,7 @@ def test_clients_update_their_address_across_a_failover(request, cluster, tmp_pa
     file.touch(0o600)
 
     def update(node, address: str, settings: str, *command: object) -> None:
-        settings = settings.replace("dns.example.com", f"{node.host}:{node.http_port}")
+        settings = settings.replace("dns.example.com:8443", f"{node.host}:{node.http_port}")
         settings = re.sub(r"ssl ?= ?\w+", "ssl=no", settings.replace("<token>", token))
         settings = settings.replace("use=if, if=ppp0", f"use=ip, ip={address}")
         file.write_text(settings.replace('iface = "ppp0"', f'checkip-command = "echo {address}"'))

@@ -60,13 +60,14 @@ ACME_SETTINGS = "PDNS_POLLING_INTERVAL=0 TLDEXTRACT_PUBLIC_SUFFIX_LIST_URLS= TLD
 @pytest.mark.parametrize("program", [pytest.param(each, marks=needs(each)) for each in ACME_OPTIONS])
 def test_an_acme_client_gets_certificates(request, cluster, tmp_path, program):
     """The CA validates by DNS. A name and its wildcard put two challenges in one RRset."""
-    ((create_token, *scripts),) = blocks_for(request).values()
+    ((create_token, *scripts, verify),) = blocks_for(request).values()
     (script,) = (each for each in scripts if f"\n{program} " in each)
     zone = "example.com"
     node = cluster.leader()
     node.request("DELETE", f"/v1/zones/{zone}")  # left over from the other client
     node.cli_json("zone", "create", zone, "--ns", NS)
-    script = with_token(node, tmp_path, create_token.replace("certificates", program), script)
+    set_token = with_token(node, tmp_path, create_token.replace("certificates", program), "")
+    script = set_token + script
 
     def get(node: NodeProcess, name: str) -> None:
         (folder := tmp_path / name).mkdir()
@@ -82,7 +83,9 @@ def test_an_acme_client_gets_certificates(request, cluster, tmp_path, program):
 
     get(node, zone)
     get(node := kill_leader(cluster), f"www.{zone}")
-    assert zone_log(node, zone).count(f"token {program}") >= 6
+    output = shell(node, tmp_path, set_token + verify)
+    assert f'"name": "{zone}."' in output
+    assert output.count(f"token {program}") >= 6
 
 
 @needs("octodns-sync")
