@@ -251,7 +251,7 @@ def test_node_problems_are_reported(doctor, fake_node):
 
 
 def test_passed_checks_say_what_was_checked(doctor, fake_node):
-    manual = (Path(__file__).parents[2] / "docs/how-to/troubleshoot.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs/reference/health.md").read_text()
     table = manual.partition("| Check | `degraded`")[2].partition("\n\n")[0]
     describe(fake_node, **dict.fromkeys(re.findall(r"^\| `(\w+)`", table, re.M), "healthy"))
     screen = on_terminal("doctor", "--addr", fake_node.url)

@@ -18,7 +18,7 @@ from pathlib import Path
 import dns.message
 import pytest
 
-from tests.support.cli.documented import ROOT, blocks_for
+from tests.support.cli.documented import ROOT, blocks, blocks_for
 from tests.support.e2e.clients import HOST, Answer, http_request, sign
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.ports import free_port
@@ -36,6 +36,10 @@ from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="proxies run as other users")]
 
+PAGE = "how-to/proxies.md"
+SETTINGS, CADDY_SITE = (
+    block.code for block in blocks(ROOT / "docs" / PAGE) if "test_proxies.py" in block.what
+)
 THREADS = 2
 SHIPPED = {
     "nginx": ROOT / "deploy" / "nginx" / "nginx.conf",
@@ -67,9 +71,7 @@ def default(tmp_path_factory):
 @pytest.fixture(scope="module")
 def backend(tmp_path_factory):
     """Yield a node with the settings from the manual."""
-    text = (ROOT / "docs" / "how-to/reverse-proxy.md").read_text("utf-8")
-    block = text.partition("## Configure the node")[2].partition("```toml\n")[2].partition("```")[0]
-    settings = tomllib.loads(block)
+    settings = tomllib.loads(SETTINGS)
     assert settings.keys() == {"http_addr", "admin_addr", "trusted_proxies"}
     limits = {"LIMIT_LOOPBACK": "true", "PUTS_PER_ADDRESS": "0.001", "PUTS_PER_ADDRESS_BURST": "1"}
     environment = {f"ASPEN_PKARR_{name}": value for name, value in limits.items()}
@@ -163,9 +165,7 @@ def start_documented(certificates):
 
     def start(name: str, node_port: int, backup_port: int = 0, ready_text: str = "") -> int:
         if name == "caddy":
-            text = (ROOT / "docs" / "how-to/reverse-proxy.md").read_text("utf-8")
-            block = text.partition("## Caddy")[2].partition("```text\n")[2].partition("```")[0]
-            site = CADDY + block.replace("8080", "NODE")
+            site = CADDY + CADDY_SITE.replace("8080", "NODE")
             port = stack.enter_context(proxy(name, "caddy", node_port, site, ready_text=ready_text))
         else:
             main = SHIPPED[name].read_text("utf-8")
@@ -194,14 +194,15 @@ def start_documented(certificates):
         yield start
 
 
-def test_manual_shows_the_shipped_files(request):
-    _, nginx, haproxy, _ = blocks_for(request)["how-to/reverse-proxy.md"]
-    assert nginx == SHIPPED["nginx"].read_text("utf-8")
-    assert haproxy == SHIPPED["haproxy"].read_text("utf-8")
+def test_manual_names_the_shipped_files():
+    text = (ROOT / "docs" / PAGE).read_text("utf-8")
+    for path in SHIPPED.values():
+        assert f"`{path.relative_to(ROOT)}`" in text
 
 
 @pytest.mark.parametrize("name", [*SHIPPED, "caddy"])
-def test_proxy_serves_public_routes_only(start_documented, backend, name):
+def test_proxy_serves_public_routes_only(request, start_documented, backend, name):
+    assert blocks_for(request) == {PAGE: [SETTINGS, CADDY_SITE]}
     port = start_documented(name, backend.http_port)
     packet = sign("behind a proxy")
     assert send_request(Https(port, next(CLIENT_ADDRESSES)), "PUT", packet.path, packet.payload).status == 204

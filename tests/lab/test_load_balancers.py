@@ -14,7 +14,7 @@ import dns.query
 import pytest
 
 from aspen.config import HttpsConfig
-from tests.support.cli.documented import blocks_for
+from tests.support.cli.documented import ROOT, blocks, blocks_for
 from tests.support.dns.split_zone import WWW, add_split_zone, view_of
 from tests.support.lab.inside import inside
 from tests.support.lab.lab import Lab
@@ -25,16 +25,20 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-PAGE = "how-to/load-balancer.md"
+PAGE = "how-to/proxies.md"
 FRONT = "192.0.2.10"
-PROXY_FROM = ["10.0.0.10"]
-SUBNET_FROM = ["10.0.0.53"]
 VIEWS = {"172.16.0.7": "internal", "203.0.113.7": "public", "172.16.9.7": "internal", "172.17.0.7": "public"}
 """The view of each client. The balancer is in `internal` too, and the resolver in no view."""
 TIMEOUT_S = 30
 UNVERIFIED = ssl.create_default_context()
 UNVERIFIED.check_hostname = False
 UNVERIFIED.verify_mode = ssl.CERT_NONE
+
+
+def documented_settings() -> dict:
+    """Return the node's settings for the balancer and the resolver."""
+    own_blocks = [block for block in blocks(ROOT / "docs" / PAGE) if "test_load_balancers.py" in block.what]
+    return tomllib.loads("".join(block.code for block in own_blocks if block.language == "toml"))
 
 
 @pytest.fixture(scope="module")
@@ -50,10 +54,10 @@ def hosts(tmp_path_factory):
         for host in hosts.values():
             host.ip(*(f"addr add {address} dev lo" for address in (FRONT, *VIEWS)))
         https = HttpsConfig(port=8443, dot_port=8853, doq_port=8853)
-        settings = {"host": "0.0.0.0", "http_addr": "0.0.0.0:8080", "admin_addr": "127.0.0.1:8081"}
-        settings["dns"] = {"dns_port": 5300, "https_config": https, "subnet_from": SUBNET_FROM}
+        settings = {"host": "0.0.0.0", "admin_addr": "127.0.0.1:8081", **documented_settings()}
+        settings["dns"] = {"dns_port": 53, "https_config": https, **settings.pop("dns_server")}
         with inside(nodes):
-            thread = stack.enter_context(node_in_thread(folder / "node", proxy_from=PROXY_FROM, **settings))
+            thread = stack.enter_context(node_in_thread(folder / "node", **settings))
         thread.run(add_split_zone(thread.node, ["10.0.0.0/28", "172.16.0.0/16"]))
         yield hosts
 
@@ -66,8 +70,8 @@ def running(daemon: Daemon):
 
 
 def recipe(request) -> str:
-    (text,) = blocks_for(request)[PAGE]
-    return text
+    """Return the configuration of the test's program, which follows any settings for the node."""
+    return blocks_for(request)[PAGE][-1]
 
 
 def views_by(send, **options) -> dict[str, str]:
@@ -102,11 +106,6 @@ def check_results(stats_socket) -> set[str]:
         with sock.makefile() as lines:
             return {row["check_status"] for row in csv.DictReader(lines) if row["svname"].startswith("node")}
     return set()
-
-
-def test_node_settings_are_the_documented_ones(request):
-    documented = tomllib.loads("".join(blocks_for(request)[PAGE]))
-    assert documented == {"proxy_from": PROXY_FROM, "dns_server": {"subnet_from": SUBNET_FROM}}
 
 
 def test_haproxy(request, hosts, tmp_path):

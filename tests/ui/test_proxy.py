@@ -50,9 +50,14 @@ from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="proxies run as other users")]
 
-PAGE = "how-to/dashboard-proxy.md"
-BLOCKS = [block.code for block in blocks(ROOT / "docs" / PAGE) if block.language != "sh"]
-NODE, NGINX, PASSWORD, CADDY_SITE, SSO, OAUTH2_PROXY, NGINX_SSO, CADDY_SSO = BLOCKS
+GUIDE = "how-to/single-sign-on.md"
+REFERENCE = "reference/tls-and-proxies.md"
+BLOCKS = {
+    page: [block.code for block in blocks(ROOT / "docs" / page) if block.language != "sh"]
+    for page in (GUIDE, REFERENCE)
+}
+NODE, SSO, OAUTH2_PROXY, NGINX_SSO, CADDY_SSO = BLOCKS[GUIDE]
+NGINX, PASSWORD, CADDY_SITE = BLOCKS[REFERENCE]
 RECIPES = {
     "nginx": NGINX,
     "caddy": CADDY_SITE,
@@ -82,26 +87,25 @@ class Site:
         self.port = cache(lambda recipe: stack.enter_context(self.proxy(recipe, self.authorizer_port)))
         """Returns the port of a recipe's proxy, which is started on first use."""
         write_certificate(folder)
-        (folder / "admin-token").write_text(TOKEN)
         (folder / "aspen.htpasswd").write_text(f"{BASIC['username']}:{{PLAIN}}{BASIC['password']}\n")
         (folder / "aspen.toml").write_text(
             self.adapt(NODE + SSO.replace('"www-data"', '"www-data", "caddy"'))
         )
         self.node = NodeProcess(1, folder / "node", workers=0)
         self.node.init = True
-        self.node.settings = {"ASPEN_CONFIG": str(folder / "aspen.toml")}
+        self.node.settings = {"ASPEN_CONFIG": str(folder / "aspen.toml"), "ASPEN_ADMIN_TOKEN": TOKEN}
         stack.enter_context(self.node).wait_ready()
 
     def adapt(self, text: str) -> str:
-        for directory in (f"/etc/letsencrypt/live/{NAME}", "/etc/nginx", "/etc/aspen"):
+        for directory in (f"/etc/letsencrypt/live/{NAME}", "/etc/nginx"):
             text = text.replace(directory, str(self.folder))
         return text.replace("8081", str(self.admin_port)).replace(NAME, SITE_NAME)
 
     @contextmanager
     def proxy(self, recipe: str, authorizer_port: int, port: int = 0) -> Iterator[int]:
         program = recipe.partition("-")[0]
-        text = {**RECIPES, "nginx-careless": CARELESS}[recipe].replace("listen 8443", f"listen {HOST}:PORT")
-        text = text.replace(":8443 {", f":PORT {{\nbind {HOST}")
+        text = {**RECIPES, "nginx-careless": CARELESS}[recipe].replace("listen 9443", f"listen {HOST}:PORT")
+        text = text.replace(":9443 {", f":PORT {{\nbind {HOST}")
         text = text.replace(":4180", ":NODE").replace(":9091", ":NODE")
         site = (CADDY if program == "caddy" else "") + self.adapt(text)
         with proxy(program, PROXIES[program][0], authorizer_port, site, port=port) as bound:
@@ -194,7 +198,7 @@ def sign_out(page: Page) -> None:
 
 
 def test_every_block_is_used(request):
-    assert blocks_for(request) == {PAGE: BLOCKS}
+    assert blocks_for(request) == BLOCKS
 
 
 @pytest.mark.parametrize("recipe", RECIPES)
@@ -418,7 +422,7 @@ def oauth2_proxy(site: Site, site_port: int) -> Iterator[int]:
     with serving(OidcProvider) as provider_port:
         text = fill_placeholders(OAUTH2_PROXY, client_secret="a secret", cookie_secret="0123456789abcdef" * 2)
         text = (
-            text.replace(NAME, SITE_NAME).replace(":8443/", f":{site_port}/").replace(':4180"', f':{port}"')
+            text.replace(NAME, SITE_NAME).replace(":9443/", f":{site_port}/").replace(':4180"', f':{port}"')
         )
         config = site.folder / "oauth2-proxy.cfg"
         config.write_text(text.replace("https://id.example.com", f"http://{HOST}:{provider_port}"))
