@@ -363,9 +363,9 @@ class HostNode(NodeProcess):
 
 
 def agree_on_leader(nodes: Sequence[HostNode]) -> bool:
-    """Return True if all nodes agree on a leader."""
+    """Return True if all nodes agree on a leader, and have caught up far enough to serve reads."""
     leaders = {(node.status() or {}).get("leader_id") for node in nodes}
-    return len(leaders) == 1 and not leaders & {None, 0}
+    return len(leaders) == 1 and not leaders & {None, 0} and all(node.ready() for node in nodes)
 
 
 class Lab:
