@@ -70,9 +70,6 @@ DNSSEC_ROLLOVER_MS: Final = 60_000
 
 # --- Signing changes ------------------------------------------------------------------------------
 
-# Signing a whole zone is attempted this many times if concurrent changes interfere.
-DNSSEC_TRIES: Final = 16
-
 # A node queues at most this many changes for one signed zone.
 DNSSEC_QUEUED_CHANGES: Final = 8_192
 

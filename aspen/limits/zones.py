@@ -430,6 +430,9 @@ HISTORY_COPY_RECORDS: Final = ZONE_RECORDS
 # The leader enforces these limits at this interval.
 HISTORY_CHECK_MS: Final = 60_000
 
+# Each check deletes at most this many attributes of zones that can no longer be restored.
+HISTORY_ORPHANED_ATTRIBUTES: Final = 500
+
 # One command removes at most this many entries.
 HISTORY_TRIM_ENTRIES: Final = 2_000
 
@@ -453,6 +456,11 @@ VARIANT_INLINE_BYTES: Final = 500_000
 
 # If the signatures for such changes are larger than this, all signatures of the variant are uploaded.
 VARIANT_INLINE_DNSSEC_BYTES: Final = 2_000_000
+
+# When a whole zone is signed, the signatures of this many variants are uploaded early even if they would fit
+# in the command, provided that each has more than this many names.
+VARIANT_EARLY_STAGES: Final = 4
+VARIANT_EARLY_STAGE_NAMES: Final = 200
 
 # A view's IXFR diff is computed when it is requested. Beyond this many journal records, AXFR is used instead.
 VARIANT_IXFR_RECORDS: Final = 20_000

@@ -228,9 +228,12 @@ def test_templates_answer_as_the_pipeline_does(member, dnskey):
 def test_proofs_match_knot(signer, member, dnskey, bind, tmp_path):
     names = {name for name, *_ in QUESTIONS.values()}
     names |= {f"{label}.{name}" for name in names - {"@"} for label in ("q", "0", "zz")}
+    rrtypes = ["A", "TXT", "DS", "CNAME", "NSEC3PARAM"]
+    if signer != "NSEC":  # Knot omits the wildcard proof if the answer is an NSEC record.
+        rrtypes.append("NSEC")
     server = member.server()
     with knot_serving(tmp_path / "knot", [(f"{ZONE}.", bind().sign(signer))]) as knot:
-        for name, rrtype in itertools.product(sorted(names), ("A", "TXT", "DS", "CNAME", "NSEC3PARAM")):
+        for name, rrtype in itertools.product(sorted(names), rrtypes):
             query = query_of(name_of(name), rrtype, payload=4096)
             both = map(sections_of, (server.octets(query), knot.ask(query)))
             ours, theirs = ((each.rcode, each.answer, each.authority) for each in both)

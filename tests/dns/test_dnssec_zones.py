@@ -207,10 +207,11 @@ async def test_queued_changes_are_batched(member, denial):
     member.check()
 
 
-@pytest.mark.parametrize("conflicts", [0, 1, limits.DNSSEC_TRIES])
+@pytest.mark.parametrize("conflicts", [0, 1, limits.ZONE_CONFLICT_TRIES])
 @each_denial
-async def test_zone_changes_during_signing(conflicts, member, denial):
+async def test_zone_changes_during_signing(conflicts, member, denial, monkeypatch):
     """The zone changes before each chunk of signatures, and before `conflicts` attempts to activate them."""
+    set_limit(monkeypatch, "ZONE_CONFLICT_RETRY_MS", 0)  # The last conflict leads to a new snapshot.
     member.denial = denial
     await member.create(*hosts(300))
     propose = member.propose

@@ -1,12 +1,23 @@
 """Random changes to a zone and its variants, checked against a naive model and against signing anew."""
 
+import asyncio
 import random
 
 import pytest
 
 from aspen.dns.dnssec.records import CDS, RRSIG, rrsig_key_tag
 from aspen.dns.wire.message import DNAME, NS
-from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneCollect, ZoneEdit, ZoneStatus
+from aspen.state.zones.change import unwrap
+from aspen.state.zones.commands import (
+    ChangeKind,
+    RecordUpdate,
+    ZoneChunk,
+    ZoneCollect,
+    ZoneEdit,
+    ZoneLayers,
+    ZoneSign,
+    ZoneStatus,
+)
 from tests.support.dns.signed_world import APEX, DAY_S, FILE_HEAD, hosts
 from tests.support.dns.variant_world import OWNERS, VIEWS, VariantWorld, ViewSecondary, random_change
 from tests.support.real_node import set_limit
@@ -137,6 +148,80 @@ async def test_variants_follow_a_switch_of_the_chain(signed, is_staged, monkeypa
         check_views(signed)
         secondary.follow()
     assert not signed.imports()
+
+
+def interfere_with_uploads(model, interfere):
+    """Await `interfere()` before each chunk of records or signatures, except those that it sends itself."""
+    propose = model.propose
+    busy = asyncio.Lock()
+
+    async def interfere_and_propose(command):
+        if isinstance(command, ZoneChunk) and not busy.locked():
+            async with busy:
+                await interfere()
+        return await propose(command)
+
+    model.propose = interfere_and_propose
+
+
+@pytest.mark.parametrize("seed", seeds(3, nightly=40, first=1))
+async def test_uploaded_variants_catch_up_with_changes_during_signing(model, seed, monkeypatch):
+    set_limit(monkeypatch, "VARIANT_EARLY_STAGE_NAMES", 0)
+    rng = random.Random(seed)
+
+    async def change_randomly():
+        for view in rng.choices(("", *VIEWS), k=6):
+            await model.try_change(view, random_change(rng, may_reset=bool(view)))
+
+    await change_randomly()
+    interfere_with_uploads(model, change_randomly)
+    for model.denial in ("nsec", "nsec3", "nsec"):
+        await model.secure()
+        check_views(model)
+        await model.bring_in(FILE_HEAD + "a.b TXT imported\n")
+        check_views(model)
+    assert not model.imports()
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_uploaded_variant_goes_away_during_signing(signed, is_replaced, monkeypatch):
+    set_limit(monkeypatch, "VARIANT_EARLY_STAGE_NAMES", 0)
+    original = signed.variant("red").variant
+
+    async def remove_variant():
+        if signed.variant("red").variant == original:
+            with signed.in_view("red"):
+                await signed.delete()
+                if is_replaced:
+                    await signed.change("set b A 10.0.0.3")
+
+    interfere_with_uploads(signed, remove_variant)
+    signed.denial = "nsec" if signed.denial == "nsec3" else "nsec3"
+    assert (await signed.secure()).denial == signed.denial
+    assert signed.variant("red").exists == is_replaced
+    check_views(signed)
+    assert not signed.imports()
+
+
+async def test_activation_does_not_sign_a_large_variant(model):
+    """Otherwise, it would take too long to succeed between two changes."""
+    with model.in_view("red"):
+        await model.change(*(f"add {record}" for record in hosts(300)))
+    propose = model.propose
+    activations = []
+
+    async def record_and_propose(command):
+        if isinstance(command, ZoneLayers) and isinstance(unwrap(command).command, ZoneSign):
+            activations.append(unwrap(command))
+        return await propose(command)
+
+    model.propose = record_and_propose
+    await model.secure()
+    [activation] = activations
+    [variant] = activation.variants
+    assert variant.chain.staged
+    assert not variant.chain.nodes
+    assert model.variant("red").own.all_dnssec(b"\x04h299" + APEX)
 
 
 async def test_small_change_with_many_signatures_is_staged(signed, monkeypatch):

@@ -430,7 +430,7 @@ class LayerChanges(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
 
     nodes: tuple[LayerNode, ...] = ()
     staged: StagedContent | None = None
-    """An import that replaces the whole content."""
+    """An import that replaces the whole content, before `nodes` are applied."""
 
 
 class VariantAction(IntEnum):

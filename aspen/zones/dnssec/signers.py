@@ -42,6 +42,7 @@ from aspen.state.zones.commands import (
     ChangeKind,
     RecordUpdate,
     ZoneEdit,
+    ZoneResult,
     ZoneStatus,
     ZoneUnsign,
 )
@@ -56,6 +57,7 @@ from aspen.zones.signing.denial import DENIAL_RULE, choose_nsec3param
 from aspen.zones.signing.incremental import KeyRingUpdate
 from aspen.zones.signing.placement import delegates
 from aspen.zones.signing.whole_zone import PRESIGNED
+from aspen.zones.transaction.conflicts import CONFLICT, retry_conflicts
 from aspen.zones.transaction.proposing import check_editable, propose_zone
 
 log = structlog.get_logger("aspen.dnssec")
@@ -292,14 +294,15 @@ class OriginSigner(Signer):
             raise Overloaded("the keys of this origin are being changed: try again")
 
     async def change(self, change: KeyRingUpdate) -> bool:
-        for _ in range(limits.DNSSEC_TRIES):
+        async def attempt() -> ZoneResult:
             number, keys = self._last_ring()
             ring = None if keys is None else change(keys)
             if ring is None:
-                return False
-            if await self._store_next_ring(number, ring):
-                return True
-        raise Overloaded("the keys of this origin are being changed too often: try again")
+                return ZoneResult(ZoneStatus.DONE)
+            is_stored = await self._store_next_ring(number, ring)
+            return ZoneResult(ZoneStatus.DONE, changed=1) if is_stored else CONFLICT
+
+        return bool((await retry_conflicts(attempt)).changed)
 
     async def sign(self, policy: PolicyChange, change: KeyRingUpdate) -> None:
         if policy.asks_for_nsec3:

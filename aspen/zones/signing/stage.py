@@ -46,9 +46,10 @@ from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tables import ZoneTables
 from aspen.zones.signing.delegation import parent_edit
 from aspen.zones.signing.incremental import ChangeSigner, Encryptor, KeyRingUpdate, KeyStore, SignedChange
+from aspen.zones.signing.job import Import
 from aspen.zones.signing.variants import SignedVariant, VariantDraft
 from aspen.zones.signing.whole_zone import PRESIGNED_READ_ONLY, FullZoneSigner, with_zonemd_removed
-from aspen.zones.transaction.conflicts import ZoneLocks, retry_conflicts
+from aspen.zones.transaction.conflicts import CONFLICT, ZoneLocks, retry_conflicts
 from aspen.zones.transaction.downgrade import propose_change
 from aspen.zones.transaction.staging import Stage
 
@@ -83,7 +84,7 @@ class SigningStage:
         self._locks = locks
         self.keys = KeyStore(LmdbSettings(zones.store), encryptor)
         self._change_signer = ChangeSigner(zones.store, self.keys, now_s)
-        self._full_signer = FullZoneSigner(proposer, zones, self._change_signer)
+        self._full_signer = FullZoneSigner(proposer, zones, self._change_signer, locks)
         self._queues: dict[bytes, deque[_QueuedChange]] = {}
         """The queue of each signed zone that has changes in progress, keyed by apex."""
         self._tasks = Tasks()
@@ -107,17 +108,15 @@ class SigningStage:
         result = await propose_change(self._proposer, change)
         if isinstance(command, ZoneActivate) and content is not None and result.status is ZoneStatus.CONFLICT:
             # The imported records are valid, but replace a signed zone, so they have to be signed first.
-            return await self._sign_import(command, change, content) or result
+            return await self._sign_import(Import(change, command, content))
         return result
 
-    async def _sign_import(
-        self, command: ZoneActivate, change: ZoneChange, content: Stage
-    ) -> ZoneResult | None:
-        apex = self._apex_of(command)
+    async def _sign_import(self, imported: Import) -> ZoneResult:
+        apex = self._apex_of(imported.command)
         info = None if apex is None else self._zones.info(apex)
         if info is not None and info.presigned is not None:
             return PRESIGNED_READ_ONLY
-        return None if apex is None else await self._full_signer.replace(apex, change, command, content)
+        return CONFLICT if apex is None else await self._full_signer.replace(apex, imported)
 
     async def sign_variant(
         self, apex: bytes, draft: VariantDraft, *, in_thread: bool

@@ -19,6 +19,7 @@ from aspen.dns.zones.zone import Node
 from aspen.state.zones.commands import (
     LayerChanges,
     LayerNode,
+    StagedContent,
     VariantAction,
     VariantChanges,
     ZoneChunk,
@@ -74,8 +75,8 @@ def _encoded_size(nodes: Nodes) -> int:
     return sum(LayerNode.of(owner, node).size for owner, node in nodes.items())
 
 
-def layer_changes(nodes: Nodes) -> LayerChanges:
-    return LayerChanges(tuple(LayerNode.of(owner, node) for owner, node in nodes.items()))
+def layer_changes(nodes: Nodes, staged: StagedContent | None = None) -> LayerChanges:
+    return LayerChanges(tuple(LayerNode.of(owner, node) for owner, node in nodes.items()), staged)
 
 
 class _ChangedView:
@@ -154,13 +155,17 @@ class VariantSigner:
 
     def update_chain(self, view: str, records: Nodes) -> Nodes:
         """Return the changes to a variant's DNSSEC records, given the changes to its other `records`."""
-        variant = VariantZone(self._zone, view)
-        own = variant.own
-        content = own.draft()
+        content = VariantZone(self._zone, view).own.draft()
         for owner, node in records.items():
             content.put(owner, node)
-        shown = _ChangedView(self._base, content.stored, content.get, content.below)
-        differing = self._resign(shown, variant, records)
+        return self.repair_chain(view, content, changed=records)
+
+    def repair_chain(self, view: str, records: ChangedZone, changed: Iterable[bytes]) -> Nodes:
+        """Like `update_chain`, given the variant's old and new `records`, and the names where they differ."""
+        variant = VariantZone(self._zone, view)
+        own = variant.own
+        shown = _ChangedView(self._base, records.stored, records.get, records.below)
+        differing = self._resign(shown, variant, changed)
         return {owner: node for owner, node in differing.items() if node != own.all_dnssec(owner)}
 
     def new_chain(self, records: Nodes) -> Nodes:

@@ -19,6 +19,7 @@ from aspen import limits
 from aspen.errors import Overloaded
 from aspen.state.zones.commands import ZoneResult, ZoneStatus
 
+CONFLICT: Final = ZoneResult(ZoneStatus.CONFLICT)
 _VERSION_RULES: Final = ("serial", "revision", "settings")
 """The preconditions that the node adds itself, unlike the prerequisites of a dynamic update."""
 
@@ -29,7 +30,15 @@ def is_conflict(result: ZoneResult) -> bool:
 
 
 async def retry_conflicts(attempt: Callable[[], Awaitable[ZoneResult]]) -> ZoneResult:
-    """Call `attempt` until it doesn't conflict, with exponential backoff and jitter. Raises `Overloaded`.
+    """Call `attempt` until it doesn't conflict. Raises `Overloaded` if that takes too long."""
+    result = await repeat_after_conflicts(attempt)
+    if is_conflict(result):
+        raise Overloaded("this zone or its parent is being changed too often: try again")
+    return result
+
+
+async def repeat_after_conflicts(attempt: Callable[[], Awaitable[ZoneResult]]) -> ZoneResult:
+    """Repeat `attempt` with exponential backoff and jitter. Return its last result, even if it is a conflict.
 
     No barrier is needed in between: the replica has applied the rejected command, and therefore also the
     change that it conflicted with.
@@ -40,7 +49,7 @@ async def retry_conflicts(attempt: Callable[[], Awaitable[ZoneResult]]) -> ZoneR
     while is_conflict(result := await attempt()):
         conflicts += 1
         if conflicts >= limits.ZONE_CONFLICT_TRIES and time.monotonic() >= deadline_s:
-            raise Overloaded("this zone or its parent is being changed too often: try again")
+            break
         await asyncio.sleep(random.uniform(0, window_ms) / 1_000)  # noqa: S311  Jitter, not a secret.
         window_ms = min(2 * window_ms, limits.ZONE_CONFLICT_BACKOFF_MAX_MS)
     return result
