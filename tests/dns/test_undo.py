@@ -6,7 +6,9 @@ from base64 import b64encode
 import dns.update
 import pytest
 
+from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import ZoneAttributed
+from aspen.zones.transaction.attributes import ZONE_ATTRIBUTES
 from tests.support.dns.validators import resolved, strict_unbound, stub
 from tests.support.node_handle import quiet_node
 from tests.support.real_node import set_limit
@@ -245,6 +247,27 @@ async def test_impossible_undo_is_rejected_with_a_reason(zone_node):
     await import_zone(zone_node, MANY)
     await expire_history(zone_node, days=8)
     assert "not_kept" in await refusal()
+
+
+async def test_deleted_zone_remembers_nsec3_while_it_can_be_restored(zone_node):
+    settings = LmdbSettings(zone_node.node.zones.store)
+
+    async def unsign_and_delete():
+        assert (await zone_node.send("DELETE", f"{ZONE}/dnssec?force=true")).status == 200
+        await zone_node.send("DELETE", ZONE)
+
+    await zone_node.send("POST", f"{ZONE}/dnssec", {"policy": {"denial": "nsec3"}})
+    await unsign_and_delete()
+    await expire_history(zone_node)
+    assert (await undo(zone_node)).status == 200
+    await zone_node.send("POST", f"{ZONE}/dnssec", {})
+    assert (await zone_node.get_json(f"{ZONE}/dnssec"))["denial"] == "nsec3"
+
+    await unsign_and_delete()
+    assert ZONE_ATTRIBUTES.keys(settings)
+    await expire_history(zone_node, days=8)  # This evicts the zone, and the next check finds the attributes.
+    await expire_history(zone_node, days=8)
+    assert not ZONE_ATTRIBUTES.keys(settings)
 
 
 async def test_history_is_paginated_and_includes_large_imports(zone_node):

@@ -134,7 +134,7 @@ class ZoneEditor:
         attributes = ZoneAttributes(self._proposer, self.zones, name.apex)
         result = await self.commit(name, build)
         if not name.view:
-            await attributes.delete()
+            await attributes.forget_reconfigured()
         return result
 
     async def restore(self, apex: bytes, deletion: Entry) -> ZoneResult:

@@ -13,6 +13,7 @@ from aspen.state.ports import Cutoff, Proposer
 from aspen.state.store.environment import TableStore
 from aspen.state.zones.commands import ChangeChannel, ZoneTrimHistory
 from aspen.state.zones.history import HistoryTable, Kind, RetainedCopy, Span, parse_variant_history_name
+from aspen.zones.transaction.attributes import ZONE_ATTRIBUTES, orphaned_attributes
 
 
 class _Cutoffs(NamedTuple):
@@ -34,7 +35,7 @@ class _Plan(NamedTuple):
 
 
 class HistoryExpiry:
-    """Periodic leader task that removes expired history entries and retained zone copies."""
+    """Periodic leader task that removes expired history entries, and zone copies with their attributes."""
 
     name: Final = "history expiry"
     has_long_runs: Final = True
@@ -61,6 +62,9 @@ class HistoryExpiry:
         apexes = dict.fromkeys([*plan.commands, *plan.errors])
         self._backlog.keep_only(apexes)
         await self._backlog.work_through(apexes, lambda apex: self._trim(apex, plan))
+        orphans = await asyncio.to_thread(orphaned_attributes, self._store)
+        for key in orphans[: limits.HISTORY_ORPHANED_ATTRIBUTES]:
+            await self._proposer.propose(ZONE_ATTRIBUTES.delete(key))
         return False
 
     async def _trim(self, apex: bytes, plan: _Plan) -> None:

@@ -3,6 +3,8 @@
 DNS queries never read attributes. They are stored in the cluster's settings, which members of every version
 replicate, and are written after the change that they describe. If that second write fails, the change still
 counts as successful, so readers must tolerate a missing attribute.
+
+A deleted zone keeps its attributes for as long as it can be restored.
 """
 
 from __future__ import annotations
@@ -15,8 +17,10 @@ from aspen.errors import ProposalError
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.setting_kinds import RAW, SettingKind
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
-from aspen.state.zones.history import Entry, Kind, ZoneHistory
+from aspen.state.store.environment import TableStore
+from aspen.state.zones.history import Entry, HistoryTable, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.tables import ZoneTables
 
 log = structlog.get_logger("aspen.dns.updates")
 
@@ -44,11 +48,9 @@ class ZoneAttributes:
         if self._prefix is not None and self.get(name) != value:
             await self._propose(ZONE_ATTRIBUTES.put(self._prefix + name, value))
 
-    async def delete(self, name: str = "") -> None:
-        """Delete one attribute, or by default all of them."""
-        if self._prefix is not None:
-            for key in ZONE_ATTRIBUTES.keys(self._settings, self._prefix + name):
-                await self._propose(ZONE_ATTRIBUTES.delete(key))
+    async def delete(self, name: str) -> None:
+        if self._prefix is not None and self.get(name) is not None:
+            await self._propose(ZONE_ATTRIBUTES.delete(self._prefix + name))
 
     async def mark_reconfigured(self) -> None:
         """Note a change of settings or keys, which the history doesn't record.
@@ -60,6 +62,9 @@ class ZoneAttributes:
         if latest is not None and latest.kind in (Kind.CREATED, Kind.RESTORED):
             await self.put(_RECONFIGURED_AFTER, b"%d" % latest.number)
 
+    async def forget_reconfigured(self) -> None:
+        await self.delete(_RECONFIGURED_AFTER)
+
     def was_reconfigured_after(self, creation: Entry) -> bool:
         return self.get(_RECONFIGURED_AFTER) == b"%d" % creation.number
 
@@ -68,3 +73,15 @@ class ZoneAttributes:
             await propose_setting(self._proposer, command)
         except ProposalError as error:
             log.warning("zone_attribute_not_stored", setting=command.name, reason=str(error))
+
+
+def orphaned_attributes(store: TableStore) -> list[str]:
+    """Return the keys of the attributes whose zone is deleted and can no longer be restored."""
+    # Read the keys first, so that those of a zone that is created meanwhile don't look orphaned.
+    keys = ZONE_ATTRIBUTES.keys(LmdbSettings(store))
+    if not keys:
+        return []
+    with store.read() as txn:
+        zone_ids = {str(info.zone_id) for _, info in ZoneTables(store, txn).infos()}
+        zone_ids.update(str(copy.info.zone_id) for _, _, copy in HistoryTable(store, txn).retained_copies())
+    return [key for key in keys if key.partition("/")[0] not in zone_ids]
