@@ -25,6 +25,7 @@
 #   make uninstall       remove what `make install` installed
 #   make deb             build a Debian package in dist/; WHEEL_FILE=… packages a wheel that is already built
 #   make test-deb        install, upgrade and remove that package on an empty Debian, and run lintian (needs root)
+#   make release         build the source archive, wheel, Debian package and image in dist/ (PRIVATE_DOCKER=1 needs no daemon)
 #   make clean           remove the virtual environment and caches, but keep the data of `run` and `cluster`
 
 SHELL := /bin/bash
@@ -38,7 +39,7 @@ PYTHON ?= $(shell for p in /usr/bin/python3 python3 python3.13 python3.12 python
 ARGS ?=
 
 .PHONY: run cluster test test-all test-installed test-nightly wheel lint audit lowest docs pages manifest sim mutants
-.PHONY: faults lost-disks soak bench scripts fmt clean venv install uninstall deb test-deb test-containers
+.PHONY: faults lost-disks soak bench scripts fmt clean venv install uninstall deb test-deb test-containers release
 .DEFAULT_GOAL := run
 
 # ASPEN_DEV_MAKE tells `aspen dev` which target started it, so that its hints can suggest make commands.
@@ -177,6 +178,9 @@ deb:
 test-deb: deb $(VENV)/.installed-test
 	@scripts/test-programs.sh lintian mmdebstrap
 	$(BIN)/python -m pytest --nightly --exitfirst --verbose tests/packaging/test_deb_life_cycle.py $(ARGS)
+
+release:
+	@scripts/release.sh
 
 $(VENV)/bin/pip:
 	@test -n "$(PYTHON)" || { echo "Aspen needs Python 3.11 or newer with venv (on Debian: apt-get install python3-venv), or set PYTHON=…"; exit 1; }

@@ -53,7 +53,8 @@ for job in $(jobs -p); do
   [[ $job == "$background" ]] || wait "$job"
 done
 stage wheel make wheel
-stage debian-package make deb WHEEL_FILE="$(echo build/wheel/*.whl)"
+# This stage reuses the compiled modules, and leaves the Debian package that the next one tests.
+stage release make release PRIVATE_DOCKER=1
 stage wheel-tests make test-installed ARGS="$options -m '(slow or nightly) and not source'"
 stage containers make test-containers
 wait

@@ -9,13 +9,15 @@ ENV PIP_NO_CACHE_DIR=1 \
     PIP_DISABLE_PIP_VERSION_CHECK=1 \
     PIP_CONSTRAINT=/src/constraints.txt \
     PIP_BUILD_CONSTRAINT=/src/constraints.txt
-COPY pyproject.toml constraints.txt README.md LICENSE ./
+COPY pyproject.toml constraints.txt README.md LICENSE aspen_dns-*.whl ./
 COPY scripts/compiled_modules.py ./scripts/
 COPY aspen ./aspen
 ARG VERSION
 ENV ASPEN_BUILD_VERSION=$VERSION
+# `make release` names a wheel here, which it has already compiled.
+ARG PACKAGE=.
 RUN python -m venv /usr/local/lib/aspen \
-    && /usr/local/lib/aspen/bin/pip install '.[acme]'
+    && /usr/local/lib/aspen/bin/pip install "${PACKAGE}[acme]"
 
 FROM python:3.11-slim-bookworm
 COPY --from=build /usr/local/lib/aspen /usr/local/lib/aspen

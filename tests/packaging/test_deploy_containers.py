@@ -90,7 +90,8 @@ def test_image_has_its_sources_and_runs_unprivileged():
     sources = {name for copy in copies if not copy[0].startswith("--") for name in copy[:-1]}
     assert sources == {line[1:] for line in ignored if line.startswith("!")} >= {"README.md", "LICENSE"}
     assert "*" in ignored
-    assert all((ROOT / name).exists() for name in sources)
+    only_in_a_release = {"aspen_dns-*.whl"}
+    assert all((ROOT / name).exists() for name in sources - only_in_a_release)
     assert json.loads(IMAGE["ENTRYPOINT"]) == ["aspen", "node", "run"]
     assert (IMAGE["USER"], IMAGE["VOLUME"]) == ("10001:10001", IMAGE_VARIABLES["ASPEN_DATA_DIR"])
     assert set(IMAGE["EXPOSE"].split()) == {f"{port}/{protocol.lower()}" for port, protocol in PORTS.values()}

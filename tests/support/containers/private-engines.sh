@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs a command beside a private Docker daemon, image registry and single-node Kubernetes cluster:
 #
-#   private-engines.sh COMMAND…
+#   private-engines.sh [--only-docker] COMMAND…    --only-docker leaves out Kubernetes
 #
 # All of them share new network, mount and PID namespaces. They have no route out, and the kernel ends every daemon
 # and container when the command exits. Only the logs remain, in build/containers/logs.
@@ -167,11 +167,18 @@ if [[ $1 != --in-namespaces ]]; then
 fi
 
 scratch=$2
+shift 2
+steps=(isolate_files create_network start_docker create_base_images)
+if [[ $1 == --only-docker ]]; then
+  shift
+else
+  steps+=(start_control_plane start_node create_volumes)
+fi
 mkdir -p "$logs"
 cd "$scratch"
-for step in isolate_files create_network start_docker create_base_images start_control_plane start_node create_volumes; do
+for step in "${steps[@]}"; do
   echo "Private engines: ${step//_/ }"
   $step >"$logs/$step.log"
 done
 cd "$checkout"
-ASPEN_TEST_KUBE_CONTEXT=private ASPEN_TEST_REPOSITORY=$registry/aspen "${@:3}"
+ASPEN_TEST_KUBE_CONTEXT=private ASPEN_TEST_REPOSITORY=$registry/aspen "$@"
