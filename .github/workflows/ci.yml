@@ -1,0 +1,84 @@
+# Each job prepares a Debian 12 container, and runs one command that also works in a checkout (docs/contributing.md).
+# All of them need the full history: the version counts the commits, and the tests run earlier releases.
+name: CI
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  DEBIAN_FRONTEND: noninteractive
+  LANG: C.UTF-8
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    container:
+      # This is Debian 12 with git, and with the cargo that builds iroh for the nightly tier.
+      image: rust:1-bookworm
+      # The tests run as root, and create namespaces and loop devices. Their overlays need a /tmp that isn't one.
+      options: --privileged --init --volume /tmp --volume /lib/modules:/lib/modules:ro
+    env:
+      NIGHTLY: ${{ github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' }}
+    steps:
+      - name: Prepare the container
+        run: |
+          apt-get update
+          apt-get install --yes --no-install-recommends kmod python3-dev python3-venv
+          modprobe br_netfilter
+          git config --system --add safe.directory '*'
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - if: env.NIGHTLY != 'true'
+        run: .ci/run
+      - if: env.NIGHTLY == 'true'
+        run: make test-nightly
+      - if: always() && env.NIGHTLY == 'true'
+        uses: actions/upload-artifact@v5
+        with:
+          name: nightly-logs
+          path: |
+            build/nightly/*.log
+            build/nightly/results.txt
+            build/release/*.log
+
+  release:
+    if: github.ref_type == 'tag'
+    needs: test
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container: debian:12
+    env:
+      # The job uses the runner's Docker daemon, which may refuse the default API version of Debian's client.
+      DOCKER_API_VERSION: "1.44"
+    steps:
+      - name: Prepare the container
+        run: |
+          apt-get update
+          apt-get install --yes --no-install-recommends \
+            build-essential ca-certificates debhelper docker.io git python3-dev python3-venv
+          git config --system --add safe.directory '*'
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - run: make release
+      - uses: actions/upload-artifact@v5
+        with:
+          name: release
+          path: dist
+          if-no-files-found: error
