@@ -18,6 +18,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+from aspen.state.level import LEVEL
 from tests.support.failover import oracle
 from tests.support.failover.background import repeating
 from tests.support.failover.faults import FAULTS
@@ -25,7 +26,7 @@ from tests.support.failover.site import SERVERS, SETTINGS, Site
 from tests.support.faults import checker
 from tests.support.faults.namespaces import move_inside
 from tests.support.faults.testbed import Testbed
-from tests.support.releases import RELEASES, extract
+from tests.support.releases import extract, last_release_below
 
 LEAD_S = (-1.5, 3.0)
 """The range of the time by which a fault precedes the server's death. The checks need 2 s to notice that."""
@@ -63,7 +64,7 @@ def run(options: argparse.Namespace, no_namespaces: str | None, base: Path) -> b
     if "upgrade" in kinds:
         kinds.sort(key=lambda kind: kind != "upgrade")  # A cluster can't go back to the release.
         first_tree = base / "release"
-        extract(RELEASES[-1].commit, first_tree)
+        extract(last_release_below(LEVEL).commit, first_tree)
     bed = Testbed(base, 3, options.seed, no_namespaces, **SETTINGS)
     try:
         if bed.missing:

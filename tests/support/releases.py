@@ -53,6 +53,11 @@ def releases_with(*, level: int = 0, schema: int = 0) -> list[Release]:
     return [release for release in RELEASES if release.level >= level and release.schema >= schema]
 
 
+def last_release_below(level: int) -> Release:
+    """Return the newest release from which an upgrade to this feature level raises the cluster's level."""
+    return [release for release in RELEASES if release.level < level][-1]
+
+
 def previous_build() -> Release:
     """Describe the build from before the last commit that changed `aspen/` as if it were a release."""
     with _history_or_skip():

@@ -195,7 +195,7 @@ class ResolverDown(Fault):
 
 
 class RollingUpgrade(Fault):
-    """The cluster must still run the last release. At least one node keeps that until the repair."""
+    """The cluster must still run an earlier release. At least one node keeps that until the repair."""
 
     external_ttl_s = 30  # A leader that runs 714f7384 rounds shorter TTLs up to this.
 
