@@ -1,0 +1,176 @@
+"""Follows docs/how-to/upgrade.md on a machine with systemd, and compares the guide's tables with the code.
+
+The guide's commands act on `aspen.service`. Two instances of `aspen@.service` stand in for the other
+machines. tests/e2e/test_upgrade.py tests the upgrades from all releases, under load.
+"""
+
+import json
+import re
+import shutil
+from collections.abc import Iterator
+
+import pytest
+
+from aspen.dns.zones.zone import SETTING_LEVELS
+from aspen.state.level import FIRST_LEVEL, LEVEL
+from tests.support.cli.documented import ROOT, blocks_for, fill_placeholders
+from tests.support.packaging.booted import (
+    SYSTEM_PYTHON,
+    UNCOMPILED,
+    Machine,
+    booted,
+    skip_unless_systemd_boots,
+    wheels,
+)
+from tests.support.releases import RELEASES
+from tests.support.waiting import wait_until
+
+PAGE = "how-to/upgrade.md"
+TEXT = (ROOT / "docs" / PAGE).read_text("utf-8")
+(PREVIOUS,) = (release for release in RELEASES if f"upgrades a cluster from {release.name} to" in TEXT)
+OLD_SOURCE = "/srv/old"
+OLD_VERSION = f"{PREVIOUS.name}+unknown"
+PROGRAM = "/usr/local/lib/aspen"
+OTHERS = "aspen@two aspen@three"
+ADDRESSES = {"aspen": "192.0.2.1", "two": "192.0.2.2", "three": "192.0.2.3"}
+ADMIN_TOKEN = "admin-token-of-this-test"
+SECRETS = f"ASPEN_CLUSTER_SECRET=3b0c5c1f6e7d4a9980a7f2e4d6c8b1a0\nASPEN_ADMIN_TOKEN={ADMIN_TOKEN}\n"
+
+
+class Site:
+    """A machine with three members."""
+
+    def __init__(self, machine: Machine, pip_arguments: str) -> None:
+        self.machine = machine
+        self._variables = {"PYTHON": SYSTEM_PYTHON, "PIP_ARGS": pip_arguments, **UNCOMPILED}
+
+    def run(self, script: str, **variables: str) -> str:
+        return self.machine.block(script, ASPEN_ADMIN_TOKEN=ADMIN_TOKEN, **self._variables, **variables)
+
+    def configure(self) -> None:
+        peers = [f"{address}:7300" for address in ADDRESSES.values()]
+        for port, (name, address) in enumerate(ADDRESSES.items(), 8080):
+            self.run(f"ip address add {address} dev lo")
+            settings = (
+                f'auto_cluster = 3\nhost = "{address}"\nhttp_addr = "127.0.0.1:{port}"\n'
+                f"iroh.bootstrap_nodes = {peers}\ndns_server.workers = 0\n"
+            )
+            self.machine.write(f"/etc/aspen/{name}.toml", settings)
+            # The other members keep running the old code, whichever version is installed.
+            old_code = "" if name == "aspen" else f"PYTHONPATH={OLD_SOURCE}\n"
+            self.machine.write(f"/etc/aspen/{name}.env", SECRETS + old_code)
+
+    def wait_for_voters(self, *, old: int) -> None:
+        """Wait until there are three voters, of which this many run the previous release."""
+
+        def has_them() -> bool:
+            members = json.loads(self.run("aspen cluster status --json"))["members"]
+            versions = [each["version"] for each in members if each["role"] == "voter" and each["version"]]
+            return len(versions) == 3 and versions.count(OLD_VERSION) == old
+
+        wait_until(has_them, f"{old} of three voters run {PREVIOUS}", 60, 0.3)
+
+    def wait_served(self, text: str) -> None:
+        queries = "\n".join(f"dig @{each} -p 5300 +short www.example.org TXT" for each in ADDRESSES.values())
+        wait_until(lambda: self.run(queries).split() == [f'"{text}"'] * 3, f"all serve {text}", 60, 0.3)
+
+    def wait_logged(self, pattern: str) -> None:
+        journal = "journalctl --unit 'aspen*' --output cat"
+        wait_until(lambda: re.search(pattern, self.run(journal)), f"the log has {pattern}", 60, 0.3)
+
+
+@pytest.fixture
+def site(tmp_path) -> Iterator[Site]:
+    """Yield a cluster that runs the previous release and has a signed zone."""
+    skip_unless_systemd_boots()
+    files = tmp_path / "files"
+    shutil.copytree(PREVIOUS.tree(), files / OLD_SOURCE.lstrip("/"))
+    (files / OLD_SOURCE.lstrip("/")).chmod(0o755)
+    pip_arguments = wheels(files)
+    with booted(tmp_path, files) as machine:
+        site = Site(machine, pip_arguments)
+        site.run(f"make -C {OLD_SOURCE} install")
+        site.configure()
+        site.run(f"systemctl enable --now aspen {OTHERS}")
+        site.wait_for_voters(old=3)
+        site.wait_logged("feature_level_raised")
+        site.run("aspen zone create example.org --ns ns.example.net. --record 'www TXT before'")
+        site.run("aspen zone secure example.org")
+        yield site
+
+
+@pytest.mark.slow
+def test_upgrade_and_both_ways_back(request, site):
+    prepare, upgrade, check, roll_back, move_aside, restore = blocks_for(request)[PAGE]
+    site.run(prepare)
+    site.run(f"touch {PROGRAM}/obsolete")
+    assert "ready" in site.run(upgrade, ASPEN_BUILD_VERSION="99")
+    site.wait_for_voters(old=2)
+    assert "obsolete" not in site.run(f"ls {PROGRAM}")
+    site.run("aspen record set www.example.org TXT during")
+    site.run(f"cp -a {PROGRAM} /srv/new-program")  # A copy is much faster than another installation.
+
+    assert "ready" in site.run(fill_placeholders(roll_back, old_source_directory=OLD_SOURCE))
+    site.wait_for_voters(old=3)
+    site.wait_served("during")
+
+    # Upgrade all members.
+    site.run(f"""
+        systemctl stop aspen {OTHERS}
+        mv {PROGRAM} /srv/old-program
+        mv /srv/new-program {PROGRAM}
+        sed -i /PYTHONPATH/d /etc/aspen/*.env
+        systemctl start aspen {OTHERS}
+    """)
+    site.wait_for_voters(old=0)
+    site.wait_logged(f'"feature_level": ?{LEVEL}')
+    site.run(check)
+
+    # It is now too late to roll back.
+    site.run(f"""
+        systemctl stop aspen {OTHERS}
+        rm -r {PROGRAM}
+        mv /srv/old-program {PROGRAM}
+        systemctl start --no-block aspen
+    """)
+    site.wait_logged(f"this cluster is at feature level {LEVEL}")
+
+    site.run(move_aside)  # The instances have their data below the same directory.
+    site.run(restore)
+    site.run(f"systemctl start {OTHERS}")
+    site.wait_for_voters(old=3)
+    site.wait_served("before")
+    site.run("aspen record set www.example.org TXT after")  # This needs the zone's private key.
+    site.wait_served("after")
+
+
+@pytest.mark.nightly
+def test_switch_to_the_debian_package_and_back(request, site):
+    """`make deb` or `make release` must have built the package."""
+    switch, switch_back = blocks_for(request)[PAGE]
+    site.machine.write(
+        "/etc/apt/apt.conf.d/test", 'APT::Get::Assume-Yes "true";\nAPT::Install-Recommends "0";\n'
+    )
+    site.run(f"{switch.rstrip()} {OTHERS}")
+    site.wait_for_voters(old=2)
+    assert site.run("command -v aspen") == "/usr/bin/aspen"
+    site.run("aspen record set www.example.org TXT during")
+
+    site.run(f"{fill_placeholders(switch_back, old_source_directory=OLD_SOURCE).rstrip()} {OTHERS}")
+    site.wait_for_voters(old=3)
+    site.wait_served("during")
+
+
+def test_table_of_versions_matches_the_releases():
+    rows = re.findall(r"^\| (\d+\.\d+\.\d+) \| (\d+) \| (\d+) \|", TEXT, re.MULTILINE)
+    documented = {(name, int(level), int(schema)) for name, level, schema in rows}
+    assert documented >= {(each.name, each.level, each.schema) for each in RELEASES if "." in each.name}
+    assert max(level for _, level, _ in documented) == LEVEL
+    assert f"`{PREVIOUS.commit[:7]}`" in TEXT
+
+
+def test_table_of_features_has_every_level_and_zone_setting():
+    rows = re.findall(r"^\| (\d+) \| ([^|]+) \|", TEXT, re.MULTILINE)
+    assert {int(level) for level, _ in rows} == set(range(FIRST_LEVEL + 1, LEVEL + 1))
+    for setting, needed in SETTING_LEVELS.items():
+        assert [int(level) for level, features in rows if f"`{setting}`" in features] == [needed]
