@@ -42,7 +42,7 @@ class Site:
 
     def __init__(self, machine: Machine, pip_arguments: str) -> None:
         self.machine = machine
-        self._variables = {"PYTHON": SYSTEM_PYTHON, "PIP_ARGS": pip_arguments, **UNCOMPILED}
+        self._variables = {"PYTHON": SYSTEM_PYTHON, "PIP_ARGS": pip_arguments}
 
     def run(self, script: str, **variables: str) -> str:
         return self.machine.block(script, ASPEN_ADMIN_TOKEN=ADMIN_TOKEN, **self._variables, **variables)
@@ -89,7 +89,7 @@ def site(tmp_path) -> Iterator[Site]:
     pip_arguments = wheels(files)
     with booted(tmp_path, files) as machine:
         site = Site(machine, pip_arguments)
-        site.run(f"make -C {OLD_SOURCE} install")
+        site.run(f"make -C {OLD_SOURCE} install", **UNCOMPILED)
         site.configure()
         site.run(f"systemctl enable --now aspen {OTHERS}")
         site.wait_for_voters(old=3)
@@ -104,7 +104,7 @@ def test_upgrade_and_both_ways_back(request, site):
     prepare, upgrade, check, roll_back, move_aside, restore = blocks_for(request)[PAGE]
     site.run(prepare)
     site.run(f"touch {PROGRAM}/obsolete")
-    assert "ready" in site.run(upgrade, ASPEN_BUILD_VERSION="99")
+    assert "ready" in site.run(upgrade, ASPEN_BUILD_VERSION="99", **UNCOMPILED)
     site.wait_for_voters(old=2)
     assert "obsolete" not in site.run(f"ls {PROGRAM}")
     site.run("aspen record set www.example.org TXT during")
