@@ -105,6 +105,7 @@ install_files() {
   install -m 0644 "$source_dir/LICENSE" "$destdir$doc"
   install -D -m 0644 -t "$destdir$share/prometheus" "$source_dir"/deploy/prometheus/{prometheus,alerts}.yml
   install -D -m 0644 -t "$destdir$share/grafana" "$source_dir/deploy/grafana/aspen.json"
+  install -D -m 0644 -t "$destdir$share/proxies" "$source_dir"/deploy/{nginx/nginx.conf,haproxy/haproxy.cfg}
   # Install the manual and its images.
   (cd "$source_dir/docs" && find . -type f \( -name '*.md' -o -name '*.svg' -o -name '*.png' \) \
     -exec install -D -m 0644 {} "$destdir$doc/{}" \;)

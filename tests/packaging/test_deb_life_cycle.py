@@ -150,6 +150,7 @@ def test_only_the_service_can_read_the_configuration(machine):
 
 def test_monitoring_files_are_installed(machine):
     machine.block("cd /usr/share/aspen && ls prometheus/{prometheus,alerts}.yml grafana/aspen.json")
+    machine.block("cd /usr/share/aspen/proxies && ls nginx.conf haproxy.cfg")
 
 
 def test_nodes_start(machine):
