@@ -4,7 +4,7 @@ These names exist under every pkarr origin, unless a packet or a zone already de
 
 - `_iroh.<endpoint ID>` has one TXT record `addr=<ip>:<port>` per address, in the format that iroh endpoints
   publish. A member can therefore be discovered by its endpoint ID like any other iroh endpoint.
-- `_aspen._udp` has an SRV and a TXT record for each member, which new nodes use to join the cluster (RFC
+- `_aspen._udp` has an SRV and a TXT record for each member, through which nodes discover each other (RFC
   2782, RFC 6763 §6). The TXT record contains `node=<ID>`, `id=<endpoint ID>` and `addr=<ip>:<port>`. The SRV
   record points to `node-<ID>._aspen._udp`.
 - `ns1`, the origin's nameserver, has the addresses of all members. A resolver with a stub zone needs them. If
