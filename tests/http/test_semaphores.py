@@ -16,6 +16,8 @@ from tests.support.tiers import scaled
 from tests.support.waiting import eventually
 
 TTL_MS = 600_000
+OLD_RELEASES = [release for release in RELEASES if release.level < 8]
+"""The releases without semaphores. Their locks wait behind one, while newer locks report `limit_mismatch`."""
 RELEASED_CONTENDER = """
 import asyncio, sys
 import aspen.client
@@ -96,7 +98,9 @@ async def test_invalid_limits_are_rejected(session):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", scaled([RELEASES[0], RELEASES[-1]], nightly=RELEASES), ids=str)
+@pytest.mark.parametrize(
+    "release", scaled([OLD_RELEASES[0], OLD_RELEASES[-1]], nightly=OLD_RELEASES), ids=str
+)
 async def test_lock_of_a_release_excludes_a_semaphore(session, url, release):
     tree = await asyncio.to_thread(release.tree)
     semaphore = Semaphore(session, "jobs", 3)

@@ -113,12 +113,15 @@ A_SIGNED_ZONE = [*A_ZONE, request(f"POST {ZONE}/dnssec", {})]
 A_SECONDARY = [request(f"POST {ZONE}/primaries", PRIMARIES)]
 A_CONSUMER = [request(f"POST {ZONE}/consumer", {"primaries": ["$server"]})]
 A_VIEW = [request("PUT /v1/views/$name", {"networks": ["$net.0/24"]})]
+FORWARD = {"suffix": "$name.example", "servers": ["$server"]}
+A_FORWARD = [request("POST /v1/forwards", FORWARD)]
 A_VARIANT = [*A_ZONE, *A_VIEW, request(f"POST {SERVER}/views/$name", {"name": "$zone..$name"})]
 
 KEYS = ["GET /v1/kv?prefix=$name"]
 RECORDS = [f"GET {ZONE}/records"]
 SETTINGS = [f"GET {ZONE}"]
 SERVICE = ["GET /v1/services/$name"]
+FORWARDS = ["GET /v1/forwards"]
 VIEW = ["GET /v1/views/$name"]
 
 
@@ -243,6 +246,7 @@ ZONES = [
         "POST /v1/parse", {"zone": "$zone", "records": [{"name": "a", "type": "MX", "data": "1 b"}]}, A_ZONE
     ),
     Case("POST /v1/dry-run/zones", NEW_ZONE),
+    Case(f"PATCH {DRY}", {"settings": {"transfer_acl": ["192.0.2.0/24"]}}, A_ZONE),
     Case(f"DELETE {DRY}", given=A_ZONE),
     Case(f"POST {DRY}/records", CHANGES, A_ZONE),
     Case(f"POST {DRY}/import?replace=true", ZONE_FILE, A_ZONE),
@@ -260,6 +264,9 @@ ZONES = [
     Case("GET /v1/views/$name", given=A_VARIANT),
     Case("DELETE /v1/views/$name", None, A_VIEW, VIEW),
     Case("GET /v1/query-as?address=$net.1&name=www.$zone&type=A", given=A_VARIANT),
+    Case("GET /v1/forwards", given=A_FORWARD),
+    Case("POST /v1/forwards", FORWARD, then=FORWARDS),
+    Case("DELETE /v1/forwards?suffix=$name.example", None, A_FORWARD, FORWARDS),
 ]
 TRANSFERS = [
     Case(f"POST {DRY}/primaries", PRIMARIES, A_ZONE),
