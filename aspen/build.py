@@ -24,7 +24,7 @@ _SOURCE: Final = Path(__file__).parents[1]
 def version() -> str:
     """Return the version, such as `0.1.0.post488+g0a5793d` (commit 0a5793d, 488 commits after 0.1.0)."""
     if _is_checkout():
-        return os.environ.get(VERSION_VARIABLE) or _version_of_checkout()
+        return os.environ.get(VERSION_VARIABLE) or _version_of_archive() or _version_of_checkout()
     from importlib.metadata import version as installed  # slow to import
 
     return installed("aspen-dns")
@@ -32,6 +32,13 @@ def version() -> str:
 
 def _is_checkout() -> bool:
     return (_SOURCE / "pyproject.toml").exists()
+
+
+def _version_of_archive() -> str | None:
+    """Return the version of an unpacked source archive, which has no git history."""
+    metadata = _SOURCE / "PKG-INFO"
+    lines = metadata.read_text("utf-8").splitlines() if metadata.exists() else []
+    return next((line.removeprefix("Version: ") for line in lines if line.startswith("Version: ")), None)
 
 
 def _version_of_checkout() -> str:

@@ -37,6 +37,9 @@ def test_version_includes_commit_count_and_hash(tmp_path):
         assert version_of(tmp_path) == RELEASE + suffix.format(commit)
     git(f"clone --quiet --depth 1 file://{tmp_path} shallow")
     assert version_of(tmp_path / "shallow") == f"{RELEASE}+g{commit}"
+    (archive := tmp_path / "archive").mkdir()
+    (archive / "PKG-INFO").write_text("Metadata-Version: 2.4\nName: aspen-dns\nVersion: 7.8.9\n")
+    assert version_of(archive) == "7.8.9"
 
 
 def test_dependencies_and_their_lowest_versions_are_pinned():
