@@ -233,6 +233,26 @@ async def test_zone_changes_during_signing(conflicts, member, denial, monkeypatc
     member.check()
 
 
+async def test_outdated_import_is_not_activated_again(member):
+    """Only the transaction can renew the preconditions of a large undo or batch."""
+    await member.signed()
+    propose = member.propose
+    signatures = []
+
+    async def reject_first_activation(command):
+        if isinstance(command, commands.ZoneSign):
+            signatures.append(command.signatures)
+            if len(signatures) == 1:
+                return ZoneResult(commands.ZoneStatus.PREREQUISITE, rule="serial")
+        return await propose(command)
+
+    member.propose = reject_first_activation
+    await member.bring_in(FILE_HEAD)
+    first, second = signatures
+    assert first != second
+    member.check()
+
+
 def reject_as_conflicts(member, count):
     """Make the next `count` proposals lose against a concurrent change."""
     propose = member.propose

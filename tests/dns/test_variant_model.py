@@ -5,10 +5,12 @@ import random
 
 import pytest
 
+from aspen import limits
 from aspen.dns.dnssec.records import CDS, RRSIG, rrsig_key_tag
 from aspen.dns.wire.message import DNAME, NS
 from aspen.state.zones.change import unwrap
 from aspen.state.zones.commands import (
+    STAGE_ID_BYTES,
     ChangeKind,
     RecordUpdate,
     ZoneChunk,
@@ -201,6 +203,16 @@ async def test_uploaded_variant_goes_away_during_signing(signed, is_replaced, mo
     assert signed.variant("red").exists == is_replaced
     check_views(signed)
     assert not signed.imports()
+
+
+async def test_variants_are_sent_inline_if_stages_are_scarce(signed, monkeypatch):
+    set_limit(monkeypatch, "VARIANT_EARLY_STAGE_NAMES", 0)
+    for number in range(limits.ZONE_STAGES - 1):
+        signed.apply(ZoneChunk(bytes([number]) * STAGE_ID_BYTES, APEX, 0, ()))
+    assert len(signed.imports()) == limits.ZONE_STAGES - 1
+    signed.denial = "nsec" if signed.denial == "nsec3" else "nsec3"
+    assert (await signed.secure()).denial == signed.denial
+    check_views(signed)
 
 
 async def test_activation_does_not_sign_a_large_variant(model):

@@ -5,8 +5,8 @@
 2. One `ZoneSign` command activates the staged records. It also carries the signatures for the names that have
    changed since the snapshot, and those of small variants.
 
-Only the second step can conflict with another change. It doesn't depend on the size of the zone, so it is
-short enough to succeed between two changes.
+Only the second step can conflict with another change. This node's changes wait for it, but it races with
+those of other nodes. Its duration therefore depends on what has changed, and not on the size of the zone.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ from aspen.zones.signing.variants import (
     fits_in_command,
     layer_changes,
 )
-from aspen.zones.transaction.conflicts import CONFLICT, ZoneLocks, repeat_after_conflicts
+from aspen.zones.transaction.conflicts import CONFLICT, ZoneLocks, is_conflict, repeat_after_conflicts
 from aspen.zones.transaction.downgrade import propose_change
 from aspen.zones.transaction.staging import Stage
 
@@ -120,7 +120,7 @@ class SigningJob:
         """Sign the zone. A conflict means that it has changed too much, and needs a newer snapshot."""
         nodes = sign_zone(self.apex, self._unsigned_nodes(), self._signer(self.snapshot), previous)
         await self._stage(_NO_VIEW, nodes)
-        for view, chain in _chains_to_stage(await asyncio.to_thread(self._sign_variants)):
+        for view, chain in self._chains_to_stage(await asyncio.to_thread(self._sign_variants)):
             await self._stage(view, iter(chain.items()))
         try:
             result = await repeat_after_conflicts(self._activate)
@@ -175,6 +175,27 @@ class SigningJob:
             )
             return {variant.view: signer.new_chain(_own_records(zone, variant)) for variant in zone.variants}
 
+    def _chains_to_stage(self, chains: dict[str, Nodes]) -> Iterator[tuple[str, Nodes]]:
+        """Yield the chains that don't fit in the activating command, or would make it slow to build.
+
+        The cluster has few stages, so only the longest chains are staged for the sake of speed, and only
+        while most stages are free.
+        """
+        views = sorted(chains, key=lambda view: len(chains[view]))
+        longest = views[-limits.VARIANT_EARLY_STAGES :]
+        inline: list[Nodes] = []
+        for view in views:
+            chain = chains[view]
+            is_slow = view in longest and len(chain) > limits.VARIANT_EARLY_STAGE_NAMES
+            if (is_slow and self._are_most_stages_free()) or not fits_in_command(*inline, chain):
+                yield view, chain
+            else:
+                inline.append(chain)
+
+    def _are_most_stages_free(self) -> bool:
+        with self.store.read() as txn:
+            return len(ZoneTables(self.store, txn).stages()) < limits.ZONE_STAGES // 2
+
     async def _stage(self, view: str, nodes: Iterator[tuple[bytes, Node]]) -> None:
         earlier = list(self._stages.values())
         if self.imported is not None:
@@ -191,7 +212,10 @@ class SigningJob:
 
     async def _activate(self) -> ZoneResult:
         async with self.locks.exclusive(self.apex):
-            return await propose_change(self.proposer, await asyncio.to_thread(self._build_change))
+            result = await propose_change(self.proposer, await asyncio.to_thread(self._build_change))
+        if is_conflict(result) and result.status is ZoneStatus.PREREQUISITE:
+            raise _Outdated  # The imported records themselves were derived from an earlier version.
+        return result
 
     def _build_change(self) -> ZoneChange:
         """Build the change that activates the staged signatures and signs the changes since the snapshot."""
@@ -292,23 +316,6 @@ class _ChangesSinceSnapshot:
 
 def _own_records(zone: LmdbZone, variant: VariantInfo) -> Nodes:
     return dict(VariantZone(zone, variant.view).own.walk())
-
-
-def _chains_to_stage(chains: dict[str, Nodes]) -> Iterator[tuple[str, Nodes]]:
-    """Yield the chains that don't fit in the activating command, or would make it slow to build.
-
-    The cluster has few stages, so only the longest chains are staged for the sake of speed.
-    """
-    views = sorted(chains, key=lambda view: len(chains[view]))
-    longest = views[-limits.VARIANT_EARLY_STAGES :]
-    inline: list[Nodes] = []
-    for view in views:
-        chain = chains[view]
-        is_slow = view in longest and len(chain) > limits.VARIANT_EARLY_STAGE_NAMES
-        if is_slow or not fits_in_command(*inline, chain):
-            yield view, chain
-        else:
-            inline.append(chain)
 
 
 def zone_info(tables: ZoneTables, apex: bytes, zone_id: int = 0) -> ZoneInfo:
