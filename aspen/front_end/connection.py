@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import Any
 
 from aspen import limits
+from aspen.base.ratelimit import keep_latest
 from aspen.errors import PacketError
 from aspen.front_end.channel import Channel
 from aspen.front_end.handover import hand_over
@@ -34,6 +35,9 @@ class PutService:
 
     Waking the node costs more than a PUT does, so a busy worker holds the first PUT of a connection for up to
     `FRONT_END_HOLD_MS`. A client that reuses its connection is never held, as it may have more to send.
+
+    A proxy reuses its connections for different clients, whose addresses it adds to the headers. Its PUT is
+    therefore held unless the same headers have been seen recently.
     """
 
     def __init__(
@@ -54,6 +58,7 @@ class PutService:
         self._loop = asyncio.get_running_loop()
         self._last_put_id = 0
         self._held: list[Put] = []
+        self._proxied_heads: dict[bytes, None] = {}
         self._timer: asyncio.TimerHandle | None = None
 
     def submit(self, connection: PutConnection, put: FastPut, public_key: bytes, received_s: float) -> int:
@@ -61,10 +66,16 @@ class PutService:
         self._last_put_id += 1
         put_id = self._last_put_id
         self.unanswered[put_id] = connection
-        handshakes = self._count_handshakes()
-        is_busy = len(self.unanswered) + handshakes >= limits.FRONT_END_BUSY_CLIENTS
-        is_held = is_busy and not connection.is_reused
-        expects_more = is_held and handshakes > 0
+        if connection.is_proxy and connection.is_reused:
+            is_busy = len(self.unanswered) >= limits.FRONT_END_BUSY_PROXY_PUTS
+            is_held = is_busy and put.head not in self._proxied_heads
+            expects_more = is_held  # The worker can't see the proxy's handshakes.
+            keep_latest(self._proxied_heads, put.head, None, limits.FRONT_END_PROXIED_CLIENTS)
+        else:
+            handshakes = self._count_handshakes()
+            is_busy = len(self.unanswered) + handshakes >= limits.FRONT_END_BUSY_CLIENTS
+            is_held = is_busy and not connection.is_reused
+            expects_more = is_held and handshakes > 0
         self._held.append(
             Put(
                 put_id,
@@ -113,6 +124,7 @@ class PutConnection:
         self._service = service
         self.port = port
         self.host = ""
+        self.is_proxy = False
         self.is_reused = False
         self._received = b""
         self._put_id = 0
@@ -129,6 +141,7 @@ class PutConnection:
     def connection_made(self, transport: TcpTransport | TlsTransport) -> None:
         self._transport = transport
         self.host = transport.get_extra_info("peername")[0]
+        self.is_proxy = self._service.clients.is_proxy(self.host)
         transport.set_write_buffer_limits(0)  # A connection can be passed on only while nothing is buffered.
         self._is_admitted = self._service.pool.admit(self, self._service.clients.limit_key(self.host))
         if not self._is_admitted:

@@ -41,6 +41,10 @@ FRONT_END_WINDOW_BYTES: Final = 65_536
 
 # A worker counts as busy while it has this many handshakes and unanswered PUTs.
 FRONT_END_BUSY_CLIENTS: Final = 12
+# For a proxy, it counts as busy while it has this many unanswered PUTs.
+FRONT_END_BUSY_PROXY_PUTS: Final = 3
+# A worker recognizes this many recent clients behind proxies.
+FRONT_END_PROXIED_CLIENTS: Final = 128
 # A busy worker collects the PUTs of new connections for this long before it sends them to the node.
 FRONT_END_HOLD_MS: Final = 10
 # PUTs that aren't held are sent at the end of an iteration of the event loop, or once there are this many.

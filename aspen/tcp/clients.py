@@ -61,9 +61,10 @@ class Clients:
 
     def _is_trusted(self, host: str) -> bool:
         host = host.removeprefix(_IPV4_MAPPED_PREFIX)
-        if host in _LOCALHOST:
-            return True
+        return host in _LOCALHOST or self.is_proxy(host)
+
+    def is_proxy(self, host: str) -> bool:
         if not self._proxies:
             return False
-        address = ip_address(host.partition("%")[0])
+        address = ip_address(host.removeprefix(_IPV4_MAPPED_PREFIX).partition("%")[0])
         return address.packed in self._proxies

@@ -4,6 +4,7 @@ Starting a worker takes much longer than starting a node, so each test checks se
 """
 
 import asyncio
+import itertools
 import os
 import signal
 import socket
@@ -17,7 +18,7 @@ from structlog.testing import capture_logs
 
 from aspen.config.sections import PkarrConfig
 from aspen.errors import ConfigError
-from aspen.limits import FRONT_END_BUSY_CLIENTS, FRONT_END_HANDOVER_PUTS
+from aspen.limits import FRONT_END_BUSY_CLIENTS, FRONT_END_BUSY_PROXY_PUTS, FRONT_END_HANDOVER_PUTS
 from tests.support.http.front_end import (
     available_cores,
     dot_address,
@@ -99,6 +100,37 @@ async def test_worker_keeps_a_connection_while_it_carries_valid_puts(nodes, monk
 
     node.node.http.router.try_fast_put = None  # The node also declines `PUT /{key}` if it uses the DHT.
     assert await status_of(await connect_tls(node), new_key(104)) == 204
+
+
+async def test_busy_proxy_is_delayed_only_for_new_clients(nodes):
+    node = await start_with_workers(nodes, trusted_proxies=["127.0.0.1"])
+    router = node.node.http.router
+    try_fast_put = router.try_fast_put
+    delayed = []
+
+    def record(request, *arguments):
+        delayed.append(request.expects_more)
+        return try_fast_put(request, *arguments)
+
+    router.try_fast_put = record
+    count = FRONT_END_BUSY_PROXY_PUTS * len(workers_of(node).pids)
+    connections = [await node.connect() for _ in range(count)]
+    keys = itertools.count()
+
+    async def publish_from(network: str) -> None:
+        delayed.clear()
+        node.held = asyncio.Event()
+        for host, conn in enumerate(connections, start=1):
+            await conn.send(new_key(next(keys), f"X-Forwarded-For: {network}.{host}\r\n"))
+        await eventually(lambda: len(delayed) == count, "all PUTs have reached the node")
+        node.held.set()
+        assert {(await conn.response()).status for conn in connections} == {204}
+
+    await publish_from("192.0.2")
+    await publish_from("198.51.100")
+    assert any(delayed)
+    await publish_from("198.51.100")
+    assert not any(delayed)
 
 
 @pytest.mark.parametrize("library", ["ssl", "utls"])

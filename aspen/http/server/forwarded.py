@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterator
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
+from socket import AF_INET, AF_INET6, inet_pton
 from typing import Final
 
 from aiohttp import web
@@ -130,9 +131,11 @@ def parse_address(text_untrusted: str) -> Address | None:
         text = text[1:].partition("]")[0]
     elif text.count(":") == 1:
         text = text.partition(":")[0]
+    text = text.partition("%")[0]
     try:
-        ip = ip_address(text.partition("%")[0])
-    except ValueError:
+        # `inet_pton` is several times faster than the parser of `ipaddress`.
+        ip = ip_address(inet_pton(AF_INET6 if ":" in text else AF_INET, text))
+    except (OSError, ValueError):
         return None
     if isinstance(ip, IPv6Address) and ip.ipv4_mapped is not None:
         return ip.ipv4_mapped

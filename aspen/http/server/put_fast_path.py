@@ -102,14 +102,10 @@ def _read_headers(head_untrusted: bytes) -> tuple[CIMultiDict[str], int]:
     """Return the headers and the body length. The length is 0 if the headers rule out the fast path."""
     headers: CIMultiDict[str] = CIMultiDict()
     for line in head_untrusted.decode("latin-1").split("\r\n"):
-        field = _FIELD.fullmatch(line)
-        if field is None:
+        name, value = _read_field(line)
+        if not name or name in headers:
             return headers, 0
-        name = field[1].lower()
-        is_supported = name in _CHECKED_HEADERS or _HARMLESS_HEADERS.fullmatch(name) is not None
-        if not is_supported or name in headers:
-            return headers, 0
-        headers[name] = field[2].rstrip()
+        headers[name] = value
     length = headers.get("content-length", "")
     connection = headers.get("connection", "keep-alive").lower()
     has_host = "host" in headers and is_valid_host(headers["host"])
@@ -117,3 +113,14 @@ def _read_headers(head_untrusted: bytes) -> tuple[CIMultiDict[str], int]:
     if is_eligible and length.isdigit() and len(length) <= _MAX_LENGTH_DIGITS:
         return headers, int(length)
     return headers, 0
+
+
+@lru_cache(HTTP_FAST_PUT_CACHE_SIZE)  # A proxy's requests differ only in the line with the client's address.
+def _read_field(line_untrusted: str) -> tuple[str, str]:
+    """Return a header's lowercase name and its value. The name is empty if it rules out the fast path."""
+    field = _FIELD.fullmatch(line_untrusted)
+    if field is None:
+        return "", ""
+    name = field[1].lower()
+    is_supported = name in _CHECKED_HEADERS or _HARMLESS_HEADERS.fullmatch(name) is not None
+    return (name, field[2].rstrip()) if is_supported else ("", "")
