@@ -8,7 +8,6 @@ import pytest
 
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import ZoneAttributed
-from aspen.zones.transaction.attributes import ZONE_ATTRIBUTES
 from tests.support.dns.validators import resolved, strict_unbound, stub
 from tests.support.node_handle import quiet_node
 from tests.support.real_node import set_limit
@@ -264,10 +263,10 @@ async def test_deleted_zone_remembers_nsec3_while_it_can_be_restored(zone_node):
     assert (await zone_node.get_json(f"{ZONE}/dnssec"))["denial"] == "nsec3"
 
     await unsign_and_delete()
-    assert ZONE_ATTRIBUTES.keys(settings)
+    assert settings.any_under("zone-attribute/")
     await expire_history(zone_node, days=8)  # This evicts the zone, and the next check finds the attributes.
     await expire_history(zone_node, days=8)
-    assert not ZONE_ATTRIBUTES.keys(settings)
+    assert not settings.any_under("zone-attribute/")
 
 
 async def test_history_is_paginated_and_includes_large_imports(zone_node):
