@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support.cli.documented import ROOT, blocks, blocks_for, fill_placeholders
+from tests.support.cli.documented import block_with, blocks_for, fill_placeholders
 from tests.support.lab.machines import Machine, on_one_lan
 from tests.support.lab.public_dns import NODE_COMMAND
 from tests.support.programs import needs
@@ -30,10 +30,6 @@ class Site(NamedTuple):
 
     def create_token(self, name: str, resource: str) -> str:
         return json.loads(self.node.run(f"aspen token create {name} --write {resource} --json"))["token"]
-
-
-def block_with(page: str, text: str) -> str:
-    return next(block.code for block in blocks(ROOT / "docs/how-to" / page) if text in block.code)
 
 
 @pytest.fixture(scope="module")

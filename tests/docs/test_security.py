@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.cli.documented import ROOT, blocks, blocks_for, fill_placeholders
+from tests.support.cli.documented import block_with, blocks_for, fill_placeholders
 from tests.support.lab.machines import Machine, Running, on_one_lan
 from tests.support.lab.public_dns import NODE_COMMAND
 from tests.support.programs import needs
@@ -24,11 +24,6 @@ TRUST = dict.fromkeys(("SSL_CERT_FILE", "CURL_CA_BUNDLE"), TRUST_STORE)
 CREATE_ZONE = "aspen zone create example.com --ns ns1 --record 'ns1 A 192.0.2.1'"
 NEW_TOKEN = "7be1c04d92a6f3581d0e6c47ab395f28"
 NEW_SECRET = "e49a07d3c1b85f62a7d04e9c3b1f6852"
-
-
-def block_with(page: str, text: str) -> str:
-    """Return the first block of a guide that contains the text."""
-    return next(block.code for block in blocks(ROOT / "docs/how-to" / page) if text in block.code)
 
 
 CREATE_SECRETS = block_with("production.md", "ASPEN_CLUSTER_SECRET=")

@@ -47,6 +47,13 @@ class Site:
     def run(self, script: str, **variables: str) -> str:
         return self.machine.block(script, ASPEN_ADMIN_TOKEN=ADMIN_TOKEN, **self._variables, **variables)
 
+    def reinstall(self, script: str, **variables: str) -> None:
+        """Run the steps for one node, and repeat the last until the node is ready, as the guide says."""
+        steps, _, health = script.strip().rpartition("\n")
+        self.run(steps, **variables)
+        probe = f'if report=$({health}); then echo "$report"; fi'
+        wait_until(lambda: "ready" in self.run(probe), "the node is ready", 60, 0.3)
+
     def configure(self) -> None:
         peers = [f"{address}:7300" for address in ADDRESSES.values()]
         for port, (name, address) in enumerate(ADDRESSES.items(), 8080):
@@ -104,13 +111,13 @@ def test_upgrade_and_both_ways_back(request, site):
     prepare, upgrade, check, roll_back, move_aside, restore = blocks_for(request)[PAGE]
     site.run(prepare)
     site.run(f"touch {PROGRAM}/obsolete")
-    assert "ready" in site.run(upgrade, ASPEN_BUILD_VERSION="99", **UNCOMPILED)
+    site.reinstall(upgrade, ASPEN_BUILD_VERSION="99", **UNCOMPILED)
     site.wait_for_voters(old=2)
     assert "obsolete" not in site.run(f"ls {PROGRAM}")
     site.run("aspen record set www.example.org TXT during")
     site.run(f"cp -a {PROGRAM} /srv/new-program")  # A copy is much faster than another installation.
 
-    assert "ready" in site.run(fill_placeholders(roll_back, old_source_directory=OLD_SOURCE))
+    site.reinstall(fill_placeholders(roll_back, old_source_directory=OLD_SOURCE))
     site.wait_for_voters(old=3)
     site.wait_served("during")
 

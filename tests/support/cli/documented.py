@@ -53,6 +53,11 @@ def blocks(page: Path) -> list[Block]:
     return [Block(page, language, dedent(code), how, what.strip()) for how, what, language, code in found]
 
 
+def block_with(guide: str, text: str) -> str:
+    """Return the first block of a guide that contains the text."""
+    return next(block.code for block in blocks(ROOT / "docs/how-to" / guide) if text in block.code)
+
+
 def commands_run_by_ci() -> set[str]:
     """Return the `make` commands in `.ci/run`, and those that `make test-all` consists of."""
     script = (ROOT / ".ci/run").read_text("utf-8")
