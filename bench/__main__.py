@@ -3,7 +3,8 @@
     python -m bench [--json FILE] [NAME ...] [--OPTION=VALUE ...]
 
 Unrecognized options are passed to the named benchmarks, as in `python -m bench net --seconds=1`.
-`--json` also saves the results to a file, which `python scripts/plots.py FILE` turns into tables and a chart.
+`--json` also saves the results to a file. After a run of all benchmarks, `python scripts/plots.py FILE`
+updates the performance page.
 """
 
 from __future__ import annotations
@@ -37,7 +38,15 @@ NAMES: Final = (
     "signing",
     "size",
     "snapshot",
+    "endpoints",
 )
+FULL_RUN_OPTIONS: Final = {
+    "relay": ["--utls"],
+    "aliases": ["--nodes=3", "--sign-up-to=10000", "--seconds=30"],
+    "dns": ["--seconds=1", "--rounds=7"],
+    "signing": ["--records=50000"],
+}
+"""The options in a run of all benchmarks, which is the source of the performance page."""
 FIGURE: Final = re.compile(
     r"^bench: (?P<name>\S+) aspen=(?P<aspen>[\d.]+|failed)"
     r"(?: peer=(?P<peer>[\d.]+|failed) \((?P<peer_name>[^)]+)\) ratio=(?:[\d.]+|-))?"
@@ -48,19 +57,18 @@ def main() -> int:
     here = Path(__file__).parent
     parser = argparse.ArgumentParser(prog="python -m bench")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also save the results as JSON")
-    parser.add_argument(
-        "names", nargs="*", metavar="NAME", help=", ".join([*NAMES, "endpoints", "dashboard"])
-    )
+    parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join([*NAMES, "dashboard"]))
     options, extra_options = parser.parse_known_args()
     if extra_options and not options.names:
         parser.error(f"{extra_options[0]}: name the benchmark that this option applies to")
-    selected = options.names or [name for name in NAMES if (here / f"{name}.py").exists()]
+    selected = options.names or NAMES
     print(f"# {describe_modules()}; Python {platform.python_version()}, {describe_python_build()}")
     failed: list[str] = []
     figures: list[dict[str, Any]] = []
     for name in selected:
         print(f"# {name}", flush=True)
-        if run(name, here.parent, figures, extra_options):
+        arguments = extra_options if options.names else FULL_RUN_OPTIONS.get(name, [])
+        if run(name, here.parent, figures, arguments):
             failed.append(name)
     if failed:
         print(f"# failed: {', '.join(failed)}")

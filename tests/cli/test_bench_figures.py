@@ -26,6 +26,11 @@ SMALL = Measured(0.06, 2.0, 1.0, (Wait(2.0, 20.0), Wait(3.0, 30.0)))
 LARGE = Measured(0.4, 12.0, 3.0, (Wait(4.0, 400.0), Wait(25.0, 410.0)))
 
 
+@pytest.fixture
+def report():
+    return json.loads(plots.FIGURES.read_text("utf-8"))
+
+
 def size_figures(name: str, unit: str, large: Measured) -> list[dict]:
     lines = size.lines(f"size_{name}", unit, 390, SMALL, large, (Wait(1.0, 2.0), Wait(2.0, 3.0)))
     return [{"bench": "size", **each} for each in map(figure, lines) if each is not None]
@@ -58,63 +63,36 @@ def test_memory_growth_is_relative_to_the_baseline():
     assert size.grown(samples, "node", 3.5) == size.grown(samples, "worker", 2.5) == (0.0, 0.0)
 
 
-def test_every_operation_has_two_sizes_and_a_table_row():
+def test_every_operation_has_two_sizes():
     operations = [operation for stage in stages(500_000) for operation in stage.operations]
-    assert sorted(operation.name for operation in operations) == sorted(plots.SIZE_LABELS)
     assert all(operation.counts[1] == 10 * operation.counts[0] for operation in operations)
-    *_, row = plots.size_table(size_figures("update_add", "s", LARGE))
-    assert row.startswith("| Add N A records to a name in one DNS UPDATE | 390 |")
-    assert row.endswith("| 390 | 60 ms | 400 ms | 2 → 12 (3) | 1.0 → 4.0 | 2.0 → 25 | 410 ms |")
-    *_, row = plots.size_table(size_figures("update_add", "s", LARGE._replace(took=None)))
-    assert "| 60 ms | failed | 2 → 12 (3) |" in row
-    *_, row = plots.size_table(size_figures("zones_udp", "rate", size.FAILED))
-    assert row.endswith("| 0 | failed | 2 → 0 (0) | 1.0 → none | 2.0 → none | failed |")
+    took, *_ = size_figures("update_add", "s", LARGE)
+    assert (took["name"], took["aspen"], took["peer"]) == ("size_update_add_s", 0.4, 0.06)
+    took, *_ = size_figures("update_add", "s", LARGE._replace(took=None))
+    assert took["aspen"] is None
 
 
-def test_partial_results_are_merged_with_earlier_ones():
-    previous = {"machine": "two", "figures": [{"bench": "put", "name": "put_1node_rps", "aspen": 1.0}]}
-    both = plots.merged({"machine": "four", "figures": size_figures("update_add", "s", LARGE)}, previous)
-    assert (both["machine"], both["figures"][0]) == ("two", previous["figures"][0])
-    assert {each["machine"] for each in both["figures"][1:]} == {"four"}
-    assert "Measured on four." in plots.table(both)
-    assert plots.merged(both, both) == both
+def test_page_needs_one_whole_run(report):
+    assert plots.missing_results(report) == []
+    assert not any("machine" in each for each in report["figures"]), "a result is from another run"
+    figures = plots.by_name(report)
+    report["figures"].remove(figures["put_3node_rps"])
+    figures["snapshot_1m_s"]["aspen"] = None
+    assert plots.missing_results(report) == ["put_3node_rps", "snapshot_1m_s"]
 
 
-def test_every_relay_workload_has_rows():
-    names = {f"{each.prefix}_{figure}" for each in relay.WORKLOADS.values() for figure in each.figures}
-    assert names <= plots.LABELS.keys()
-
-
-def test_signing_has_rows_for_any_size():
-    line = "bench: signing_2000_to_nsec3_s aspen=4.00 peer=2.00 (knot) ratio=2.00"
-    table = plots.table({"machine": "two", "figures": [{"bench": "signing", **figure(line)}]})
-    assert re.search(r"\| Switch 2,000 records to NSEC3: time \(s\) \|.*\(Knot\) \| 0.50 \|", table)
-
-
-def test_zero_has_no_ratio():
-    line = "bench: relay_renewal_resumed_percent aspen=100 peer=0 (iroh-dns-server) ratio=-"
-    report = {"machine": "two", "figures": [{"bench": "relay", **figure(line)}]}
-    assert "resumed sessions (%) | 100 | 0 (iroh-dns-server) | |" in plots.table(report)
-    assert plots.compared(report) == []
-
-
-def test_storm_table_has_a_column_per_target():
-    lines = ["bench: storm_leader_3x_recovery_s aspen=failed", "bench: storm_all_3x_recovery_s aspen=0.40"]
-    rows = plots.storm_table([figure(line) for line in lines])
-    assert "| Recovery time after the storm (s) | failed | 0.40 |" in rows
-
-
-def test_utls_and_the_peer_appear_beside_aspen():
-    peer = "peer=70 (iroh-dns-server) ratio=1"
-    figures = [
-        {"bench": "storm", **figure(f"bench: storm_single_10x_retries aspen=80 {peer}")},
-        {"bench": "storm", **figure(f"bench: utls_storm_single_10x_retries aspen=90 {peer}")},
-        {"bench": "relay", **figure(f"bench: utls_relay_tls_rps aspen=35 {peer}")},
-    ]
-    report = {"machine": "two", "figures": figures}
-    assert "| Failed attempts | 80 | 70 | 90 |" in plots.table(report)
-    assert "PUTs per second, with utls | 35 | 70 (iroh-dns-server) | 0.50 |" in plots.table(report)
-    assert plots.compared(report) == figures[2:]
+@pytest.mark.parametrize(
+    ("line", "row"),
+    [
+        ("a_rps aspen=3000 peer=1500 (etcd) ratio=2", "| A | 3,000 | 1,500 | 2.00 |"),
+        ("a_s aspen=4.25 peer=2.125 (knot) ratio=2", "| A | 4.25 | 2.12 | 0.50 |"),
+        ("a_failed_percent aspen=0 peer=80 (knot) ratio=-", "| A | 0 | 80 |  |"),
+        ("a_s aspen=9.50", "| A | 9.5 |"),
+    ],
+)
+def test_ratio_above_one_favors_aspen(line, row):
+    result = figure(f"bench: {line}")
+    assert plots.table({result["name"]: "A"}, {result["name"]: result}).splitlines()[-1] == row
 
 
 def test_extrapolated_rate_is_limited_by_the_node():
@@ -143,27 +121,14 @@ def test_shipped_proxy_configuration_moves_to_loopback(tmp_path, name):
     assert re.findall(r"^ *(?:listen|bind) (\S+)", text, re.MULTILINE) == ["127.0.0.1:1001"]
 
 
-def test_plot_bars_show_the_ratio_to_the_peer():
-    figures = [
-        {"bench": "put", "name": "put_3node_rps", "aspen": 3000.0, "peer": 1500.0, "peer_name": "etcd"},
-        {"bench": "dns", "name": "dns_million_start_ms", "aspen": 50.0, "peer": 100.0, "peer_name": "knot"},
-        {"bench": "dns", "name": "dns_zone_qps", "aspen": 1.0, "peer": 4.0, "peer_name": "knot"},
-        {"bench": "dns", "name": "dns_writes_p99_ms", "aspen": 1.0, "peer": 2.0, "peer_name": "target"},
-        {"bench": "snapshot", "name": "snapshot_1m_s", "aspen": 9.5},
-    ]
-    report = {"machine": "2 shared cores", "figures": figures}
-    assert [plots.factor(each) for each in plots.compared(report)] == [2.0, 0.25, 2.0]
-    bars = [
-        float(bar.get("x")) for bar in ElementTree.fromstring(plots.svg(report)).findall(".//{*}rect[@x]")
-    ]
-    assert bars[0] == bars[2] > bars[1]  # the second bar starts left of the axis
-    page = plots.update_page(plots.PAGE.read_text("utf-8"), report)
-    assert "| Time until the snapshot is installed and durable (s) | 9.50 |" in page
-    assert plots.update_page(page, report) == page
+def test_plot_bars_show_the_ratio_to_the_peer(report):
+    chart = ElementTree.fromstring(plots.svg(report))
+    axis = float(chart.find(".//{*}line").get("x1"))
+    starts_left = [float(bar.get("x")) < axis for bar in chart.findall(".//{*}rect[@x]")]
+    assert starts_left == [plots.factor(plots.by_name(report)[name]) < 1 for name in plots.BARS]
 
 
-def test_performance_page_and_readme_match_the_recorded_figures():
-    report = json.loads(plots.FIGURES.read_text("utf-8"))
+def test_performance_page_and_readme_match_the_recorded_figures(report):
     page = plots.PAGE.read_text("utf-8")
     assert plots.update_page(page, report) == page, (
         "run python scripts/plots.py docs/explanation/performance.json"
@@ -172,6 +137,6 @@ def test_performance_page_and_readme_match_the_recorded_figures():
     named = {each["name"]: [each["aspen"], each.get("peer")] for each in report["figures"]}
     readme = (ROOT / "README.md").read_text("utf-8")
     shown = re.findall(r"\| (\d[\d,]{2,})(?:, durable)? \([\w-]+: ([\d,]+\d)", readme)
-    names = ("relay_tls_rps", "relay_put_rps", "dns_million_qps", "put_3node_rps")
+    names = ("dns_million_qps", "relay_renewal_rps", "put_3node_rps")
     for name, row in zip(names, shown, strict=True):
         assert [float(number.replace(",", "")) for number in row] == pytest.approx(named[name], rel=0.02)
