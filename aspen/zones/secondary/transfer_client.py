@@ -311,7 +311,7 @@ class IncomingTransfer:
                 return f"{server} refuses to transfer {zone}: allow the key {server.key} there"
             case Rcode.NOTAUTH:
                 return (
-                    f"{server} is not authoritative for {zone}, or doesn't allow this address or key "
+                    f"{server} is not authoritative for {zone}, or doesn't allow this node's address or key "
                     "(NOTAUTH)"
                 )
             case Rcode.SERVFAIL:
