@@ -69,7 +69,9 @@ def render(release: str, chart: str, options: list[str]) -> list[dict]:
 match sys.argv[1:]:
     case ["docker", "build", "--file", file, "--build-arg", _, "--tag", tag, context]:
         for sources in re.findall(r"^COPY (?!--from)(.+) \S+$", Path(file).read_text(), re.MULTILINE):
-            assert all(Path(context, source).exists() for source in sources.split()), sources
+            required = [source for source in sources.split() if "*" not in source]  # a pattern needn't match
+            assert required, sources
+            assert all(Path(context, source).exists() for source in required), sources
         record(f"image {tag}")
     case ["docker", "compose", "up", "--wait"]:
         for name, service in services().items():
