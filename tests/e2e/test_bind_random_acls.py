@@ -1,4 +1,4 @@
-"""With random ACLs, a migrated node allows what a real BIND allows, unless the report says otherwise."""
+"""With random ACLs, a migrated node never allows more than a real BIND, and reports what it refuses."""
 
 import random
 
@@ -72,11 +72,11 @@ class RandomServer:
         return "\n".join(lines)
 
 
-def is_reported(report: dict, consequence: str, request: Request) -> bool:
+def is_reported_as_refused(report: dict, request: Request) -> bool:
     """Return True if a finding names the zone, the kind of request, and either its key or no key."""
     subjects = (f"{request.kind} from ", f"with the key {request.key} from ")
     return any(
-        (finding["consequence"], finding["subject"]) == (consequence, request.zone)
+        (finding["consequence"], finding["subject"]) == ("refused", request.zone)
         and request.kind in finding["message"]
         and any(subject in finding["message"] for subject in subjects)
         for finding in report["findings"]
@@ -85,7 +85,7 @@ def is_reported(report: dict, consequence: str, request: Request) -> bool:
 
 @pytest.mark.parametrize("layout", ["plain", "blackhole", "views"])
 @pytest.mark.parametrize("seed", seeds(1, nightly=20))
-def test_access_is_the_same_or_reported(tmp_path, seed, layout):
+def test_access_is_never_wider(tmp_path, seed, layout):
     port = free_port()
     options = f'directory "{tmp_path}"; pid-file none; recursion no; {loopback_options(port)}'
     configuration = RandomServer(seed).configuration(options, layout)
@@ -98,11 +98,7 @@ def test_access_is_the_same_or_reported(tmp_path, seed, layout):
 
     assert in_bind
     assert not [zone["error"] for zone in report["zones"] if zone["error"]]
-    for request in in_aspen - in_bind:
-        # A query ACL has no keys, so it can't refuse a signed query from a client who may ask unsigned.
-        assert request.kind == "queries", (request, configuration)
-        assert request._replace(key=None) in in_bind, (request, configuration)
-        assert is_reported(report, "wider_access", request), (request, configuration)
+    assert not in_aspen - in_bind, configuration
     for request in in_bind - in_aspen:
-        assert is_reported(report, "refused", request), (request, configuration)
+        assert is_reported_as_refused(report, request), (request, configuration)
     assert in_aspen == in_bind or not report["ok"]

@@ -1,5 +1,6 @@
-"""Who may update and transfer a zone: `NETWORK#KEY`, and the warnings about ACLs that allow too much."""
+"""Who may query, update and transfer a zone: `NETWORK#KEY`, and warnings about ACLs that allow too much."""
 
+import dns.message
 import dns.tsig
 import dns.update
 import pytest
@@ -70,6 +71,23 @@ async def test_invalid_entries_are_refused(zone_node):
             await zone_node.zones.configure("example.com", update_acl=[entry])
     with pytest.raises(ZoneError.RuleBroken, match="query_acl"):
         await zone_node.zones.configure("example.com", query_acl=[KEYED])
+
+
+@pytest.mark.parametrize("admitted", [[], ["192.0.0.0/16"]])
+async def test_query_acl_refuses_a_key_in_a_network(zone_node, admitted):
+    await add_tsig_key(zone_node)
+    await add_tsig_key(zone_node, "other")
+    await configure(zone_node, query_acl=[*admitted, f"!{KEYED}"])
+    for address, key, expected in (
+        ("192.0.2.9", KEYRING, REFUSED),
+        ("192.0.2.9", OTHER_KEY, NOERROR),
+        ("192.0.3.9", KEYRING, NOERROR),
+        ("203.0.113.9", KEYRING, REFUSED if admitted else NOERROR),
+    ):
+        query = dns.message.make_query("example.com", "SOA")
+        query.use_tsig(key)
+        reply = await primary_reply(zone_node, query.to_wire(), (address, 1))
+        assert reply[3] & 0x0F == expected, (address, key)
 
 
 async def test_missing_key_of_an_entry_is_reported(zone_node):

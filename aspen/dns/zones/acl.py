@@ -1,4 +1,4 @@
-"""A zone's ACLs for transfers and dynamic updates, and warnings about ACLs that are too permissive.
+"""A zone's ACLs for queries, transfers and updates, and warnings about ACLs that are too permissive.
 
 An ACL entry is either `NETWORK`, which allows every request from that network, or `NETWORK#KEY`, which also
 requires a signature with that TSIG key. In addition to each ACL, a zone has a key list (`transfer_keys` or
@@ -6,6 +6,9 @@ requires a signature with that TSIG key. In addition to each ACL, a zone has a k
 the key list.
 
 The entries without a key and those with the request's key form one address list (see `aspen.base.networks`).
+
+A query ACL admits clients by address, so its entries with a key must be negated. A signed query therefore
+never sees more than an unsigned one, and a zone's audience is a set of addresses.
 """
 
 from __future__ import annotations
@@ -79,6 +82,24 @@ def stored_acl(entries: tuple[str, ...]) -> Acl:
         return Acl(entries)
     except ConfigError:
         return Acl(())
+
+
+@lru_cache(maxsize=ZONE_ACLS_CACHED)
+def parse_query_acl(entries: tuple[str, ...]) -> Acl:
+    """Parse a query ACL, with caching. An empty one admits everybody. Raises `ConfigError`."""
+    admitting = [entry for entry in entries if not is_negated(entry)]
+    for entry in admitting:
+        if "#" in entry:
+            raise ConfigError(
+                f"{entry!r} has a key, but queries are allowed by address: to show a zone only to the "
+                "holders of a key, put it in a view with that key"
+            )
+    return Acl(entries if admitting else entries + ALL_NETWORKS)
+
+
+def is_query_allowed(acl: tuple[str, ...], address: bytes, key: bytes) -> bool:
+    """Return True if a query matches a query ACL. `key` is empty for an unsigned query."""
+    return parse_query_acl(acl).allows(address, name_to_text(key) if key else None)
 
 
 def _listed_networks(texts: list[str]) -> Networks:

@@ -15,7 +15,7 @@ from functools import reduce
 from typing import Final, NamedTuple
 
 from aspen.base.networks import EVERY_ADDRESS, NO_ADDRESS, Networks, networks
-from aspen.dns.zones.acl import is_allowed
+from aspen.dns.zones.acl import is_allowed, is_query_allowed, parse_query_acl
 from aspen.dns.zones.views import ViewDefinition
 from aspen.dns.zones.zone import ZoneReader, ZoneSettings
 
@@ -56,7 +56,7 @@ EVERYONE: Final = Audience(EVERY_ADDRESS, None, EVERY_ADDRESS)
 
 def audience(definitions: Mapping[str, ViewDefinition], settings: ZoneSettings, view: str = "") -> Audience:
     """Return the audience of a zone, or of its variant for `view`."""
-    acl = networks(settings.query_acl) if settings.query_acl else EVERY_ADDRESS
+    acl = parse_query_acl(settings.query_acl).unsigned
     result = Audience(acl, None, acl)
     if settings.views:
         result = _within_views(result, definitions, settings.views)
@@ -80,6 +80,6 @@ def may_query(zone: ZoneReader, client: bytes, key: bytes) -> bool:
     """Return True if a zone answers a client for which it exists. `key` is empty for an unsigned query."""
     settings = zone.settings
     if settings.query_acl:
-        return client in networks(settings.query_acl)
+        return is_query_allowed(settings.query_acl, client, key)
     # A catalog lists the cluster's zones, so it answers only those who may transfer it (RFC 9432 §6).
     return not zone.is_catalog or is_allowed(settings.transfer_acl, settings.transfer_keys, client, key)

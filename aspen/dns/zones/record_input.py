@@ -11,14 +11,13 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from aspen.base.networks import Networks
 from aspen.dns.text.presentation import format_rdata, parse_rdata, type_name, type_number
 from aspen.dns.text.tokens import parse_name, strip_origin_label
 from aspen.dns.text.user_input import split_user_data
 from aspen.dns.wire.message import ALIAS, NS, SOA
 from aspen.dns.wire.name import ROOT, name_to_text, relative_to
 from aspen.dns.wire.notification import parse_target
-from aspen.dns.zones.acl import Acl
+from aspen.dns.zones.acl import Acl, parse_query_acl
 from aspen.dns.zones.annotation import MAX_TIMESTAMP_S, Comment, record_id, record_key
 from aspen.dns.zones.entry_checks import check_placement
 from aspen.dns.zones.rules import ZoneRecord, check_apex, check_record
@@ -442,7 +441,7 @@ def validate_zone_settings(settings: ZoneSettings) -> ZoneSettings:
         texts = getattr(settings, field)
         try:  # The parsers are only called for their errors.
             if field == "query_acl":
-                Networks(texts)
+                parse_query_acl(tuple(texts))
             elif field.endswith("_acl"):
                 Acl(texts)
             elif field.endswith("_keys"):

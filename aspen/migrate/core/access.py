@@ -15,6 +15,7 @@ from typing import Final
 
 from aspen.base.networks import NEGATION, NO_CLIENT, Networks, is_negated
 from aspen.dns.wire.notification import parse_target
+from aspen.dns.zones.acl import parse_query_acl
 from aspen.limits import ZONE_ACLS_CACHED, ZONE_SETTING_ENTRIES
 from aspen.migrate.core.description import ZoneDescription, bounded
 from aspen.migrate.core.findings import Consequence, Finding
@@ -198,6 +199,12 @@ class Access:
         signed = {key: Addresses.parse_list(keyless + networks) for key, networks in by_key.items()}
         return Access(Addresses.parse_list(keyless), signed)
 
+    @staticmethod
+    def parse_query_acl(entries: Sequence[str]) -> Access:
+        acl = parse_query_acl(tuple(entries))
+        signed = {key: Addresses(tuple(acl.networks_for(key).ranges())) for key in acl.keys}
+        return Access(Addresses(tuple(acl.unsigned.ranges())), signed)
+
     def to_acl(self, spell: Callable[[Addresses], list[str]]) -> list[str]:
         keyed = [f"{entry}#{key}" for key in self.by_key for entry in spell(self.by_key[key])]
         return spell(self.unsigned) + keyed
@@ -248,9 +255,7 @@ LOOPBACK: Final = Addresses.parse_all(("127.0.0.0/8", "::1"))
 
 def shared_query_acl(first: Sequence[str], second: Sequence[str]) -> tuple[str, ...]:
     """Return a `query_acl` for the clients that two others both allow."""
-    shared = EVERYWHERE
-    for acl in filter(None, (first, second)):
-        shared &= Addresses.parse_list(acl)
+    shared = (Access.parse_query_acl(first) & Access.parse_query_acl(second)).unsigned
     if (first or second) and not any(map(is_negated, (*first, *second))):  # The cluster may be at level 7.
         return bounded(shared.networks(), "query_acl", findings=[]) or (NO_CLIENT,)
     return shared.to_query_acl()

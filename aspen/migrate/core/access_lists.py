@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from aspen.base.networks import NEGATION, Entry, is_negated
+from aspen.base.networks import ALL_NETWORKS, NEGATION, Entry, is_negated
 from aspen.limits import ZONE_SETTING_ENTRIES
 from aspen.migrate.core.access import EVERYWHERE, Access, Addresses
 from aspen.migrate.core.description import bounded
@@ -13,13 +13,27 @@ from aspen.migrate.core.findings import Consequence, Finding
 
 def to_query_acl(access: Access, findings: list[Finding]) -> tuple[str, ...]:
     """Return the zone setting `query_acl`."""
-    by_address = Access(access.unsigned)
-    findings += _differences("queries", access, by_address, "Aspen allows queries by address only")
-    acl = access.unsigned.to_query_acl()
-    if len(access.unsigned.entries()) > ZONE_SETTING_ENTRIES:
-        reason = _too_long(access.unsigned.entries())
-        findings += _differences("queries", by_address, Access.parse_acl(acl), reason)
+    wanted = access & Access(access.unsigned)
+    findings += _differences("queries", access, wanted, "Aspen allows queries by address only")
+    networks = access.unsigned.to_query_acl()
+    # A list with nothing but negations admits everybody else.
+    admitting = [entry for entry in networks or ALL_NETWORKS if not is_negated(entry)]
+    exceptions = [entry for network in admitting for entry in _exceptions(network, wanted)]
+    acl = tuple(dict.fromkeys((*networks, *exceptions)))
+    if len(acl) > ZONE_SETTING_ENTRIES:
+        acl = (*networks, *_refusals_of_whole_networks(admitting, wanted))[:ZONE_SETTING_ENTRIES]
+    reason = _too_long([*access.unsigned.entries(), *exceptions])
+    findings += _differences("queries", wanted, Access.parse_query_acl(acl), reason)
     return acl
+
+
+def _refusals_of_whole_networks(networks: Sequence[str], access: Access) -> Iterator[str]:
+    """Refuse each key in all of a network if any part of it is closed to the key."""
+    for key, addresses in access.by_key.items():
+        refused = access.unsigned - addresses
+        yield from (
+            f"{NEGATION}{network}#{key}" for network in networks if Addresses.parse(network) & refused
+        )
 
 
 def query_acl_error(access: Access) -> str:
@@ -88,8 +102,11 @@ def _shortened(access: Access) -> list[str]:
 
 
 def _exceptions(network: str, access: Access) -> Iterator[str]:
+    """Yield the entries that refuse signed requests from a network, where unsigned ones are allowed."""
     for key, addresses in access.by_key.items():
-        yield from (f"{NEGATION}{part}#{key}" for part in (Addresses.parse(network) - addresses).networks())
+        if refused := access.unsigned - addresses:
+            parts = (Addresses.parse(network) - addresses).networks()
+            yield from (f"{NEGATION}{part}#{key}" for part in parts if Addresses.parse(part) & refused)
 
 
 def _too_long(acl: Sequence[str]) -> str:

@@ -302,11 +302,10 @@ class _ZoneMerger:
 
     def _admits_whole_view(self, copy: _Copy) -> bool:
         """Return True if BIND answers every query for which Aspen chooses the copy's view."""
-        queries = copy.zone.access.queries
+        queries = self._without_foreign_keys(copy.zone.access.queries)
         keys = self._described[copy.view.name].keys
-        return queries.unsigned == copy.view.clients.unsigned and all(
-            queries.addresses(key) == EVERYWHERE for key in keys
-        )
+        in_view = Access(copy.view.clients.unsigned, dict.fromkeys(keys, EVERYWHERE))
+        return not in_view - queries
 
     def _merge_settings(self, zone: ZoneDescription) -> None:
         queries = reduce(or_, (copy.zone.access.queries for copy in self._copies), NOBODY)

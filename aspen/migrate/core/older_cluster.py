@@ -6,7 +6,7 @@ Such a cluster has no negated networks, no zones in views, no forwarding rules, 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 from msgspec.structs import replace
 
@@ -61,7 +61,9 @@ def _rewrite_zone(
 ) -> ZoneDescription:
     settings = zone.settings
     findings = list(zone.findings)
-    admitted = Addresses.parse_list(settings.query_acl) if settings.query_acl else EVERYWHERE
+    queries = Access.parse_query_acl(settings.query_acl)
+    admitted = queries.unsigned
+    findings += _unrefused("query_acl", Access(admitted) - queries)
     if settings.views:
         admitted &= Addresses.union(clients[view] for view in settings.views)
         if any(zone.apex[offset:] in apexes for offset in label_offsets(zone.apex)[1:]):
@@ -92,7 +94,11 @@ def _without_negations(acl: tuple[str, ...], setting: str, findings: list[Findin
         return bounded(acl, setting, findings)
     access = Access.parse_acl(acl)
     rewritten = bounded(access.to_acl(Addresses.networks), setting, findings)
-    if extra := Access.parse_acl(rewritten) - access:
-        message = f"below feature level 8, {setting} can't refuse requests {extra.summary()}"
-        findings.append(Finding(Consequence.WIDER_ACCESS, message))
+    findings += _unrefused(setting, Access.parse_acl(rewritten) - access)
     return rewritten
+
+
+def _unrefused(setting: str, requests: Access) -> Iterator[Finding]:
+    if requests:
+        message = f"below feature level 8, {setting} can't refuse requests {requests.summary()}"
+        yield Finding(Consequence.WIDER_ACCESS, message)

@@ -11,10 +11,9 @@ from enum import StrEnum
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-from aspen.base.networks import networks
 from aspen.dns.answer.views import ViewTable
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.acl import is_allowed, stored_acl
+from aspen.dns.zones.acl import is_allowed, is_query_allowed, stored_acl
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.limits import MIGRATE_PROBED_KEYS
 
@@ -64,7 +63,7 @@ def cluster_allows(settings: ZoneSettings, views: ViewTable, probe: Probe) -> bo
     address = ip_address(probe.source).packed
     key = name_from_text(probe.key) if probe.key else b""
     if probe.request is Request.QUERY:
-        is_admitted = not settings.query_acl or address in networks(settings.query_acl)
+        is_admitted = is_query_allowed(settings.query_acl, address, key)
         return is_admitted and settings.exists_in(views.for_query(address, key=key))
     if not settings.exists_in(views.for_transfer(address, key)):
         return False

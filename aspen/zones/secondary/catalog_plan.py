@@ -22,10 +22,10 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from aspen import limits
-from aspen.base.networks import ALL_NETWORKS, networks
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import NS
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to, split_labels
+from aspen.dns.zones.acl import parse_query_acl
 from aspen.dns.zones.catalog import Catalog, QueryRule
 from aspen.dns.zones.zone import ZoneReader
 from aspen.state.zones.reader import LmdbZones
@@ -192,7 +192,7 @@ def _is_overridden(rule: QueryRule, membership: CatalogMembership, query_acl: tu
     """Return True if an operator has opened a member to more clients than a usable rule admits."""
     if rule.error or query_acl == membership.query_acl:
         return False
-    return not networks(rule.acl).includes(networks(query_acl or ALL_NETWORKS))
+    return not parse_query_acl(rule.acl).unsigned.includes(parse_query_acl(query_acl).unsigned)
 
 
 def _is_part_of_origin(name: bytes, origin: bytes) -> bool:
