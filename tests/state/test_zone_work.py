@@ -43,6 +43,7 @@ def member():
     return member
 
 
+@pytest.mark.source
 def test_change_to_a_large_rrset_examines_few_records(member, monkeypatch):
     counted = count_work(monkeypatch)
     member.update(ZONE, *map(add, addresses(0, MANY)))
@@ -61,6 +62,7 @@ def test_change_to_a_large_rrset_examines_few_records(member, monkeypatch):
     assert counted["records"] == 1
 
 
+@pytest.mark.source
 def test_many_dnames_and_deep_names_in_one_command_are_checked_once_each(member, monkeypatch):
     counted = count_work(monkeypatch)
     dnames = [named(f"d{number}.{ZONE}", DNAME, "target.example.") for number in range(300)]

@@ -8,9 +8,10 @@ from enum import Enum
 from typing import Final
 
 from aspen.dns.wire.name import label_offsets
+from aspen.dns.wire.rdata import canonical_rdata
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import WILDCARD, Node, canonical_rdata
+from aspen.dns.zones.zone import WILDCARD, Node
 
 RRSIG: Final = 46
 NSEC: Final = 47

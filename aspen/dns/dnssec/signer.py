@@ -12,7 +12,6 @@ reuse the signatures of unchanged RRsets until they are due for renewal.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from copy import copy
 from shlex import quote
 from typing import Final
 from zlib import crc32
@@ -51,6 +50,8 @@ class ZoneSigner:
         self._apex = apex
         self._keys = keys
         self._now_s = now_s
+        self._foreign_keys = foreign_keys
+        self._nsec3param = nsec3param
         self._shared: PreviousRecords | None = None
         self._apex_records = {**keys.apex_records(apex), **self.chain.apex_records}
         is_going_unsigned = keys.ring.rollover_at(Stage.LEAVE) is not None
@@ -63,7 +64,7 @@ class ZoneSigner:
 
     def sharing_with(self, zone: PreviousRecords) -> ZoneSigner:
         """Return a signer for a variant of the zone. It copies the zone's signatures for equal RRsets."""
-        signer = copy(self)
+        signer = ZoneSigner(self._apex, self._keys, self._now_s, self._foreign_keys, self._nsec3param)
         signer._shared = zone
         return signer
 

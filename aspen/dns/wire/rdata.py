@@ -32,6 +32,9 @@ OPTIONS: Final = -7  # RFC 6891 §6.1.2
 # Service parameters and EDNS options start with a 16-bit key and a 16-bit length.
 _PARAM_HEAD_BYTES: Final = 4
 
+_CASE_SENSITIVE_TYPES: Final = frozenset({47, 64, 65, 107})  # NSEC, SVCB, HTTPS, LP
+"""Types whose names are not lower-cased in canonical form (RFC 4034 §6.2, as amended by RFC 6840 §5.1)."""
+
 _LAYOUTS: Final[dict[int, tuple[int, ...]]] = {
     1: (4,),  # A
     2: (NAME,),  # NS
@@ -120,6 +123,18 @@ def read_rdata(message_untrusted: bytes, rrtype: int, start: int, end: int) -> l
     if offset != end:
         raise DnsWireError(f"the RDATA is too long for type {rrtype}")
     return fields
+
+
+def canonical_rdata(rrtype: int, rdata: bytes) -> bytes:
+    """Return the canonical form of RDATA, with names lower-cased as RFC 4034 §6.2 requires.
+
+    Two records of an RRset are duplicates if their canonical forms are equal. Raises `DnsWireError` if the
+    RDATA is malformed.
+    """
+    if rrtype in _CASE_SENSITIVE_TYPES:
+        return rdata
+    fields = read_rdata(rdata, rrtype, 0, len(rdata))
+    return b"".join([octets.lower() if kind in (NAME, PLAIN_NAME) else octets for kind, octets in fields])
 
 
 def _field_end(message: bytes, kind: int, offset: int, end: int) -> int:

@@ -20,8 +20,9 @@ from typing import Annotated, Final
 import msgspec
 
 from aspen.dns.wire.message import ALIAS, CNAME
+from aspen.dns.wire.rdata import canonical_rdata
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.zone import Node, canonical_order, canonical_rdata
+from aspen.dns.zones.zone import Node, canonical_order
 from aspen.errors import InputError
 
 ANNOTATION: Final = ALIAS << 1

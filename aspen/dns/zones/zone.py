@@ -19,7 +19,7 @@ import msgspec
 
 from aspen.dns.wire.message import CLASS_IN, CNAME, NS, SOA
 from aspen.dns.wire.name import label_offsets, relative_to, split_labels
-from aspen.dns.wire.rdata import NAME, PLAIN_NAME, read_rdata
+from aspen.dns.wire.rdata import canonical_rdata
 from aspen.dns.wire.rrset import RRset
 from aspen.errors import DnsWireError
 
@@ -27,8 +27,6 @@ WILDCARD: Final = b"\x01*"
 """The first label of a wildcard name (RFC 4592 §2.1.1)."""
 SOA_NUMBERS_BYTES: Final = 20
 """The size of SERIAL, REFRESH, RETRY, EXPIRE and MINIMUM, which are the last fields of an SOA record."""
-_CASE_SENSITIVE_TYPES: Final = frozenset({47, 64, 65, 107})  # NSEC, SVCB, HTTPS, LP
-"""Types whose names are not lower-cased in canonical form (RFC 4034 §6.2, as amended by RFC 6840 §5.1)."""
 _RECORD_HEADER: Final = struct.Struct(">HHHI")
 _QNAME_POINTER: Final = 0xC00C
 """A compression pointer to the name in the question section."""
@@ -245,18 +243,6 @@ class NotifyingZone(NamedTuple):
     targets: tuple[str, ...]
     """The entries of the `notify` setting."""
     serial: int
-
-
-def canonical_rdata(rrtype: int, rdata: bytes) -> bytes:
-    """Return the canonical form of RDATA, with names lower-cased as RFC 4034 §6.2 requires.
-
-    Two records of an RRset are duplicates if their canonical forms are equal. Raises `DnsWireError` if the
-    RDATA is malformed.
-    """
-    if rrtype in _CASE_SENSITIVE_TYPES:
-        return rdata
-    fields = read_rdata(rdata, rrtype, 0, len(rdata))
-    return b"".join(octets.lower() if kind in (NAME, PLAIN_NAME) else octets for kind, octets in fields)
 
 
 def canonical_order(name: bytes) -> tuple[bytes, ...]:

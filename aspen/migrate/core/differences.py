@@ -15,10 +15,11 @@ from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.message import AAAA, ALIAS, SOA, A
 from aspen.dns.wire.name import name_to_text
+from aspen.dns.wire.rdata import canonical_rdata
 from aspen.dns.zones.import_checks import ImportValidator
 from aspen.dns.zones.placeholder import is_placeholder
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, canonical_order, canonical_rdata
+from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, canonical_order
 from aspen.dns.zones.zone_file import ZoneFileRecord
 from aspen.limits import TTL_MAX_S
 from aspen.migrate.core.content import POWERDNS_ALIAS, is_from_signer

@@ -9,14 +9,13 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Final
 
+from aspen.dns.wire.rdata import canonical_rdata
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.zone import Node, canonical_rdata, make_rrset
+from aspen.dns.zones.zone import Node, make_rrset
 
 
 class _MutableRRset:
     """An RRset that is being changed."""
-
-    __slots__ = ("rdatas", "ttl")
 
     def __init__(self, rrset: RRset) -> None:
         self.ttl = rrset.ttl
@@ -28,8 +27,6 @@ _EMPTY: Final = RRset(0, ())
 
 class NodeEdit:
     """A mutable copy of a *node*, which is all RRsets of one name. Call `node()` to get the result."""
-
-    __slots__ = ("rrsets",)
 
     def __init__(self, node: Node) -> None:
         self.rrsets: dict[int, RRset | _MutableRRset] = dict(node)

@@ -28,8 +28,9 @@ from aspen.dns.dnssec.records import (
     zone_part,
 )
 from aspen.dns.wire.message import DS, NS
+from aspen.dns.wire.rdata import canonical_rdata
 from aspen.dns.zones.rules import ZoneRecord, check_record
-from aspen.dns.zones.zone import ZoneSettings, canonical_rdata
+from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneRuleError
 from aspen.limits.format import DNSSEC_MIN_VALIDITY_S, ZONE_RECORDS
 from aspen.state.apply import ApplyContext

@@ -14,9 +14,10 @@ import msgspec
 from aspen.dns.dnssec.records import NSEC, RRSIG
 from aspen.dns.wire.message import CNAME, DNAME, NS, SOA, Rcode
 from aspen.dns.wire.name import relative_to
+from aspen.dns.wire.rdata import canonical_rdata
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import ZoneRecord, check_record
-from aspen.dns.zones.zone import canonical_rdata, soa_serial
+from aspen.dns.zones.zone import soa_serial
 from aspen.errors import DnsWireError, ZoneRuleError
 from aspen.limits.format import ZONE_RECORDS, ZONE_TTL_MAX_S, ZONE_TTL_MIN_S
 from aspen.state.apply import ApplyContext

@@ -14,9 +14,10 @@ from aspen.dns.dnssec.chains import denial_chain, next_in_chain
 from aspen.dns.dnssec.records import NSEC, RRSIG, ZonePart, join_dnssec, zone_part
 from aspen.dns.wire.message import DNAME, DS, NS
 from aspen.dns.wire.name import ancestor_offsets
+from aspen.dns.wire.rdata import canonical_rdata
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variants import combine, dname_above
-from aspen.dns.zones.zone import Node, canonical_rdata
+from aspen.dns.zones.zone import Node
 from aspen.state.zones.content import is_between
 from aspen.state.zones.edit import NodeEdit
 from aspen.state.zones.reader import LmdbZone
