@@ -26,7 +26,7 @@ from aspen.dns.zones.zone import ZoneSettings, soa_timers
 from aspen.errors import AspenError, ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.limits import ZONE_FILE_BATCH_RECORDS
 from aspen.migrate.core import serials
-from aspen.migrate.core.access import shared_query_acl
+from aspen.migrate.core.access_lists import shared_query_acl
 from aspen.migrate.core.content import apex_rdatas
 from aspen.migrate.core.description import ZoneDescription, settings_to_json
 from aspen.migrate.core.differences import differing_rrsets

@@ -86,6 +86,25 @@ def test_keys_select_their_views():
     assert server.problems == []
 
 
+def test_zone_in_two_views_with_keys_needs_no_acl():
+    one = view("one", f"!key b; key a; {INSIDE}")
+    (merged,) = merge(one, view("two", "key b; 172.16.0.0/12;"), view("out", body="")).zones
+    assert (merged.settings.views, merged.settings.query_acl) == (("one", "two"), ())
+
+
+def test_denied_key_stays_denied_in_a_view_that_resolves_the_zone():
+    inside = view("in", f"!key a; {INSIDE}", body="recursion yes; allow-recursion { any; };")
+    (merged,) = merge(inside, view("out", body=zone("out", "allow-query { !key a; any; };"))).zones
+    assert merged.settings.query_acl == ("!0.0.0.0/0#a.", "!::/0#a.")
+
+
+def test_key_with_too_many_exceptions_is_denied_in_the_whole_network():
+    body = zone("out", "allow-query { 2001:db8::1; !key a; 2001:db8::/32; };")
+    (merged,) = merge(view("in", INSIDE, body), view("out", body=body)).zones
+    assert merged.settings.query_acl == ("2001:db8::/32", "!2001:db8::/32#a.")
+    assert reports(merged.problems, "queries with the key a. from 2001:db8::1/128 are now refused")
+
+
 def test_key_that_also_needs_an_address_selects_nothing():
     server = merge(view("in", "!{ !10.0.0.0/8; any; }; key a;"), view("out"))
     assert server.views[0].keys == ()

@@ -56,6 +56,7 @@ from aspen.dns.wire.message import (
 from aspen.dns.wire.name import HEADER_BYTES, ROOT, label_offsets, relative_to, skip_name
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.wire.writer import RECORD_OVERHEAD_BYTES, Records, to_records
+from aspen.dns.zones.acl import parse_query_acl
 from aspen.dns.zones.audience import audience, may_query
 from aspen.dns.zones.zone import (
     WILDCARD,
@@ -317,8 +318,9 @@ def is_root_origin(context: AnswerContext, zone: ServedZone) -> bool:
 
 
 def has_query_acl(zone: ZoneReader) -> bool:
-    """Return True if `may_query` can refuse a client."""
-    return bool(zone.settings.query_acl) or zone.is_catalog
+    """Return True if `may_query` can refuse an unsigned query. Signed ones are never cached."""
+    acl = zone.settings.query_acl
+    return not parse_query_acl(acl).unsigned.admits_everybody if acl else zone.is_catalog
 
 
 def get_answer_block(context: AnswerContext, public_key: bytes) -> bytes | None:
@@ -708,7 +710,7 @@ class _Resolver:
         if zone.base.expired:
             resolution.zone_expired = is_queried_name
             return False
-        if self._client is None or not has_query_acl(zone.base):
+        if self._client is None or not (self._key or has_query_acl(zone.base)):
             return True
         resolution.is_cacheable = False
         if may_query(zone.base, self._client, self._key):

@@ -17,7 +17,7 @@ from aspen.base.networks import NEGATION, NO_CLIENT, Networks, is_negated
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.zones.acl import parse_query_acl
 from aspen.limits import ZONE_ACLS_CACHED, ZONE_SETTING_ENTRIES
-from aspen.migrate.core.description import ZoneDescription, bounded
+from aspen.migrate.core.description import ZoneDescription
 from aspen.migrate.core.findings import Consequence, Finding
 
 _IPV6_START: Final = 1 << 32
@@ -251,14 +251,6 @@ class Access:
 EVERYONE: Final = Access(EVERYWHERE)
 NOBODY: Final = Access(NOWHERE)
 LOOPBACK: Final = Addresses.parse_all(("127.0.0.0/8", "::1"))
-
-
-def shared_query_acl(first: Sequence[str], second: Sequence[str]) -> tuple[str, ...]:
-    """Return a `query_acl` for the clients that two others both allow."""
-    shared = (Access.parse_query_acl(first) & Access.parse_query_acl(second)).unsigned
-    if (first or second) and not any(map(is_negated, (*first, *second))):  # The cluster may be at level 7.
-        return bounded(shared.networks(), "query_acl", findings=[]) or (NO_CLIENT,)
-    return shared.to_query_acl()
 
 
 def loopback_findings(zones: Iterable[ZoneDescription]) -> Iterator[Finding]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from aspen.base.networks import ALL_NETWORKS, NEGATION, Entry, is_negated
+from aspen.base.networks import ALL_NETWORKS, NEGATION, NO_CLIENT, Entry, is_negated
 from aspen.limits import ZONE_SETTING_ENTRIES
 from aspen.migrate.core.access import EVERYWHERE, Access, Addresses
 from aspen.migrate.core.description import bounded
@@ -16,6 +16,8 @@ def to_query_acl(access: Access, findings: list[Finding]) -> tuple[str, ...]:
     wanted = access & Access(access.unsigned)
     findings += _differences("queries", access, wanted, "Aspen allows queries by address only")
     networks = access.unsigned.to_query_acl()
+    if not access.unsigned:
+        return networks
     # A list with nothing but negations admits everybody else.
     admitting = [entry for entry in networks or ALL_NETWORKS if not is_negated(entry)]
     exceptions = [entry for network in admitting for entry in _exceptions(network, wanted)]
@@ -34,6 +36,14 @@ def _refusals_of_whole_networks(networks: Sequence[str], access: Access) -> Iter
         yield from (
             f"{NEGATION}{network}#{key}" for network in networks if Addresses.parse(network) & refused
         )
+
+
+def shared_query_acl(first: Sequence[str], second: Sequence[str]) -> tuple[str, ...]:
+    """Return a `query_acl` for the queries that two others both allow."""
+    shared = Access.parse_query_acl(first) & Access.parse_query_acl(second)
+    if (first or second) and not any(map(is_negated, (*first, *second))):  # The cluster may be at level 7.
+        return bounded(shared.unsigned.networks(), "query_acl", findings=[]) or (NO_CLIENT,)
+    return to_query_acl(shared, findings=[])
 
 
 def query_acl_error(access: Access) -> str:

@@ -317,7 +317,7 @@ class BindTranslation:
     def _catalog_findings(self) -> Iterator[Finding]:
         if option := self._scope.find("catalog-zones"):
             inherited = self._read_access(ZoneDescription(ROOT), self._scope).limited_to(self.clients)
-            yield from catalog_findings(option, inherited.queries.unsigned, has_views=self.has_views)
+            yield from catalog_findings(option, inherited.queries, has_views=self.has_views)
 
     def _find_credentials(self, zone: BindZone) -> None:
         """Find out how we can read the zone from the running server."""

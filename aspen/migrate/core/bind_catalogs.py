@@ -6,21 +6,22 @@ import shlex
 from collections.abc import Iterator
 
 from aspen.limits import ZONE_SETTING_ENTRIES
-from aspen.migrate.core.access import Addresses
+from aspen.migrate.core.access import Access
+from aspen.migrate.core.access_lists import to_query_acl
 from aspen.migrate.core.findings import Consequence, Finding
 from aspen.migrate.core.named_conf import Statement
 
 
-def catalog_findings(option: Statement, clients: Addresses, *, has_views: bool) -> Iterator[Finding]:
+def catalog_findings(option: Statement, clients: Access, *, has_views: bool) -> Iterator[Finding]:
     """`option` is `catalog-zones`, and `clients` may query a zone without its own `allow-query`."""
-    query_acl = clients.to_query_acl()
+    query_acl = to_query_acl(clients, findings=[])
     flags = [word for network in query_acl for word in ("--query-acl", network)]
     for catalog in option.find_all("zone"):
         command = shlex.join(("aspen", "zone", "consume", catalog.value, *flags))
         sentences = [f"catalog-zones: the members of {catalog.value} were not moved: run `{command}`"]
         if query_acl:
             sentences.append("Without --query-acl, they would become public")
-        if len(clients.entries()) > ZONE_SETTING_ENTRIES:
+        if len(clients.unsigned.entries()) > ZONE_SETTING_ENTRIES:
             sentences.append("The list had to be cut, so it refuses clients that BIND serves")
         if has_views:
             sentences.append("If the catalog has an allow-query, that admits clients of the other views too")

@@ -27,7 +27,7 @@ from aspen.dns.wire.message import NS, SOA
 from aspen.dns.wire.name import label_offsets, name_from_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.migrate.core import content
-from aspen.migrate.core.access import EVERYONE, EVERYWHERE, NOBODY, NOWHERE, Access, Addresses
+from aspen.migrate.core.access import EVERYONE, NOBODY, NOWHERE, Access, Addresses
 from aspen.migrate.core.access_lists import query_acl_error
 from aspen.migrate.core.bind import BindTranslation, BindZone, ZoneAccess
 from aspen.migrate.core.description import (
@@ -302,14 +302,14 @@ class _ZoneMerger:
 
     def _admits_whole_view(self, copy: _Copy) -> bool:
         """Return True if BIND answers every query for which Aspen chooses the copy's view."""
-        queries = self._without_foreign_keys(copy.zone.access.queries)
-        keys = self._described[copy.view.name].keys
-        in_view = Access(copy.view.clients.unsigned, dict.fromkeys(keys, EVERYWHERE))
-        return not in_view - queries
+        by_key = routed_requests(self._described[copy.view.name], self._described).by_key
+        in_view = Access(copy.view.clients.unsigned, by_key)
+        return not in_view - copy.zone.access.queries
 
     def _merge_settings(self, zone: ZoneDescription) -> None:
         queries = reduce(or_, (copy.zone.access.queries for copy in self._copies), NOBODY)
-        queries |= Access(Addresses.union(map(self._resolving_clients, self._lacking_views())))
+        for view in self._lacking_views():
+            queries |= Access(self._resolving_clients(view)) & view.clients
         transfers = self._routable("transfers", lambda copy: copy.zone.access.transfers)
         updates = self._routable("updates", self._updates)
         if self._is_view_only:
