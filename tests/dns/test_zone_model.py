@@ -138,6 +138,14 @@ async def test_import_of_a_whole_view_hides_an_alias_that_the_file_lacks(node):
     assert "ALIAS" not in await types_at(node, VARIANT, "@")
 
 
+async def test_apex_that_a_view_deletes_gets_no_later_addresses_of_the_alias(node):
+    await change(node, ZONE, ALIAS | {"name": "@"}, op("set", "lb", "A", "192.0.2.1"))
+    await change(node, VARIANT, op("set", "@", "A", "10.0.0.1"))
+    await change(node, VARIANT, op("delete", "@"))
+    await change(node, ZONE, op("set", "lb", "AAAA", "2001:db8::1"))
+    assert set(await types_at(node, VARIANT, "@")) == {"SOA", "NS"}
+
+
 async def test_undo_restores_the_alias_of_a_variant_where_the_zone_has_a_cname(node):
     await change(node, VARIANT, ALIAS)
     await change(node, ZONE, op("set", "www", "CNAME", "ns1"))

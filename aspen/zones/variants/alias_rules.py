@@ -37,16 +37,16 @@ def apply_alias_rules(zone: VariantZone, plan: VariantPlan) -> None:
         stored = zone.own.annotated_node(owner)
         node = plan.nodes.get(owner, stored)
         is_apex = owner == zone.apex
+        is_replaced = owner in zone_aliases and owner in plan.replaced_names
+        was_overridden = not inherits(base, stored, ALIAS, is_apex=is_apex)
         if owner in zone_aliases or owner in aliases.own:
             node = without_placeholder(node)
         if owner in aliases.own:
             node = _with_own_alias(zone.apex, owner, base, node)
-        elif inherits(base, node, ALIAS, is_apex=is_apex):
-            was_overridden = not inherits(base, stored, ALIAS, is_apex=is_apex)
-            if was_overridden and owner in zone_aliases and owner in plan.replaced_names:
-                node = _hiding_alias(base, node, is_apex=is_apex)
-            elif was_overridden or has_placeholder(base):
-                node = _inheriting_placeholder(base, node)
+        elif is_replaced and was_overridden and _uncovers_alias(base, stored, node, is_apex=is_apex):
+            node = _hiding_alias(base, node, is_apex=is_apex)
+        elif inherits(base, node, ALIAS, is_apex=is_apex) and (was_overridden or has_placeholder(base)):
+            node = _inheriting_placeholder(base, node)
         if node == stored:
             plan.nodes.pop(owner, None)
         else:
@@ -58,6 +58,12 @@ def _with_own_alias(apex: bytes, owner: bytes, base: Node, own: Node) -> Node:
     if CNAME not in node and needs_placeholder(apex, owner, combine(base, node, is_apex=owner == apex)):
         node[HINFO] = RRset(ALIAS_TTL_S, (PLACEHOLDER,))
     return node
+
+
+def _uncovers_alias(base: Node, stored: Node, planned: Node, *, is_apex: bool) -> bool:
+    """Ignore the plan's new marks for addresses, which cover only the types that the target has right now."""
+    new_marks = set(ADDRESS_TYPES) - hidden_types(stored)
+    return inherits(base, with_marks(planned, hidden_types(planned) - new_marks), ALIAS, is_apex=is_apex)
 
 
 def _hiding_alias(base: Node, own: Node, *, is_apex: bool) -> Node:
