@@ -67,7 +67,9 @@ class Rest:
             raise Violation(invariant, f"not within {limit / TICK:.1f} ticks")
 
     def _leader(self) -> Node:
-        self._expect("the cluster converges", self._world.is_caught_up, 50 * self._timeout)
+        # A new member may get the whole log at one entry per round trip, and reordering repeats some.
+        catching_up = 4 * self._step * max(node.applied for node in self._world.nodes.values())
+        self._expect("the cluster converges", self._world.is_caught_up, 50 * self._timeout + catching_up)
         leader = self._world.leader()
         assert leader is not None
         return leader
