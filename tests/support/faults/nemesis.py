@@ -260,13 +260,14 @@ class Nemesis:
             await asyncio.to_thread(node.process.wait, HALT_S)
         if failing is FailingSyncs.ALL:  # otherwise the log still accepts writes
             self.without_sync.append(NoSync(node.node_id, began, time.monotonic()))
-        if node.alive:  # it received no write
-            node.fail_syncs(FailingSyncs.NONE)
-            return f"{node} (nothing to sync)"
+        outcome = failing.name.lower()
+        if node.alive:
+            outcome = "nothing to sync"
+            node.kill()  # A sync may have failed just now, and the node would then exit after the repair.
         await self._hold(0.0, 1.0)
         node.fail_syncs(FailingSyncs.NONE)
         node.start()
-        return f"{node} ({failing.name.lower()})"
+        return f"{node} ({outcome})"
 
     async def _conditions(self, links: list[tuple[int, int]], conditions: Conditions) -> None:
         self._bed.switch.set(dict.fromkeys(links, conditions))
