@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from typing import NamedTuple
 
 import dns.exception
@@ -54,7 +55,7 @@ def put(server: Server) -> None:
         assert response.status == 204, response.read()
 
 
-def attempt(send: Send, servers: list[Server]) -> str | None:
+def try_in_turn(send: Send, servers: list[Server]) -> str | None:
     """Return the last error if no server has served the request."""
     for server in servers:
         try:
@@ -65,12 +66,23 @@ def attempt(send: Send, servers: list[Server]) -> str | None:
     return failure
 
 
-def repeat(send: Send, servers: list[Server], interval_s: float, done: threading.Event) -> dict:
+def try_at_once(send: Send, servers: list[Server]) -> str | None:
+    """Like `try_in_turn`, but without waiting for one server before trying the next.
+
+    A query to a stopped node only fails by timing out, which takes about as long as a restart. Sent in turn,
+    it could follow a rolling upgrade from node to node, and fail although two nodes were always answering.
+    """
+    with ThreadPoolExecutor(len(servers)) as pool:
+        failures = list(pool.map(lambda server: try_in_turn(send, [server]), servers))
+    return failures[-1] if all(failures) else None
+
+
+def repeat(request: Callable[[], str | None], interval_s: float, done: threading.Event) -> dict:
     """Keep up the rate while requests time out, so that the failures measure the length of an outage."""
     requests = []
     with ThreadPoolExecutor(MAX_CONCURRENT_REQUESTS) as pool:
         while not done.wait(interval_s):
-            requests.append(pool.submit(attempt, send, servers))
+            requests.append(pool.submit(request))
     failures = [failure for request in requests if (failure := request.result())]
     return {"sent": len(requests), "failures": failures}
 
@@ -78,8 +90,8 @@ def repeat(send: Send, servers: list[Server], interval_s: float, done: threading
 def main(servers: list[Server]) -> None:
     done = threading.Event()
     with ThreadPoolExecutor() as pool:
-        queries = pool.submit(repeat, query, servers, QUERY_INTERVAL_S, done)
-        puts = pool.submit(repeat, put, servers, PUT_INTERVAL_S, done)
+        queries = pool.submit(repeat, partial(try_at_once, query, servers), QUERY_INTERVAL_S, done)
+        puts = pool.submit(repeat, partial(try_in_turn, put, servers), PUT_INTERVAL_S, done)
         print("started", flush=True)
         sys.stdin.read()
         done.set()
