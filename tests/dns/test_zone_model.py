@@ -25,6 +25,7 @@ VARIANT = "example.com..internal"
 ALIAS = op("set", "www", "ALIAS", "lb.example.com.")
 
 
+@pytest.mark.no_cover  # With coverage, the nightly walks outlast all the other tests.
 @pytest.mark.parametrize("seed", seeds(2, nightly=8))
 async def test_zones_behave_like_the_model(tmp_path, seed):
     async def start_resolver(answer):
