@@ -98,6 +98,29 @@ def test_denied_key_stays_denied_in_a_view_that_resolves_the_zone():
     assert merged.settings.query_acl == ("!0.0.0.0/0#a.", "!::/0#a.")
 
 
+def test_key_that_is_denied_recursion_does_not_get_the_zone():
+    inside = view("in", INSIDE, body="recursion yes; allow-recursion { !key a; any; };")
+    (merged,) = merge(inside, view("out")).zones
+    assert merged.settings.query_acl == ("!10.0.0.0/8#a.",)
+
+
+def test_key_of_a_view_that_resolves_the_zone_gets_it_from_any_address():
+    inside = view("in", f"key a; {INSIDE}", body="recursion yes; allow-recursion { any; };")
+    (merged,) = merge(inside, view("out")).zones
+    assert merged.settings.query_acl == ()
+
+
+@pytest.mark.parametrize(
+    ("denial", "count", "difference"),
+    [("!key a;", 40, "answer queries with the key a. from 10.48."), ("", 70, "refuse queries from 10.128.")],
+)
+def test_advice_for_a_catalog_says_what_its_acl_cannot_hold(denial, count, difference):
+    networks = "".join(f"10.{2 * number}.0.0/16;" for number in range(count))
+    body = f'allow-query {{ {denial} {networks} }}; catalog-zones {{ zone "catalog.example"; }};'
+    server = merge(view("in", "172.16.0.0/12;"), view("out", body=body + zone("out")))
+    assert reports(server.problems, f"Unlike BIND, they will {difference}")
+
+
 def test_key_with_too_many_exceptions_is_denied_in_the_whole_network():
     body = zone("out", "allow-query { 2001:db8::1; !key a; 2001:db8::/32; };")
     (merged,) = merge(view("in", INSIDE, body), view("out", body=body)).zones

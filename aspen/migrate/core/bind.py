@@ -259,9 +259,13 @@ class BindTranslation:
     def allows_updates_with(self, key: str) -> bool:
         return any(zone.access.updates.needs_key(key) for zone in self.zones)
 
+    def recursion_access(self) -> Access:
+        """Return the queries for which the view resolves names outside its zones."""
+        return self.clients & self._acls.evaluate(self._recursion_acl().block).certain
+
     def recursion_clients(self) -> Addresses:
-        """Return the addresses for which the view resolves names outside its zones."""
-        return self.clients.unsigned & self._acls.evaluate(self._recursion_acl().block).certain.unsigned
+        """Return the addresses that get recursion without a key."""
+        return self.recursion_access().unsigned
 
     def _recursion_acl(self) -> Statement:
         if not self._scope.is_true("recursion", default=True):

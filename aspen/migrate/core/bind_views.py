@@ -27,7 +27,7 @@ from aspen.dns.wire.message import NS, SOA
 from aspen.dns.wire.name import label_offsets, name_from_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.migrate.core import content
-from aspen.migrate.core.access import EVERYONE, NOBODY, NOWHERE, Access, Addresses
+from aspen.migrate.core.access import EVERYONE, NOBODY, Access
 from aspen.migrate.core.access_lists import query_acl_error
 from aspen.migrate.core.bind import BindTranslation, BindZone, ZoneAccess
 from aspen.migrate.core.description import (
@@ -309,7 +309,7 @@ class _ZoneMerger:
     def _merge_settings(self, zone: ZoneDescription) -> None:
         queries = reduce(or_, (copy.zone.access.queries for copy in self._copies), NOBODY)
         for view in self._lacking_views():
-            queries |= Access(self._resolving_clients(view)) & view.clients
+            queries |= self._resolving_clients(view)
         transfers = self._routable("transfers", lambda copy: copy.zone.access.transfers)
         updates = self._routable("updates", self._updates)
         if self._is_view_only:
@@ -423,7 +423,7 @@ class _ZoneMerger:
             for view in self._lacking_views()
         )
 
-    def _resolving_clients(self, view: BindTranslation) -> Addresses:
+    def _resolving_clients(self, view: BindTranslation) -> Access:
         """Return the clients for which a view looks up a public zone like any resolver on the internet."""
         main = self._main.zone
         is_forwarded = any(
@@ -434,8 +434,9 @@ class _ZoneMerger:
             or self._has_parent_zone(view)
             or not main.access.queries.unsigned.is_most_of_internet
         ):
-            return NOWHERE
-        return view.recursion_clients() & main.own_access.queries.unsigned
+            return NOBODY
+        # The resolver doesn't pass its client's key on.
+        return view.recursion_access() & Access(main.own_access.queries.unsigned)
 
     def _absence_findings(self) -> Iterator[Finding]:
         """Report the views that lack the zone, but in which BIND doesn't simply refuse its names."""
@@ -447,7 +448,7 @@ class _ZoneMerger:
             refused = f"{lacks_it}, so its clients are refused"
             if self._has_parent_zone(view):
                 yield Finding(Consequence.REFUSED, f"{refused}, but BIND answers them from a parent zone")
-            elif view.recursion_clients() - self._resolving_clients(view):
+            elif view.recursion_clients() - self._resolving_clients(view).unsigned:
                 yield Finding(view.loss_of_recursion(), f"{refused}, but BIND resolves its names for them")
             elif view.recursion_clients():
                 yield Finding(
