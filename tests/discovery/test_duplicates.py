@@ -35,7 +35,7 @@ async def test_clone_exits_and_the_original_keeps_running(nodes):
     assert entry["running"].endswith(f":{original.quic_address[1]}")
     assert entry["refused"].endswith(f":{clone.quic_address[1]}")
     await original.proposer.propose(KvSet(((b"a", b"1"),)))
-    assert leader.kv.revision()
+    await eventually(leader.kv.revision, "the leader has applied the write")
 
 
 async def test_a_member_that_died_may_return_at_another_address(nodes, monkeypatch):
