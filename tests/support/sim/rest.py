@@ -136,9 +136,11 @@ class Rest:
         heir = self._random.choice(self._other_voters())
         asked = self._random.choice((self._leader(), heir))
         self._world.trace("=== {} asks that {} takes over", asked.node_id, heir.node_id)
-        for _ in range(4):  # just after CheckQuorum, a leader counts nobody as active
+        # Just after CheckQuorum, a leader counts nobody as active. The waits differ, so that the requests
+        # can't all arrive at that moment.
+        for attempt in range(1, 5):
             asked.process.transfer_leader(heir.node_id)
-            if self._world.run_until(lambda: heir.leads, 6 * self._step + TICK):
+            if self._world.run_until(lambda: heir.leads, 6 * self._step + attempt * TICK):
                 return
         raise Violation("a voter can take over", f"node {heir.node_id} hasn't")
 
