@@ -207,3 +207,63 @@ async def test_dynamic_update_hides_the_whole_name_of_an_inherited_alias(node):
     await update_www(node)
     await change(node, ZONE, op("set", "www", "TXT", "later"))
     assert await types_at(node, VARIANT) == []
+
+
+async def undo(node, zone, **which):
+    answer = await node.send("POST", f"/v1/zones/{zone}/undo", which)
+    await follow_aliases(node)
+    return answer
+
+
+async def latest_change(node, zone):
+    return (await node.get_json(f"/v1/zones/{zone}/history"))["changes"][0]
+
+
+@pytest.mark.parametrize("zone", [ZONE, VARIANT])
+@pytest.mark.parametrize("way", ["add", "add with a TTL", "set", "delete", "import", "undo"])
+async def test_undo_restores_the_addresses_that_a_new_alias_left_in_place(node, zone, way):
+    await change(node, ZONE, op("set", "lb", "A", "192.0.2.1", "192.0.2.3") | {"ttl": 60})
+    await change(node, zone, ALIAS)
+    addresses = op("set", "www", "A", "192.0.2.1", "192.0.2.2") | {"ttl": 60}
+    await change(node, zone, op("delete", "www"), addresses)
+    before = await node.zones.records(zone, "www")
+    edits = {
+        "add": op("add", "www", "A", "192.0.2.4") | {"ttl": 60},
+        "add with a TTL": op("add", "www", "A", "192.0.2.4") | {"ttl": 90},
+        "set": addresses,
+        "delete": op("delete", "www", "A", "192.0.2.2"),
+    }
+    if way == "undo":
+        await undo(node, zone)
+    elif way == "import":
+        file = await node.zones.export_zone(zone) + "www 60 ALIAS lb.example.com.\n"
+        await node.zones.import_zone(zone, file.encode())
+        await follow_aliases(node)
+    else:
+        await change(node, zone, edits[way], ALIAS)
+    assert "ALIAS" in await types_at(node, zone)
+    removed = [data for each in (await latest_change(node, zone))["removed"] for data in each["data"]]
+    assert len(removed) == len(set(removed))
+    await undo(node, zone)
+    assert await node.zones.records(zone, "www") == before
+
+
+async def test_mark_for_a_placeholder_does_not_block_an_undo(node):
+    await node.send("PATCH", "/v1/views/internal", {"secondaries": ["127.0.0.1"]})
+    await change(node, ZONE, op("set", "www", "ALIAS", "gone"), op("set", "lb", "A", "192.0.2.1"))
+    await change(node, VARIANT, ALIAS, op("set", "www", "TXT", "text"))
+    await change(node, ZONE, op("delete", "www"))
+    await update_www(node)
+    number = (await latest_change(node, VARIANT))["number"]
+    await node.zones.delete(VARIANT)
+    assert (await undo(node, VARIANT, number=number)).status == 200
+    assert "TXT" in await types_at(node, VARIANT)
+
+
+async def test_conflict_over_hidden_types_is_named(node):
+    await change(node, ZONE, op("set", "www", "A", "192.0.2.1"), op("set", "www", "TXT", "text"))
+    await change(node, VARIANT, op("delete", "www", "A"))
+    number = (await latest_change(node, VARIANT))["number"]
+    await change(node, VARIANT, op("delete", "www", "TXT"))
+    answer = await undo(node, VARIANT, number=number)
+    assert answer.json["reason"].startswith("the set of hidden types at www.example.com. was changed again")

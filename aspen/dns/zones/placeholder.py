@@ -62,3 +62,13 @@ def without_derived_records(node: Node) -> Node:
     return {
         rrtype: rrset for rrtype, rrset in without_placeholder(node).items() if rrtype not in ADDRESS_TYPES
     }
+
+
+def unchanged_addresses(owner: bytes, old: Node, new: Node) -> list[ZoneRecord]:
+    """Return the address records that two versions of a name have in common."""
+    records: list[ZoneRecord] = []
+    for rrtype in ADDRESS_TYPES:
+        if rrtype in old and rrtype in new and old[rrtype].ttl == new[rrtype].ttl:
+            common = set(old[rrtype].rdatas).intersection(new[rrtype].rdatas)
+            records += [ZoneRecord(owner, rrtype, old[rrtype].ttl, rdata) for rdata in sorted(common)]
+    return records

@@ -7,15 +7,14 @@ committed together with it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
 from aspen import limits
 from aspen.base.tasks import Pace
-from aspen.dns.wire.message import AAAA, CNAME, A
+from aspen.dns.wire.message import CNAME
 from aspen.dns.wire.name import label_offsets, name_to_text
-from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import InputError
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import (
@@ -28,7 +27,7 @@ from aspen.state.zones.aliases import (
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.change import AliasChanges
 from aspen.state.zones.commands import UNSPECIFIED_TTL, ChangeKind, RecordUpdate
-from aspen.state.zones.reader import LmdbZone, LmdbZones
+from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import without_view
 from aspen.zones.aliases.sources import approvals
 from aspen.zones.transaction.draft import DraftEntry, RecordEntry
@@ -112,18 +111,9 @@ class AliasEdit:
             else:
                 self.set(entry.owner, entry.target, entry.ttl)
 
-    def displaced(self, zone: LmdbZone, updates: Sequence[RecordUpdate]) -> tuple[ZoneRecord, ...]:
-        """Return the address records that new aliases will overwrite, for `ZoneChange.displaced`.
-
-        RRsets that the updates change explicitly are omitted.
-        """
-        touched = {(update.owner, update.rrtype) for update in updates}  # `DELETE_NAME` has type 0.
-        records: list[ZoneRecord] = []
-        for owner in sorted(self.after.keys() - self.before.keys()):
-            for rrtype, rrset in (zone.node(owner) or {}).items():
-                if rrtype in (A, AAAA) and touched.isdisjoint({(owner, rrtype), (owner, 0)}):
-                    records += [ZoneRecord(owner, rrtype, rrset.ttl, rdata) for rdata in rrset.rdatas]
-        return tuple(records)
+    def new_owners(self) -> list[bytes]:
+        """Return the names that had no ALIAS before the edit, and have one after it."""
+        return sorted(self.after.keys() - self.before.keys())
 
     def changes(self) -> AliasChanges:
         """Return the changes to the settings that store the aliases."""

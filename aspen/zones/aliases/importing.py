@@ -9,13 +9,13 @@ from aspen.base.tasks import Pace
 from aspen.dns.wire.message import CNAME
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.import_checks import ImportRemark
-from aspen.dns.zones.placeholder import is_placeholder
 from aspen.dns.zones.record_input import RecordChange, read_alias
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone_file import ZoneFileRecord
 from aspen.errors import InputError, ZoneError
 from aspen.state.zones.commands import UNSPECIFIED_TTL
 from aspen.state.zones.reader import LmdbZones
+from aspen.zones.aliases.displaced import displaced_by_import
 from aspen.zones.aliases.edit import AliasEdit
 from aspen.zones.aliases.limit import count_excess, limit_error
 from aspen.zones.aliases.placeholders import records_to_stage
@@ -96,10 +96,9 @@ async def stage_alias_records(
     return records
 
 
-def add_imported_aliases(draft: ZoneDraft, aliases: AliasEdit, staged: Sequence[ZoneRecord]) -> None:
-    """`staged` is the result of `stage_alias_records`."""
+def add_imported_aliases(draft: ZoneDraft, aliases: AliasEdit, stage: Stage) -> None:
+    """Call this after `stage_alias_records`."""
     draft.aliases = aliases.changes()
-    draft.derived_count = len(staged)
-    draft.displaced = tuple(
-        record for record in staged if record.owner not in aliases.before and not is_placeholder(record)
+    draft.displaced = displaced_by_import(
+        draft.zones, draft.apex, aliases.new_owners(), stage.staged.stage_id
     )

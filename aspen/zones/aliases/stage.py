@@ -18,6 +18,7 @@ from aspen.state.zones.change import AliasChanges
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneDelete
 from aspen.state.zones.history import Entry
 from aspen.state.zones.reader import LmdbZone, LmdbZones
+from aspen.zones.aliases.displaced import displaced_by_edit
 from aspen.zones.aliases.edit import AliasEdit, current_aliases, deletes_alias
 from aspen.zones.aliases.placeholders import node_after, placeholder_updates
 from aspen.zones.transaction.downgrade import require_atomic_changes
@@ -67,7 +68,7 @@ async def _edit_aliases(draft: ZoneDraft) -> AliasEdit:
         await aliases.apply(draft.entries)
         _check_cnames(zone, updates, {entry.owner for entry in alias_entries if entry.target is not None})
         draft.aliases = aliases.changes()
-        draft.displaced = aliases.displaced(zone, updates)
+        draft.displaced = displaced_by_edit(zone, aliases.new_owners(), updates)
     if alias_entries and len(draft.entries) > 1:
         await require_atomic_changes(draft.proposer)
     return aliases

@@ -161,7 +161,8 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         warnings += await self.annotations.stage(zones)
 
         async def build(draft: ZoneDraft) -> None:
-            add_imported_aliases(draft, aliases, alias_records)
+            add_imported_aliases(draft, aliases, stage)
+            draft.derived_count = len(alias_records)
             self._add_activation(draft, settings, replace)
 
         result = await changes.commit(name, build, author)

@@ -20,6 +20,7 @@ from aspen.dns.zones.annotation import annotated_type, is_annotation
 from aspen.dns.zones.diff import ChangedRRset, compare
 from aspen.dns.zones.entry_checks import ZONEMD
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.variants import ABSENT
 from aspen.dns.zones.zone import Node, canonical_order, make_rrset
 from aspen.errors import ZoneError
 from aspen.state.zones.commands import ChangeKind, RecordUpdate
@@ -264,11 +265,15 @@ class PastChange:
         """Return True if the cluster maintains this RRset automatically, without history entries."""
         owner, rrtype, before, after = rrset
         if rrtype in _ADDRESS_TYPES:
-            return all(ALIAS in version.nodes.get(owner, ()) for version in (self._before, self._after))
+            return self.keeps_alias(owner)
         if self._affected_owners is None and owner in self._children and after is not None:
             # When a whole zone is imported, the cluster restores the delegations of its child zones.
             return rrtype == DS or (rrtype == NS and before is None)
         return rrtype == ZONEMD and owner == self._apex
+
+    def keeps_alias(self, owner: bytes) -> bool:
+        """Return True if the name has an ALIAS both before and after the change."""
+        return all(ALIAS in version.nodes.get(owner, ()) for version in (self._before, self._after))
 
     def check_no_conflict(self, rrset: ChangedRRset) -> None:
         """Raise `ZoneError.ChangedSince` if a later entry changed the RRset."""
@@ -341,5 +346,7 @@ def _check_still_present(entry: Entry, after: _Version) -> None:
 
 
 def _rrset_label(owner: bytes, rrtype: int) -> str:
+    if rrtype == ABSENT:
+        return f"the set of hidden types at {name_to_text(owner)}"
     label = f"{name_to_text(owner)} {type_name(annotated_type(rrtype))}"
     return f"a comment or disabled record of {label}" if is_annotation(rrtype) else label

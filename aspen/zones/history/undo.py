@@ -26,7 +26,7 @@ from aspen.state.zones.commands import AnnotationChanges, ZoneResult
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.aliases.edit import AliasEdit
-from aspen.zones.aliases.importing import stage_alias_records
+from aspen.zones.aliases.importing import add_imported_aliases, stage_alias_records
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.history.past_change import (
     PastChange,
@@ -194,9 +194,9 @@ class _RecordUndo:
     async def _add_import(self, draft: ZoneDraft, zone: LmdbZone, change: PastChange) -> None:
         aliases = AliasEdit(draft.zones, draft.apex)
         await aliases.apply(self._reversal.aliases)
-        draft.aliases = aliases.changes()
         copy = await draft.upload(change.reverted_nodes())
         await stage_alias_records(draft.zones, draft.apex, copy, aliases, keeps_addresses=False)
+        add_imported_aliases(draft, aliases, copy)
         draft.activate_copy(copy, zone.serial, zone.annotation_revision)
 
     async def _restore_keys(self, editor: ZoneEditor, name: ZoneName) -> ZoneResult:

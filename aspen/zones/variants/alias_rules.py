@@ -7,6 +7,8 @@ leave the view with the wrong records.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from aspen.dns.wire.message import ALIAS, CNAME
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.placeholder import (
@@ -15,8 +17,10 @@ from aspen.dns.zones.placeholder import (
     PLACEHOLDER,
     has_placeholder,
     needs_placeholder,
+    unchanged_addresses,
     without_placeholder,
 )
+from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variants import combine, find_differences, hidden_types, inherits, with_marks
 from aspen.dns.zones.zone import Node
 from aspen.limits import ALIAS_TTL_S
@@ -51,6 +55,15 @@ def apply_alias_rules(zone: VariantZone, plan: VariantPlan) -> None:
             plan.nodes.pop(owner, None)
         else:
             plan.nodes[owner] = node
+
+
+def displaced_by_plan(zone: VariantZone, plan: VariantPlan) -> Iterator[ZoneRecord]:
+    """Yield the variant's own addresses that remain at the names where the plan creates an ALIAS."""
+    if not plan.aliases:
+        return
+    for owner in sorted(AliasOwners(zone, plan.aliases).own - zone.own.aliases().keys()):
+        stored = zone.own.annotated_node(owner)
+        yield from unchanged_addresses(owner, stored, plan.nodes.get(owner, stored))
 
 
 def _with_own_alias(apex: bytes, owner: bytes, base: Node, own: Node) -> Node:

@@ -53,7 +53,7 @@ from aspen.zones.signing.whole_zone import with_zonemd_removed
 from aspen.zones.transaction.conflicts import ZoneLocks, is_conflict
 from aspen.zones.transaction.downgrade import propose_change
 from aspen.zones.transaction.draft import VariantPlan, ZoneDraft
-from aspen.zones.variants.alias_rules import apply_alias_rules
+from aspen.zones.variants.alias_rules import apply_alias_rules, displaced_by_plan
 from aspen.zones.variants.delegation_rules import apply_delegation_rules
 from aspen.zones.variants.plans import TOO_MANY_RECORDS, plan_deletion, plan_edit, plan_import, records_of
 
@@ -105,7 +105,7 @@ class VariantStage:
             creates = plan.action is VariantAction.IMPORT and not zone.exists
             if not (plan.nodes or plan.aliases or creates or plan.action is VariantAction.DELETE):
                 return ZoneResult(ZoneStatus.DONE, zone.serial, plan.changed)
-            displaced = tuple(record for record in draft.displaced if _has_record(zone.own, record))
+            displaced = tuple(displaced_by_plan(zone, plan))
             serial = zone.serial if draft.prerequisites else draft.serial  # Prerequisites read the zone too.
             command, variants = await self._encode(draft, zone, plan, large)
         change = ZoneChange(
@@ -197,11 +197,6 @@ def _plan_activation(
             raise Refused(ZoneResult(ZoneStatus.EXISTS, reason="the variant already exists"))
         staged = LmdbZone(store, txn, zone.apex, ZoneInfo(zone.zone_id, stage.content_id, zone.settings))
         return plan_import(zone, staged, change, stage.records)
-
-
-def _has_record(zone: LmdbZone, record: ZoneRecord) -> bool:
-    rrset = (zone.node(record.owner) or {}).get(record.rrtype)
-    return rrset is not None and record.rdata in rrset.rdatas
 
 
 def _split(zone: VariantZone, plan: VariantPlan) -> tuple[VariantDraft, tuple[ZoneRecord, ...]]:
