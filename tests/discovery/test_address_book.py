@@ -42,13 +42,11 @@ class Book:
         )
         sealed = gossip.sign_announcement(announcement, peer.sign)
         messages = gossip.NeighbourReply(True), gossip.Gossip(gossip.message_id(sealed), sealed)
-        known = self.node.discovery.gossip.known
+        core = self.node.discovery.gossip
         assert self.gossiper.channel.send(
             self.node.identity.endpoint_id, [*map(gossip.encode_message, messages)]
         )
-        await eventually(
-            lambda: peer.endpoint_id in known and known[peer.endpoint_id].announcement == announcement
-        )
+        await eventually(lambda: announcement in (node.announcement for node in core.known.values()))
 
     async def add_member(self, port: int, peer: Identity = PEER) -> None:
         learner = ClusterNode(2, f"127.0.0.1:{port}", peer.z32)
