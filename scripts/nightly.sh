@@ -31,9 +31,9 @@ isolated() {
   unshare --net sh -c 'ip link set lo up && exec "$@"' sh "$@"
 }
 
-# These stages mostly wait or don't depend on timing, so they run beside each other. The soak test needs 40 minutes
+# These stages mostly wait or don't depend on timing, so they run beside each other. The soak test needs 46 minutes
 # to judge the growth of memory.
-stage soak isolated make soak SECONDS=2400 ARGS="--seed $seed" &
+stage soak isolated make soak SECONDS=2760 ARGS="--seed $seed" &
 stage lost-disks isolated make lost-disks ARGS="--seed $seed" &
 {
   stage mutations nice -n 19 make mutants

@@ -34,8 +34,11 @@ GAP_S = 80.0
 """The pause between two faults in a one-hour run. Shorter runs use shorter pauses."""
 SAMPLE_S = 10.0
 LINE_S = 60.0
-WARM_UP = 0.2
-"""The fraction of the run, at most ten minutes, that passes before growth is measured."""
+WARM_UP_S = 900.0
+"""Growth is measured after this time, or after a third of a shorter run.
+
+It must cover a whole round of faults, which takes about 12 minutes, so that every code path has run once.
+"""
 PROBLEMS_KEPT = 50
 PROBLEMS_SHOWN = 10
 
@@ -126,7 +129,7 @@ class Soak:
                 shared.times_s[kind].append(operation.ended - operation.called)
             else:
                 shared.failed(kind, operation.outcome)
-        processes = self._samples.figures(min(600.0, WARM_UP * seconds))
+        processes = self._samples.figures(min(WARM_UP_S, seconds / 3))
         verdicts["no answer was wrong"] = f"{len(problems)} times, first: {problems[0]}" if problems else None
         verdicts["all upheaval was got over"] = "; ".join(self._injector.failures) or None
         verdicts |= growth_verdicts(processes)
