@@ -8,6 +8,8 @@ the keys and the stage IDs are fixed. Set PYTHONHASHSEED too, because some comma
 
 import asyncio
 import gc
+import importlib
+import io
 import json
 import os
 import random
@@ -15,9 +17,10 @@ import re
 import runpy
 import sys
 import time
+from contextlib import contextmanager, redirect_stdout
 from functools import partial
 from pathlib import Path
-from unittest.mock import AsyncMock, patch
+from unittest.mock import AsyncMock
 
 import aiohttp
 import dns.asyncquery
@@ -45,30 +48,6 @@ NEW_FIELDS = {
     "steps": ("needs_signed_parent", "warning_summaries", "denial", "nsec3param", "had_nsec3"),
 }
 """The fields that 714f7384 doesn't send, by a field that identifies the objects that have them."""
-CORRECTIONS = (
-    "aspen.zones.aliases.stage._deleted_by_update",
-    "aspen.zones.variants.stage.apply_alias_rules",
-    "aspen.zones.aliases.comparison._is_cname_inherited",
-    "aspen.zones.annotations.importing.ImportedAnnotations.note_deleted_aliases",
-    "aspen.zones.user_zone._aliased_in_zone",
-    "aspen.dns.answer.variant_check._check_zone_cname",
-    "aspen.zones.review.access._updaters",
-    "aspen.zones.review.change._introduced",
-    "aspen.zones.review.change.Review._comparisons",
-    "aspen.zones.review.change.Review._variants",
-    "aspen.zones.bulk.copying._published_variant",
-    "aspen.audit.auditor.zone_notes",
-    "aspen.zones.review.variants._answering_child",
-    "aspen.zones.primary.update._is_always_ignored",
-    "aspen.zones.annotations.stage._commented_rdatas",
-    "aspen.dns.zones.annotation._reworded",
-    "aspen.dns.zones.annotation.Annotation.follow_edited_record",
-    "aspen.zones.powerdns.comments._read_comments",
-)
-"""The functions that correct wrong results of 714f7384, which other tests cover.
-
-They are switched off here, because after one intended difference, nothing that follows could be compared.
-"""
 TOKEN = "the admin token of this transcript"
 
 
@@ -97,8 +76,7 @@ def fix_environment(level: int, seed: int) -> None:
     limits.ALIAS_CONCURRENT_ZONES = 1
     aspen.node.zones.Aliases.report_failures = AsyncMock()
     if "aspen.zones.user_zone" in sys.modules:  # 714f7384 doesn't have this module.
-        for function in CORRECTIONS:
-            patch(function, lambda *_: ()).start()
+        importlib.import_module("zone_corrections").switch_off()
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
 
 
@@ -138,14 +116,32 @@ async def alias_task(node):
     return partial(tasks(node).run, compares_result=False)
 
 
+def with_sorted_aliases(part):
+    """Sort the ALIAS settings within a decoded command. Their order has no meaning."""
+    if not isinstance(part, list):
+        return part
+    if all(isinstance(item, list) and len(item) > 1 and str(item[1]).startswith("alias/") for item in part):
+        return sorted(part, key=lambda setting: setting[1])
+    return [with_sorted_aliases(item) for item in part]
+
+
 def print_proposals(node) -> None:
     propose = node.consensus.propose
 
     async def printing(encoded: bytes):
-        print("proposed", encoded.hex())
+        command = msgspec.msgpack.decode(encoded)
+        assert msgspec.msgpack.encode(command) == encoded
+        print("proposed", msgspec.msgpack.encode(with_sorted_aliases(command)).hex())
         return await propose(encoded)
 
     node.consensus.propose = printing
+
+
+@contextmanager
+def sorted_output():
+    with redirect_stdout(io.StringIO()) as output:
+        yield
+    sys.stdout.writelines(sorted(output.getvalue().splitlines(keepends=True)))
 
 
 def without_new_fields(text: str) -> str:
@@ -198,7 +194,8 @@ async def main(folder: Path, level: int, seed: int, steps: int) -> None:
                     else:
                         await send(session, operation)
                 if step % 5 == 0:
-                    await follow_aliases(step)
+                    with sorted_output():  # 714f7384 deletes all replaced aliases before it writes any zone.
+                        await follow_aliases(step)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,108 @@
+"""Switches off the corrections of 714f7384's wrong results, for `zone_transcript.py`. Other tests cover them.
+
+After one intended difference, nothing that follows in a transcript could be compared.
+"""
+
+from unittest.mock import AsyncMock, patch
+
+from aspen.dns.zones.placeholder import is_placeholder
+from aspen.zones.aliases import stage as alias_stage
+from aspen.zones.edit import importing
+from aspen.zones.edit.delegations import Delegations
+from aspen.zones.variants.stage import VariantStage
+
+CORRECTIONS = (
+    "aspen.zones.aliases.stage._deleted_by_update",
+    "aspen.zones.variants.stage.apply_alias_rules",
+    "aspen.zones.aliases.comparison._is_cname_inherited",
+    "aspen.zones.annotations.importing.ImportedAnnotations.note_deleted_aliases",
+    "aspen.zones.user_zone._aliased_in_zone",
+    "aspen.dns.answer.variant_check._check_zone_cname",
+    "aspen.zones.review.access._updaters",
+    "aspen.zones.review.change._introduced",
+    "aspen.zones.review.change.Review._comparisons",
+    "aspen.zones.review.change.Review._variants",
+    "aspen.zones.bulk.copying._published_variant",
+    "aspen.audit.auditor.zone_notes",
+    "aspen.zones.review.variants._answering_child",
+    "aspen.zones.primary.update._is_always_ignored",
+    "aspen.zones.annotations.stage._commented_rdatas",
+    "aspen.dns.zones.annotation._reworded",
+    "aspen.dns.zones.annotation.Annotation.follow_edited_record",
+    "aspen.zones.powerdns.comments._read_comments",
+    "aspen.zones.history.variant_undo._changes_only_placeholder_mark",
+)
+"""The functions that only have to return nothing."""
+
+
+def switch_off() -> None:
+    for function in CORRECTIONS:
+        patch(function, lambda *_: ()).start()
+    _revert_displaced_by_edit()
+    _revert_displaced_by_import()
+    _revert_displaced_in_variant()
+    _revert_prompt_delegation()
+
+
+def _revert_displaced_by_edit() -> None:
+    """When 714f7384 lists the addresses that an ALIAS displaces, it omits the RRsets that the edit writes."""
+    corrected = alias_stage.displaced_by_edit
+
+    def displaced_by_edit(zone, aliased, updates):
+        written = {(update.owner, update.rrtype) for update in updates}
+        records = corrected(zone, aliased, updates)
+        return tuple(record for record in records if (record.owner, record.rrtype) not in written)
+
+    alias_stage.displaced_by_edit = displaced_by_edit
+
+
+def _revert_displaced_by_import() -> None:
+    """In an import, 714f7384 lists only the addresses that it carries over, and not those in the file."""
+    corrected_staging = importing.stage_alias_records
+    carried_over = {}
+
+    async def stage_alias_records(zones, apex, stage, aliases, **options):
+        records = await corrected_staging(zones, apex, stage, aliases, **options)
+        carried_over[stage.staged.stage_id] = records
+        return records
+
+    def displaced_by_import(zones, apex, aliased, stage_id):
+        records = carried_over.get(stage_id, ())
+        return tuple(record for record in records if record.owner in aliased and not is_placeholder(record))
+
+    importing.stage_alias_records = stage_alias_records
+    patch("aspen.zones.aliases.importing.displaced_by_import", displaced_by_import).start()
+
+
+def _revert_displaced_in_variant() -> None:
+    """In a variant, 714f7384 takes the list of the edit or import, and keeps the variant's own records."""
+    corrected = VariantStage._plan_and_propose
+
+    async def plan_and_propose(self, draft, large):
+        def displaced_by_plan(zone, plan):
+            for record in draft.displaced:
+                rrset = (zone.own.node(record.owner) or {}).get(record.rrtype)
+                if rrset is not None and record.rdata in rrset.rdatas:
+                    yield record
+
+        with patch("aspen.zones.variants.stage.displaced_by_plan", displaced_by_plan):
+            return await corrected(self, draft, large)
+
+    VariantStage._plan_and_propose = plan_and_propose
+
+
+def _revert_prompt_delegation() -> None:
+    """714f7384 doesn't look for missing delegations when it restores a zone or changes a variant."""
+    corrected_restore = Delegations.restore
+    corrected_follow = Delegations.follow
+
+    async def restore(self, apex, records):
+        with patch.object(self, "follow", AsyncMock()):
+            await corrected_restore(self, apex, records)
+
+    async def follow(self, before):
+        if not before.name.view:
+            await corrected_follow(self, before)
+
+    Delegations.restore = restore
+    Delegations.follow = follow
