@@ -322,8 +322,15 @@ POWERDNS = [
             replacing("www", "A", records=None, ttl=90, comments=[]),
             replacing("absent", "A", records=None, comments=[]),
             replacing("remark", "A", "192.0.2.1", comments=[{"content": "a", "account": "b"}]),
-            replacing("www", "ALIAS", "mail.$zone."),
         )
+    ),
+    Case(
+        f"PATCH {PDNS}",
+        replacing("www", "ALIAS", "mail.$zone."),
+        A_ZONE,
+        RECORDS,
+        varied=False,
+        eventual=True,
     ),
     Case(
         f"PATCH {PDNS}",
