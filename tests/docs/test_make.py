@@ -81,7 +81,7 @@ def test_contributor_targets(request, checkout):
         command: run_target(checkout, command) for command in lines(targets) if command != "make cluster"
     }
     assert "bench: net_round_trips aspen=" in outputs["make bench"]
-    assert "1 passed" in run_target(checkout, one_scenario)
+    assert "2 passed" in run_target(checkout, one_scenario)  # over UDP and TCP
 
 
 @pytest.mark.nightly
