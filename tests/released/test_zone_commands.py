@@ -13,8 +13,8 @@ import pytest
 
 import aspen
 from tests.support import SUPPORT
-from tests.support.releases import Release, releases_with
-from tests.support.tiers import scaled
+from tests.support.releases import RELEASES, Release, releases_with
+from tests.support.tiers import scaled, seeded
 
 pytestmark = pytest.mark.slow
 
@@ -56,6 +56,11 @@ def test_zone_operations_propose_the_released_commands(level, seed, steps, tmp_p
     """The seeds are fixed, because others may differ in their warnings, or in the order of ALIAS changes."""
     release = releases_with(level=7)[0]
     compare_zone_operations(release, tmp_path, level, seed, scaled(steps, nightly=5 * steps))
+
+
+@pytest.mark.nightly
+def test_new_sequences_match_the_latest_release(tmp_path):
+    compare_zone_operations(RELEASES[-1], tmp_path, level=7, seed=seeded(1), steps=2_000)
 
 
 def test_setting_changes_propose_the_released_commands_and_audit_entries(tmp_path):
