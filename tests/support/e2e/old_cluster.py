@@ -12,12 +12,15 @@ from typing import Any
 import dns.dnssec
 import dns.message
 import dns.query
+import dns.rcode
+import dns.rdatatype
 import dns.rrset
 
+from aspen.dns.zones.zone import SETTING_LEVELS
 from aspen.state.audit.commands import Audited
-from aspen.state.level import CLUSTER_SETTING, FIRST_LEVEL, LEVELS
+from aspen.state.level import CLUSTER_SETTING, FIRST_LEVEL, FORWARD_RULES_LEVEL, LEVELS
 from aspen.state.store.schema import SCHEMA_WITH_LOG
-from aspen.state.zones.commands import ZoneAttributed, ZoneLayers, ZoneSign
+from aspen.state.zones.commands import ZoneAttributed, ZoneLayers, ZoneNsec3Chunk, ZoneSign
 from tests.support.cli.runner import aspen
 from tests.support.e2e.clients import HOST, Published, texts
 from tests.support.e2e.cluster import Cluster, NodeProcess, started
@@ -32,6 +35,9 @@ BUSY = "busy.example"
 """Takes the background writes."""
 SECONDARY = "secondary.example"
 DELETED = "deleted.example"
+HASHED = "nsec3.example"
+PRIVATE = "private.example"
+FORWARDED = "forwarded.example"
 VIEW = "inside"
 VIEW_CLIENT = "127.0.0.77"
 
@@ -66,6 +72,14 @@ def set_text(node: NodeProcess, zone: str, text: str, token: str | None = None) 
     call(node, "POST", f"zones/{zone}/records", text_change("www", text), token)
 
 
+def signed_reply(node: NodeProcess, name: str, zone: str, rrtype: str) -> dns.message.Message:
+    """Query a name in a zone or variant, as a client that may see it."""
+    apex, _, view = zone.partition("..")
+    query = dns.message.make_query(apex if name == "@" else f"{name}.{apex}", rrtype, want_dnssec=True)
+    source = VIEW_CLIENT if view or zone == PRIVATE else HOST
+    return dns.query.udp(query, HOST, 30, node.dns_port, source=source)
+
+
 def history(node: NodeProcess) -> list[dict[str, Any]]:
     return call(node, "GET", f"zones/{EDITED}/history")["changes"]
 
@@ -89,6 +103,9 @@ class OldCluster(Cluster):
         self.has_history = release.level >= LEVELS[ZoneAttributed]
         self.has_views = release.level >= LEVELS[ZoneLayers]
         self.has_audit_log = release.level >= LEVELS[Audited]
+        self.has_nsec3 = release.level >= LEVELS[ZoneNsec3Chunk]
+        self.has_private_zones = release.level >= SETTING_LEVELS["views"]
+        self.has_forward_rules = release.level >= FORWARD_RULES_LEVEL
         for node in self:
             node.tree = release.tree()
             make_admin(node)
@@ -140,16 +157,24 @@ class OldCluster(Cluster):
         if self.has_views:
             call(node, "PUT", f"views/{VIEW}", {"networks": [f"{VIEW_CLIENT}/32"]})
             self._set_text(node, f"{BUSY}..{VIEW}", "first in the view")
+        if self.has_nsec3:
+            self._create_zone(node, HASHED, signing={"policy": {"denial": "nsec3"}})
+        if self.has_private_zones:
+            self._create_zone(node, PRIVATE, views=[VIEW])
+        if self.has_forward_rules:
+            servers = [f"{HOST}:{self.primary.dns_port}"]
+            call(node, "POST", "forwards", {"suffix": FORWARDED, "servers": servers})
         self._history = history(node) if self.has_history else []
         self._audit_log = audit_log(node) if self.has_audit_log else []
         self._wait_all_served()
 
-    def _create_zone(self, node: NodeProcess, zone: str, **settings: Any) -> None:
+    def _create_zone(self, node: NodeProcess, zone: str, signing: Any = None, **settings: Any) -> None:
         call(node, "POST", "zones", {"name": zone, "nameservers": ["ns.example."], "settings": settings})
         self._set_text(node, zone, "first")
         if self.has_dnssec:
-            call(node, "POST", f"zones/{zone}/dnssec")
-            self._dnskeys[zone] = wait_until(lambda: node.dig(zone, "DNSKEY").answer, f"{zone} has keys")[0]
+            call(node, "POST", f"zones/{zone}/dnssec", signing)
+            answer = wait_until(lambda: signed_reply(node, "@", zone, "DNSKEY").answer, f"{zone} has keys")
+            self._dnskeys[zone] = answer[0]
 
     def _set_text(self, node: NodeProcess, zone: str, text: str, token: str | None = None) -> None:
         set_text(node, zone, text, token)
@@ -246,10 +271,8 @@ class OldCluster(Cluster):
 
     def _resolve(self, node: NodeProcess, name: str, zone: str) -> list[str]:
         """Return the texts of a name, validated with the keys that its zone had before the upgrade."""
-        zone, _, view = zone.partition("..")
-        query = dns.message.make_query(f"{name}.{zone}", "TXT", want_dnssec=True)
-        response = dns.query.udp(query, HOST, 30, node.dns_port, source=VIEW_CLIENT if view else HOST)
-        if response.answer and (keys := self._dnskeys.get(zone)):
+        response = signed_reply(node, name, zone, "TXT")
+        if response.answer and (keys := self._dnskeys.get(zone.partition("..")[0])):
             rrset, signatures = response.answer
             dns.dnssec.validate(rrset, signatures, {keys.name: keys})
         return [text.strip('"') for text in texts(response)]
@@ -305,6 +328,14 @@ class OldCluster(Cluster):
                 self._check_entries(history(node), self._history)
             if self.has_audit_log:
                 self._check_entries(audit_log(node), self._audit_log)
+            if self.has_nsec3:
+                denial = signed_reply(node, "absent", HASHED, "TXT").authority
+                assert dns.rdatatype.NSEC3 in {rrset.rdtype for rrset in denial}
+            if self.has_private_zones:
+                assert node.dig(f"www.{PRIVATE}", "TXT").rcode() == dns.rcode.REFUSED
+            if self.has_forward_rules:
+                rules = call(node, "GET", "forwards")["rules"]
+                assert [rule["suffix"] for rule in rules] == [f"{FORWARDED}."]
 
     def _check_entries(self, entries: list[dict[str, Any]], before: list[dict[str, Any]]) -> None:
         """Check for an entry per edit, followed by the release's entries, which may have gained fields."""

@@ -21,7 +21,6 @@ from tests.support.e2e.cluster import NodeProcess
 from tests.support.released.differences import differences
 from tests.support.released.nodes import ADMIN_TOKEN
 from tests.support.released.variations import Request, Variation, variations
-from tests.support.waiting import wait_until
 
 CAPTURED = "lease", "token", "id"
 """Fields of a response that later requests can refer to, as in `$lease`."""
@@ -56,8 +55,6 @@ class Case:
     """False if another test covers the body of the response."""
     events: int = 0
     """How many server-sent events to read."""
-    eventual: bool = False
-    """True if a background task completes the effect, so that the nodes may differ for a while."""
 
     @property
     def request(self) -> Request:
@@ -190,15 +187,9 @@ class Replay:
             old, new = replace(old, body=b""), replace(new, body=b"")
         yield from _differences(old, new, "response", case.values)
         if old.status == new.status:
-            if case.eventual:
-                wait_until(lambda: not any(self._effect_differences(case)), f"equal effects of {case.line}")
-            else:
-                yield from self._effect_differences(case)
-
-    def _effect_differences(self, case: Case) -> Iterator[str]:
-        for line in case.then:
-            before = self.old.send(request(line))
-            yield from _differences(before, self.new.send(request(line)), f"then {line}", case.values)
+            for line in case.then:
+                before = self.old.send(request(line))
+                yield from _differences(before, self.new.send(request(line)), f"then {line}", case.values)
 
 
 def _template(path: str, document: dict) -> str:
