@@ -330,7 +330,7 @@ POWERDNS = [
         A_ZONE,
         RECORDS,
         varied=False,
-        eventual=True,
+        transient=b"192.0.2.1",
     ),
     Case(
         f"PATCH {PDNS}",

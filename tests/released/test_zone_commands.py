@@ -1,44 +1,43 @@
-"""For the same changes to zones and settings, a node proposes and responds exactly as 714f7384 does.
+"""For the same changes to zones and settings, a node proposes and responds as the releases do.
 
 `zone_transcript.py` drops new fields and sorts what has no order. `zone_corrections.py` has the intended
-differences.
+differences from 714f7384.
 """
 
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 import aspen
 from tests.support import SUPPORT
-from tests.support.releases import RELEASES, Release, releases_with
+from tests.support.releases import RELEASES, releases_with
 from tests.support.tiers import scaled, seeded
 
 pytestmark = pytest.mark.slow
 
+CURRENT = Path(aspen.__file__).parents[1]
 
-def transcript(subject: str, tree: Path, folder: Path, *numbers: int) -> list[str]:
+
+def transcript(subject: str, tree: Path, folder: Path, *numbers: int, **variables: str) -> list[str]:
     script = SUPPORT / f"released/{subject}_transcript.py"
-    environment = os.environ | {"PYTHONPATH": f"{tree}:{script.parent}", "PYTHONHASHSEED": "0"}
+    environment = os.environ | {"PYTHONPATH": f"{tree}:{script.parent}", "PYTHONHASHSEED": "0"} | variables
     command = [sys.executable, script, folder, *map(str, numbers)]
     source, *lines = subprocess.check_output(command, env=environment, text=True).splitlines()
     assert source == str(tree)
     return lines
 
 
-def compare_zone_operations(release: Release, tmp_path: Path, level: int, seed: int, steps: int) -> None:
-    numbers = level, seed, steps
-    released = transcript("zone", release.tree(), tmp_path / "released", *numbers)
-    current = transcript("zone", Path(aspen.__file__).parents[1], tmp_path / "current", *numbers)
-    assert sum(line.startswith("proposed") for line in released) > steps // 4
+def differences(released: list[str], current: list[str]) -> Iterator[tuple[str, str, str]]:
+    """Yield the operation, the released line and the current line wherever the transcripts differ."""
     operation = ""
     for expected, line in zip(released, current, strict=True):
         operation = line if line.startswith(("request", "update")) else operation
-        if expected.startswith("response 4") and line.startswith("response 503") and "level_too_low" in line:
-            continue  # An invalid request that also needs a higher level may be rejected for either reason.
-        assert line == expected, f"after {operation}"
+        if line != expected:
+            yield operation, expected, line
 
 
 @pytest.mark.parametrize(
@@ -53,18 +52,30 @@ def compare_zone_operations(release: Release, tmp_path: Path, level: int, seed: 
     ],
 )
 def test_zone_operations_propose_the_released_commands(level, seed, steps, tmp_path):
-    """The seeds are fixed, because others may differ in their warnings, or in the order of ALIAS changes."""
-    release = releases_with(level=7)[0]
-    compare_zone_operations(release, tmp_path, level, seed, scaled(steps, nightly=5 * steps))
+    """With other seeds, 714f7384 may give different warnings, or order ALIAS changes differently."""
+    steps = scaled(steps, nightly=5 * steps)
+    released = transcript("zone", releases_with(level=7)[0].tree(), tmp_path / "released", level, seed, steps)
+    current = transcript("zone", CURRENT, tmp_path / "current", level, seed, steps, WITHOUT_CORRECTIONS="1")
+    assert sum(line.startswith("proposed") for line in released) > steps // 4
+    for operation, expected, line in differences(released, current):
+        is_invalid = expected.startswith(("response 400", "response 422"))
+        if level < 7 and is_invalid and line.startswith("response 503") and "level_too_low" in line:
+            continue  # An invalid request that also needs a higher level may be rejected for either reason.
+        assert line == expected, f"after {operation}"
 
 
 @pytest.mark.nightly
 def test_new_sequences_match_the_latest_release(tmp_path):
-    compare_zone_operations(RELEASES[-1], tmp_path, level=7, seed=seeded(1), steps=2_000)
+    release = RELEASES[-1]
+    steps = 2_000
+    released = transcript("zone", release.tree(), tmp_path / "released", release.level, seeded(1), steps)
+    current = transcript("zone", CURRENT, tmp_path / "current", release.level, seeded(1), steps)
+    assert sum(line.startswith("proposed") for line in released) > steps // 4
+    assert next(differences(released, current), None) is None
 
 
 def test_setting_changes_propose_the_released_commands_and_audit_entries(tmp_path):
     released = transcript("setting", releases_with(level=7)[0].tree(), tmp_path / "released")
-    current = transcript("setting", Path(aspen.__file__).parents[1], tmp_path / "current")
+    current = transcript("setting", CURRENT, tmp_path / "current", WITHOUT_CORRECTIONS="1")
     assert sum(line.startswith("proposed") for line in released) > 30
     assert current == released

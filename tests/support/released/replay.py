@@ -21,6 +21,7 @@ from tests.support.e2e.cluster import NodeProcess
 from tests.support.released.differences import differences
 from tests.support.released.nodes import ADMIN_TOKEN
 from tests.support.released.variations import Request, Variation, variations
+from tests.support.waiting import wait_until
 
 CAPTURED = "lease", "token", "id"
 """Fields of a response that later requests can refer to, as in `$lease`."""
@@ -55,6 +56,8 @@ class Case:
     """False if another test covers the body of the response."""
     events: int = 0
     """How many server-sent events to read."""
+    transient: bytes = b""
+    """Text that a background task removes from the responses to `then`. The comparison waits for that."""
 
     @property
     def request(self) -> Request:
@@ -188,8 +191,16 @@ class Replay:
         yield from _differences(old, new, "response", case.values)
         if old.status == new.status:
             for line in case.then:
+                if case.transient:
+                    self._wait_until_gone(case.transient, line)
                 before = self.old.send(request(line))
                 yield from _differences(before, self.new.send(request(line)), f"then {line}", case.values)
+
+    def _wait_until_gone(self, text: bytes, line: str) -> None:
+        wait_until(
+            lambda: all(text not in side.send(request(line)).body for side in (self.old, self.new)),
+            f"{line} no longer returns {text.decode()}",
+        )
 
 
 def _template(path: str, document: dict) -> str:

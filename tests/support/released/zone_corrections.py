@@ -32,7 +32,7 @@ CORRECTIONS = (
     "aspen.zones.powerdns.comments._read_comments",
     "aspen.zones.history.variant_undo._changes_only_placeholder_mark",
 )
-"""The functions that only have to return nothing."""
+"""Each of these functions is switched off by making it return an empty tuple."""
 
 
 def switch_off() -> None:
@@ -41,7 +41,7 @@ def switch_off() -> None:
     _revert_displaced_by_edit()
     _revert_displaced_by_import()
     _revert_displaced_in_variant()
-    _revert_prompt_delegation()
+    _revert_immediate_delegation()
 
 
 def _revert_displaced_by_edit() -> None:
@@ -75,7 +75,7 @@ def _revert_displaced_by_import() -> None:
 
 
 def _revert_displaced_in_variant() -> None:
-    """In a variant, 714f7384 takes the list of the edit or import, and keeps the variant's own records."""
+    """In a variant, 714f7384 lists only those of the draft's displaced records that the variant stores."""
     corrected = VariantStage._plan_and_propose
 
     async def plan_and_propose(self, draft, large):
@@ -91,7 +91,7 @@ def _revert_displaced_in_variant() -> None:
     VariantStage._plan_and_propose = plan_and_propose
 
 
-def _revert_prompt_delegation() -> None:
+def _revert_immediate_delegation() -> None:
     """714f7384 doesn't look for missing delegations when it restores a zone or changes a variant."""
     corrected_restore = Delegations.restore
     corrected_follow = Delegations.follow

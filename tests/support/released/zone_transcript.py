@@ -4,6 +4,7 @@
 
 It runs with the code of a release as well as the current code, so it imports nothing from `tests`. The clock,
 the keys and the stage IDs are fixed. Set PYTHONHASHSEED too, because some commands list the items of a set.
+To compare the current code with 714f7384, set WITHOUT_CORRECTIONS.
 """
 
 import asyncio
@@ -75,7 +76,7 @@ def fix_environment(level: int, seed: int) -> None:
     limits.WORK_OVERDUE_MS = limits.WORK_PATIENCE_MS = 86_400_000
     limits.ALIAS_CONCURRENT_ZONES = 1
     aspen.node.zones.Aliases.report_failures = AsyncMock()
-    if "aspen.zones.user_zone" in sys.modules:  # 714f7384 doesn't have this module.
+    if os.environ.get("WITHOUT_CORRECTIONS"):
         importlib.import_module("zone_corrections").switch_off()
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
 
