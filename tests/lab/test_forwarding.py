@@ -320,7 +320,7 @@ def test_flood_causes_no_election(network):
     memory_kib = []
     while dnsperf.poll() is None:
         memory_kib.append(node.memory_kib())
-        # If other tests starve the node of CPU, its queue overflows, and drops any client's datagrams.
+        # If other tests starve the node of CPU, its queue overflows, and this client loses queries too.
         reply = network.dig(node, "www.public.example", "+time=2", "+tries=12", client=network.neighbour)
         assert OUTER_WEB in reply
         time.sleep(0.5)

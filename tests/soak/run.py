@@ -35,7 +35,7 @@ GAP_S = 80.0
 SAMPLE_S = 10.0
 LINE_S = 60.0
 WARM_UP_S = 900.0
-"""Growth is measured after this time, or after a third of a shorter run.
+"""Growth is measured after this time, or after a third of the run, whichever comes first.
 
 It must cover a whole round of faults, which takes about 12 minutes, so that every code path has run once.
 """
