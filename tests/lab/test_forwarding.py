@@ -320,9 +320,7 @@ def test_flood_causes_no_election(network):
     memory_kib = []
     while dnsperf.poll() is None:
         memory_kib.append(node.memory_kib())
-        # If other tests starve the node of CPU, its queue overflows, and this client loses queries too.
-        reply = network.dig(node, "www.public.example", "+time=2", "+tries=12", client=network.neighbour)
-        assert OUTER_WEB in reply
+        assert OUTER_WEB in network.dig(node, "www.public.example", "+tries=3", client=network.neighbour)
         time.sleep(0.5)
     results = dnsperf_results(log.read_text())
     print(f"{node}, leader {leader_id}: {results}; memory in KiB: {memory_kib[::10]}")
