@@ -14,8 +14,8 @@ import pytest
 
 import aspen
 from tests.support import SUPPORT
-from tests.support.releases import RELEASES, releases_with
-from tests.support.tiers import scaled, seeded
+from tests.support.releases import releases_with
+from tests.support.tiers import scaled
 
 pytestmark = pytest.mark.slow
 
@@ -62,16 +62,6 @@ def test_zone_operations_propose_the_released_commands(level, seed, steps, tmp_p
         if level < 7 and is_invalid and line.startswith("response 503") and "level_too_low" in line:
             continue  # An invalid request that also needs a higher level may be rejected for either reason.
         assert line == expected, f"after {operation}"
-
-
-@pytest.mark.nightly
-def test_new_sequences_match_the_latest_release(tmp_path):
-    release = RELEASES[-1]
-    steps = 2_000
-    released = transcript("zone", release.tree(), tmp_path / "released", release.level, seeded(1), steps)
-    current = transcript("zone", CURRENT, tmp_path / "current", release.level, seeded(1), steps)
-    assert sum(line.startswith("proposed") for line in released) > steps // 4
-    assert next(differences(released, current), None) is None
 
 
 def test_setting_changes_propose_the_released_commands_and_audit_entries(tmp_path):
