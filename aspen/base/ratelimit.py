@@ -155,9 +155,11 @@ class SharedRateLimiter:
         self._clients = RateLimiter(light)
         self._reserve = reserve
 
-    def admit(self, client: Hashable, now_s: float) -> bool:
+    def admit(self, client: Hashable, now_s: float, *, only_light: bool = False) -> bool:
         """Take a token for a client. Return False if none is available."""
         is_light = self._clients.take(client, now_s) == 0
+        if only_light and not is_light:
+            return False
         return self._total.take(None, now_s, reserve=0 if is_light else self._reserve) == 0
 
 

@@ -189,6 +189,9 @@ DNS_UPSTREAM_BURST: Final = 600
 DNS_UPSTREAM_RESERVE: Final = 100
 DNS_UPSTREAM_LIGHT_PER_S: Final = 50
 DNS_UPSTREAM_LIGHT_BURST: Final = 50
+# While this much kernel memory is queued for the node process, a worker serves only those clients.
+# A query takes about 770 bytes, so a whole burst fits.
+DNS_UPSTREAM_BACKLOG_BYTES: Final = 512 * 1_024
 # The maximum number of queries that wait for a resolver. One client can have at most half of them.
 DNS_UPSTREAM_WAITING: Final = 512
 # The maximum number of TCP connections to resolvers. This also limits how many large responses are parsed in

@@ -328,3 +328,19 @@ def test_flood_causes_no_election(network):
     assert node.status()["term"] == term
     if RUN.is_nightly:
         assert memory_kib[-1] < 1.05 * memory_kib[len(memory_kib) // 2]
+
+
+def test_flood_leaves_room_in_the_queue_of_a_stalled_node(network):
+    """At the rate limit, the flood would fill the queue between the worker and the node in three seconds."""
+    node = network.nodes[2]
+    query = dns.message.make_query("www.public.example", "A")
+    with network.neighbour.open_socket(kind=socket.SOCK_DGRAM) as neighbour:
+        os.kill(node.pid, signal.SIGSTOP)
+        try:
+            network.inner.run(*network.dnsperf_command(node, per_s=2_000, seconds=3), "-t", "1")
+            neighbour.sendto(query.to_wire(), (node.on.address, 53))
+            network.dig(node, "+norecurse", "www.public.example")  # The worker handles queries in order.
+        finally:
+            os.kill(node.pid, signal.SIGCONT)
+        neighbour.settimeout(20)
+        assert OUTER_WEB in dns.message.from_wire(neighbour.recv(4_096)).to_text()

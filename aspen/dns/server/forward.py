@@ -17,9 +17,12 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from fcntl import ioctl
+from termios import TIOCOUTQ
 from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
@@ -176,6 +179,16 @@ def forward_to_node(pair: socket.socket, datagram: ForwardedDatagram) -> bool:
     except OSError:  # The queue is full, or the node is shutting down.
         return False
     return True
+
+
+def is_node_behind(pair: socket.socket) -> bool:
+    """Return True if a worker's datagrams are piling up, because the node process is short of CPU time.
+
+    The rate limit alone would then let one client fill the queue, which drops datagrams indiscriminately.
+    """
+    queued_bytes = int.from_bytes(ioctl(pair.fileno(), TIOCOUTQ, bytes(4)), sys.byteorder)
+    buffer_bytes = pair.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)  # `net.core.wmem_max` may cap it.
+    return queued_bytes >= min(limits.DNS_UPSTREAM_BACKLOG_BYTES, buffer_bytes * 3 // 4)
 
 
 class _Lane:

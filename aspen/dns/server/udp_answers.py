@@ -250,6 +250,7 @@ class UdpAnswers:
         cache_life_ms: int = limits.DNS_CACHE_LIFE_MS,
         caching: bool = True,
         forwards: bool = False,
+        is_node_behind: Callable[[], bool] | None = None,
         raises_unknown_key: bool = False,
         wall_s: Callable[[], float] | None = None,
         monotonic_s: Callable[[], float] | None = None,
@@ -294,6 +295,7 @@ class UdpAnswers:
         self._monotonic_s = monotonic_s or time.monotonic
         self._keys_read: list[bytes] = []
         self._upstream_limiter = upstream_rate_limiter()
+        self._is_node_behind = is_node_behind
         self._large_replies = LargeReplyLimiter()
         self._next_deferred_tick_s = 0.0
         self.replace_context(context)
@@ -634,7 +636,9 @@ class UdpAnswers:
 
     def _pass_upstream(self, query: bytes, client: bytes) -> bytes | None:
         """Have the node process ask a resolver, or return SERVFAIL if there are too many such queries."""
-        if self._upstream_limiter.admit(client[:_CLIENT_PREFIX_BYTES], self._monotonic_s()):
+        is_behind = self._is_node_behind is not None and self._is_node_behind()
+        prefix = client[:_CLIENT_PREFIX_BYTES]
+        if self._upstream_limiter.admit(prefix, self._monotonic_s(), only_light=is_behind):
             self.must_forward = True
             return None
         self.event_counts[WorkerMetric.UPSTREAM_LIMITED] += 1

@@ -45,7 +45,7 @@ from aspen.dns.dnssec.online import OnlineSigning
 from aspen.dns.server.cookie_secret import read_cookie_maker
 from aspen.dns.server.datagrams import Datagrams
 from aspen.dns.server.dht_fallback import ForwardingPacketSource
-from aspen.dns.server.forward import forward_to_node
+from aspen.dns.server.forward import forward_to_node, is_node_behind
 from aspen.dns.server.members_file import read_nodes
 from aspen.dns.server.origin_keys import ReceivedKeys, signed_origins
 from aspen.dns.server.query_samples import QuerySampler
@@ -228,6 +228,7 @@ class Worker:
             self._answers = UdpAnswers(
                 self._context,
                 policy=settings.cookies,
+                is_node_behind=lambda: is_node_behind(self._node_socket),
                 rrl=settings.rrl,
                 processes=self._status_page.worker_count,
                 forwards=True,
