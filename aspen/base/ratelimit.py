@@ -156,7 +156,10 @@ class SharedRateLimiter:
         self._reserve = reserve
 
     def admit(self, client: Hashable, now_s: float, *, only_light: bool = False) -> bool:
-        """Take a token for a client. Return False if none is available."""
+        """Take a token for a client. Return False if none is available.
+
+        With `only_light`, a client that exceeds the rate `light` gets none.
+        """
         is_light = self._clients.take(client, now_s) == 0
         if only_light and not is_light:
             return False

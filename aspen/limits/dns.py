@@ -189,8 +189,8 @@ DNS_UPSTREAM_BURST: Final = 600
 DNS_UPSTREAM_RESERVE: Final = 100
 DNS_UPSTREAM_LIGHT_PER_S: Final = 50
 DNS_UPSTREAM_LIGHT_BURST: Final = 50
-# While this much kernel memory is queued for the node process, a worker serves only those clients.
-# A query takes about 770 bytes, so a whole burst fits.
+# While this much kernel memory is queued for the node process, a worker limits each client to that rate.
+# A typical query takes about 770 bytes.
 DNS_UPSTREAM_BACKLOG_BYTES: Final = 512 * 1_024
 # The maximum number of queries that wait for a resolver. One client can have at most half of them.
 DNS_UPSTREAM_WAITING: Final = 512

@@ -182,13 +182,14 @@ def forward_to_node(pair: socket.socket, datagram: ForwardedDatagram) -> bool:
 
 
 def is_node_behind(pair: socket.socket) -> bool:
-    """Return True if a worker's datagrams are piling up, because the node process is short of CPU time.
+    """Return True if a worker's datagrams are piling up, because the node process is slow or stalled.
 
     The rate limit alone would then let one client fill the queue, which drops datagrams indiscriminately.
+    At least half of the queue is left for light clients.
     """
     queued_bytes = int.from_bytes(ioctl(pair.fileno(), TIOCOUTQ, bytes(4)), sys.byteorder)
     buffer_bytes = pair.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)  # `net.core.wmem_max` may cap it.
-    return queued_bytes >= min(limits.DNS_UPSTREAM_BACKLOG_BYTES, buffer_bytes * 3 // 4)
+    return queued_bytes >= min(limits.DNS_UPSTREAM_BACKLOG_BYTES, buffer_bytes // 2)
 
 
 class _Lane:
