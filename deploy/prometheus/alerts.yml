@@ -182,7 +182,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has more queries to forward than its limits allow."
-          description: The excess queries get SERVFAIL. Find the client in the query log, or put a caching resolver in front of Aspen.
+          description: The excess queries get SERVFAIL. Check that the node has enough CPU time. Then find the client in the query log, or put a caching resolver in front of Aspen.
 
       - alert: AspenWorkerRestarts
         expr: increase(aspen_dns_worker_restarts_total{job="aspen"}[15m]) > 2
