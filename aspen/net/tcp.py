@@ -18,20 +18,18 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
-import sys
 from collections import deque
 from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import dataclass
-from fcntl import ioctl
 from functools import partial
-from termios import TIOCOUTQ
 from typing import Protocol
 
 import structlog
 
 from aspen import limits
 from aspen.base.ratelimit import ConcurrencyLimiter
+from aspen.base.send_queue import send_queue_bytes
 from aspen.base.tasks import Tasks, accept
 from aspen.errors import HandshakeError, invariant
 from aspen.net import streams
@@ -112,8 +110,7 @@ class TcpSender:
 
     def _forget_acknowledged(self) -> None:
         if self._unacknowledged:
-            # TIOCOUTQ returns the number of bytes in the kernel's send queue; see tcp(7).
-            queued = int.from_bytes(ioctl(self._socket.fileno(), TIOCOUTQ, bytes(4)), sys.byteorder)
+            queued = send_queue_bytes(self._socket)
             acknowledged_bytes = self._written_bytes - len(self._unsent) - queued
             while self._unacknowledged and self._unacknowledged[0][0] <= acknowledged_bytes:
                 self._unacknowledged.popleft()

@@ -17,12 +17,9 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from fcntl import ioctl
-from termios import TIOCOUTQ
 from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
@@ -30,6 +27,7 @@ import structlog
 
 from aspen import limits
 from aspen.base.ratelimit import ConcurrencyLimiter, Rate, RateLimiter, SharedRateLimiter, rate_limit_key
+from aspen.base.send_queue import send_queue_bytes
 from aspen.dns.answer.response_stats import ResponseTally
 from aspen.dns.answer.settings import Policy
 from aspen.dns.server.sockets import Ancillary
@@ -187,9 +185,8 @@ def is_node_behind(pair: socket.socket) -> bool:
     The rate limit alone would then let one client fill the queue, which drops datagrams indiscriminately.
     At least half of the queue is left for light clients.
     """
-    queued_bytes = int.from_bytes(ioctl(pair.fileno(), TIOCOUTQ, bytes(4)), sys.byteorder)
     buffer_bytes = pair.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)  # `net.core.wmem_max` may cap it.
-    return queued_bytes >= min(limits.DNS_UPSTREAM_BACKLOG_BYTES, buffer_bytes // 2)
+    return send_queue_bytes(pair) >= min(limits.DNS_UPSTREAM_BACKLOG_BYTES, buffer_bytes // 2)
 
 
 class _Lane:

@@ -236,7 +236,7 @@ class Peer:
         """Break the TCP connection so that only the frames of `sending` are unacknowledged."""
         sender = self.connection.tcp
         await eventually(lambda: sender._forget_acknowledged() or not sender._unacknowledged)
-        with patch("aspen.net.tcp.ioctl", lambda *_: b"\x40" * 4):
+        with patch("aspen.net.tcp.send_queue_bytes", return_value=2**30):
             await sending
             sender.give_up()
 
