@@ -34,6 +34,7 @@ ACCEPTED = [
     Accepted(
         r"new client: record (get|list) .*stdout was '; www\S+ A: web\\n(.*)', is '\2'$",
         "714f7384 printed comments among the records in a pipe, where scripts took them for records.",
+        since="0.3.0",
     ),
     Accepted(
         r"new client: kv scan .*--keys-only \|: .stdout was .*, is 'piped/a\\npiped/b\\n'$",

@@ -69,6 +69,7 @@ ACCEPTED = [
     Accepted(
         r"^\w+ /nic/update\S* \(\?ipv4 = ''\): (response was 'nochg|then \S+ \S+ had 3 items, has 4)",
         "714f7384 dropped the address in `myip`, which the other releases set.",
+        since="0.3.0",
     ),
     # Releases that contradict each other. The newer one stands.
     Accepted(

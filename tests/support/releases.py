@@ -43,6 +43,7 @@ RELEASES = [
     Release("f23540bd7e30560c6fa7b905891d870ce4c19d6c", "f23540b", level=5, schema=3),
     Release("e57ab89b4aa7da2fa46b1b76b483f2e86c13813e", "0.2.0", level=6, schema=4),
     Release("714f73847549c54493b4fda4e50961d08c314e4d", "714f7384", level=7, schema=4),
+    Release("044334bcd09b1ab2a63585b64c44b431e9df662d", "0.3.0", level=8, schema=4),
 ]
 """Oldest first. See "Make a release" in docs/contributing.md."""
 FIRST_RELEASE = RELEASES[0]
