@@ -14,8 +14,8 @@ import pytest
 
 import aspen
 from tests.support import SUPPORT
-from tests.support.releases import releases_with
-from tests.support.tiers import scaled
+from tests.support.releases import RELEASES, releases_with
+from tests.support.tiers import scaled, seeded
 
 pytestmark = pytest.mark.slow
 
@@ -61,6 +61,16 @@ def test_zone_operations_propose_the_released_commands(level, seed, steps, tmp_p
         is_invalid = expected.startswith(("response 400", "response 422"))
         if level < 7 and is_invalid and line.startswith("response 503") and "level_too_low" in line:
             continue  # An invalid request that also needs a higher level may be rejected for either reason.
+        assert line == expected, f"after {operation}"
+
+
+def test_zone_operations_match_the_latest_release_for_any_seed(tmp_path):
+    release = RELEASES[-1]
+    steps = scaled(150, nightly=2_000)
+    released = transcript("zone", release.tree(), tmp_path / "released", release.level, seeded(2), steps)
+    current = transcript("zone", CURRENT, tmp_path / "current", release.level, seeded(2), steps)
+    assert sum(line.startswith("proposed") for line in released) > steps // 4
+    for operation, expected, line in differences(released, current):
         assert line == expected, f"after {operation}"
 
 
