@@ -468,6 +468,14 @@ def test_leader_validates_and_timestamps_forwarded_writes():
     assert node.log["write_forwarded"] == [{"request_id": "r1", "sender": 2, "leads": True}]
 
 
+def test_leader_drops_forwarded_writes_during_a_transfer():
+    node = leader()
+    node.is_forwarded(command(b"before"))
+    assert node.driver.transfer_leader(2)
+    node.is_forwarded(command(b"during"), sender=3)
+    assert node.commands() == [b"before"]
+
+
 def test_follower_forwards_proposals_unchanged():
     node = follower()
     node.is_forwarded(command(b"\xff"), sender=3)
