@@ -412,6 +412,7 @@ async def test_renewal_is_automatic_and_increments_the_serial(count, member):
 async def test_renewal_is_spread_evenly(member, monkeypatch):
     """Also, the journal still has the diffs for a secondary that was offline for three days."""
     set_limit(monkeypatch, "ZONE_CHANGES_BYTES", 4_096)  # enough without signatures
+    member.now_s = 1_800_000_000  # The starting time decides which names are renewed on the same day.
     await member.signed()
     await member.bring_in(FILE_HEAD + "\n".join(hosts(600)))
     renewed = []
