@@ -32,6 +32,7 @@ from tests.support.dns.signed_world import (
     SPREAD_S,
     ZONE,
     IxfrSecondary,
+    SignedWorld,
     each_denial,
     hosts,
     refused,
@@ -409,10 +410,12 @@ async def test_renewal_is_automatic_and_increments_the_serial(count, member):
     member.check()
 
 
-async def test_renewal_is_spread_evenly(member, monkeypatch):
+async def test_renewal_is_spread_evenly(tmp_path, request, monkeypatch):
     """Also, the journal still has the diffs for a secondary that was offline for three days."""
     set_limit(monkeypatch, "ZONE_CHANGES_BYTES", 4_096)  # enough without signatures
-    member.now_s = 1_800_000_000  # The starting time decides which names are renewed on the same day.
+    # The starting time decides which names are renewed on the same day.
+    member = SignedWorld(tmp_path / "store", now_s=1_800_000_000)
+    request.addfinalizer(member.store.close)
     await member.signed()
     await member.bring_in(FILE_HEAD + "\n".join(hosts(600)))
     renewed = []
