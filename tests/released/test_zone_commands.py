@@ -64,7 +64,8 @@ def test_zone_operations_propose_the_released_commands(level, seed, steps, tmp_p
         assert line == expected, f"after {operation}"
 
 
-def test_zone_operations_match_the_latest_release_for_any_seed(tmp_path):
+def test_zone_operations_match_the_latest_release(tmp_path):
+    """Unlike the comparison with 714f7384, this one must hold for every `--seed`."""
     release = RELEASES[-1]
     steps = scaled(150, nightly=2_000)
     released = transcript("zone", release.tree(), tmp_path / "released", release.level, seeded(2), steps)

@@ -41,14 +41,16 @@ from aspen.state.settings import SettingPut
 NOW_MS = 1_800_000_000_000
 FIRST_INDEX = 40
 """Revisions are log indexes, so the operations must start at the same one."""
-NEW_FIELDS = {
+NEW_FIELDS = {}
+"""The fields that the latest release doesn't send, by a field that identifies the objects that have them."""
+FIELDS_SINCE_714F7384 = {
     "secondaries": ("private_zones",),
     "query_acl": ("views",),
     "reason": ("summary", "data", "target"),
     "waits_for": ("parent_problem", "parent_server"),
     "steps": ("needs_signed_parent", "warning_summaries", "denial", "nsec3param", "had_nsec3"),
 }
-"""The fields that 714f7384 doesn't send, by a field that identifies the objects that have them."""
+"""The released fields that 714f7384 doesn't send, in the same form."""
 TOKEN = "the admin token of this transcript"
 
 
@@ -146,10 +148,13 @@ def sorted_output():
 
 
 def without_new_fields(text: str) -> str:
-    """Drop the fields of `NEW_FIELDS` from a JSON response, and keep every other byte."""
+    """Drop the fields that the release doesn't send from a JSON response, and keep every other byte."""
+    added = list(NEW_FIELDS.items())
+    if os.environ.get("WITHOUT_CORRECTIONS"):
+        added += FIELDS_SINCE_714F7384.items()
 
     def drop(fields: dict) -> dict:
-        new = {name for marker, names in NEW_FIELDS.items() if marker in fields for name in names}
+        new = {name for marker, names in added if marker in fields for name in names}
         return {name: value for name, value in fields.items() if name not in new}
 
     whole, reduced = json.loads(text), json.loads(text, object_hook=drop)
