@@ -61,6 +61,17 @@ def bed(tmp_path):
 
 
 @pytest.mark.slow
+def test_heal_restarts_a_node_that_is_still_exiting(bed):
+    """A run can end between a SIGKILL and the exit of the process."""
+    (node,) = bed
+    node.may_end = True
+    node.process.kill()
+    bed.heal()
+    node.wait_ready()
+    assert node.starts == 2
+
+
+@pytest.mark.slow
 async def test_checker_detects_lost_data(bed):
     (node,) = bed
     checks = service_checks.ServiceChecks(bed, seed=1)

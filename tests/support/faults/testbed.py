@@ -86,10 +86,6 @@ class FaultyNode(NodeProcess):
         self.may_end |= failing is not FailingSyncs.NONE
         self._words[_FAILING_SYNCS] = failing
 
-    @property
-    def syncs_fail(self) -> bool:
-        return self._words[_FAILING_SYNCS] != FailingSyncs.NONE
-
     def delay_syncs(self, latency_ms: int) -> None:
         """Make each sync take this long. With `HUNG_MS`, none returns until the latency is lowered."""
         self._words[_SYNC_LATENCY] = latency_ms
@@ -222,8 +218,8 @@ class Testbed(Cluster):
             self.switch.set({})
         for node in self:
             node.pause(False)
-            if node.syncs_fail:
-                node.kill()  # It may already be halting, and would then exit after the check below.
+            if node.may_end:
+                node.kill()  # It may be halting or just killed, and would then exit after the check below.
             node.fail_syncs(FailingSyncs.NONE)
             node.delay_syncs(0)
             node.step_clock(0)
