@@ -75,7 +75,13 @@ class Site:
             versions = [each["version"] for each in members if each["role"] == "voter" and each["version"]]
             return len(versions) == 3 and versions.count(OLD_VERSION) == old
 
-        wait_until(has_them, f"{old} of three voters run {PREVIOUS}", 60, 0.3)
+        try:
+            wait_until(has_them, f"{old} of three voters run {PREVIOUS}", 60, 0.3)
+        except AssertionError as error:
+            # The machine's files are gone after the test.
+            error.add_note(self.machine.journal())
+            error.add_note(self.run("aspen cluster status --json 2>&1 || true"))
+            raise
 
     def wait_served(self, text: str) -> None:
         queries = "\n".join(f"dig @{each} -p 5300 +short www.example.org TXT" for each in ADDRESSES.values())
@@ -163,7 +169,10 @@ def test_switch_to_the_debian_package_and_back(request, site):
     assert site.run("command -v aspen") == "/usr/bin/aspen"
     site.run("aspen record set www.example.org TXT during")
 
-    site.run(f"{fill_placeholders(switch_back, old_source_directory=OLD_SOURCE).rstrip()} {OTHERS}")
+    remove, reinstall = fill_placeholders(switch_back, old_source_directory=OLD_SOURCE).split("\n", 1)
+    site.run(remove)
+    assert site.machine.run("pgrep", "--uid", "aspen").stdout == ""
+    site.run(f"{reinstall.rstrip()} {OTHERS}")
     site.wait_for_voters(old=3)
     site.wait_served("during")
 

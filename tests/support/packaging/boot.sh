@@ -35,6 +35,8 @@ mount -t tmpfs tmpfs "$root/tmp"
 mount --rbind /dev "$root/dev"
 ip link set lo up
 
+# Container images have a policy that keeps packages from starting or stopping their services. Servers have none.
+rm -f "$root/usr/sbin/policy-rc.d"
 # Don't start any of the host's services.
 rm -rf "$root"/etc/systemd/system/*
 : >"$root/etc/machine-id"
