@@ -171,7 +171,7 @@ def test_switch_to_the_debian_package_and_back(request, site):
 
     remove, reinstall = fill_placeholders(switch_back, old_source_directory=OLD_SOURCE).split("\n", 1)
     site.run(remove)
-    assert site.machine.run("pgrep", "--uid", "aspen").stdout == ""
+    assert site.machine.run("pgrep", "--uid", "aspen").returncode == 1
     site.run(f"{reinstall.rstrip()} {OTHERS}")
     site.wait_for_voters(old=3)
     site.wait_served("during")
