@@ -64,6 +64,7 @@ def shared_page(_module_page, page_width):
     _module_page.get_by_role("heading", name="Key-value", exact=True).wait_for()
     _module_page.set_viewport_size({**_module_page.viewport_size, "width": page_width})
     _module_page.locator("#toast").evaluate("toast => { toast.hidden = true }")
-    # The live region repeats the toast for screen readers, and Playwright considers it visible.
-    _module_page.locator("#say").evaluate("region => region.replaceChildren()")
+    # The live region repeats the toast for screen readers, and Playwright considers it visible. An empty
+    # announcement also replaces one that is still pending.
+    _module_page.evaluate("import('./dom.js').then(dom => dom.announce(''))")
     return _module_page
