@@ -129,6 +129,8 @@ def test_addresses_stay_while_the_resolver_is_down(hosting):
 
 def test_addresses_stay_while_the_target_is_bogus(hosting):
     name = follow(hosting, "forged")
+    # If the first lookup was slow, health still reports that for a moment.
+    wait_until(lambda: not alias_health(hosting.nodes[0]), "the node is healthy")
     hosting.publish("forged", f"1 A {ADDRESS}", forged_address="203.0.113.66")
     reason = wait_until(lambda: alias_health(hosting.nodes[0]), "the node is degraded")
     assert name in reason
