@@ -3,7 +3,10 @@
 An unsigned Aspen zone under a signed parent must validate as insecure, not bogus (RFC 4035 §5.2).
 """
 
+import socket
+
 import dns.flags
+import dns.message
 import dns.rcode
 import pytest
 
@@ -13,6 +16,7 @@ from tests.support.dns.knot_peer import knot_serving
 from tests.support.dns.loopback import serving
 from tests.support.dns.packets import Z32
 from tests.support.dns.validators import ask, unbound
+from tests.support.e2e import ports
 from tests.support.programs import needs
 
 ZONE = f"""
@@ -80,3 +84,18 @@ async def test_rfc4035_5_2_unsigned_zone_below_signed_parent_is_insecure(ours, t
             secure = await ask(port, "signed.test.", "TXT", want_dnssec=True)
             assert secure.flags & dns.flags.AD, secure.to_text()
             await ask_everything(port, authenticated=True)
+
+
+def test_source_ports_avoid_the_ports_of_other_tests(tmp_path):
+    """By default, Unbound sends a fifth of its queries from that range, where a node may be about to bind."""
+    source_ports = set()
+    with socket.socket(type=socket.SOCK_DGRAM) as upstream, socket.socket(type=socket.SOCK_DGRAM) as client:
+        upstream.bind((ports.HOST, 0))
+        upstream.settimeout(30)
+        zone = f'forward-zone:\n  name: "test."\n  forward-addr: {ports.HOST}@{upstream.getsockname()[1]}'
+        with unbound(tmp_path, '  module-config: "iterator"', zone) as port:
+            for number in range(100):
+                client.sendto(dns.message.make_query(f"{number}.test.", "A").to_wire(), (ports.HOST, port))
+                _, (_, source_port) = upstream.recvfrom(512)
+                source_ports.add(source_port)
+    assert source_ports.isdisjoint(range(ports.FIRST, ports.END))

@@ -1,6 +1,7 @@
 """Allocates ports that stay free while a node is killed and restarted.
 
 The ports are below the kernel's ephemeral range, and each xdist worker has its own share of them.
+A program that picks its own source ports, as Unbound does, must be configured to avoid them.
 """
 
 import itertools

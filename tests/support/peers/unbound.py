@@ -1,5 +1,6 @@
 """Launches Unbound."""
 
+from tests.support.e2e import ports
 from tests.support.peers.daemon import Peer
 
 
@@ -14,6 +15,7 @@ class UnboundPeer(Peer):
         return f"""
 server:
   interface: {self.ip_address}@{self.port}
+  outgoing-port-avoid: {ports.FIRST}-{ports.END - 1}
   username: ""
   chroot: ""
   pidfile: ""
