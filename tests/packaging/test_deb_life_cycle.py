@@ -198,7 +198,7 @@ def test_remove_stops_everything(request, machine):
     (remove,) = blocks_for(request)["how-to/install.md"]
     assert "warning" not in shell(machine, remove).lower()
     assert machine.block("systemctl list-units --all --no-legend 'aspen*'") == ""
-    assert machine.run("pgrep", "--uid", "aspen").stdout == ""
+    assert machine.run("pgrep", "--uid", "aspen").returncode == 1
 
 
 def test_remove_keeps_only_configuration_and_data(machine):
