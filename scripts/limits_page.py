@@ -2,7 +2,8 @@
 
 Most constants only tune the implementation. The template names those that a user can reach, in placeholders
 such as `{KV_VALUE_BYTES}`, and says what happens at each limit. A placeholder is replaced by the constant's
-value, in the unit that the suffix of its name stands for.
+value, in the unit that the suffix of its name stands for. The dashboard has constants of its own. Their
+placeholders start with the path below `aspen/ui`, as in `{zones/list.js:MAX_ROWS}`.
 """
 
 from __future__ import annotations
@@ -17,8 +18,9 @@ from aspen import limits
 
 TEMPLATE: Final = Path(__file__).with_name("limits.md.in")
 PAGE: Final = Path(__file__).parents[1] / "docs/reference/limits.md"
-PLACEHOLDER: Final = re.compile(r"\{(\w+)\}")
+PLACEHOLDER: Final = re.compile(r"\{(?:(?P<script>[\w/]+\.js):)?(?P<name>\w+)\}")
 
+_DASHBOARD: Final = Path(__file__).parents[1] / "aspen/ui"
 _NOTICE: Final = "<!-- Generated from scripts/limits.md.in by `make pages`. -->"
 _SIZE_UNITS: Final = {"GiB": 1024**3, "MiB": 1024**2, "KiB": 1024}
 _TIME_UNITS: Final = {"day": 86_400_000, "hour": 3_600_000, "minute": 60_000, "second": 1_000}
@@ -63,8 +65,21 @@ def format_limit(name: str, value: Any) -> str:
     return f"{value:,d}"
 
 
+def dashboard_constant(script: str, name: str) -> int:
+    """Return the value of an integer constant in one of the dashboard's scripts."""
+    source = (_DASHBOARD / script).read_text("utf-8")
+    declaration = re.search(rf"^const {name} = ([\d_]+);", source, re.MULTILINE)
+    if declaration is None:
+        raise LookupError(f"aspen/ui/{script} has no integer constant {name}")
+    return int(declaration[1])
+
+
+def _fill_in(placeholder: re.Match[str]) -> str:
+    script, name = placeholder["script"], placeholder["name"]
+    return format_limit(name, dashboard_constant(script, name) if script else getattr(limits, name))
+
+
 def render() -> str:
     """Return the text of the page."""
-    template = TEMPLATE.read_text("utf-8")
-    page = PLACEHOLDER.sub(lambda match: format_limit(match[1], getattr(limits, match[1])), template)
+    page = PLACEHOLDER.sub(_fill_in, TEMPLATE.read_text("utf-8"))
     return f"{page}\n{_NOTICE}\n"

@@ -26,6 +26,12 @@ def test_every_value_comes_from_a_constant():
         assert not re.search(r"\d", text), value
 
 
+def test_constants_of_the_dashboard_are_read_from_its_scripts():
+    assert limits_page.dashboard_constant("services/services.js", "SCAN_LIMIT") == 10_000
+    with pytest.raises(LookupError, match="no integer constant SCAN"):
+        limits_page.dashboard_constant("services/services.js", "SCAN")
+
+
 @pytest.mark.parametrize(
     ("name", "value", "text"),
     [
