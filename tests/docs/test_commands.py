@@ -67,7 +67,7 @@ def test_every_block_is_found_and_none_is_exempt():
 
 def test_every_configuration_in_a_guide_is_run():
     guides = [block for block in ALL if block.name.startswith(("how-to/", "tutorials/"))]
-    assert [block.name for block in guides if block.language == "toml" and not block.how] == []
+    assert [block.name for block in guides if block.language in ("toml", "ini") and not block.how] == []
 
 
 def test_run_by_marks_name_a_test_that_uses_the_block():

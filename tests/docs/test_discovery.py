@@ -7,12 +7,13 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from tests.support.cli.documented import ROOT, blocks, blocks_for
+from tests.support.cli.documented import blocks_for
 from tests.support.lab.guide_settings import configure
 from tests.support.lab.lab import Host
 from tests.support.lab.machines import Machine
 from tests.support.lab.public_dns import NODE_COMMAND
 from tests.support.lab.relayed import behind_nat
+from tests.support.packaging.booted import booted, install, skip_unless_systemd_boots
 from tests.support.programs import needs
 from tests.support.waiting import wait_until
 
@@ -94,15 +95,24 @@ def test_nodes_meet_through_a_public_node(request, nat_site):
     wait_until(lambda: two.succeeds(fetch), "the node has published its addresses", 60, 0.2)
 
 
-def test_nodes_connect_through_a_standalone_relay(request, nat_site):
-    settings, list_peers = blocks_for(request)["how-to/nat-relays.md"]
-    start_relay = blocks(ROOT / "docs/how-to/nat-relays.md")[0].code.splitlines()[0]
+def test_nodes_connect_through_a_standalone_relay(request, nat_site, tmp_path):
+    skip_unless_systemd_boots()
+    unit, start_relay, settings, list_peers = blocks_for(request)["how-to/nat-relays.md"]
     public, one, two = nat_site
-    public.write("/etc/aspen/cluster-secret", CLUSTER_SECRET)
-    public.start(start_relay, "relay_started")
-    configure(one, settings, "init = true", without=("iroh", "auto_cluster"))
-    one.start(NODE_COMMAND, STARTED)
-    configure(two, settings, without=("iroh",))
-    two.start(NODE_COMMAND, STARTED, ASPEN_TICKET=one.run("aspen cluster ticket --signed").strip())
-    wait_for_replication(one, two, "relayed")
-    assert "relay" in two.run(list_peers).split()
+    installed, work = tmp_path / "installed", tmp_path / "boot"
+    install(installed)
+    work.mkdir()
+    with booted(work, installed, public.host.path) as relay:
+        # In a container, systemd doesn't share its mounts, and so can't pass credentials to a service.
+        relay.do("mount", "--make-shared", "/run")
+        relay.block(f"umask 077 && echo {CLUSTER_SECRET} > /etc/aspen/cluster-secret")
+        relay.write("/etc/systemd/system/aspen-relay.service", unit)
+        relay.block(start_relay)
+        wait_until(lambda: "relay_started" in relay.journal(), "the relay has started", 60, 0.2)
+
+        configure(one, settings, "init = true", without=("auto_cluster",))
+        one.start(NODE_COMMAND, STARTED)
+        configure(two, settings)
+        two.start(NODE_COMMAND, STARTED, ASPEN_TICKET=one.run("aspen cluster ticket --signed").strip())
+        wait_for_replication(one, two, "relayed")
+        assert "relay" in two.run(list_peers).split()
