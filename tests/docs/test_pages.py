@@ -80,7 +80,7 @@ def test_titles_are_the_menu_entries():
 def test_guides_have_prerequisites_a_check_and_likely_failures():
     headings = ["## Before you start", "## Check the result", "## If it doesn't work"]
     for page, text in DOCS.items():
-        if page.parent.name == "how-to" and page.name != "troubleshoot.md":
+        if page.parent.name == "how-to":
             assert [line for line in text.splitlines() if line in headings] == headings, page.name
 
 

@@ -12,7 +12,7 @@ import pytest
 import yaml
 from playwright.sync_api import expect
 
-from tests.support.cli.documented import blocks_for, fill_placeholders
+from tests.support.cli.documented import block_with, blocks_for, fill_placeholders
 from tests.support.e2e import browser
 from tests.support.lab.lab import Host, in_namespace
 from tests.support.packaging.booted import REPOSITORY, Machine, booted, install, skip_unless_systemd_boots
@@ -62,7 +62,8 @@ def site(lab, tmp_path) -> Iterator[tuple[list[Machine], Machine, Host]]:
 def test_production_guide(request, site):
     (*nodes, replacement), client, client_host = site
     blocks = blocks_for(request)
-    secrets, settings, start, backups, tokens, *for_client, verify = blocks["how-to/production.md"]
+    *set_up, verify, delegate_origin = blocks["how-to/production.md"]
+    secrets, settings, start, backups, tokens, *for_client = set_up
     trust, register, look_up, monitor, query_up = for_client
     first = nodes[0]
 
@@ -107,6 +108,7 @@ def test_production_guide(request, site):
     check_troubleshooting(first, client, operator_token, blocks["how-to/troubleshoot.md"])
     check_replacement(nodes, replacement, client, blocks["how-to/membership.md"])
     check_restore([*nodes[:2], replacement], blocks["how-to/backup.md"])
+    check_signing(first, client, delegate_origin)
 
 
 def copy(source: Machine, path: str, target: Machine, target_path: str) -> None:
@@ -192,7 +194,7 @@ def check_dashboard(token: str) -> None:
 
 
 def check_troubleshooting(node: Machine, client: Machine, token: str, blocks: list[str]) -> None:
-    doctor, undo = blocks
+    doctor, undo, trace, verify = blocks
     local, remote = fill_placeholders(doctor, token=token).splitlines()
     assert "0 problems" in node.block(local)
     assert ") answers, version" in client.block(remote)
@@ -201,6 +203,13 @@ def check_troubleshooting(node: Machine, client: Machine, token: str, blocks: li
     wait_until(lambda: client.block(look_up) == "", "the zone is gone", 30, 0.2)
     node.block(undo)
     wait_until(lambda: "ns1.example.net" in client.block(look_up), "the zone is back", 30, 0.2)
+    node.block(fill_placeholders(trace, token=token))
+    assert node.block("aspen kv get colour") == "green"
+    wait_until(lambda: "colour-1" in node.journal(), "the trace is in the log", 30, 0.2)
+    wait_consistent(node)
+    verified = node.block(verify)
+    assert ", ready\n" in verified
+    assert verified.count("alike") == 3
 
 
 def check_replacement(nodes: list[Machine], replacement: Machine, client: Machine, blocks: list[str]) -> None:
@@ -242,3 +251,14 @@ def check_restore(nodes: list[Machine], blocks: list[str]) -> None:
     wait_consistent(first)
     assert first.block(verify).count("alike") == 3
     assert others[0].block("aspen kv get kept") == "yes"
+
+
+def check_signing(node: Machine, client: Machine, delegate_origin: str) -> None:
+    """The zone of the public domain tutorial contains the origin, so signing it takes one more step."""
+    node.block("aspen zone delete example.com")
+    node.block(block_with("../tutorials/public-domain.md", "aspen zone create"))
+    assert "doesn't delegate it" in node.block("! aspen zone secure example.com 2>&1")
+    node.block(delegate_origin)
+    node.block("aspen zone secure example.com")
+    look_up = f"dig @{NODES[0]} +dnssec www.example.com A"
+    wait_until(lambda: "RRSIG" in client.block(look_up), "the zone is signed", 60, 0.2)
