@@ -52,7 +52,7 @@ class Site:
         steps, _, health = script.strip().rpartition("\n")
         self.run(steps, **variables)
         probe = f'if report=$({health}); then echo "$report"; fi'
-        wait_until(lambda: "ready" in self.run(probe), "the node is ready", 60, 0.3)
+        wait_until(lambda: ", ready" in self.run(probe), "the node is ready", 60, 0.3)
 
     def configure(self) -> None:
         peers = [f"{address}:7300" for address in ADDRESSES.values()]
