@@ -15,6 +15,8 @@ OF_THE_RUN = """
 """Fields with times, counters and random values, which differ between any two nodes."""
 COUNTED = "stacks", "parts", "cpu", "refusals"
 """Objects whose keys are data: they count whatever a node has happened to see."""
+LEASE_SKEW_S = 10
+"""How much the remaining times of a lease may differ, because the two nodes are asked one after the other."""
 _VARYING = re.compile("|".join((PROSE + OF_THE_RUN).split()))
 _SOA_SERIAL = re.compile(r"\b\d+(?=( \d+){4}\b)")
 _OLD_DEFAULT_TIMERS = " 7200 900 1209600 300"
@@ -45,6 +47,8 @@ def differences(old: Any, new: Any, where: str, *, values: bool = True) -> Itera
         for name, value in old.items():
             if name in COUNTED and isinstance(value, dict) and isinstance(new.get(name), dict):
                 continue
+            if name == "ttl" and _have_about_the_same_time_left(old, new):
+                continue
             if name in new:
                 is_stable = values and not _VARYING.fullmatch(name)
                 yield from differences(value, new[name], f"{where}.{name}", values=is_stable)
@@ -63,6 +67,12 @@ def differences(old: Any, new: Any, where: str, *, values: bool = True) -> Itera
 def unexplained(found: Iterable[str], release: Release, accepted: Sequence[Accepted]) -> str:
     """Return the differences from a release that aren't accepted, one per line."""
     return "\n".join(each for each in found if not any(one.covers(each, release) for one in accepted))
+
+
+def _have_about_the_same_time_left(old: dict, new: dict) -> bool:
+    """Compare the `ttl` of two exported keys, which counts down, unlike that of a record."""
+    is_exported_key = {name.removesuffix("_base64") for name in old} == {"key", "value", "ttl"}
+    return is_exported_key and type(new.get("ttl")) is int and abs(old["ttl"] - new["ttl"]) <= LEASE_SKEW_S
 
 
 def _comparable(value: Any) -> Any:
