@@ -6,6 +6,7 @@ It runs in a container of Aspen's image. A request tries each server once, and f
 """
 
 import http.client
+import itertools
 import json
 import sys
 import threading
@@ -27,6 +28,9 @@ from aspen.pkarr.core.packet import SignedPacket
 MAX_CONCURRENT_REQUESTS = 100
 QUERY_INTERVAL_S = 0.1
 PUT_INTERVAL_S = 0.5  # A node accepts two packets per second from one address.
+SOURCE_PORTS = range(12_000, 27_000)  # above those of Aspen and Kubernetes, and below the ephemeral ones
+CONNECTION_NUMBERS = itertools.count(int(time.time() * 10))
+"""A run opens fewer than ten connections a second, so it starts beyond the numbers of all earlier runs."""
 
 
 class Server(NamedTuple):
@@ -44,12 +48,24 @@ def query(server: Server) -> None:
     assert [record.address for rrset in response.answer for record in rrset] == ["192.0.2.80"], response
 
 
+def unused_source_port() -> int:
+    """Return a port that this client hasn't used lately, not even in an earlier run.
+
+    The kernel tracks an unanswered connection to a Service for two minutes. It sends a new connection from
+    the same port to the same pod, so one case's outage would make a request fail in the next case.
+    """
+    return SOURCE_PORTS[next(CONNECTION_NUMBERS) % len(SOURCE_PORTS)]
+
+
 def put(server: Server) -> None:
     identity = Identity.generate()
     message = dns.message.Message(id=0)
     message.answer.append(dns.rrset.from_text(f"{identity.z32}.", 30, "IN", "TXT", "load"))
     packet = SignedPacket.sign(identity, message.to_wire(), time.time_ns() // 1_000)
-    with closing(http.client.HTTPConnection(server.address, int(server.http_port), timeout=15)) as connection:
+    connection = http.client.HTTPConnection(
+        server.address, int(server.http_port), timeout=15, source_address=("", unused_source_port())
+    )
+    with closing(connection):
         connection.request("PUT", f"/pkarr/{identity.z32}", packet.payload)
         response = connection.getresponse()
         assert response.status == 204, response.read()
