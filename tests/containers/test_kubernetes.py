@@ -69,6 +69,21 @@ def wait_until_ready(shell: Shell, *pods: str) -> None:
         shell.run(f"kubectl wait pod/{pod} --for condition=Ready --timeout 5m")
 
 
+def delete_pods(shell: Shell, *pods: str) -> None:
+    """Delete pods, and wait until they are gone.
+
+    kubectl's own wait can hang when the StatefulSet recreates a pod with the same name.
+    """
+    names = " ".join(pods)
+    get_uids = (
+        f"kubectl get pod {names} --ignore-not-found --no-headers --output custom-columns=:metadata.uid"
+    )
+    old = set(shell.run(get_uids).split())
+    assert len(old) == len(pods)
+    shell.run(f"kubectl delete pod {names} --wait=false")
+    wait_until(lambda: old.isdisjoint(shell.run(get_uids).split()), "the pods are gone", 400, poll_s=1)
+
+
 def evict(shell: Shell, pod: str) -> subprocess.CompletedProcess[str]:
     """Request an eviction, as `kubectl drain` does."""
     eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}})
@@ -79,7 +94,7 @@ def evict(shell: Shell, pod: str) -> subprocess.CompletedProcess[str]:
 def test_restart_of_all_pods(shell, release, under_load):
     voters = release.wait_for_voters(3)
     with under_load(release, may_fail=("queries", "PUTs")):
-        shell.run("kubectl delete pod aspen-0 aspen-1 aspen-2")
+        delete_pods(shell, "aspen-0", "aspen-1", "aspen-2")
         wait_until_ready(shell, "aspen-0", "aspen-1", "aspen-2")
         assert release.wait_for_voters(3) == voters
 
@@ -103,7 +118,7 @@ def test_lost_volume_then_eviction(request, shell, release, under_load):
         assert "disruption budget" in evict(shell, "aspen-2").stderr
         wait_until(lambda: evict(shell, "aspen-2").returncode == 0, "the eviction is granted", 300, poll_s=2)
         assert "learner" not in release.aspen("cluster status")
-        shell.run("kubectl delete pod aspen-2")  # This waits until the evicted pod is gone.
+        delete_pods(shell, "aspen-2")  # This waits until the evicted pod is gone.
         wait_until_ready(shell, "aspen-2")
         assert len(release.wait_for_voters(3) - voters) == 1
 
