@@ -138,7 +138,8 @@ def test_restore(request, shell, release, under_load):
     shell.run("kubectl wait job/first-backup --for condition=Complete --timeout 5m")
     release.aspen("zone create after-the-backup.test --ns ns.example.net.")
     with under_load(release, may_fail=("queries", "PUTs")):
-        (file,) = (line for line in shell.run(start_pod).splitlines() if line.endswith(".backup"))
+        # The chart's schedule may have added an older backup during an earlier case.
+        file = max(line for line in shell.run(start_pod).splitlines() if line.endswith(".backup"))
         shell.run(fill_placeholders(restore, backup_file=file))
         release.wait_for_voters(3)
     assert "after-the-backup" not in release.aspen("zone list")
