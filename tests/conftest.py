@@ -41,7 +41,6 @@ SLOW_TIME_LIMIT_S = 600
 NIGHTLY_TIME_LIMIT_S = 1_800
 """Each limit includes the test's fixtures. The limits only end a test that hangs, so they are generous."""
 IS_WHEEL = Path(aspen.__file__).parents[1] != REPOSITORY
-FOLDERS_FOR_BOTH_LOOPS = ("dns", "http", "net")
 COLLECTION_GC_THRESHOLD = 1_000_000
 """Importing the tests allocates millions of objects, and few of them are garbage."""
 
@@ -89,10 +88,10 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
 def pytest_asyncio_loop_factories(item: pytest.Item) -> dict[str, Any]:
     """Nodes run on uvloop, but an embedded node may run on any loop.
 
-    The tests of network code therefore use uvloop against the wheel, and asyncio's own loop from source.
+    Tests marked `both_loops` therefore use uvloop against the wheel, and asyncio's own loop from source.
     """
     turns_clock = "turn_clock" in getattr(item, "fixturenames", ())  # uvloop has a clock of its own
-    if IS_WHEEL and item.path.parent.name in FOLDERS_FOR_BOTH_LOOPS and not turns_clock:
+    if IS_WHEEL and item.get_closest_marker("both_loops") and not turns_clock:
         return {"uvloop": uvloop.new_event_loop}
     return {"asyncio": asyncio.new_event_loop}
 

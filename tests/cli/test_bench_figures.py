@@ -22,6 +22,8 @@ from bench.size_figures import Measured, Sample, Wait
 from bench.size_operations import stages
 from bench.traffic import Certificate
 
+pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
+
 SMALL = Measured(0.06, 2.0, 1.0, (Wait(2.0, 20.0), Wait(3.0, 30.0)))
 LARGE = Measured(0.4, 12.0, 3.0, (Wait(4.0, 400.0), Wait(25.0, 410.0)))
 

@@ -7,8 +7,12 @@ import tomllib
 from importlib.resources import files
 from pathlib import Path
 
+import pytest
+
 from tests.support.cli.documented import ROOT
 from tests.support.programs import needs
+
+pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
 
 SCRIPT = files("aspen").joinpath("build.py").read_text()
 RELEASE = re.search(r'^RELEASE\b.* = "(.+)"', SCRIPT, re.MULTILINE)[1]

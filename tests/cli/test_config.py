@@ -28,6 +28,8 @@ from aspen.errors import ConfigError, IdentityError
 from aspen.identity import Identity
 from tests.support.cli.runner import aspen
 
+pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
+
 PEER, OTHER = (Identity.from_seed(bytes([n]) * 32) for n in (7, 8))
 CLUSTER_SECRET = "correct horse battery"
 TOKEN = "a-token-of-sixteen-and-more"

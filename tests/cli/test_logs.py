@@ -12,6 +12,8 @@ import structlog
 from aspen.cli.main import app
 from aspen.config import SECRET_SETTINGS
 
+pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
+
 REDACTED = "[redacted]"
 
 

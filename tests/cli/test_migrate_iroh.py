@@ -19,6 +19,8 @@ from tests.support.iroh.old_store import CURRENT, EMPTY, EVICTED, FILE_NAME, POS
 from tests.support.real_node import COOKIE, node_in_thread, url_of
 from tests.support.tiers import scaled, seeded
 
+pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
+
 CONFIG = (SUPPORT / "iroh/config.toml").read_text()
 STORE = recorded()
 ORIGINS = {"origins": ["dns.example", "."]}

@@ -4,9 +4,13 @@ import asyncio
 import threading
 import xml.etree.ElementTree as ET
 
+import pytest
+
 from tests.support.cli.runner import aspen
 from tests.support.http.http_fakes import Client
 from tests.support.real_node import real_node, set_limit
+
+pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
 
 PROFILE = "/v1/cluster/profile"
 

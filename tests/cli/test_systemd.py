@@ -27,6 +27,8 @@ from tests.support.e2e.ports import free_port
 from tests.support.e2e.processes import children, command_line
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
+
 AS_THE_MANAGER = """
 import os, sys
 for at, descriptor in enumerate(sys.argv[1].split(",")):

@@ -7,6 +7,8 @@ import pytest
 from tests.support.dns.alias_lookups import TargetResolver
 from tests.support.real_node import set_limit
 
+pytestmark = pytest.mark.both_loops
+
 IPV4 = "192.0.2.33"
 REAL = "2001:db9::c000:221"
 """A real address, whose operator has put the IPv4 address into it."""

@@ -37,6 +37,8 @@ from tests.support.dns.loopback import exchange
 from tests.support.state.one_member import OneMember
 from tests.support.tiers import seeds
 
+pytestmark = pytest.mark.both_loops
+
 LIFE_TICKS = DNS_CACHE_LIFE_MS // DNS_TICK_MS
 
 

@@ -31,6 +31,8 @@ from tests.support.net.proxy_headers import LOCAL_HEADER, proxy_header
 from tests.support.real_node import HOST, config_of, node_in_thread, real_node, set_limit
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.both_loops
+
 PROXY = "127.0.0.2"
 RESOLVER = "127.0.0.3"
 STRANGER = "127.0.0.9"

@@ -18,6 +18,8 @@ from tests.support.dns.loopback import framed
 from tests.support.dns.packets import KEY, OTHER_Z32
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 OTHER = bytes(32)
 EXISTING, MISSING = (query_for(name, id=0, use_edns=0) for name in (KEY_NAME, f"{OTHER_Z32}.aspen.local"))
 

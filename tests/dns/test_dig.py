@@ -11,6 +11,8 @@ from tests.support.programs import needs
 from tests.support.real_node import real_node
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 RELAY = "relay=https://relay.example./"
 BIG = f"big.{KEY_NAME} TXT"
 PLAIN = f"{KEY_NAME} A +nocookie +noad +norec"

@@ -32,6 +32,8 @@ from tests.support.dns.validators import ask, delv, outline, resolved, strict_un
 from tests.support.programs import found, needs
 from tests.support.real_node import set_limit
 
+pytestmark = pytest.mark.both_loops
+
 RECORDS = """
 a A 192.0.2.1
 a TXT text

@@ -21,6 +21,8 @@ from aspen.dns.wire.rrset import RRset
 from aspen.errors import InputError
 from tests.support.dns.signed_world import APEX, ZONE, run
 
+pytestmark = pytest.mark.both_loops
+
 A = 1
 NOW_S = 1_800_000_000
 POWERDNS_SCHEMA = Path("/usr/share/pdns-backend-sqlite3/schema/schema.sqlite3.sql")

@@ -23,6 +23,8 @@ from tests.support.dns.packets import KEY
 from tests.support.dns.validators import delv, outline, resolved, strict_unbound, stub
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 ORIGIN = "keys.test."
 Z32 = encode_key(KEY)
 OTHER = encode_key(bytes(32))

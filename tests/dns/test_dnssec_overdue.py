@@ -11,6 +11,8 @@ from aspen.dns.zones.record_input import NewZone
 from tests.support.dns.signed_world import COOKIE, DAY_S, SignedWorld
 from tests.support.overdue import REASON, break_commands
 
+pytestmark = pytest.mark.both_loops
+
 BROKEN = "broken.example."
 FINE = "fine.example."
 

@@ -22,6 +22,8 @@ from tests.support.dns.signed_world import ZONE
 from tests.support.dns.validators import delv, resolved, strict_unbound, stub
 from tests.support.e2e.secondaries import HOST, Bind, Nsd, ValidatingKnot, contents_at
 
+pytestmark = pytest.mark.both_loops
+
 QUESTIONS = [(f"h0.{ZONE}", "A", "NOERROR", 1), (f"h0.{ZONE}", "TXT", "NOERROR", 0)]
 QUESTIONS += [(f"nope.{ZONE}", "A", "NXDOMAIN", 0)]
 AT_THE_APEX = [(ZONE, rrtype, "NOERROR", 1) for rrtype in ("SOA", "DNSKEY", "CDS")]

@@ -18,6 +18,8 @@ from tests.support.programs import needs
 from tests.support.real_node import real_node, url_of
 from tests.support.tiers import seeded
 
+pytestmark = pytest.mark.both_loops
+
 RECORDS = """
 @ 300 A 192.0.2.1
 @ 120 A 192.0.2.2

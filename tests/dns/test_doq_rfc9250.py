@@ -20,6 +20,8 @@ from tests.support.dns.loopback import framed
 from tests.support.tiers import seeded
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 NO_ERROR, INTERNAL_ERROR, PROTOCOL_ERROR, REQUEST_CANCELLED, EXCESSIVE_LOAD = range(5)  # §8.4
 SERVED = Served("@ 30 A 192.0.2.1" + long_texts("big", 40, 250))
 BIG = dns.message.make_query(f"big.{KEY_NAME}", "TXT", id=0)  # over 10,000 octets

@@ -28,6 +28,8 @@ from tests.support.dns.dns_servers import (
 from tests.support.dns.dns_zones import wire, zone_from_text
 from tests.support.dns.loopback import exchange, framed, serving
 
+pytestmark = pytest.mark.both_loops
+
 OPT = b"\x00\x00\x29\x04\xd0\x00\x00\x00\x00\x00\x00"  # root, OPT, 1232, version 0, no flags, no options
 NSID = 3
 SUBNET = 8

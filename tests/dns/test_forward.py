@@ -21,6 +21,8 @@ from tests.support.dns.transports import StreamListener
 from tests.support.real_node import real_node, url_of
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 NOTIFY = query_for("zone.example.", "SOA", flags=4 << 11)
 UPDATE = dns.update.UpdateMessage("zone.example.")
 UPDATE.add("www", 300, "A", "192.0.2.1")

@@ -22,6 +22,8 @@ from aspen.migrate import (
 from aspen.migrate.core.content import read_zone_file
 from tests.support.real_node import level_raised, real_node, url_of
 
+pytestmark = pytest.mark.both_loops
+
 HEAD = "$TTL 300\n@ SOA ns.invalid. admin 1 3600 600 604800 60\n@ NS ns.invalid.\n"
 KEY = KeyDescription("new.", "hmac-sha256", base64.b64encode(bytes(32)).decode())
 INSIDE = ViewDescription("inside", ("10.0.0.0/8",))

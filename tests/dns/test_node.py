@@ -27,6 +27,8 @@ from tests.support.dns.packets import OTHER_Z32
 from tests.support.real_node import COOKIE, config_of, real_node, url_of
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 KINDS = ("stale", "consistent", "leader")
 TEXT = "a A 192.0.2.1\n*.w TXT wild\nto CNAME a.leader."
 ONE = bytes(range(1, 33))

@@ -20,6 +20,8 @@ from tests.support.state.zone_helpers import KEYRING
 from tests.support.state.zone_world import WWW, ZONE, add, n, txt
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 
 class Secondary(asyncio.DatagramProtocol):
     """Receives NOTIFY messages and answers all but the first `silent` of them."""

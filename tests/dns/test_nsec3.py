@@ -13,6 +13,8 @@ from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneChunk, Zone
 from tests.support.dns.signed_world import DAY_S, FILE_HEAD, ZONE, IxfrSecondary, each_denial, hosts, refused
 from tests.support.dns.variant_world import HASH_OF_A
 
+pytestmark = pytest.mark.both_loops
+
 WITH_NSEC = PolicyChange(denial="nsec")
 WITH_NSEC3 = PolicyChange(denial="nsec3")
 OTHER_KEY = "256 3 15 l02Woi0iS8Aa25FQkUd9RMzZHJpBoRQwAQEX1SxZJA4="

@@ -16,6 +16,8 @@ from tests.support.dns.rollover_model import NONE, Caches, ds_answers
 from tests.support.dns.signed_world import DAY_S, HOUR_S, ZONE, ds_for, refused
 from tests.support.dns.validators import resolved, strict_unbound, stub
 
+pytestmark = pytest.mark.both_loops
+
 ORIGIN = "keys.example.com"
 APEX = name_from_text(ORIGIN)
 

@@ -12,6 +12,8 @@ from tests.support.dns.dns_zones import wire
 from tests.support.dns.name_servers import NameServer
 from tests.support.dns.signed_world import ServerProbe
 
+pytestmark = pytest.mark.both_loops
+
 ZONE = "zone.parent.test."
 DS = f"12345 13 2 {'0f' * 32}"
 RESOLVER = {

@@ -9,6 +9,8 @@ from aspen.dns.wire.name import name_from_text
 from tests.support.dns.private_site import CHILD, Site
 from tests.support.dns.signed_world import DAY_S, FILE_HEAD, ZONE, refused
 
+pytestmark = pytest.mark.both_loops
+
 GLUE = f"dc1.{CHILD}"
 INTERNAL = "example.com..internal"
 OFFICE = "example.com..office"

@@ -15,6 +15,8 @@ from aspen.dns.wire.name import name_from_text
 from tests.support.node_handle import quiet_node
 from tests.support.state.zone_helpers import KEYRING, OPEN, add_tsig_key, load_zone, update_catalog
 
+pytestmark = pytest.mark.both_loops
+
 INSIDE = "127.1.0.7"
 GUEST = "127.1.9.7"
 OUTSIDE = "127.2.0.7"

@@ -4,6 +4,8 @@ import pytest
 
 from tests.support.state.zone_helpers import HEAD, ZONE, change_records, create_zone, op
 
+pytestmark = pytest.mark.both_loops
+
 
 async def records_of(node, rrtype):
     rrsets = await node.zones.records("example.com", rrtype=rrtype)

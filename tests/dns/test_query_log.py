@@ -17,6 +17,8 @@ from tests.support.dns.loopback import exchange, framed, next_message
 from tests.support.http.http_fakes import Client
 from tests.support.real_node import real_node, set_limit
 
+pytestmark = pytest.mark.both_loops
+
 
 class Logging:
     """A client of a node with a query log. The clock advances only to flush the log."""

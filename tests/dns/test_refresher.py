@@ -32,6 +32,8 @@ from tests.support.state.zone_helpers import (
 )
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 REFRESH_S = 3_600
 RETRY_S = 600
 EXPIRE_S = 86_400

@@ -33,7 +33,7 @@ from tests.support.dns.signed_world import APEX, DAY_S, HOUR_S, ZONE, refused
 from tests.support.dns.validators import resolved, strict_unbound
 from tests.support.tiers import scaled
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.both_loops]
 
 ABOVE = "com"
 SECONDARY = "192.0.2.9"

@@ -19,6 +19,8 @@ from tests.support.dns.transports import StreamListener
 from tests.support.http.http_fakes import turns_until
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 QUERY = framed(query_for())
 BIG = f"big.{KEY_NAME}"
 with_and_without_tls = pytest.mark.parametrize("tls", [False, True], ids=["tcp", "tls"])

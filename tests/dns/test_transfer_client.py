@@ -18,6 +18,8 @@ from tests.support.dns.scripted_primary import KEY, SOA, ZONE, answer_with, reco
 from tests.support.dns.zone_parts import take
 from tests.support.state.zone_helpers import HEAD, add_tsig_key, load_zone
 
+pytestmark = pytest.mark.both_loops
+
 OTHER = KEY._replace(name=name_from_text("other.example."))
 
 

@@ -40,6 +40,8 @@ from tests.support.state.zone_helpers import (
 )
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 ODD_TYPES = r"""
 alias 60 CNAME www.zone.example.
 www 60 A 192.0.2.80

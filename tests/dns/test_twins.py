@@ -11,6 +11,8 @@ from tests.support.twins.comparison import differences, twins
 from tests.support.twins.dns_probes import chain_walk, nsec3_hash
 from tests.support.twins.leaks import LEAKS
 
+pytestmark = pytest.mark.both_loops
+
 
 @pytest.fixture(autouse=True)
 def without_delays(monkeypatch):

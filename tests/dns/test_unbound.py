@@ -41,7 +41,7 @@ QUESTIONS = {
     (dns.rcode.NXDOMAIN, 0): ["nope A", f"nope.{Z32}.keys TXT"],
 }
 
-pytestmark = needs("unbound")
+pytestmark = [needs("unbound"), pytest.mark.both_loops]
 
 
 @pytest.fixture

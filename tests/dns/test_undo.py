@@ -25,6 +25,8 @@ from tests.support.state.zone_helpers import (
     primary_reply,
 )
 
+pytestmark = pytest.mark.both_loops
+
 NAME = "example.com."
 WWW = "www.example.com."
 FIRST = "www A 192.0.2.1\nwww TXT old\nmail CNAME www\nodd MX 10 192.0.2.1.\n"

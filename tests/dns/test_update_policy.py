@@ -16,6 +16,8 @@ from tests.support.state.zone_helpers import (
     primary_reply,
 )
 
+pytestmark = pytest.mark.both_loops
+
 ZONE = "zone.example."
 HOST = "pc.hosts.zone.example"
 DHCID = "DHCID AAIBY2/AuCccgoJbsaxcQc9TUapptP69lOjxfNuVAA2kjEA="

@@ -25,6 +25,8 @@ from tests.support.dns.variant_world import OWNERS, VIEWS, VariantWorld, ViewSec
 from tests.support.real_node import set_limit
 from tests.support.tiers import seeds
 
+pytestmark = pytest.mark.both_loops
+
 
 @pytest.fixture
 async def model(tmp_path):

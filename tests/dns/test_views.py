@@ -34,6 +34,8 @@ from tests.support.state.zone_helpers import (
 )
 from tests.support.tiers import scaled, seeded
 
+pytestmark = pytest.mark.both_loops
+
 ZONE = "zone.example."
 WWW = "www.zone.example."
 VARIANT = "/v1/zones/zone.example..internal"

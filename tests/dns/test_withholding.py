@@ -13,6 +13,8 @@ from tests.support.real_node import HOST
 from tests.support.state.zone_helpers import change_records, create_zone, follow_aliases, op
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 SERVICE = "web.service.aspen.local."
 INSIDER = "127.0.0.2"
 RECORDS = {

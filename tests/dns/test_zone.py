@@ -11,6 +11,8 @@ from tests.support.dns.dns_servers import Served, outline
 from tests.support.dns.dns_zones import creation, records_in, wire, zone_from_text, zone_of
 from tests.support.real_node import real_node
 
+pytestmark = pytest.mark.both_loops
+
 
 def zone(apex, *owners, rrtype=1, rdatas=(b"\1\2\3\4",)):
     soa = wire(apex), 6, 60, bytes(22)

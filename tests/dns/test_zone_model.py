@@ -20,6 +20,8 @@ from tests.support.tiers import scaled, seeds
 from tests.support.zone_model.access import FROM_RESOLVER, FROM_RULE, PROBED_NAME
 from tests.support.zone_model.walk import Walk
 
+pytestmark = pytest.mark.both_loops
+
 ZONE = "example.com"
 VARIANT = "example.com..internal"
 ALIAS = op("set", "www", "ALIAS", "lb.example.com.")

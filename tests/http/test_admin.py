@@ -14,6 +14,8 @@ from aspen.limits import CONTROL_MAX_MS, CONTROL_MS, HASH_CHECK_TIMEOUT_MS, HTTP
 from tests.support.http.http_fakes import Client, get
 from tests.support.http.node_helpers import abort_reads, record_membership_changes, set_keys
 
+pytestmark = pytest.mark.both_loops
+
 STATUS = "/v1/cluster/status"
 TOKEN = "correct horse battery staple"
 LOOPBACK = "127.0.0.1:0"

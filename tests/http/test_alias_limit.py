@@ -17,6 +17,8 @@ from tests.support.state.zone_helpers import (
 )
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 LIMIT = 3
 FULL = f"the cluster has reached the limit of {LIMIT} ALIAS records"
 TARGET = "ns1.example.com."

@@ -7,6 +7,8 @@ from tests.support.node_handle import NodeHandle, quiet_node
 from tests.support.state.zone_helpers import ZONE, change_records, create_zone, follow_aliases, op
 from tests.support.state.zone_world import CNAME, DNAME, add, delete, n, named
 
+pytestmark = pytest.mark.both_loops
+
 APEX = n("example.com.")
 LOW = "/v1/zones/low.example.com"
 

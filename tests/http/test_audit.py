@@ -13,6 +13,8 @@ from aspen.errors import ClientUnavailable
 from tests.support.real_node import level_raised
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 ZONE = "/v1/zones/example.com"
 POWERDNS = "/api/v1/servers/localhost"
 SECRET = b64encode(b"a secret that the log never shows").decode()

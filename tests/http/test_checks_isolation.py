@@ -9,6 +9,8 @@ from aspen.api import CheckClient, CheckConfig, KvClient, WriteCommand
 from tests.support.cli.listeners import listening
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 ADDRESS = "127.0.43.1"
 
 

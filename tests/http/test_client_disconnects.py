@@ -10,6 +10,8 @@ import structlog
 from tests.support.http.node_helpers import set_keys
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 TOKEN = "whose socket it was, nobody knows once it is closed"
 PUT = "PUT /v1/kv/k HTTP/{}\r\nHost: 127.0.0.1\r\nAuthorization: Bearer {}\r\nContent-Length: 1\r\n\r\nv"
 RESET = struct.pack("ii", 1, 0)

@@ -24,6 +24,8 @@ from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, C
 from aspen.limits import CLIENT_CONNECT_MS
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"
 TRUNCATED = [

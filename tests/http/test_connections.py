@@ -19,6 +19,8 @@ from tests.support.http.node_helpers import set_keys
 from tests.support.state.signed_packets import PATH, PAYLOAD
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 GET = b"GET / HTTP/1.1\r\nHost: a\r\n"
 HEALTH = get("/healthz")
 PUT = f"PUT {PATH} HTTP/1.1\r\nHost: localhost\r\n".encode()

@@ -8,6 +8,8 @@ from tests.support.node_handle import quiet_node
 from tests.support.state.zone_helpers import ZONE, change_records, create_zone, op
 from tests.support.tiers import scaled, seeds
 
+pytestmark = pytest.mark.both_loops
+
 DRY_RUN = "/v1/dry-run/zones/example.com"
 NAMES = ["a", "b", "c.a", "d.c.a", "*", "*.a", "e.b"]
 

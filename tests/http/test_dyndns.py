@@ -6,6 +6,8 @@ import json
 import pytest
 from structlog.testing import capture_logs
 
+pytestmark = pytest.mark.both_loops
+
 ZONE = "/v1/zones/dyn.test"
 HOME = "hostname=home.dyn.test"
 API = "/api/v1/servers/localhost/zones/dyn.test"

@@ -12,6 +12,8 @@ from tests.support.node_handle import NodeHandle
 from tests.support.real_node import set_limit
 from tests.support.state.signed_packets import NOW_US, A, packet, signed, somebody
 
+pytestmark = pytest.mark.both_loops
+
 MAX_PACKETS = 40
 FULL = (507, "full")
 FLOODER = "203.0.113.7"

@@ -11,6 +11,8 @@ from aspen.client import NodeClient
 from aspen.errors import ClientError
 from tests.support.http.node_helpers import write_keys
 
+pytestmark = pytest.mark.both_loops
+
 
 @pytest.fixture
 async def folder_node(nodes):

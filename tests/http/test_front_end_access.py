@@ -17,7 +17,10 @@ from tests.support.http.http2_client import Http2
 from tests.support.http.http_fakes import Client, Connection
 from tests.support.net.proxy_headers import proxy_header
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can open sockets of other users")
+pytestmark = [
+    pytest.mark.skipif(os.geteuid() != 0, reason="only root can open sockets of other users"),
+    pytest.mark.both_loops,
+]
 
 TOKEN = "the admin token of these tests"
 STATUS = "/v1/cluster/status"

@@ -6,11 +6,15 @@ import random
 import re
 from collections.abc import Iterator
 
+import pytest
+
 from aspen.config.sections import PkarrConfig
 from tests.support.http.http_fakes import Client, Connection
 from tests.support.state.signed_packets import ALICE, MESSAGE, PACKET, PATH, PAYLOAD, signed
 from tests.support.tiers import scaled, seeded
 from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.both_loops
 
 SEED = seeded(20_261_121)
 WORKERS = 20

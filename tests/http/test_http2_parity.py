@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 import dns.message
+import pytest
 from h2.errors import ErrorCodes
 
 from aspen.config.sections import PkarrConfig
@@ -27,6 +28,8 @@ from tests.support.http.http2_client import TOKEN, Http2, connect_tls, http2
 from tests.support.http.http_fakes import Connection
 from tests.support.state.signed_packets import ALICE, BOB, PATH, PAYLOAD, later
 from tests.support.tiers import scaled, seeded
+
+pytestmark = pytest.mark.both_loops
 
 REQUESTS = scaled(250, nightly=1_000)
 SEED = seeded(9113)

@@ -9,6 +9,8 @@ from aspen.errors import ConfigError
 from tests.support.http.http2_client import TOKEN, connect_tls, http2
 from tests.support.http.http_fakes import Connection, get
 
+pytestmark = pytest.mark.both_loops
+
 STATUS = "/v1/cluster/status"
 
 

@@ -17,6 +17,8 @@ from aspen.errors import ClientCompacted, NoLeader, NotLeader, OutcomeUnknown, O
 from aspen.state.kv.commands import KvSet
 from tests.support.http.node_helpers import set_keys, write_keys
 
+pytestmark = pytest.mark.both_loops
+
 OCTETS = "application/octet-stream"
 A = "YQ=="
 

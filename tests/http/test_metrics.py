@@ -12,6 +12,8 @@ from aspen.raft.core.driver import CommitTimes, LeaderTimes
 from aspen.raft.core.messages import Entry
 from tests.support.dns.loopback import exchange
 
+pytestmark = pytest.mark.both_loops
+
 
 async def response_times(node, **labels: str) -> list:
     families = text_string_to_metric_families((await node.get("/metrics")).body.decode())

@@ -1,7 +1,11 @@
 """The samples that a node keeps for the dashboard's charts."""
 
+import pytest
+
 from tests.support.http.node_helpers import set_keys
 from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.both_loops
 
 
 async def test_node_keeps_only_the_latest_samples(nodes):

@@ -8,6 +8,8 @@ from aspen.state.level import FIRST_LEVEL, cluster_level
 from tests.support.node_handle import NodeHandle
 from tests.support.real_node import real_node
 
+pytestmark = pytest.mark.both_loops
+
 ZONE = {"name": "a.test", "nameservers": ["ns.example."]}
 COMMENTED = {"name": "www", "type": "A", "ttl": 60, "data": ["192.0.2.1"], "comments": [{"content": "web"}]}
 

@@ -2,7 +2,11 @@
 
 import asyncio
 
+import pytest
+
 from tests.support.http.node_helpers import routed_paths
+
+pytestmark = pytest.mark.both_loops
 
 JSON = "application/json"
 

@@ -12,7 +12,10 @@ import structlog
 from tests.support.http.http_fakes import Client
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can open sockets of other users")
+pytestmark = [
+    pytest.mark.skipif(os.geteuid() != 0, reason="only root can open sockets of other users"),
+    pytest.mark.both_loops,
+]
 
 OTHER, NODE, LISTED, BY_PRIMARY_GROUP, PROMETHEUS = range(3_001, 3_006)
 NAMES = {"root": 0, "www": OTHER, "listed": LISTED, "primary": BY_PRIMARY_GROUP, "prometheus": PROMETHEUS}

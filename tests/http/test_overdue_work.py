@@ -21,6 +21,8 @@ from tests.support.overdue import (
 from tests.support.real_node import COOKIE, config_of, level_raised, real_node, set_limit
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 BROKEN = "broken.example."
 FINE = "fine.example."
 ADDRESS = "127.0.43.2"

@@ -14,6 +14,8 @@ from tests.support.real_node import set_limit
 from tests.support.state.signed_packets import ALICE, BOB, KEY, A, put, somebody
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 ONE = f"/v1/packets/watch?key={ALICE.z32}"
 ALL = "/v1/packets/watch/all"
 UNRELATED = KvSet(((b"key", b"value"),))

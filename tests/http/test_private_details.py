@@ -10,6 +10,8 @@ from tests.support.dns.split_zone import add_split_zone
 from tests.support.http.http_fakes import Client
 from tests.support.node_handle import NodeHandle, quiet_node
 
+pytestmark = pytest.mark.both_loops
+
 ZONE = "/v1/zones/example.com"
 VARIANT = f"{ZONE}..internal"
 CHANGE = {"changes": [{"op": "set", "name": "new", "type": "TXT", "data": ["text"]}]}

@@ -8,6 +8,8 @@ from tests.support.http.http_fakes import get
 from tests.support.real_node import set_limit
 from tests.support.state.signed_packets import PATH
 
+pytestmark = pytest.mark.both_loops
+
 
 async def relay_with(start, per_s: float, burst: int):
     return await start(proxies=["127.0.0.1"], gets_per_address=per_s, gets_per_address_burst=burst)

@@ -29,6 +29,8 @@ from tests.support.state.signed_packets import (
 )
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 BARE = f"/{ALICE.z32}"
 DATE = "Tue, 14 Nov 2023 22:13:20 GMT"  # The timestamp of `PAYLOAD`.
 BEFORE = "Tue, 14 Nov 2023 22:13:19 GMT"

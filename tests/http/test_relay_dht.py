@@ -23,6 +23,8 @@ from tests.support.state.signed_packets import (
 )
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 BARE = f"/{ALICE.z32}"
 COUNT = "pkarr-dht-stored-nodes"
 INVALID = "pkarr-invalid-signed-packet-seq"

@@ -10,6 +10,8 @@ from tests.support.node_handle import quiet_node
 from tests.support.state.zone_helpers import ZONE, change_records, create_zone, op
 from tests.support.state.zone_world import STAGE, basics, n
 
+pytestmark = pytest.mark.both_loops
+
 REVERSE = "/v1/zones/2.0.192.in-addr.arpa"
 NAMESERVERS = ["ns.example.net."]
 WWW = "www.example.com."

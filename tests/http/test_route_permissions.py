@@ -6,6 +6,8 @@ import re
 import aiohttp
 import pytest
 
+pytestmark = pytest.mark.both_loops
+
 ADMIN = "the admin token of these tests"
 PUBLIC = [
     r"GET /(health|healthcheck|healthz|readyz|ui|ui/{file}|.well-known/acme-challenge/{token})",

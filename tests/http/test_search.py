@@ -2,7 +2,11 @@
 
 import json
 
+import pytest
+
 from tests.support.http.node_helpers import write_keys
+
+pytestmark = pytest.mark.both_loops
 
 
 async def bearer(node, name: str, **permissions: list[str]) -> str:

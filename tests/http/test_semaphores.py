@@ -15,6 +15,8 @@ from tests.support.releases import RELEASES
 from tests.support.tiers import scaled
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 TTL_MS = 600_000
 OLD_RELEASES = [release for release in RELEASES if release.level < 8]
 """The releases without semaphores. Their locks wait behind one, while newer locks report `limit_mismatch`."""

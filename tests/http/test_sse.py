@@ -3,6 +3,7 @@
 import asyncio
 from unittest.mock import Mock, PropertyMock
 
+import pytest
 import structlog
 
 from aspen.errors import CommandError, HttpError
@@ -10,6 +11,8 @@ from tests.support.http.http_fakes import get
 from tests.support.http.node_helpers import set_keys, write_keys
 from tests.support.state.signed_packets import ALICE
 from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.both_loops
 
 PUBLIC = f"/v1/packets/watch?key={ALICE.z32}"
 FIRST_EVENT = b'id: 0\nevent: progress\ndata: {"revision":0,"last_contact_ms":0}'

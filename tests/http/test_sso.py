@@ -12,6 +12,8 @@ from aspen.errors import ClientError, ClientNotFound, ConfigError
 from tests.support.http.http_fakes import Connection, get
 from tests.support.real_node import COOKIE, config_of, level_raised
 
+pytestmark = pytest.mark.both_loops
+
 TOKEN = "a token that only tests know"
 SELF = "/v1/tokens/self"
 ALICE = {"Remote-User": "alice", "Remote-Groups": "staff, admins"}

@@ -9,6 +9,8 @@ from tests.support.http.http_fakes import Connection
 from tests.support.node_handle import quiet_node
 from tests.support.state.zone_helpers import ZONE, change_records, create_zone, op
 
+pytestmark = pytest.mark.both_loops
+
 FILE = "@ 60 SOA ns1 me 1 7200 900 86400 60\n@ 60 NS ns1\n"
 DNSKEY = f"256 3 15 {'A' * 43}="
 

@@ -6,8 +6,12 @@ import ssl
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
+
 from tests.support.http.http_fakes import Connection, get
 from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.both_loops
 
 SO_GET_FILTER = 26
 

@@ -10,6 +10,8 @@ from tests.support.http.http_fakes import Client
 from tests.support.http.node_helpers import reload_settings
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 ADMIN = "the admin token of these tests"
 
 

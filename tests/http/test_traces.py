@@ -12,6 +12,8 @@ from aspen.telemetry.tracing import RequestIds, Trace
 from tests.support.http.http_fakes import Client, get, turns_until
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 
 def test_only_well_formed_request_ids_are_accepted():
     ids = RequestIds("p")

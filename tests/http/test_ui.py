@@ -7,6 +7,8 @@ import pytest
 
 from tests.support.http.http_fakes import Client
 
+pytestmark = pytest.mark.both_loops
+
 FOLDER = Path(__file__).parents[2] / "aspen" / "ui"
 NAMES = sorted(str(path.relative_to(FOLDER)) for path in FOLDER.rglob("*.*"))
 

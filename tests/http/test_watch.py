@@ -11,6 +11,8 @@ from tests.support.e2e.ports import free_port
 from tests.support.http.http_fakes import get
 from tests.support.http.node_helpers import set_keys, write_keys
 
+pytestmark = pytest.mark.both_loops
+
 
 @pytest.fixture
 async def client(empty_node):

@@ -15,6 +15,8 @@ from aspen.limits import (
 from tests.support.http.node_helpers import set_keys
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 ZONE = "/v1/zones/example.com"
 
 

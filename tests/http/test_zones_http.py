@@ -25,6 +25,8 @@ from tests.support.state.zone_helpers import (
 from tests.support.state.zone_world import add, n
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 APEX = n("example.com.")
 A = op("add", "www", "A", "192.0.2.1")
 

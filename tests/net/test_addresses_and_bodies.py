@@ -12,6 +12,8 @@ from aspen.dns.wire.notification import parse_target
 from aspen.errors import ControlPlaneError
 from aspen.pkarr.dht import parse_bootstrap
 
+pytestmark = pytest.mark.both_loops
+
 
 @pytest.mark.parametrize(
     ("text", "host", "port"),

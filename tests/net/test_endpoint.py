@@ -9,6 +9,8 @@ from aspen.limits import NET_CONNECTIONS, NET_DIAL_BACKLOG_BYTES
 from tests.support.net.peers import assert_aborted, soon
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 
 async def test_frames_arrive_whole_in_order_and_once(start_peer, b):
     a = await start_peer(1, datagram_bytes=1200)

@@ -9,6 +9,8 @@ import structlog
 from aspen.identity import Identity
 from tests.support.net.peers import COOKIE, FRAMES, assert_aborted, framed
 
+pytestmark = pytest.mark.both_loops
+
 OTHER_COOKIE = "a cookie of another cluster"
 PAYLOAD = framed(b"obey")
 

@@ -17,6 +17,8 @@ from aspen.errors import InvariantViolation
 from tests.support.net.peers import InMemoryRelay
 from tests.support.tiers import seeds
 
+pytestmark = pytest.mark.both_loops
+
 RELAYS = ["wss://a/relay", "wss://b/relay"]
 
 

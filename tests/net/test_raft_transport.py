@@ -7,6 +7,8 @@ import pytest
 from aspen.raft.core.messages import LOCAL_APPEND_THREAD, Entry, Message, MessageType, encode_message
 from aspen.raft.node.transport import RaftTransport
 
+pytestmark = pytest.mark.both_loops
+
 
 @pytest.fixture
 def endpoint():

@@ -8,6 +8,8 @@ from aspen.limits import NET_DATAGRAM_BYTES, NET_RELAY_AFTER_MS
 from tests.support.net.peers import CLUSTER_ID, COOKIE, InMemoryRelay, soon
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 
 @pytest.fixture
 async def relayed(start_peer):

@@ -8,6 +8,8 @@ from aspen.limits import NET_STREAM_SEND_BYTES, NET_STREAM_WINDOW_BYTES, NET_STR
 from tests.support.net.peers import FRAMES, assert_aborted, framed, soon
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 CHUNK = bytes(262_144)
 KIND_FRAMES = b"\x01"  # The first byte of a stream of frames.
 

@@ -13,6 +13,8 @@ from tests.support.e2e.tcp_wire import TcpProxy
 from tests.support.net.peers import all_use_tcp, assert_aborted, soon
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.both_loops
+
 SILENCE_MS = 20_000
 
 

@@ -53,7 +53,7 @@ def test_tests_import_only_what_is_public_or_a_contract():
     patterns = " ".join(ALLOWED.values()).split()
     inner = {
         f"{file.relative_to(TESTS)}: {module}"
-        for file in TESTS.glob("*/test_*.py")
+        for file in TESTS.rglob("test_*.py")
         for module in modules_of(file)
         if module.startswith("aspen.") and not any(fnmatch(module[6:], each) for each in patterns)
     }
