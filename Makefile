@@ -106,7 +106,7 @@ audit: build/audit/.installed
 LOWEST := build/lowest
 lowest: $(LOWEST)/.installed
 	PYTHONPATH=. $(LOWEST)/bin/python -m pytest --override-ini addopts=--import-mode=importlib \
-		--override-ini filterwarnings=default --disable-warnings tests/cli/test_logs.py tests/e2e/test_tls.py
+		--override-ini filterwarnings=default --disable-warnings tests/telemetry/test_logs.py tests/tls/test_transports.py
 
 fmt: $(VENV)/.installed-test
 	$(BIN)/ruff format .

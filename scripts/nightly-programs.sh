@@ -24,5 +24,5 @@ cargo build --quiet --manifest-path tests/support/iroh/endpoint/Cargo.toml --tar
 ln -sf "$folder/debug/iroh-endpoint" build/nightly/programs/
 
 if command -v go >/dev/null; then
-  go build -C tests/support/e2e/miekg -o "$PWD/build/miekg"
+  go build -C tests/zones/primary/miekg -o "$PWD/build/miekg"
 fi

@@ -23,10 +23,10 @@ import uvloop
 from hypothesis import HealthCheck, settings
 
 import aspen
+from tests.skips import StrictSkips
 from tests.support import REPOSITORY
 from tests.support.programs import SERVER_FOLDERS
 from tests.support.shared_folders import RUN_FOLDER_VARIABLE
-from tests.support.skips import StrictSkips
 from tests.support.tiers import RUN
 
 pytest_plugins = ["tests.support.process_fixtures"]

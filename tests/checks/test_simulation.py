@@ -3,7 +3,7 @@
 import pytest
 
 from aspen.checks.core.verdicts import VerdictTracker, Votes
-from tests.support.checks.simulation import simulate
+from tests.checks.simulation import simulate
 from tests.support.tiers import scaled, seeds
 
 DURATION_MS = scaled(60_000, nightly=120_000)

@@ -7,8 +7,8 @@ import pytest
 import typer
 
 from aspen.cli.main import app
+from tests.cli.spellings import all_hints
 from tests.support.cli.runner import Exit, aspen
-from tests.support.cli.spellings import all_hints
 
 ROOT = typer.main.get_command(app)
 

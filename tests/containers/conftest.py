@@ -6,10 +6,11 @@ import shlex
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
-from tests.support import REPOSITORY, SUPPORT
+from tests.support import REPOSITORY
 from tests.support.containers.shell import Deployment, Shell, documented
 from tests.support.shared_folders import built_once
 
@@ -36,7 +37,7 @@ def under_load(record_property):
 
     @contextmanager
     def under_load(deployment: Deployment, may_fail: tuple[str, ...] = ()) -> Iterator[None]:
-        source = (SUPPORT / "containers/client.py").read_text()
+        source = Path(__file__).with_name("client.py").read_text()
         command = [*deployment.client_python.split(), "-c", source, *deployment.client_arguments.split()]
         with subprocess.Popen(
             command, env=deployment.shell.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE

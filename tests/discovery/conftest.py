@@ -1,5 +1,4 @@
 """Import the fixtures that the support modules define."""
 
-from tests.support.discovery.disks import disks  # noqa: F401
 from tests.support.discovery.whole_nodes import fast_replacement, nodes  # noqa: F401
-from tests.support.net.peers import no_such_host, nowhere, stack  # noqa: F401  fixtures
+from tests.support.net.peers import no_such_host, nowhere, stack  # noqa: F401

@@ -17,7 +17,7 @@ from aspen.discovery.core.bootstrap import (
 from aspen.discovery.core.gossip import Peer
 from aspen.errors import InputError
 from aspen.limits import BOOTSTRAP_CONTACTS, BOOTSTRAP_MAX_BALLOT, HOST_CHARS, RAFT_MEMBERS, RAFT_NODE_ID
-from tests.support.discovery.bootstrap_world import BootstrapSimulation, key_of
+from tests.discovery.bootstrap_world import BootstrapSimulation, key_of
 from tests.support.tiers import seeds
 
 

@@ -18,7 +18,7 @@ from aspen.dns.wire.message import TXT
 from aspen.errors import ConfigError, NetworkError
 from aspen.identity import Identity
 from aspen.pkarr.client import DnsSource
-from tests.support.discovery.address_sources import Beacon, Discovered, dns_server, polling, remembered
+from tests.discovery.address_sources import Beacon, Discovered, dns_server, polling, remembered
 from tests.support.dns.name_servers import NameServer
 from tests.support.real_node import set_limit, url_of
 from tests.support.waiting import eventually

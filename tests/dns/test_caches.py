@@ -21,7 +21,7 @@ from aspen.limits import (
 )
 from aspen.state.store.status_page import StatusPage
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneDelete, ZoneUpdate
-from tests.support.dns.counting_member import Member
+from tests.dns.counting_member import Member
 from tests.support.dns.dns_servers import (
     IROH,
     KEY_NAME,

@@ -11,9 +11,9 @@ import pytest
 
 from aspen.errors import NetworkError
 from aspen.limits import DNS_CNAME_CHAIN
+from tests.dns.external_source import WAIT, FakePacketSource
 from tests.support.dns.dns_servers import KEY_NAME, Served, lines, outline, query_for
 from tests.support.dns.doq_peers import Doq
-from tests.support.dns.external_source import WAIT, FakePacketSource
 from tests.support.dns.loopback import framed
 from tests.support.dns.packets import KEY, OTHER_Z32
 from tests.support.waiting import eventually

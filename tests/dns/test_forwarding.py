@@ -1,4 +1,4 @@
-"""Forwarding to resolvers, with a real node and scripted resolvers. tests/lab uses real resolvers."""
+"""Forwarding, with a real node and scripted resolvers. test_only_name_server.py uses real resolvers."""
 
 import asyncio
 import json

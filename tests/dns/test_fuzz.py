@@ -1,6 +1,6 @@
 """Fuzz tests: templates match the pipeline, both survive any input, and neither leaks memory.
 
-`support/dns/fuzz.py` runs the same checks on a million queries.
+`fuzz.py` runs the same checks on a million queries.
 """
 
 import gc
@@ -12,6 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.dns.fuzz import CORPUS, check, make_queries, make_served, mutate, run
 from tests.support.dns.dns_servers import (
     IROH_AND_OTHERS,
     KEY_NAME,
@@ -22,7 +23,6 @@ from tests.support.dns.dns_servers import (
     query_for,
 )
 from tests.support.dns.dns_zones import zone_from_text
-from tests.support.dns.fuzz import CORPUS, check, make_queries, make_served, mutate, run
 from tests.support.dns.packets import Z32
 from tests.support.tiers import scaled, seeded
 

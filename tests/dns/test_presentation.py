@@ -21,7 +21,7 @@ from aspen.dns.wire.name import ROOT
 from aspen.errors import InputError
 from aspen.identity import Identity
 from aspen.pkarr.core.records import build_message, format_message
-from tests.support.dns.record_generator import generate
+from tests.dns.record_generator import generate
 from tests.support.outside_files import outside_folder
 from tests.support.programs import needs
 from tests.support.tiers import scaled

@@ -18,9 +18,9 @@ import pytest
 from aspen import limits
 from aspen.errors import NotLeader
 from aspen.state.settings import SettingPut, SettingsSwap
+from tests.dns.view_worker import ViewTemplates
 from tests.support.dns.encrypted import SECONDS
 from tests.support.dns.forwarding import INSIDE, forwarder
-from tests.support.dns.view_worker import ViewTemplates
 from tests.support.node_handle import quiet_handle
 from tests.support.state.zone_helpers import (
     KEYRING,

@@ -19,7 +19,7 @@ SERIAL = {"PYTEST_XDIST_AUTO_NUM_WORKERS": "0"}
 REDUCED_WORKLOADS = {
     "make fmt": {},
     "make bench": {"ARGS": "net --seconds=0.1", "SOURCE": "1"},  # compiling takes minutes
-    'make test ARGS="tests/e2e': {},
+    'make test ARGS="tests/cluster': {},
     "make test ARGS=tests/raft": {"PYTEST_ADDOPTS": "-k quorum", **SERIAL},
     "make scripts": {},
     "make sim": {"SEEDS": "2"},

@@ -14,10 +14,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support.cli.documented import ROOT, blocks, blocks_for
-from tests.support.e2e.clients import sign
-from tests.support.lab import machines
-from tests.support.lab.internet import (
+from tests.docs.internet import (
     OUTSIDE_ADDRESS,
     OUTSIDE_NAME,
     ROOT_ADDRESS,
@@ -25,6 +22,9 @@ from tests.support.lab.internet import (
     UPSTREAM_ADDRESS,
     start_internet,
 )
+from tests.support.cli.documented import ROOT, blocks, blocks_for
+from tests.support.e2e.clients import sign
+from tests.support.lab import machines
 from tests.support.lab.lab import HostNode, Lab
 from tests.support.packaging.booted import Machine, booted, install, skip_unless_systemd_boots
 from tests.support.programs import require

@@ -5,6 +5,7 @@ import json
 import re
 import shlex
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -16,7 +17,7 @@ from tests.support.programs import needs
 from tests.support.waiting import wait_until
 
 CLUSTER_SECRET = "of this machine alone, which nobody guesses"
-OTHER_SERVERS = shlex.join([sys.executable, str(SUPPORT / "lab/other_servers.py")])
+OTHER_SERVERS = shlex.join([sys.executable, str(Path(__file__).with_name("other_servers.py"))])
 
 
 pytestmark = [pytest.mark.slow, needs("openssl", "curl", "dig")]

@@ -1,7 +1,7 @@
 """Follows docs/how-to/upgrade.md on a machine with systemd, and compares the guide's tables with the code.
 
 The guide's commands act on `aspen.service`. Two instances of `aspen@.service` stand in for the other
-machines. tests/e2e/test_upgrade.py tests the upgrades from all releases, under load.
+machines. tests/released/test_upgrade.py tests the upgrades from all releases, under load.
 """
 
 import json

@@ -19,7 +19,7 @@ from functools import partial
 from pathlib import Path
 
 from aspen.state.level import LEVEL
-from tests.support.failover import oracle
+from tests.faults import failover_oracle as oracle
 from tests.support.failover.background import repeating
 from tests.support.failover.faults import FAULTS
 from tests.support.failover.site import SERVERS, SETTINGS, Site

@@ -4,6 +4,7 @@ from functools import partial
 
 import pytest
 
+from tests.support.discovery.whole_nodes import nodes  # noqa: F401  a fixture
 from tests.support.net.peers import Peer, RawQuicClient, no_such_host, nowhere, stack  # noqa: F401  fixtures
 
 

@@ -1,4 +1,4 @@
-"""A node's pkarr settings and the address it publishes. See http/test_relay_rules.py for DHT behaviour."""
+"""A node's pkarr settings and the address it publishes. See pkarr/test_relay_rules.py for DHT behaviour."""
 
 import socket
 

@@ -15,7 +15,6 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support import released
 from tests.support.e2e.cluster import environment_without_aspen
 from tests.support.released.differences import Accepted, differences, unexplained
 from tests.support.released.nodes import (
@@ -135,7 +134,7 @@ ZONE_FILE = (
     "@ 60 SOA ns.example. admin.example. 5 3600 600 86400 60\n@ 60 NS ns.example.\nwww 60 A 192.0.2.2 ; web\n"
 )
 USAGE_ERROR = 2
-PROGRAMS = Path(released.__file__).parent
+PROGRAMS = Path(__file__).parent
 
 
 class Observed(NamedTuple):

@@ -12,6 +12,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
+from tests.released.replay import Case, Replay, Side, request
 from tests.support.released.differences import Accepted, unexplained
 from tests.support.released.nodes import (
     ADMIN_TOKEN,
@@ -21,7 +22,6 @@ from tests.support.released.nodes import (
     node_of,
     wait_for_level,
 )
-from tests.support.released.replay import Case, Replay, Side, request
 from tests.support.releases import RELEASES
 from tests.support.tiers import scaled
 

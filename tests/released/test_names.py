@@ -133,7 +133,7 @@ def tuples(columns: ast.expr, nodes: list[ast.AST]) -> Iterator[ast.expr]:
 
 
 def metrics() -> Found:
-    """Read the metrics from the reference page, which tests/e2e/test_metrics.py checks against real nodes."""
+    """Read the metrics from the reference page, which telemetry/test_metrics.py checks against nodes."""
     page = (REPOSITORY / "docs/reference/metrics.md").read_text("utf-8")
     for name, kind, labels in re.findall(r"^\| `([a-z_]+)` \| ([a-z]+) \| ([^|]*) \| [^|]+ \|$", page, re.M):
         yield f"metric {name}", [kind, *re.findall(r"`(\w+)`", labels)]

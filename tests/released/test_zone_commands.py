@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 
 import aspen
-from tests.support import SUPPORT
 from tests.support.releases import RELEASES, releases_with
 from tests.support.tiers import scaled, seeded
 
@@ -23,7 +22,7 @@ CURRENT = Path(aspen.__file__).parents[1]
 
 
 def transcript(subject: str, tree: Path, folder: Path, *numbers: int, **variables: str) -> list[str]:
-    script = SUPPORT / f"released/{subject}_transcript.py"
+    script = Path(__file__).with_name(f"{subject}_transcript.py")
     environment = os.environ | {"PYTHONPATH": f"{tree}:{script.parent}", "PYTHONHASHSEED": "0"} | variables
     command = [sys.executable, script, folder, *map(str, numbers)]
     source, *lines = subprocess.check_output(command, env=environment, text=True).splitlines()

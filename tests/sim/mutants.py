@@ -30,15 +30,15 @@ from typing import Any, BinaryIO, Final, NamedTuple
 
 import pytest
 
+from tests.sim.guards import Guard, functions, guards, watch
 from tests.support.sim.campaign import run_seed
-from tests.support.sim.guards import Guard, functions, guards, watch
 from tests.support.sim.mutation import Patch
 from tests.support.sim.mutations import MUTATIONS
 
 TESTS: Final = Path(__file__).resolve().parents[1]
 FOUND: Final = TESTS / "sim" / "mutants" / "found.txt"
 REASONS: Final = FOUND.with_name("no_effect.txt")
-CHECKS: Final = ("raft", "sim/test_stories.py", "driver/test_pending.py")
+CHECKS: Final = ("raft/test_*.py", "sim/test_stories.py")
 """The tests to try, relative to `tests/`. None depends on a clock, so all are deterministic."""
 BUGS: Final = "known_bugs"
 NO_EFFECT: Final = "no effect: "
@@ -335,7 +335,8 @@ def main() -> int:
     parser.add_argument("names", nargs="*", help="modules, functions or known bugs; all if none is named")
     parser.add_argument("--seeds", type=int, default=100, help="number of seeds to search")
     parser.add_argument("--tries", type=int, default=8, help="number of seeds to try per mutation")
-    parser.add_argument("--tests", nargs="+", default=[str(TESTS / each) for each in CHECKS], metavar="PATH")
+    checks = [str(file) for pattern in CHECKS for file in sorted(TESTS.glob(pattern))]
+    parser.add_argument("--tests", nargs="+", default=checks, metavar="PATH")
     parser.add_argument("--processes", type=int, default=os.cpu_count())
     parser.add_argument("--anew", action="store_true", help="search again for mutations that no seed detects")
     parser.add_argument("--quicker", action="store_true", help="search for tests to replace slow seeds")

@@ -9,10 +9,10 @@ from typing import Final
 import pytest
 
 from aspen.raft.core.messages import Message, MessageType
+from tests.sim.sim_worlds import followers, stable_world
 from tests.support.sim.kernel import TICK, Violation
 from tests.support.sim.node import Node
 from tests.support.sim.profile import Lease
-from tests.support.sim.sim_worlds import followers, stable_world
 from tests.support.sim.world import World
 
 pytestmark = pytest.mark.source  # the simulator replaces parts of the Raft core

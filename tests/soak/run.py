@@ -19,11 +19,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from tests.soak.fault_injection import FaultInjector
 from tests.support.e2e.cluster import Cluster, https_settings, started
 from tests.support.e2e.kv_history import READS
 from tests.support.faults import checker
 from tests.support.faults.key_history import KeyHistory
-from tests.support.soak.fault_injection import FaultInjector
 from tests.support.soak.growth import Samples, growth_verdicts
 from tests.support.soak.packets import Key, PacketWatch, publish
 from tests.support.soak.queries import CLIENTS, QueryClient

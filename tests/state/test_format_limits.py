@@ -4,7 +4,7 @@ import pytest
 
 from aspen import limits
 from aspen.limits import format as format_limits
-from tests.support.state.reachable import Definition, load, path_to, reachable_from
+from tests.state.reachable import Definition, load, path_to, reachable_from
 
 PINNED = {
     "DNS_NAME_BYTES": 255,

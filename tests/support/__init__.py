@@ -1,4 +1,4 @@
-"""Test helpers, in one subpackage for each folder of tests. Any test may import any of them."""
+"""The helpers that have several users. Any test may import any of them."""
 
 from pathlib import Path
 

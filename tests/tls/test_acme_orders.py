@@ -21,7 +21,7 @@ from tests.support.tls.acme_cluster import (
     make_bundle,
     now_ms,
 )
-from tests.support.tls.fake_authority import KEY_ID, FakeAuthority, fake_authority
+from tests.tls.fake_authority import KEY_ID, FakeAuthority, fake_authority
 
 
 @pytest.fixture

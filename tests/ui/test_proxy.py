@@ -32,7 +32,6 @@ from tests.support.e2e.clients import HOST, Answer, http_request
 from tests.support.e2e.cluster import NodeProcess, environment_without_aspen
 from tests.support.e2e.forked import run_aspen
 from tests.support.e2e.ports import free_port
-from tests.support.e2e.sign_on import Authorizer, OidcProvider, serving
 from tests.support.http.proxies import (
     CADDY,
     NAME,
@@ -47,6 +46,7 @@ from tests.support.peers.daemon import Daemon
 from tests.support.programs import require
 from tests.support.tiers import RUN, scaled
 from tests.support.waiting import wait_until
+from tests.ui.sign_on import Authorizer, OidcProvider, serving
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="proxies run as other users")]
 

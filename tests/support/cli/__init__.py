@@ -1,1 +1,1 @@
-"""Helpers for the tests in `tests/cli`."""
+"""Helpers for testing commands, and the blocks of the manual."""

@@ -1,1 +1,1 @@
-"""Helpers for the tests in `tests/discovery`."""
+"""Helpers for testing how nodes find and join each other."""

@@ -1,1 +1,1 @@
-"""Helpers for the tests in `tests/dns`."""
+"""Helpers for testing DNS and zones."""

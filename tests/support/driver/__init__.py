@@ -1,1 +1,1 @@
-"""Helpers for the tests in `tests/driver`."""
+"""Raft members in this process, with real stores and an in-memory network."""

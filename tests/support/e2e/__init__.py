@@ -1,1 +1,1 @@
-"""Helpers for the tests in `tests/e2e`."""
+"""Node processes on loopback, and their clients."""

@@ -1,1 +1,1 @@
-"""The site, the faults and the oracle of tests/faults/failover.py."""
+"""The site and the faults of tests/faults/failover.py."""

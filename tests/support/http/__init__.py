@@ -1,1 +1,1 @@
-"""Helpers for the tests in `tests/http`."""
+"""Helpers for testing HTTP routes."""

@@ -1,1 +1,1 @@
-"""Helpers for the tests in `tests/lab`."""
+"""Nodes and other servers on virtual networks."""
