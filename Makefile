@@ -5,7 +5,11 @@
 #   make test            run the tests that have no tier marker, from source (see tests/README.md)
 #   make test-all        also run those and the `slow` tests against the wheel, as CI does; fails on unexpected skips
 #   make test-installed  run only the half of test-all that uses the wheel, which has the newest dependencies
-#   make test-nightly    run everything that is too slow for CI, with larger sizes and new seeds (SEED=… repeats a run)
+#   make test-gate       run what is too slow for CI, with fixed seeds and pinned dependencies (STAGES=… selects stages)
+#   make test-search     look for new faults, with a new seed and the newest dependencies (STAGES=…; SEED=… repeats a run)
+#   make test-nightly    run the gate and then the search
+#   make test-newest-python  run the tests of `make test` against the wheel, on conda-forge's newest Python
+#   make test-unprivileged   run the process tests as a user without privileges, with 1,024 open files (needs root)
 #   make test-containers run the image in private Docker and Kubernetes daemons, or in yours (KUBE_CONTEXT=… REPOSITORY=…)
 #   make lint            check formatting, lint rules, types and import layers
 #   make audit           look up the pinned dependencies in a database of known vulnerabilities
@@ -38,8 +42,9 @@ PYTHON ?= $(shell for p in /usr/bin/python3 python3 python3.13 python3.12 python
 
 ARGS ?=
 
-.PHONY: run cluster test test-all test-installed test-nightly wheel lint audit lowest docs pages manifest sim mutants
+.PHONY: run cluster test test-all test-installed wheel lint audit lowest docs pages manifest sim mutants
 .PHONY: faults lost-disks soak bench scripts fmt clean venv install uninstall deb test-deb test-containers release
+.PHONY: test-gate test-search test-nightly nightly-programs test-newest-python test-unprivileged
 .DEFAULT_GOAL := run
 
 # ASPEN_DEV_MAKE tells `aspen dev` which target started it, so that its hints can suggest make commands.
@@ -51,8 +56,9 @@ cluster: export ASPEN_DEV_MAKE := cluster
 cluster: $(VENV)/.installed
 	$(BIN)/aspen dev --nodes 3 $(ARGS)
 
-# A separate virtual environment with the wheel, installed the way users install it.
-INSTALLED ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/aspen$(subst /,-,$(CURDIR))
+# A separate virtual environment with the wheel, installed the way users install it. With PINNED=1, its dependencies
+# have the versions in constraints.txt instead of the newest ones.
+INSTALLED ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/aspen$(subst /,-,$(CURDIR))$(if $(PINNED),-pinned)
 
 $(INSTALLED)/.installed: $(shell find aspen -name '*.py') pyproject.toml constraints.txt scripts/compiled_modules.py scripts/install-wheel.sh
 	scripts/install-wheel.sh $(PYTHON) $(INSTALLED)
@@ -75,8 +81,17 @@ test-installed: wheel $(VENV)/.test-programs build/clients/.installed
 test-all: build/clients/.installed
 	$(MAKE) --keep-going test test-installed ARGS='--strict-skips $(ARGS)'
 
-test-nightly: $(VENV)/.installed-test $(VENV)/.test-programs build/clients/.installed
-	scripts/nightly.sh $(SEED)
+test-gate: nightly-programs
+	$(BIN)/python scripts/nightly.py gate $(STAGES)
+
+test-search: nightly-programs
+	$(BIN)/python scripts/nightly.py search $(STAGES) $(if $(SEED),--seed $(SEED))
+
+test-nightly: nightly-programs
+	$(BIN)/python scripts/nightly.py both $(if $(SEED),--seed $(SEED))
+
+nightly-programs: $(VENV)/.installed-test $(VENV)/.test-programs build/clients/.installed
+	scripts/nightly-programs.sh
 
 # Only make's command line can select an existing cluster. A variable in the environment doesn't.
 KUBE_CONTEXT :=

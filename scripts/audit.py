@@ -2,7 +2,7 @@
 
 The Debian package, the image and `make install` use these versions. The exit code is 1 if any has a known
 vulnerability or couldn't be looked up. If the database is out of reach altogether, the script prints a line
-that starts with "NOT CHECKED", which the nightly results repeat.
+that starts with "NOT CHECKED", which the results of `make test-search` repeat.
 """
 
 import json

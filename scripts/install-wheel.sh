@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs Aspen the way users do, for tests and benchmarks. It builds the wheel in a clean environment and installs it
-# with the newest dependencies that pyproject.toml allows. constraints.txt pins only the build and test tools.
+# with the newest dependencies that pyproject.toml allows. constraints.txt pins only the build and test tools, unless
+# PINNED=1 is set.
 #
 #   install-wheel.sh PYTHON FOLDER    creates a virtual environment in FOLDER
 set -euo pipefail
@@ -9,7 +10,7 @@ python=$1
 folder=$2
 cd "$(dirname "$0")/.."
 unset PIP_CONSTRAINT PIP_BUILD_CONSTRAINT HATCH_BUILD_NO_HOOKS
-export PIP_DISABLE_PIP_VERSION_CHECK=1 ASPEN_COMPILED_FOLDER=$PWD/build/compiled
+export PIP_DISABLE_PIP_VERSION_CHECK=1 ASPEN_COMPILED_FOLDER=${ASPEN_COMPILED_FOLDER:-$PWD/build/compiled}
 
 rm -rf "$folder" build/wheel
 "$python" -m venv "$folder"
@@ -19,7 +20,7 @@ echo "Building the wheel. The first build takes about two minutes."
 PIP_CONSTRAINT=$PWD/constraints.txt PIP_BUILD_CONSTRAINT=$PWD/constraints.txt \
   "$folder/bin/pip" wheel --quiet --no-deps --wheel-dir build/wheel .
 wheel=$(echo "$PWD"/build/wheel/*.whl)
-"$folder/bin/pip" install --quiet "$wheel[acme]"
+"$folder/bin/pip" install --quiet ${PINNED:+--constraint constraints.txt} "$wheel[acme]"
 "$folder/bin/pip" freeze --all --exclude aspen-dns >build/wheel/newest.txt
 names=$(sed 's/==.*//; s/[-_.]/[-_.]/g' build/wheel/newest.txt | paste -sd '|')
 grep -viE "^($names)==" constraints.txt >build/wheel/tools.txt

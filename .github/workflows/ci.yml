@@ -52,8 +52,8 @@ jobs:
         with:
           name: nightly-logs
           path: |
-            build/nightly/*.log
-            build/nightly/results.txt
+            build/nightly/gate
+            build/nightly/search
             build/release/*.log
 
   release:

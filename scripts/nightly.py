@@ -1,0 +1,310 @@
+"""Runs the two halves of the nightly tier, which docs/contributing.md describes. It needs root.
+
+    nightly.py gate [STAGE…]
+    nightly.py search [--seed SEED] [STAGE…]
+    nightly.py both [--seed SEED]
+
+The gate has fixed seeds and pinned dependencies, so a failure is a regression. It records each result with a
+digest of the files that the stage depends on, and skips a stage that has passed with the same files. The
+search has a new seed and the newest dependencies, so a failure is a finding.
+
+Every stage runs even if an earlier one has failed. Its output goes to build/nightly/HALF/STAGE.log.
+"""
+
+from __future__ import annotations
+
+import argparse
+import hashlib
+import json
+import os
+import random
+import re
+import shlex
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict, dataclass
+from enum import Enum, auto
+from pathlib import Path
+from typing import Final
+
+ROOT: Final = Path(__file__).resolve().parents[1]
+LOGS: Final = ROOT / "build/nightly"
+PASSED: Final = "passed"
+FAILED: Final = "FAILED"
+
+
+class Lane(Enum):
+    """When a stage runs, relative to the others."""
+
+    ALONE = auto()
+    """One after another, because the stage has deadlines."""
+    IDLE = auto()
+    """On spare CPU time, beside all other stages. The result doesn't depend on timing."""
+    WAITING = auto()
+    """Beside each other, before the `ALONE` stages. The stage mostly waits."""
+
+
+@dataclass(frozen=True)
+class Stage:
+    name: str
+    command: str
+    inputs: tuple[str, ...] = ()
+    """The git pathspecs of the files whose changes affect the stage, apart from test files."""
+    tests: str = ""
+    """The arguments with which pytest selects the stage's tests. They replace `{tests}` in the command."""
+    lane: Lane = Lane.ALONE
+    repeat_test: str = ""
+    """The command that repeats one failed test, whose ID replaces `{test}`."""
+
+
+_PRODUCT: Final = ("aspen", "pyproject.toml", "constraints.txt")
+_HARNESS: Final = ("tests/conftest.py", "tests/support")
+_SIMULATOR: Final = (*_PRODUCT, "tests/sim", "tests/support/sim")
+_RAFT_TESTS: Final = ("tests/conftest.py", "tests/raft", "tests/support/raft")
+# Tests run the manual's commands, the examples, the scripts and the benchmarks.
+_ALL_BUT_TESTS: Final = (".", ":!CHANGELOG.md", ":!tests/costs.txt", ":!tests/findings.txt", ":!*/test_*.py")
+
+_RELEASE_TESTS: Final = ("tests/packaging/test_release.py", "tests/packaging/test_deb_life_cycle.py")
+_PYTHON_TESTS: Final = "tests/packaging/test_pythons.py"
+_WITHOUT_OWN_STAGES: Final = " ".join(f"--ignore {file}" for file in (*_RELEASE_TESTS, _PYTHON_TESTS))
+_COVERAGE: Final = "--cov=aspen --cov-report=term:skip-covered --cov-report=html:build/nightly/coverage"
+
+GATE: Final = (
+    Stage("mutations", "make mutants", _SIMULATOR + _RAFT_TESTS, lane=Lane.IDLE),
+    Stage("simulator", "make sim START=51", _SIMULATOR, lane=Lane.IDLE),  # CI runs the first 50 seeds
+    Stage(
+        "source-tests",
+        f'make test ARGS="--strict-skips {_COVERAGE} {{tests}}"',
+        _ALL_BUT_TESTS,
+        "--nightly -m 'source or not (slow or nightly)'",
+    ),
+    Stage(
+        "wheel-tests",
+        'make test-installed ARGS="--strict-skips {tests}"',
+        _ALL_BUT_TESTS,
+        f"--nightly -m '(slow or nightly) and not source' {_WITHOUT_OWN_STAGES}",
+    ),
+    Stage(
+        "pythons",
+        'scripts/install-python.sh all && make test ARGS="--strict-skips {tests}"',
+        _ALL_BUT_TESTS,
+        f"--nightly -m '' {_PYTHON_TESTS}",
+    ),
+    Stage(
+        "newest-python",
+        'make test-newest-python ARGS="--strict-skips {tests}"',
+        _ALL_BUT_TESTS,
+        "-m 'not slow and not source'",
+    ),
+    Stage(
+        "unprivileged",
+        'make test-unprivileged ARGS="--strict-skips {tests}"',
+        _ALL_BUT_TESTS,
+        "-m 'slow and not root and not source'",
+    ),
+    Stage(
+        "lowest",
+        "make lowest",
+        (*_PRODUCT, *_HARNESS, "constraints-lowest.txt", "tests/telemetry", "tests/tls"),
+    ),
+    Stage("findings", "bash -ex tests/findings.txt", (*_PRODUCT, "tests")),
+    Stage(
+        "release",
+        'make release PRIVATE_DOCKER=1 && make test-installed ARGS="--strict-skips {tests}"',
+        (".",),  # The source archive contains every file.
+        f"--nightly {' '.join(_RELEASE_TESTS)}",
+    ),
+    Stage(
+        "containers",
+        "make test-containers",
+        (*_PRODUCT, "deploy", "docs/how-to/docker.md", "docs/how-to/kubernetes.md", "tests/*containers/*"),
+    ),
+)
+
+
+def search(seed: int) -> tuple[Stage, ...]:
+    def tests(name: str, target: str, selection: str) -> Stage:
+        options = f"--nightly --seed {seed}"
+        command = f'make {target} ARGS="{options} --strict-skips {selection}"'
+        return Stage(name, command, repeat_test=f"make {target} ARGS=\"{options} -m '' {{test}}\"")
+
+    return (
+        # The soak test needs 46 minutes to judge the growth of memory.
+        Stage("soak", f'make soak SECONDS=2760 ARGS="--seed {seed}"', lane=Lane.WAITING),
+        Stage("lost-disks", f'make lost-disks ARGS="--seed {seed}"', lane=Lane.WAITING),
+        Stage("simulator", f"make sim START={seed}", lane=Lane.IDLE),
+        Stage("audit", "make audit"),
+        tests("source-tests", "test", "-m source"),
+        tests("wheel-tests", "test-installed", f"-m 'not source' {_WITHOUT_OWN_STAGES}"),
+    )
+
+
+# --- running stages ---------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Result:
+    outcome: str
+    """`PASSED`, `FAILED`, or a line of the stage's output that starts with "NOT CHECKED"."""
+    seconds: int
+    digest: str = ""
+
+    def describe(self, stage: Stage) -> str:
+        return f"{stage.name:<14} {self.seconds // 60:3}:{self.seconds % 60:02}  {self.outcome}"
+
+
+def run_stage(stage: Stage, log: Path, digest: str = "") -> Result:
+    command = ["bash", "-c", stage.command.replace("{tests}", stage.tests)]
+    if stage.lane is Lane.IDLE:
+        command = ["nice", "-n", "19", *command]
+    elif stage.lane is Lane.WAITING:  # A loopback interface of its own keeps its ports apart.
+        command = ["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh", *command]
+    print(f"{stage.name}: started, see {os.path.relpath(log, ROOT)}", flush=True)
+    log.parent.mkdir(parents=True, exist_ok=True)
+    start_s = time.monotonic()
+    with log.open("wb") as output:
+        code = subprocess.call(command, cwd=ROOT, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+    not_checked = re.search(r"^NOT CHECKED.*", log.read_text(errors="replace"), re.MULTILINE)
+    outcome = not_checked[0] if not_checked else FAILED if code else PASSED
+    result = Result(outcome, round(time.monotonic() - start_s), digest)
+    print(result.describe(stage), flush=True)
+    return result
+
+
+def run_in_lanes(stages: Sequence[Stage], run: Callable[[Stage], None]) -> None:
+    def run_lane(lane: Lane) -> None:
+        for stage in stages:
+            if stage.lane is lane:
+                run(stage)
+
+    with ThreadPoolExecutor(len(stages) + 1) as pool:
+        idle = pool.submit(run_lane, Lane.IDLE)
+        list(pool.map(run, [stage for stage in stages if stage.lane is Lane.WAITING]))
+        run_lane(Lane.ALONE)
+        idle.result()
+
+
+# --- the gate ---------------------------------------------------------------------------------
+
+
+def input_digest(stage: Stage) -> str:
+    """Hash the stage's command and the files that it depends on, whether or not they are committed."""
+    listing = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "-z", "--", *stage.inputs]
+    names = set(subprocess.check_output(listing, cwd=ROOT, text=True).split("\0")) | _test_files(stage)
+    digest = hashlib.sha256(f"{stage.command} {stage.tests}".encode())
+    for name in sorted(names):
+        if (ROOT / name).is_file():
+            digest.update(name.encode() + hashlib.sha256((ROOT / name).read_bytes()).digest())
+    return digest.hexdigest()
+
+
+def _test_files(stage: Stage) -> set[str]:
+    """Return the files of the stage's tests, and those that pytest can't collect."""
+    if not stage.tests:
+        return set()
+    collect = [sys.executable, "-m", "pytest", "--collect-only", "--quiet", *shlex.split(stage.tests)]
+    output = subprocess.run(collect, cwd=ROOT, capture_output=True, text=True).stdout
+    return set(re.findall(r"^(?:ERROR )?(tests/\S+?\.py)", output, re.MULTILINE))
+
+
+def run_gate(stages: Sequence[Stage], names: Sequence[str], folder: Path) -> bool:
+    """Run the named stages, or else those that haven't passed with these files. Return True if they pass."""
+    print("Finding the stages that changes have affected.", flush=True)
+    digests = {stage.name: input_digest(stage) for stage in stages}
+
+    def recorded(stage: Stage) -> Result | None:
+        file = folder / f"{stage.name}.json"
+        result = Result(**json.loads(file.read_text())) if file.exists() else None
+        return result if result and result.digest == digests[stage.name] else None
+
+    def has_passed(stage: Stage) -> bool:
+        return (result := recorded(stage)) is not None and result.outcome == PASSED
+
+    def run(stage: Stage) -> None:
+        file = folder / f"{stage.name}.json"
+        file.unlink(missing_ok=True)
+        result = run_stage(stage, file.with_suffix(".log"), digests[stage.name])
+        file.write_text(json.dumps(asdict(result)))
+
+    chosen = [stage for stage in stages if (stage.name in names if names else not has_passed(stage))]
+    run_in_lanes(chosen, run)
+
+    print("\nThe gate:")
+    for stage in stages:
+        result = recorded(stage)
+        print(result.describe(stage) if result else f"{stage.name:<22} not run with these files")
+    lacking = [stage.name for stage in stages if not has_passed(stage)]
+    print(f"The gate isn't green. It lacks: {', '.join(lacking)}" if lacking else "The gate is green.")
+    return all(map(has_passed, chosen))
+
+
+# --- the search -------------------------------------------------------------------------------
+
+
+def findings(stage: Stage, output: str) -> list[str]:
+    """Return the commands that repeat the failures in a stage's output, as narrowly as possible."""
+
+    def narrow_commands() -> Iterator[str]:
+        for seed in re.findall(r"^seed (\d+) FAILED", output, re.MULTILINE):
+            yield f"make sim START={seed} SEEDS=1"
+        if stage.repeat_test:
+            for test in re.findall(r"^(?:FAILED|ERROR) (tests/[\w/.:]+)", output, re.MULTILINE):
+                yield stage.repeat_test.replace("{test}", test)
+
+    return list(dict.fromkeys(narrow_commands())) or [stage.command]
+
+
+def run_search(stages: Sequence[Stage], names: Sequence[str], folder: Path) -> bool:
+    """Run the named stages, or else all. Return True if they find nothing."""
+    results: dict[Stage, Result] = {}
+
+    def run(stage: Stage) -> None:
+        results[stage] = run_stage(stage, folder / f"{stage.name}.log")
+
+    chosen = [stage for stage in stages if not names or stage.name in names]
+    run_in_lanes(chosen, run)
+
+    print("\nThe search:")
+    for stage in chosen:
+        print(results[stage].describe(stage))
+    failed = [stage for stage in chosen if results[stage].outcome == FAILED]
+    for stage in failed:
+        print(f"\nTo repeat the findings of {stage.name}:")
+        for command in findings(stage, (folder / f"{stage.name}.log").read_text(errors="replace")):
+            print(f"  {command}")
+    print("\nAfter a fix, add its command to tests/findings.txt." if failed else "The search found nothing.")
+    return not failed
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description="Run the nightly tier.")
+    parser.add_argument("half", choices=("gate", "search", "both"))
+    parser.add_argument("names", nargs="*", metavar="STAGE", help="run only these stages")
+    parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1, 2**30))
+    options = parser.parse_intermixed_args()
+    search_stages = search(options.seed)
+    known = [stage.name for stage in {"gate": GATE, "search": search_stages, "both": ()}[options.half]]
+    if unknown := [name for name in options.names if name not in known]:
+        parser.error(f"there is no stage {unknown[0]}. The stages are: {', '.join(known)}")
+    if os.geteuid() != 0:
+        parser.error("the nightly tier needs root")
+    os.environ.pop("MAKEFLAGS", None)  # The variables on make's command line must not change a stage.
+
+    verdicts = {}
+    if options.half != "search":
+        os.environ["PINNED"] = "1"  # The Makefile then installs the wheel with pinned dependencies.
+        verdicts["gate"] = run_gate(GATE, options.names, LOGS / "gate")
+    if options.half != "gate":
+        os.environ["PINNED"] = ""
+        print(f"To repeat this search: make test-search SEED={options.seed}", flush=True)
+        verdicts["search"] = run_search(search_stages, options.names, LOGS / "search")
+    if options.half == "both":
+        print("\n" + ", ".join(f"{half}: {PASSED if ok else FAILED}" for half, ok in verdicts.items()))
+    return 0 if all(verdicts.values()) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
