@@ -177,7 +177,7 @@ def main() -> int:
         for node_count in options.nodes:
             with (
                 tempfile.TemporaryDirectory(prefix="aspen-bench-") as folder,
-                running(Path(folder), node_count, profile="default") as cluster,
+                running(Path(folder), node_count) as cluster,
             ):
                 measure(cluster, size, options.seconds, signs=size.zones <= options.sign_up_to)
     return 0

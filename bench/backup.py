@@ -71,7 +71,7 @@ def aspen(*arguments: str) -> float:
 
 
 def bench(folder: Path, count: int, damage: int = 0) -> None:
-    with running(folder / "nodes", 1, profile="default", own_sessions=False) as cluster:
+    with running(folder / "nodes", 1, own_sessions=False) as cluster:
         node = cluster.nodes[0]
         packet = sign("relay=https://relay.example./")
         wait_until(lambda: node.put(packet).status == 204, "a packet is accepted")

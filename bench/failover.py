@@ -38,6 +38,7 @@ ATTEMPT_TIMEOUT_S = (
 RETRY_DELAY_S = 0.002  # The delay before retrying a failed attempt.
 GIVE_UP_S = 10
 SETTLE_S = 0.3  # The time for all members to reconnect before the next round.
+LAN_PROFILE = {"ASPEN_PROFILE": "lan"}
 ETCD_FLAGS = ("--heartbeat-interval=50", "--election-timeout=300")
 
 
@@ -210,7 +211,7 @@ def report(times_ms: dict[str, list[float]]) -> None:
 
 def loaded(seconds: int, folder: Path) -> bool:
     """Saturate all three nodes with writes, and return True if no election occurred."""
-    with running(folder / "loaded", 3) as cluster:
+    with running(folder / "loaded", 3, settings=LAN_PROFILE) as cluster:
         before = [(node.status() or {}).get("term") for node in cluster]
         ends_at = time.monotonic() + seconds
         total = 0.0
@@ -262,7 +263,7 @@ def main() -> int:
         folder = Path(name)
         if options.loaded:
             return 0 if loaded(options.loaded, folder) else 1
-        with running(folder / "aspen", 3) as cluster:
+        with running(folder / "aspen", 3, settings=LAN_PROFILE) as cluster:
             ours = Aspen(cluster)
             if options.no_etcd or not peers.etcd_available():
                 report(measure([ours], options.rounds, verbose=options.verbose))

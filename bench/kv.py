@@ -54,7 +54,7 @@ def repeating(requests: Sequence[bytes]) -> load.Maker:
 
 def bench(folder: Path, *, seconds: int, rounds: int) -> None:
     with (
-        running(folder / "aspen", 1, profile="default", own_sessions=False) as ours,
+        running(folder / "aspen", 1, own_sessions=False) as ours,
         peers.etcd(folder, 1) as etcd,
     ):
         node = ours.leader()

@@ -78,13 +78,13 @@ def main() -> int:
     packets = map(endpoints.signed, range(endpoints.count))
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="aspen-bench-")))
-        cluster = stack.enter_context(running(folder, VOTERS, profile="default", workers=0))
+        cluster = stack.enter_context(running(folder, VOTERS, workers=0))
         leader = cluster.leader()
         members = VOTERS
         for count in sorted(options.learners):
             while members < VOTERS + count:
                 members += 1
-                learner = NodeProcess(members, folder / f"node-{members}", profile="default", workers=0)
+                learner = NodeProcess(members, folder / f"node-{members}", workers=0)
                 add_learner(leader, stack.enter_context(learner))
             measure(leader, f"learners_{count}", packets, options.rate, options.seconds)
     return 0

@@ -69,7 +69,7 @@ def bench(size: int, folder: Path, *, seconds: int, rounds: int) -> None:
     name = f"put_{size}node"
     # Keep all nodes in one session, because the kernel would schedule each session as a separate group.
     with (
-        running(folder / "aspen", size, profile="default", own_sessions=False) as ours,
+        running(folder / "aspen", size, own_sessions=False) as ours,
         peers.etcd(folder, size) as theirs,
     ):
         leader = ours.leader()

@@ -278,7 +278,7 @@ def full_cluster(
         for node_id, disk in enumerate(disks, 1):
             (disk.path / "data").mkdir()
             (folder / f"node-{node_id}").symlink_to(disk.path / "data")
-        cluster = Cluster(folder, size, profile="default", own_sessions=False)
+        cluster = Cluster(folder, size, own_sessions=False)
         for node in cluster:
             node.__class__ = InstalledNode
             assert isinstance(node, InstalledNode)

@@ -38,7 +38,7 @@ class SampledNode(NodeProcess):
 
 @contextmanager
 def sampled(folder: Path, size: int) -> Iterator[Cluster]:
-    cluster = Cluster(folder, size, profile="default", own_sessions=False)
+    cluster = Cluster(folder, size, own_sessions=False)
     for node in cluster:
         node.__class__ = SampledNode
     with started(cluster):

@@ -54,7 +54,7 @@ def post(node: NodeProcess, operation: str, body: object) -> None:
 
 
 def sign_with_aspen(zone_file: Path, denials: Sequence[str]) -> Iterator[Cost]:
-    with running(zone_file.parent, 1, profile="default") as cluster:
+    with running(zone_file.parent, 1) as cluster:
         node = cluster.leader()
         post(node, "import", zone_file.read_bytes())
         for denial in denials:

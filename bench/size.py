@@ -218,7 +218,7 @@ def main() -> int:
             continue
         with tempfile.TemporaryDirectory(prefix="aspen-bench-") as name:
             folder = Path(name)
-            with running(folder, stage.nodes, profile="default", own_sessions=False) as cluster:
+            with running(folder, stage.nodes, own_sessions=False) as cluster:
                 succeeded &= asyncio.run(run(stage, cluster.leader(), folder, ends_at))
     return 0 if succeeded else 1
 

@@ -138,7 +138,7 @@ def delete_state(node: NodeProcess) -> None:
 
 def bench(folder: Path, count: int) -> None:
     settings = {"ASPEN_LOG_KEEP_ENTRIES": str(KEEP_ENTRIES)}
-    with running(folder, 2, profile="default", own_sessions=False, settings=settings) as cluster:
+    with running(folder, 2, own_sessions=False, settings=settings) as cluster:
         sender, receiver = cluster.nodes
         packet = sign("relay=https://relay.example./")
         wait_until(lambda: sender.put(packet).status == 204, "a packet is accepted")

@@ -215,7 +215,7 @@ def https_cluster(
     settings: Mapping[str, str] | None = None,
 ) -> Iterator[Cluster]:
     """Runs nodes with the default timing profile that serve both HTTP and HTTPS."""
-    cluster = Cluster(folder, size, profile="default", own_sessions=False, settings=settings)
+    cluster = Cluster(folder, size, own_sessions=False, settings=settings)
     for node in cluster:
         node.__class__ = InstalledNode
         assert isinstance(node, InstalledNode)

@@ -25,6 +25,7 @@ from hypothesis import HealthCheck, settings
 import aspen
 from tests.skips import StrictSkips
 from tests.support import REPOSITORY
+from tests.support.network_namespace import leave_machine_network
 from tests.support.programs import SERVER_FOLDERS
 from tests.support.shared_folders import RUN_FOLDER_VARIABLE
 from tests.support.tiers import RUN
@@ -69,6 +70,8 @@ def pytest_configure(config: pytest.Config) -> None:
     if RUN.seed:
         config.option.hypothesis_seed = RUN.seed
     if hasattr(config, "workerinput"):
+        if "ASPEN_TEST_KUBE_CONTEXT" not in os.environ:  # The container tests need their daemons' network.
+            leave_machine_network()
         return
     os.environ["PATH"] = os.pathsep.join([*map(str, PROGRAM_FOLDERS), os.environ["PATH"], SERVER_FOLDERS])
     run_folder = tempfile.TemporaryDirectory(prefix="aspen-tests-")

@@ -10,7 +10,6 @@ import pytest
 from aspen.api import AuditClient, ZoneClient
 from aspen.client import NodeClient
 from aspen.errors import ClientUnavailable
-from tests.support.real_node import level_raised
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.both_loops
@@ -134,7 +133,6 @@ async def test_cluster_settings_are_recorded(empty_node):
 
 
 async def test_setting_change_lists_only_differences(empty_node):
-    await level_raised(empty_node.node)
     await call(empty_node, "PUT", "/v1/views/internal", {"networks": ["10.0.0.0/8", "192.168.0.0/16"]})
     await call(empty_node, "PUT", "/v1/views/internal", {"networks": ["10.0.0.0/8", "172.16.0.0/12"]})
     latest = (await entries(empty_node))[0]

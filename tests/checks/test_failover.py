@@ -22,6 +22,7 @@ from tests.support.lab.forwarding import dnsperf_results
 from tests.support.lab.lab import HostNode, Lab
 from tests.support.lab.signed_zone import KNOT, NODES, RESOLVERS, Observer, SignedZoneLab
 from tests.support.programs import require
+from tests.support.raft_timings import QUICK_ELECTIONS
 from tests.support.tiers import RUN, scaled
 from tests.support.waiting import wait_until
 
@@ -51,8 +52,8 @@ class Site:
     def __init__(self, lab: Lab, *, has_defaults: bool) -> None:
         self.intervals = "" if has_defaults else SHORT_INTERVALS
         certificate = make_certificate(lab.base, WWW)
-        profile = "default" if has_defaults else "lan"
-        self.world = SignedZoneLab(lab, ASPEN_PROFILE=profile, SSL_CERT_FILE=str(certificate))
+        timings = {} if has_defaults else QUICK_ELECTIONS
+        self.world = SignedZoneLab(lab, SSL_CERT_FILE=str(certificate), **timings)
         self.first = WebServer(self.world, "198.51.100.11", WWW, certificate)
         self.second = WebServer(self.world, "198.51.100.12", WWW, certificate)
         self.backup = WebServer(self.world, "203.0.113.9", WWW, certificate)

@@ -14,7 +14,7 @@ from aspen.dns.wire.name import name_to_text
 from tests.support.cli.documented import ROOT, blocks, blocks_for
 from tests.support.cli.guides import follow_guide
 from tests.support.cli.runner import aspen
-from tests.support.real_node import level_raised, node_in_thread, set_limit, url_of
+from tests.support.real_node import node_in_thread, set_limit, url_of
 
 HEAD = "$TTL 300\n@ SOA ns1 hostmaster 7 7200 900 1209600 300\n@ NS ns1\nns1 A 203.0.113.53\n"
 
@@ -22,7 +22,6 @@ HEAD = "$TTL 300\n@ SOA ns1 hostmaster 7 7200 900 1209600 300\n@ NS ns1\nns1 A 2
 @pytest.fixture(scope="module")
 def shared_server(tmp_path_factory):
     with capture_logs(), node_in_thread(tmp_path_factory.mktemp("node")) as thread:
-        thread.run(level_raised(thread.node))
         yield thread
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from aspen.client.sync import Lock, Semaphore, Session, SyncClient
 from tests.support.cli.runner import Exit, aspen
-from tests.support.e2e.cluster import NodeProcess, environment_without_aspen
+from tests.support.e2e.cluster import NodeProcess, environment_without_aspen, wait_settled
 from tests.support.e2e.forked import ForkedAspen
 from tests.support.e2e.processes import command_line
 from tests.support.e2e.shell import interactive_shell
@@ -379,7 +379,7 @@ def test_watch_with_initial_catches_up_after_a_restore(start, tmp_path):
     node.init = True
     backup = tmp_path / "backup"
     with node, SyncClient([node.addr]) as client:
-        node.wait_ready()
+        wait_settled(node)
         client.kv_batch([("app/changed", "old"), ("app/same", "old")])
         aspen("cluster", "backup", backup, "--addr", node.addr)
         lost = client.kv_batch([("app/changed", "new"), ("app/added", "new")]).revision

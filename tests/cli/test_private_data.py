@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 from aspen.api.views import ViewClient
 from aspen.api.zones import RecordChange, ZoneClient
 from tests.support.cli.runner import aspen
-from tests.support.real_node import level_raised, node_in_thread, set_limit, url_of
+from tests.support.real_node import node_in_thread, set_limit, url_of
 
 VARIANT = "example.com..internal"
 NS = "--ns ns.example.net."
@@ -40,7 +40,6 @@ def assert_warns_once(line: str, text: str) -> None:
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
     with capture_logs(), node_in_thread(tmp_path_factory.mktemp("node")) as running:
-        running.run(level_raised(running.node))
         yield running
 
 

@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 
 from tests.support.cli.listeners import listening
 from tests.support.cli.runner import Exit, aspen, on_terminal
-from tests.support.real_node import level_raised, node_in_thread, url_of
+from tests.support.real_node import node_in_thread, url_of
 from tests.support.waiting import wait_until
 
 FIRST = "127.0.43.1"
@@ -36,7 +36,6 @@ def table(line="service list web"):
 @pytest.fixture(autouse=True)
 def _check_node(tmp_path_factory, monkeypatch, empty_folder_and_environment):
     with capture_logs(), node_in_thread(tmp_path_factory.mktemp("node"), check_local=True) as thread:
-        thread.run(level_raised(thread.node))
         monkeypatch.setenv("ASPEN_ADDR", url_of(thread.node))
         sh(f"zone create example.com --ns ns1.example.net. --record 'www 300 A {FIRST}'")
         yield

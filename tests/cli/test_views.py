@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 from tests.support.cli.documented import blocks_for
 from tests.support.cli.guides import follow_guide
 from tests.support.cli.runner import aspen
-from tests.support.real_node import level_raised, node_in_thread, set_limit, url_of
+from tests.support.real_node import node_in_thread, set_limit, url_of
 
 VARIANT = "example.com..internal"
 SOA = "@ 300 SOA ns1 hostmaster 1 7200 900 1209600 300\n@ 3600 NS ns1\n"
@@ -28,7 +28,6 @@ def differences(variant: str = VARIANT) -> dict[str, str]:
 @pytest.fixture(scope="module")
 def shared_node(tmp_path_factory):
     with capture_logs(), node_in_thread(tmp_path_factory.mktemp("node")) as running:
-        running.run(level_raised(running.node))
         yield running.node
 
 
@@ -91,7 +90,6 @@ def test_view_warns_about_proxies_inside(request, tmp_path, monkeypatch):
     settings["dns"] = {"subnet_from": ["10.0.0.53", "192.0.2.53"]}
     ((documented,),) = blocks_for(request).values()
     with capture_logs(), node_in_thread(tmp_path, **settings) as running:
-        running.run(level_raised(running.node))
         monkeypatch.setenv("ASPEN_ADDR", url_of(running.node))
         assert not aspen(*shlex.split(documented)[1:]).stderr
         for address in ("10.0.0.10", "10.0.0.11", "10.0.0.53"):

@@ -13,10 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.e2e.cluster import environment_without_aspen
+from tests.support.e2e.cluster import environment_without_aspen, wait_settled
 from tests.support.e2e.forked import ForkedAspen
-from tests.support.lab.lab import HostNode, Network, agree_on_leader
+from tests.support.lab.lab import HostNode, Network
 from tests.support.programs import needs
+from tests.support.raft_timings import QUICK_ELECTIONS
 from tests.support.tiers import scaled, seeded
 from tests.support.waiting import wait_until
 
@@ -24,7 +25,7 @@ pytestmark = [pytest.mark.slow, needs("flock")]
 
 LIMIT = 2
 WAITERS = 3
-SETTINGS = {"ASPEN_PROFILE": "lan", "ASPEN_DNS_SERVER_WORKERS": "0", "ASPEN_IROH_ENABLE_MDNS": "false"}
+SETTINGS = QUICK_ELECTIONS | {"ASPEN_DNS_SERVER_WORKERS": "0", "ASPEN_IROH_ENABLE_MDNS": "false"}
 JOB = f"""
     cd "$0"
     for slot in $(seq {LIMIT}); do
@@ -77,7 +78,7 @@ class Scenario:
         )
 
     def fill_queue(self) -> None:
-        wait_until(lambda: agree_on_leader(self.nodes), "a leader is elected", 60)
+        wait_settled(*self.nodes)
         while sum(each.poll() is None for each in self.contenders) < LIMIT + WAITERS:
             number = len(self.contenders)
             contender = Contender(self.nodes[number % len(self.nodes)], self.folder / f"job-{number}.out")

@@ -14,7 +14,7 @@ from aspen.client import Client, NodeClient, responses
 from aspen.client import zones as client_module
 from aspen.client.zones import DryRunZones, NodeZones
 from tests.support.cli.documented import ROOT
-from tests.support.real_node import level_raised, node_in_thread, url_of
+from tests.support.real_node import node_in_thread, url_of
 
 
 def test_methods_are_annotated_with_the_response_of_their_operation():
@@ -85,7 +85,6 @@ def test_responses_have_their_generated_types(tmp_path):
     change = {"op": "set", "name": "www", "type": "A", "data": ["192.0.2.1"], "comments": [{"content": "x"}]}
 
     async def scenario(node):
-        await level_raised(node)
         async with NodeClient(url_of(node)) as client:
             zones = NodeZones(client)
             created = await zones.create({"name": "a.test", "nameservers": ["ns.example."]})

@@ -28,11 +28,6 @@ def test_snapshot_and_backup_include_history_and_deleted_zones(tmp_path):
     settings = {"ASPEN_LOG_KEEP_ENTRIES": "20"}
     limited = with_limits(RAFT_COMPACT_ENTRIES=32)
     with running(tmp_path, 3, workers=0, settings=settings, enter=limited) as cluster:
-        wait_until(
-            lambda: any("feature_level_raised" in each.log() for each in cluster),
-            "the feature level is raised",
-        )
-        cluster.wait_caught_up()
         node = cluster.leader()
         lagging = cluster.followers()[0]
         lagging.kill()
@@ -65,10 +60,6 @@ def old(tmp_path_factory):
         assert node.request("POST", "/v1/kv", {"pairs": pairs}).status == 200
         records = ["--ns", "ns", "--record", "ns 300 A 192.0.2.1", "--record", "www 300 A 192.0.2.7"]
         aspen("zone", "create", "made.test", *records, "--addr", node.addr)
-        wait_until(
-            lambda: any("feature_level_raised" in each.log() for each in cluster),
-            "the feature level is raised",
-        )
         wait_until(
             lambda: b"dns/cookie-secret" in node.tables()["settings"], "the leader has made its first writes"
         )

@@ -9,12 +9,12 @@ from aspen.raft.core.messages import MessageType
 from tests.cluster.links import drop_frames
 from tests.support.discovery.whole_nodes import voters
 from tests.support.node_handle import NodeHandle
-from tests.support.real_node import COOKIE, level_raised
+from tests.support.real_node import COOKIE
 from tests.support.waiting import eventually
 
 OLD = "192.0.2.1"
 NEW = "192.0.2.2"
-SETTINGS = {"dns": {"workers": 0}, "election_timeout_min_ms": 1_000, "election_timeout_max_ms": 1_500}
+SETTINGS = {"dns": {"workers": 0}}
 
 
 @pytest.fixture
@@ -24,7 +24,6 @@ async def members(nodes, monkeypatch):
     monkeypatch.setattr("aspen.limits.LAG_EVIDENCE_MS", 1_000)
     monkeypatch.setattr("aspen.limits.LAG_ALLOWED_MS", 500)
     first = await nodes.bootstrap("1", **SETTINGS)
-    await level_raised(first)
     for name in "23":
         await nodes.start(name, cookie=COOKIE, ticket=first.discovery.ticket(), **SETTINGS)
     await eventually(lambda: all(len(voters(node)) == 3 for node in nodes.started))

@@ -37,7 +37,7 @@ def stranger(tmp_path):
     """Yield a function that starts a node with the cluster secret, no peers and another node's settings."""
 
     def start(node_id, like):
-        node = NodeProcess(node_id, tmp_path / f"stranger-{node_id}", profile=like.profile, workers=0)
+        node = NodeProcess(node_id, tmp_path / f"stranger-{node_id}", workers=0)
         node.settings = like.settings
         stack.enter_context(node)
         wait_until(node.status, f"{node} runs")
@@ -66,7 +66,7 @@ def test_resizing_from_1_to_3_to_5_to_3_under_load(tmp_path, stranger):
         goal = len(acknowledged) + 20
         wait_until(lambda: len(acknowledged) >= goal, "writes make progress")
 
-    with running(tmp_path, 1, profile="default", workers=0, settings=settings) as cluster:
+    with running(tmp_path, 1, workers=0, settings=settings) as cluster:
         nodes = cluster.nodes
         serving = list(cluster)
         with in_background(write, write, write, pause_s=0.03):
@@ -97,8 +97,7 @@ def test_resizing_from_1_to_3_to_5_to_3_under_load(tmp_path, stranger):
 
 
 def test_rolled_back_member_is_removed_and_replaced(tmp_path, stranger):
-    settings = {"ASPEN_ELECTION_TIMEOUT_MIN_MS": "1000", "ASPEN_ELECTION_TIMEOUT_MAX_MS": "1200"}
-    with running(tmp_path, 3, workers=0, settings=settings) as cluster:
+    with running(tmp_path, 3, workers=0) as cluster:
         leader = cluster.leader()
         (other, removed) = cluster.followers()
         removed.stop()

@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from tests.support.lab.lab import HostNode, agree_on_leader
+from tests.support.e2e.cluster import wait_settled
+from tests.support.lab.lab import HostNode
 from tests.support.lab.relayed import QUIET
 from tests.support.waiting import wait_until
 
@@ -22,13 +23,13 @@ def lan(lab):
 
 @pytest.fixture
 def nodes(lab, lan) -> list[HostNode]:
-    settings = {**QUIET, "ASPEN_PROFILE": "lan", "ASPEN_DNS_SERVER_WORKERS": "0"}
+    settings = {**QUIET, "ASPEN_DNS_SERVER_WORKERS": "0"}
     hosts = [lab.host(f"host-{number}").plug(lan, f"10.9.0.{number}/24") for number in (1, 2)]
     nodes = [host.node(number, init=number == 1, **settings) for number, host in enumerate(hosts, start=1)]
     for node in nodes:
         node.peers = [other.as_peer for other in nodes if other is not node]
         node.start()
-    wait_until(lambda: agree_on_leader(nodes), "a leader is elected")
+    wait_settled(*nodes)
     wait_until((nodes[1].data_dir / "own-addresses.json").exists, "node 2 has recorded its address")
     return nodes
 
@@ -70,7 +71,7 @@ def test_doctor_names_the_remedy_for_an_address_that_an_operator_set(nodes):
     wait_until(lambda: listed_addresses(member) == [public], "node 2 has the address")
     member.stop()
     member.start()
-    wait_until(lambda: agree_on_leader(nodes), "a leader is elected")
+    wait_settled(*nodes)
     findings = json.loads(other.on.aspen("doctor", "--json", "--addr", other.addr).stdout)["findings"]
     remedy = f"aspen cluster add-learner 2@{member.identity.z32}@{OLD}:7300"
     assert any(remedy in (finding["hint"] or "") for finding in findings)

@@ -41,7 +41,7 @@ def site(tmp_path_factory) -> Iterator[Site]:
         node.write("/etc/aspen/aspen.toml", config)
         # Without the systemd unit, neither the node nor the commands read aspen.env by themselves.
         node.environment = dict(line.split("=") for line in node.run("cat /etc/aspen/aspen.env").split())
-        node.start(NODE_COMMAND, "node_started", ASPEN_PROFILE="lan")
+        node.start(NODE_COMMAND, "node_started")
         client.write("tls.crt", node.run("cat /etc/aspen/tls.crt"))
         client.environment = {"ASPEN_ADDR": URL, "SSL_CERT_FILE": str(client.home / "tls.crt")}
         wait_until(lambda: client.succeeds(f"curl -f --cacert tls.crt {URL}/readyz"), "readiness", 60, 0.2)

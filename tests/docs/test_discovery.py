@@ -22,7 +22,6 @@ pytestmark = [pytest.mark.slow, needs("curl", "openssl")]
 CLUSTER_SECRET = "5be1d7a04c9f3e6280b1a7d4c3f9e062"
 ENVIRONMENT = {
     "ASPEN_CLUSTER_SECRET": CLUSTER_SECRET,
-    "ASPEN_PROFILE": "lan",
     "ASPEN_DNS_SERVER_WORKERS": "0",
 }
 STARTED = "node_started"

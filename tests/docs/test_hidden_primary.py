@@ -9,7 +9,8 @@ from contextlib import closing
 import pytest
 
 from tests.support.cli.documented import blocks_for, fill_placeholders
-from tests.support.lab.lab import Host, HostNode, agree_on_leader
+from tests.support.e2e.cluster import wait_settled
+from tests.support.lab.lab import Host, HostNode
 from tests.support.lab.machines import Machine
 from tests.support.lab.relayed import NO_MDNS, bootstrap_cluster
 from tests.support.peers.bind import BindPeer
@@ -28,7 +29,7 @@ OTHER_CLIENT = "203.0.113.99"
 
 def start_cluster(hosts: list[Host]) -> list[HostNode]:
     """Start nodes that listen on port 53 of their own addresses, as in the production guide."""
-    nodes = [host.node(number, **NO_MDNS, ASPEN_PROFILE="lan") for number, host in enumerate(hosts, 1)]
+    nodes = [host.node(number, **NO_MDNS) for number, host in enumerate(hosts, 1)]
     for node in nodes:
         node.bind = node.on.address
         node.arguments = ["--dns-port", "53"]
@@ -55,7 +56,7 @@ def start_secondary(program: type[Peer], host: Host, text: str) -> None:
 
 def kill_leader(nodes: list[HostNode]) -> HostNode:
     """Kill the leader, and return its successor."""
-    wait_until(lambda: agree_on_leader(nodes), "the nodes agree on a leader")
+    wait_settled(*nodes)
     leader = nodes[nodes[0].status_field("leader_id") - 1]
     leader.kill()
     others = {node.node_id: node for node in nodes if node is not leader}

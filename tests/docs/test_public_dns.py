@@ -14,7 +14,7 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 CLUSTER_SECRET = "9d41c07be2a35f68d1b0e7c4a9f2536d"
-FAST_TIMEOUTS = {"ASPEN_PROFILE": "lan", "ASPEN_DNS_SERVER_WORKERS": "0"}
+NO_WORKERS = {"ASPEN_DNS_SERVER_WORKERS": "0"}
 CONFIG_FILE = "/etc/aspen/aspen.toml"
 ANYCAST_ADDRESS = "203.0.113.53"
 
@@ -37,7 +37,7 @@ def test_public_domain_is_delegated_and_validates(request, tmp_path):
     check_config, enable_service = start.splitlines()
     assert enable_service == "systemctl enable --now aspen.service"
 
-    with on_one_lan(tmp_path, 4, ASPEN_CLUSTER_SECRET=CLUSTER_SECRET, **FAST_TIMEOUTS) as machines:
+    with on_one_lan(tmp_path, 4, ASPEN_CLUSTER_SECRET=CLUSTER_SECRET, **NO_WORKERS) as machines:
         *servers, outside = machines
         first = servers[0]
         registry = Registry(outside.host)
@@ -80,7 +80,7 @@ def test_anycast_address_is_withdrawn_during_a_partition(request, tmp_path):
     ]
     stale_settings = stale_config.replace("60000", "2000")
 
-    with on_one_lan(tmp_path, 2, **FAST_TIMEOUTS) as (voter, learner):
+    with on_one_lan(tmp_path, 2, **NO_WORKERS) as (voter, learner):
 
         def is_announced() -> bool:
             return ANYCAST_ADDRESS in learner.run("ip address show dev lo")

@@ -29,7 +29,6 @@ pytestmark = [pytest.mark.slow, needs("dig", "curl", "knotd", "knotc", "keymgr",
 PAGE = "tutorials/iroh.md"
 URL = "https://dns.example.com"
 ADMIN_TOKEN = "5f0c1d7e9a3b48c6b2e4d8f1a7c3906e"
-FAST = {"ASPEN_PROFILE": "lan"}
 
 
 def block_with(text: str) -> str:
@@ -78,7 +77,7 @@ class Internet:
         }
 
     def start_node(self, command: str, **variables: str) -> Running:
-        node = self.server.start(command, "node_started", **FAST, **variables)
+        node = self.server.start(command, "node_started", **variables)
         wait_until(
             lambda: self.server.succeeds("curl -f 127.0.0.1:8080/readyz"), "the node is ready", 60, 0.2
         )

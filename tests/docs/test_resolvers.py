@@ -24,8 +24,10 @@ from tests.docs.internet import (
 )
 from tests.support.cli.documented import ROOT, blocks, blocks_for
 from tests.support.e2e.clients import sign
+from tests.support.e2e.cluster import wait_settled
 from tests.support.lab import machines
 from tests.support.lab.lab import HostNode, Lab
+from tests.support.network_namespace import machine_network
 from tests.support.packaging.booted import Machine, booted, install, skip_unless_systemd_boots
 from tests.support.programs import require
 from tests.support.waiting import wait_until
@@ -87,7 +89,8 @@ class ResolverLab(NamedTuple):
 def download_packages(folder: Path) -> None:
     folder.mkdir()
     command = ["apt-get", "download", *PACKAGES, *DEPENDENCIES]
-    result = subprocess.run(command, cwd=folder, capture_output=True, text=True)
+    with machine_network():
+        result = subprocess.run(command, cwd=folder, capture_output=True, text=True)
     if result.returncode:
         pytest.skip(f"apt-get can't download the resolvers: {result.stderr}")
 
@@ -95,11 +98,11 @@ def download_packages(folder: Path) -> None:
 def start_aspen(server: machines.Machine) -> HostNode:
     for address in NODE_ADDRESSES[1:]:
         server.run(f"ip address add {address}/24 dev eth0")
-    node = server.host.node(1, init=True, ASPEN_PROFILE="lan", ASPEN_DNS_SERVER_HOST="0.0.0.0")
+    node = server.host.node(1, init=True, ASPEN_DNS_SERVER_HOST="0.0.0.0")
     node.settings["ASPEN_DNS_SERVER_ORIGINS"] = "aspen.example.com"
     node.arguments = ["--dns-port", "53"]
     node.start()
-    node.wait_ready()
+    wait_settled(node)
     server.run(ZONES)
     instance = json.dumps({"addresses": [SERVICE_ADDRESS], "port": 80})
     headers = {"Content-Type": "application/json"}

@@ -17,7 +17,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, needs("openssl", "curl")]
 
-FAST = {"ASPEN_PROFILE": "lan", "ASPEN_DNS_SERVER_WORKERS": "0"}
+NO_WORKERS = {"ASPEN_DNS_SERVER_WORKERS": "0"}
 LOAD_SECRETS = "set -a && source /etc/aspen/aspen.env && set +a\n"
 TRUST_STORE = "/etc/ssl/certs/ca-certificates.crt"
 TRUST = dict.fromkeys(("SSL_CERT_FILE", "CURL_CA_BUNDLE"), TRUST_STORE)
@@ -42,7 +42,7 @@ class Service:
         if self._process is not None:
             self._process.stop()
         command = f"{LOAD_SECRETS}exec {NODE_COMMAND}"
-        self._process = self.machine.start(command, until="", **FAST, **variables)
+        self._process = self.machine.start(command, until="", **NO_WORKERS, **variables)
 
     def wait_ready(self) -> None:
         probe = "curl --fail 127.0.0.1:8080/readyz"

@@ -16,7 +16,7 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 CLUSTER_SECRET = "of these machines alone, which nobody guesses"
-FAST_TIMEOUTS = {"ASPEN_PROFILE": "lan", "ASPEN_DNS_SERVER_WORKERS": "0"}
+NO_WORKERS = {"ASPEN_DNS_SERVER_WORKERS": "0"}
 STARTED = "node_started"
 PERCENT = r"\%"
 
@@ -28,7 +28,7 @@ def voters(at: Machine) -> list[int]:
 
 
 def test_cluster_lifecycle(request, tmp_path):
-    with on_one_lan(tmp_path, 4, **FAST_TIMEOUTS) as machines:
+    with on_one_lan(tmp_path, 4, **NO_WORKERS) as machines:
         run_lifecycle(blocks_for(request), *machines)
 
 
@@ -100,7 +100,7 @@ def run_lifecycle(
 
 def test_five_machines_bootstrap_a_cluster(request, tmp_path):
     (together,) = blocks_for(request)["reference/cluster.md"]
-    with on_one_lan(tmp_path, 5, **FAST_TIMEOUTS) as machines:
+    with on_one_lan(tmp_path, 5, **NO_WORKERS) as machines:
         script = fill_placeholders(together, your_secret=shlex.quote(CLUSTER_SECRET))
         for each in machines:
             each.start(script, " of 5 nodes")

@@ -8,13 +8,12 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from aspen.state.level import LEVEL
 from tests.support.cli.documented import ROOT, blocks, blocks_for
 from tests.support.cli.runner import aspen
-from tests.support.e2e.old_cluster import level_of
+from tests.support.e2e.cluster import wait_settled
 from tests.support.lab.lab import Host, Lab
 from tests.support.programs import needs, program
-from tests.support.real_node import level_raised, node_in_thread, url_of
+from tests.support.real_node import node_in_thread, url_of
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -46,8 +45,7 @@ def test_answer_depends_on_the_clients_network(request, lab):
     node.bind = server.address
     node.arguments = ["--dns-port", "53"]
     node.start()
-    node.wait_ready()
-    wait_until(lambda: level_of(node) == LEVEL, "the cluster has raised its feature level")
+    wait_settled(node)
 
     (query,) = blocks_for(request)["how-to/split-horizon.md"]
     follow_guide_until(server, "how-to/split-horizon.md", query)
@@ -78,7 +76,6 @@ def test_moved_zone_keeps_its_ds_record(request, tmp_path, monkeypatch):
     script = script.replace("Kexample.com.+013+39340", ksk).replace("Kexample.com.+013+07312", zsk)
 
     with capture_logs(), node_in_thread(tmp_path / "node") as running:
-        running.run(level_raised(running.node))
         monkeypatch.setenv("ASPEN_ADDR", url_of(running.node))
         for line in script.splitlines():
             aspen(*shlex.split(line)[1:])

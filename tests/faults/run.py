@@ -104,7 +104,7 @@ def run(options: argparse.Namespace, no_namespaces: str | None, base: Path) -> b
     print(f"faults: seed {options.seed}, {options.nodes} nodes, {options.seconds:g} s", flush=True)
     times_ms = {"MIN": options.election_ms, "MAX": 2 * options.election_ms}
     settings = {f"ASPEN_ELECTION_TIMEOUT_{end}_MS": str(time_ms) for end, time_ms in times_ms.items()}
-    settings["ASPEN_HEARTBEAT_INTERVAL_MS"] = "50"  # as in the `lan` profile
+    settings["ASPEN_PROFILE"] = "lan"
     bed = Testbed(base, options.nodes, options.seed, no_namespaces, **settings, **service_checks.SETTINGS)
     for node in bed:
         node.tree = options.source

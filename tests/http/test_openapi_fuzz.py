@@ -14,6 +14,7 @@ from schemathesis import GenerationMode
 from schemathesis.checks import not_a_server_error
 from schemathesis.specs.openapi import checks
 
+from tests.support.e2e.cluster import wait_settled
 from tests.support.lab.inside import inside
 from tests.support.tiers import scaled
 
@@ -37,9 +38,9 @@ def octets(_context: object, value: object) -> object:
 
 @pytest.fixture
 def isolated_node(lab):
-    node = lab.host("isolated").node(1, init=True, ASPEN_PROFILE="lan")
+    node = lab.host("isolated").node(1, init=True)
     node.start()
-    node.wait_ready()
+    wait_settled(node)
     return node
 
 

@@ -20,7 +20,7 @@ import pytest
 
 from tests.support.cli.documented import ROOT, blocks, blocks_for
 from tests.support.e2e.clients import HOST, Answer, http_request, sign
-from tests.support.e2e.cluster import NodeProcess
+from tests.support.e2e.cluster import NodeProcess, wait_settled
 from tests.support.e2e.ports import free_port
 from tests.support.http.proxies import (
     CADDY,
@@ -56,7 +56,7 @@ def node(folder: Path, **settings: str) -> Iterator[NodeProcess]:
     process.settings = settings
     try:
         process.start()
-        process.wait_ready()
+        wait_settled(process)
         yield process
     finally:
         process.kill_all_processes()

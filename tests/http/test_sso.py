@@ -10,7 +10,7 @@ from aspen.client import NodeClient
 from aspen.config import SsoConfig
 from aspen.errors import ClientError, ClientNotFound, ConfigError
 from tests.support.http.http_fakes import Connection, get
-from tests.support.real_node import COOKIE, config_of, level_raised
+from tests.support.real_node import COOKIE, config_of
 
 pytestmark = pytest.mark.both_loops
 
@@ -73,7 +73,6 @@ async def test_user_without_a_grant_has_no_access(sso_node, name):
 
 
 async def test_history_and_audit_log_name_the_user(sso_node):
-    await level_raised(sso_node.node)
     user = ALICE | {"Remote-User": "Zoë Müller"}
     await sso_node.post("/v1/zones", {"name": "example.com", "nameservers": ["ns.example.net."]}, **user)
     history = (await sso_node.get("/v1/zones/example.com/history", **ADMIN)).json
@@ -82,7 +81,6 @@ async def test_history_and_audit_log_name_the_user(sso_node):
 
 
 async def test_audit_filter_matches_a_whole_email_address(sso_node):
-    await level_raised(sso_node.node)
     for name in ("bob@example.com", "jim.bob@example.com", "bob@example.com.au"):
         await sso_node.put(f"/v1/grants/user:{name}", b'{"admin": true}', **ALICE | {"Remote-User": name})
     page = (await sso_node.get("/v1/audit?by=bob@example.com", **ADMIN)).json

@@ -15,7 +15,7 @@ import dns.update
 import pytest
 
 from tests.support.e2e.clients import HOST, Answer
-from tests.support.e2e.cluster import NodeProcess
+from tests.support.e2e.cluster import NodeProcess, wait_settled
 from tests.support.e2e.forked import run_aspen
 from tests.support.waiting import wait_until
 
@@ -28,7 +28,7 @@ def guarded_node(tmp_path_factory):
     node.init = True
     node.settings = {"ASPEN_ADMIN_TOKEN": ADMIN}
     with node:
-        node.wait_ready()
+        wait_settled(node)
         for zone in ("one.test", "sub.one.test", "KK.test", "two.test"):
             created = ask(node, ADMIN, "POST", "/v1/zones", {"name": zone, "nameservers": ["ns.example."]})
             assert created.status == 201, created.body

@@ -3,7 +3,7 @@
 from aspen.api import KvClient
 from aspen.state.kv.commands import LeaseCheckpoint
 from tests.support.cli.runner import aspen
-from tests.support.real_node import level_raised, node_in_thread, url_of
+from tests.support.real_node import node_in_thread, url_of
 from tests.support.state.state_member import Member
 from tests.support.state.stores import opened
 
@@ -17,7 +17,6 @@ def test_restore_clears_checkpoints(tmp_path):
     backup = tmp_path / "backup"
     with node_in_thread(tmp_path / "old") as thread:
         node = thread.node
-        thread.run(level_raised(node))
         lease = thread.run(KvClient(node).grant(60_000)).lease
         thread.run(node.proposer.propose(LeaseCheckpoint(((lease, lease, 30_000),))))
         aspen("cluster", "backup", backup, "--addr", url_of(node))

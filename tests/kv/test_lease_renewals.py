@@ -37,7 +37,6 @@ def stored_leases(cluster: Cluster) -> dict[bytes, bytes]:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     with running(tmp_path_factory.mktemp("renewals"), 3, workers=0) as cluster:
-        wait_for_level(cluster, LEVEL)
         yield cluster
 
 

@@ -18,7 +18,7 @@ from tests.support.e2e.ports import free_port
 from tests.support.peers.bind import BindPeer
 from tests.support.peers.powerdns import PowerDnsPeer
 from tests.support.programs import needs
-from tests.support.real_node import HOST, level_raised, real_node, set_limit, url_of
+from tests.support.real_node import HOST, real_node, set_limit, url_of
 from tests.support.waiting import eventually
 
 pytestmark = [needs("named", "named-checkconf", "pdns_server"), pytest.mark.both_loops]
@@ -44,7 +44,6 @@ API_KEY = "key"
 @pytest.fixture
 async def node(tmp_path):
     async with real_node(tmp_path / "node") as node:
-        await level_raised(node)
         yield node
 
 

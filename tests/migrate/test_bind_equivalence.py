@@ -22,7 +22,7 @@ from tests.support.cli.runner import aspen
 from tests.support.e2e.ports import free_port
 from tests.support.peers.bind import BindPeer
 from tests.support.programs import needs
-from tests.support.real_node import level_raised, node_in_thread, url_of
+from tests.support.real_node import node_in_thread, url_of
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, needs("named")]
@@ -104,7 +104,6 @@ def site(tmp_path_factory):
         wait_until((folder / "copy").exists, "BIND has stored its secondary zone")
         settings = {"forward_for": ["127.1.0.0/16"], "resolvers": [f"{HOST}:{public.port}"]}
         thread = stack.enter_context(node_in_thread(folder / "node", dns=settings))
-        thread.run(level_raised(thread.node))
         report = migrate(thread.node, "bind", named_conf, code=1)
         yield SimpleNamespace(
             node=thread.node, port=port, named_conf=named_conf, report=report, directory=directory
@@ -114,7 +113,6 @@ def site(tmp_path_factory):
 @pytest.fixture
 def empty_node(tmp_path):
     with node_in_thread(tmp_path) as thread:
-        thread.run(level_raised(thread.node))
         yield thread.node
 
 

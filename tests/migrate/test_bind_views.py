@@ -39,7 +39,7 @@ from tests.support.lab.lab import DNS_PORT, Host, Lab
 from tests.support.peers.bind import BindPeer
 from tests.support.peers.unbound import UnboundPeer
 from tests.support.programs import needs
-from tests.support.real_node import level_raised, node_in_thread
+from tests.support.real_node import node_in_thread
 from tests.support.tiers import scaled
 from tests.support.waiting import wait_until
 
@@ -115,7 +115,6 @@ def migrated(request, tmp_path_factory):
         with inside(host):
             settings = {"host": "::", "dns_port": DNS_PORT, "workers": scaled(0, nightly=1)}
             thread = stack.enter_context(node_in_thread(folder / "node", dns=settings))
-            thread.run(level_raised(thread.node))
             site = Site(host, folder, admin_url(thread.node), dnskey, {})
             site.report = site.migrate()
         yield site
@@ -298,7 +297,6 @@ def test_network_returns_to_its_view(site):
 def empty_site(site, tmp_path):
     """Yield the same BIND beside a new node."""
     with node_in_thread(tmp_path) as thread:
-        thread.run(level_raised(thread.node))
         yield dataclasses.replace(site, url=admin_url(thread.node))
 
 

@@ -20,7 +20,7 @@ from aspen.migrate import (
     migrate,
 )
 from aspen.migrate.core.content import read_zone_file
-from tests.support.real_node import level_raised, real_node, url_of
+from tests.support.real_node import real_node, url_of
 
 pytestmark = pytest.mark.both_loops
 
@@ -47,7 +47,6 @@ def stopped():
 @pytest.fixture
 async def node(tmp_path):
     async with real_node(tmp_path, dns={}) as running:
-        await level_raised(running)
         yield running
 
 

@@ -20,7 +20,7 @@ from tests.support.e2e.ports import free_port
 from tests.support.peers.bind import BindPeer
 from tests.support.peers.powerdns import PowerDnsPeer
 from tests.support.programs import needs, program
-from tests.support.real_node import level_raised, node_in_thread, url_of
+from tests.support.real_node import node_in_thread, url_of
 
 pytestmark = [pytest.mark.slow, needs("named", "dnssec-signzone", "pdns_server", "delv")]
 
@@ -90,7 +90,6 @@ def node(tmp_path_factory):
         capture_logs(),
         node_in_thread(tmp_path_factory.mktemp("node"), dns={"origins": ["keys.origin.bind"]}) as thread,
     ):
-        thread.run(level_raised(thread.node))
         yield thread.node
 
 

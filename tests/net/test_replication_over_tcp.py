@@ -22,7 +22,7 @@ def reached_by_tcp(node: NodeProcess) -> set[int]:
 
 
 def test_dropped_connections_lose_no_writes(tmp_path):
-    cluster = Cluster(tmp_path, 3, profile="default")
+    cluster = Cluster(tmp_path, 3)
 
     def all_use_tcp() -> bool:
         return all(reached_by_tcp(node) == {1, 2, 3} - {node.node_id} for node in cluster)

@@ -31,7 +31,7 @@ async def test_first_request_waits_for_the_level(tmp_path, monkeypatch, method, 
         await asyncio.Event().wait()
 
     monkeypatch.setattr("aspen.cluster.level.MemberSettingsUpdater.run_forever", never)
-    async with real_node(tmp_path, dns={"origins": ("aspen.test",)}) as node:
+    async with real_node(tmp_path, settle=False, dns={"origins": ("aspen.test",)}) as node:
         assert cluster_level(node.settings) == FIRST_LEVEL
         answer = await NodeHandle(node).send(method, path, body)
         assert answer.status == status, answer.body

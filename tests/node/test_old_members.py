@@ -10,13 +10,12 @@ from aspen.client.plain import BlockingNodeClient, finish
 from aspen.state.settings import SettingPut
 from tests.support.http.powerdns_client import Api
 from tests.support.http.powerdns_requests import TOKEN, ZONE
-from tests.support.real_node import level_raised, node_in_thread, url_of
+from tests.support.real_node import node_in_thread, url_of
 
 
 @pytest.fixture
 def running(tmp_path):
     with node_in_thread(tmp_path / "node", admin_token=TOKEN) as running:
-        running.run(level_raised(running.node))
         yield running
 
 

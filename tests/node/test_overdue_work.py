@@ -18,7 +18,7 @@ from tests.support.overdue import (
     wait_overdue,
     wait_recovered,
 )
-from tests.support.real_node import COOKIE, config_of, level_raised, real_node, set_limit
+from tests.support.real_node import COOKIE, config_of, real_node, set_limit, settled
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.both_loops
@@ -41,14 +41,13 @@ async def pair(tmp_path_factory, leader):
     async with await bootstrap_node(config) as node:
         member = ClusterNode(2, "{}:{}".format(*node.quic_address), node.identity.z32)
         await RaftControlClient(leader.node).add_learner(AddLearnerRequest(member))
-        await level_raised(node)
+        await settled(leader.node, node)
         yield leader, NodeHandle(node)
 
 
 @pytest.fixture
 async def leader(tmp_path, short_limits):
     async with real_node(tmp_path, check_local=True) as node:
-        await level_raised(node)
         yield NodeHandle(node, zone_commands)
 
 

@@ -48,7 +48,7 @@ def test_node_locks_its_data_stops_cleanly_and_restarts(single, single_node):
 
 def test_stopping_leader_transfers_leadership(tmp_path):
     """Without the transfer, the others would start a pre-vote (Raft §9.6) after an election timeout."""
-    with running(tmp_path, 3, profile="default") as cluster:  # `lan` causes elections on a busy machine
+    with running(tmp_path, 3) as cluster:
         leader = cluster.leader()
         others = [node for node in cluster.nodes if node is not leader]
         pre_vote_counts = [node.log().count("pre_candidate") for node in others]
@@ -73,7 +73,7 @@ def test_ctrl_c_stops_the_dev_cluster(tmp_path):
     ports = allocate_port_ranges()
     log_path = tmp_path / "dev.log"
     data_dir = tmp_path / "dev"
-    command = [*ASPEN, "dev", "--nodes", "3", "--profile", "lan", "--data-dir", data_dir]
+    command = [*ASPEN, "dev", "--nodes", "3", "--data-dir", data_dir]
     command += [f"--{use}-port={port}" for use, port in ports.items()]
     environment = environment_without_aspen() | {"ASPEN_IROH_ENABLE_MDNS": "false"}
     with open(log_path, "wb") as log:

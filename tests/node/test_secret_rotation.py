@@ -30,7 +30,7 @@ def background_writes(nodes: list[NodeProcess]):
 
 def test_cluster_secret_is_rotated_under_load(tmp_path):
     # Avoid the `lan` timeouts, which cause unrelated elections on a busy machine.
-    cluster = Cluster(tmp_path, 3, profile="default")
+    cluster = Cluster(tmp_path, 3)
     for node in cluster:
         node.cookie = COOKIE
     files = [give_secret_file(node, "cookie_file", COOKIE) for node in cluster]

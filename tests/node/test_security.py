@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.support.e2e.cluster import HOST, NodeProcess
+from tests.support.e2e.cluster import HOST, NodeProcess, wait_settled
 from tests.support.net.peers import PROTOCOLS, visitor
 from tests.support.waiting import eventually
 
@@ -27,7 +27,7 @@ def running_node(folder, host: str, **settings: str):
     node.command = lambda: command
     node.settings = settings
     with node:
-        node.wait_ready()
+        wait_settled(node)
         yield node
 
 

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cli.documented import ROOT, blocks_for
+from tests.support.network_namespace import machine_network
 from tests.support.packaging.booted import Machine, booted, skip_unless_systemd_boots
 
 pytestmark = pytest.mark.nightly
@@ -78,7 +79,8 @@ def bootstrap_debian(root: Path, package: Path) -> None:
         "--skip=cleanup/apt",
     ]
     suite = platform.freedesktop_os_release()["VERSION_CODENAME"]
-    host("unshare", "--mount", "mmdebstrap", *options, suite, root)
+    with machine_network():
+        host("unshare", "--mount", "mmdebstrap", *options, suite, root)
 
 
 @pytest.fixture(scope="module")

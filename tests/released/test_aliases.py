@@ -14,7 +14,7 @@ from aspen.config.joined import JOINED_FILE, Joined, write_joined
 from aspen.config.sources import load_config
 from aspen.errors import ClientError, ConfigError
 from aspen.node import bootstrap_node
-from tests.support.real_node import level_raised
+from tests.support.real_node import settled
 
 SECRET = "the secret of this test"
 OTHER = "another secret of this test"
@@ -261,7 +261,7 @@ async def client(tmp_path):
         await bootstrap_node(config) as node,
         NodeClient(f"127.0.0.1:{node.http.address[1]}") as client,
     ):
-        await level_raised(node)
+        await settled(node)
         await NodeZones(client).create({"name": "example.com", "nameservers": ["ns.example.net."]})
         yield client
 

@@ -15,14 +15,13 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support.e2e.cluster import environment_without_aspen
+from tests.support.e2e.cluster import environment_without_aspen, wait_settled
 from tests.support.released.differences import Accepted, differences, unexplained
 from tests.support.released.nodes import (
     ADMIN_TOKEN,
     NAME_SERVER,
     isolated,
     node_of,
-    wait_for_level,
 )
 from tests.support.releases import RELEASES
 
@@ -152,8 +151,7 @@ def observe(tmp_path_factory):
         node = node_of(version, folder)
         node.init = True
         with isolated(folder, node):
-            node.wait_ready()
-            wait_for_level(node, version)
+            wait_settled(node)
             results = run_program("use_client.py", client, node, node.addr, ADMIN_TOKEN)
             return Observed(run_script(client, node), results)
 

@@ -13,6 +13,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from tests.released.replay import Case, Replay, Side, request
+from tests.support.e2e.cluster import wait_settled
 from tests.support.released.differences import Accepted, unexplained
 from tests.support.released.nodes import (
     ADMIN_TOKEN,
@@ -20,7 +21,6 @@ from tests.support.released.nodes import (
     NAME_SERVER_PORT,
     isolated,
     node_of,
-    wait_for_level,
 )
 from tests.support.releases import RELEASES
 from tests.support.tiers import scaled
@@ -523,8 +523,8 @@ def replay(release, tmp_path):
 @pytest.mark.parametrize("release", RELEASES, ids=str)
 def test_what_a_release_accepted_works_as_it_did(release, replay):
     found = [*replay.run(Case("POST /v1/cluster/init", {}, values=False, varied=False))]
-    wait_for_level(replay.old.node, release)
-    wait_for_level(replay.new.node, None)
+    wait_settled(replay.old.node)
+    wait_settled(replay.new.node)
     # In CI, the releases share the variations of a case between them.
     step = scaled(3, nightly=1)
     share = slice(RELEASES.index(release) % step, None, step)

@@ -24,6 +24,7 @@ from tests.support.e2e.cluster import Cluster, https_settings, started
 from tests.support.e2e.kv_history import READS
 from tests.support.faults import checker
 from tests.support.faults.key_history import KeyHistory
+from tests.support.raft_timings import QUICK_ELECTIONS
 from tests.support.soak.growth import Samples, growth_verdicts
 from tests.support.soak.packets import Key, PacketWatch, publish
 from tests.support.soak.queries import CLIENTS, QueryClient
@@ -188,7 +189,7 @@ def run(options: argparse.Namespace, base: Path) -> bool:
     # Don't discover other nodes on this machine.
     settings = {"ASPEN_LOG_KEEP_ENTRIES": str(options.log_keep), "ASPEN_IROH_ENABLE_MDNS": "false"}
     settings["ASPEN_HTTP_WORKERS"] = "1"  # A worker that started halfway through would look like a leak.
-    cluster = Cluster(base, 3, settings=settings)
+    cluster = Cluster(base, 3, settings=QUICK_ELECTIONS | settings)
     for node in cluster:
         https_settings(node, host=node.host)
     with started(cluster):

@@ -15,7 +15,7 @@ from aspen import limits
 from aspen.state.store.available_memory import available_bytes
 from aspen.state.store.environment import Store, make_current
 from aspen.state.store.preload import Preloader
-from tests.support.e2e.cluster import NodeProcess
+from tests.support.e2e.cluster import NodeProcess, wait_settled
 from tests.support.programs import needs
 from tests.support.waiting import wait_until
 
@@ -215,7 +215,7 @@ def test_node_reports_its_locked_store(tmp_path):
     node.init = True
     node.settings = {"ASPEN_LOCK_STORE": "true"}
     with node:
-        node.wait_ready()
+        wait_settled(node)
         wait_until(lambda: "store_preloaded" in node.log(), "the store is loaded")
         assert locked_bytes(node.data_dir / "state-1", node.pid) > 0
         assert b"aspen_store_locked_bytes 0" not in node.request("GET", "/metrics").body

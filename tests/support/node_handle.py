@@ -21,7 +21,7 @@ from aspen.state.packets.commands import PacketsFrom
 from aspen.state.zones.commands import ZoneAttributed
 from aspen.telemetry.tracing import CURRENT
 from tests.support.http.http_fakes import Answer, Client, Connection, EventStream, get
-from tests.support.real_node import level_raised, real_node
+from tests.support.real_node import real_node
 from tests.support.waiting import eventually
 
 Filter = Callable[[Any], bool]
@@ -204,10 +204,9 @@ class NodeHandle(Client):
 
 
 async def quiet_handle(node: Node, watches: Filter = zone_commands) -> NodeHandle:
-    """Stop the node's periodic leader tasks, wait for its startup writes, and return a handle."""
+    """Stop the periodic leader tasks of a node that has settled, and return a handle."""
     await node.leader_task_runner.stop()
     await node.aliases.close()
-    await level_raised(node)
     return NodeHandle(node, watches)
 
 

@@ -40,8 +40,7 @@ def cluster(_three):
 
 @pytest.fixture(scope="module")
 def _one(tmp_path_factory):
-    # A single voter needs no elections, and uses the least CPU time with the default timings.
-    with running(tmp_path_factory.mktemp("one"), 1, profile="default") as cluster:
+    with running(tmp_path_factory.mktemp("one"), 1) as cluster:
         yield cluster
 
 

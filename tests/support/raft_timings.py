@@ -1,9 +1,12 @@
-"""The Raft timings of test nodes."""
+"""The Raft timings of tests that lose a leader again and again.
 
-RAFT_TIMINGS = {"heartbeat_interval_ms": 100, "election_timeout_min_ms": 400, "election_timeout_max_ms": 700}
-"""These override the `lan` profile, whose timer ticks twice as often.
-
-Test nodes are idle for most of their lives, so the tick accounts for much of their CPU time. The heartbeat is
-still short enough for members that use the unmodified profile.
+All other test nodes have the production timings. With shorter ones, a busy machine starts elections.
 """
-RAFT_TIMING_VARIABLES = {f"ASPEN_{name.upper()}": str(value) for name, value in RAFT_TIMINGS.items()}
+
+QUICK_ELECTIONS = {
+    "ASPEN_PROFILE": "lan",
+    "ASPEN_HEARTBEAT_INTERVAL_MS": "100",
+    "ASPEN_ELECTION_TIMEOUT_MIN_MS": "400",
+    "ASPEN_ELECTION_TIMEOUT_MAX_MS": "700",
+}
+"""The `lan` profile, with slower timers so that idle nodes use less CPU time."""

@@ -1,4 +1,4 @@
-"""A complete single-node cluster in this process. It starts in 30 ms.
+"""A complete single-node cluster in this process.
 
 Tests use it through `aspen.api`, or through HTTP and DNS on loopback.
 """
@@ -11,12 +11,13 @@ from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from aspen.api import KvClient
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
+from aspen.dns.server.cookie_secret import CookieSecretRotation
 from aspen.node import Node, bootstrap_node
-from aspen.state.audit.table import AuditTable
-from aspen.state.level import LEVEL, cluster_level
-from tests.support.raft_timings import RAFT_TIMINGS
+from tests.support.settling import Report, Settling, Stored
 from tests.support.waiting import eventually
 
 COOKIE = "7c1d-only-for-the-tests-of-aspen"
@@ -25,31 +26,46 @@ HOST = "127.0.0.1"
 
 def config_of(folder: Path, dns: dict[str, Any] | None = None, **settings: Any) -> ClusterBootstrapConfig:
     """Build a node's configuration. `dns` contains the settings of the `dns_server` section."""
-    usual = {"host": HOST, "http_addr": f"{HOST}:0", "quic_port": 0, "profile": "lan"}
-    usual |= {} if "profile" in settings else RAFT_TIMINGS
+    usual = {"host": HOST, "http_addr": f"{HOST}:0", "quic_port": 0}
     usual |= {"iroh": IrohConfig(enable_mdns=False)}
     usual |= {"dns_server": DnsServerConfig(**{"dns_port": 0, **(dns or {})})}
     return ClusterBootstrapConfig(data_dir=folder, **usual | settings)
 
 
 @asynccontextmanager
-async def real_node(folder: Path, **settings: Any) -> AsyncIterator[Node]:
-    """Run a node, which is the leader when the block starts. Reuse the folder to restart it."""
+async def real_node(folder: Path, *, settle: bool = True, **settings: Any) -> AsyncIterator[Node]:
+    """Run a node, which has settled when the block starts. Reuse the folder to restart it.
+
+    A test that examines startup passes `settle=False`, and gets the node as soon as it is the leader.
+    """
     config = config_of(folder, **{"node_id": 1, "cookie": COOKIE, "init": True, **settings})
     async with await bootstrap_node(config) as node:
         await KvClient(node).scan("")
+        if settle:
+            await settled(node)
         yield node
 
 
-async def level_raised(node: Node) -> None:
-    """Wait until a new cluster has raised its feature level and has finished its startup writes."""
+async def settled(*nodes: Node) -> None:
+    """Wait until the cluster of these nodes has settled, as `settling.py` defines it."""
+    await eventually(Settling(nodes, _report))
 
-    def is_membership_audited() -> bool:
-        with node.store.read() as txn:
-            return AuditTable(node.store, txn).membership() is not None
 
-    await eventually(lambda: cluster_level(node.settings) == LEVEL and is_membership_audited())
-    await KvClient(node).scan("")  # the store has the entry a moment before the node counts it as applied
+def _report(node: Node) -> Report | None:
+    if not node.health.health().ready:
+        return None
+    stored = Stored.read(node.store, node.node_id)
+    if not stored.has_cookie_secret:
+        _wake_leader_task(node, CookieSecretRotation.name)  # Its first run would be due after a second.
+    status = msgspec.to_builtins(node.status_source.status())
+    return Report(status, stored, has_published=stored.incarnation == node._membership.process.incarnation)
+
+
+def _wake_leader_task(node: Node, name: str) -> None:
+    runner = node.leader_task_runner
+    for supervised in runner._supervised:
+        if supervised.task.name == name:
+            runner.wake(supervised.task)
 
 
 def url_of(node: Node) -> str:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from aspen.state.level import LEVEL
 from tests.support.shared_folders import built_once
 
 REPOSITORY = Path(__file__).parents[2]
@@ -66,8 +67,19 @@ def previous_build() -> Release:
         last = _git("rev-list", "-1", "HEAD", "--", "aspen").decode().strip()
         commit = _git("rev-parse", f"{last}~1").decode().strip()
         source = _git("show", f"{commit}:aspen/state/level.py").decode()
+    return Release(commit, commit[:8], _level_in(source), RELEASES[-1].schema)
+
+
+def level_of_tree(tree: Path | None) -> int:
+    """Return the highest feature level that a source tree supports. None stands for the current code."""
+    if tree is None:
+        return LEVEL
+    return _level_in((tree / "aspen/state/level.py").read_text("utf-8"))
+
+
+def _level_in(source: str) -> int:
     (level,) = re.findall(r"^LEVEL: Final = (\d+)$", source, re.M)
-    return Release(commit, commit[:8], int(level), RELEASES[-1].schema)
+    return int(level)
 
 
 def extract(commit: str, into: Path) -> None:

@@ -59,5 +59,5 @@ def _next_pause_s(start_s: float, timeout_s: float, what: str | Callable[[], Any
 def _source(condition: Callable[[], Any]) -> str:
     try:
         return inspect.getsource(condition).strip()
-    except (OSError, TypeError):  # a built-in method, for example
-        return repr(condition)
+    except (OSError, TypeError):  # a built-in method, or an object that describes itself
+        return str(condition)

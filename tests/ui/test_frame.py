@@ -25,7 +25,7 @@ from tests.support.e2e.browser import (
     zone,
 )
 from tests.support.e2e.clients import HOST, sign
-from tests.support.e2e.cluster import Cluster, NodeProcess, https_settings, started
+from tests.support.e2e.cluster import Cluster, NodeProcess, https_settings, started, wait_settled
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -66,7 +66,7 @@ def test_search_finds_an_address_in_all_data(page, ui_node):
 
 def test_membership_changes(browser, tmp_path, request):
     """Use the default election timeouts, because the browser can starve the nodes of CPU time."""
-    three = Cluster(tmp_path, 3, profile="default")
+    three = Cluster(tmp_path, 3)
     for each in three:
         each.settings["ASPEN_NODE_NAME"] = f"db-{each.node_id}"
     with started(three), opened(browser, ui(own := three.followers()[0], "cluster")) as page:
@@ -104,7 +104,7 @@ def test_membership_changes(browser, tmp_path, request):
         button(page, "Add member").click()
         ticket = page.get_by_text("aspen cluster join").inner_text().split()[3]
         look_twice("add")
-        new = NodeProcess(4, tmp_path / "new", profile="default")
+        new = NodeProcess(4, tmp_path / "new")
         new.settings = {"ASPEN_TICKET": ticket, "ASPEN_NODE_NAME": "db-4"}
         new.start()
         request.addfinalizer(new.kill_all_processes)
@@ -151,7 +151,7 @@ def test_sign_in_keeps_the_token_out_of_urls(browser, tmp_path, request):
     node.settings |= {"ASPEN_ADMIN_TOKEN": TOKEN, "ASPEN_DNS_SERVER_HOST": HOST}
     node.start()
     request.addfinalizer(node.kill_all_processes)
-    node.wait_ready()
+    wait_settled(node)
     with opened(browser, ui(node, "cluster"), NARROW) as page:
         page.on("request", lambda request: urls.append(request.url))
         dialog = page.get_by_role("dialog")

@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from tests.support import REPOSITORY
+from tests.support.network_namespace import machine_network
 from tests.support.programs import needs
 
 pytestmark = [pytest.mark.slow, needs("make", "npm")]
@@ -24,7 +25,8 @@ export function setTitle(title) {
 @pytest.fixture
 def lint(tmp_path):
     """Return a function that adds a module to a copy of the dashboard, and checks the copy."""
-    subprocess.run(["make", f"{TOOLS}/node_modules/.installed"], cwd=REPOSITORY, check=True)
+    with machine_network():
+        subprocess.run(["make", f"{TOOLS}/node_modules/.installed"], cwd=REPOSITORY, check=True)
     shutil.copytree(REPOSITORY / "aspen/ui", tmp_path / "aspen/ui")
 
     def lint(source: str) -> subprocess.CompletedProcess[str]:

@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 from tests.support.cli.listeners import listening
 from tests.support.e2e.browser import look, shows, visit
 from tests.support.overdue import REASON, break_commands, report_quickly
-from tests.support.real_node import level_raised, node_in_thread, set_limit, url_of
+from tests.support.real_node import node_in_thread, set_limit, url_of
 
 pytestmark = pytest.mark.slow
 
@@ -20,7 +20,6 @@ SECOND = "127.0.43.2"
 def ui_node(tmp_path, monkeypatch):
     report_quickly(monkeypatch)
     with node_in_thread(tmp_path, check_local=True) as thread:
-        thread.run(level_raised(thread.node))
         yield SimpleNamespace(addr=url_of(thread.node), node=thread.node, loop=thread.loop)
 
 

@@ -29,7 +29,7 @@ from tests.support.e2e.browser import (
     visit,
 )
 from tests.support.e2e.clients import HOST, Answer, http_request
-from tests.support.e2e.cluster import NodeProcess, environment_without_aspen
+from tests.support.e2e.cluster import NodeProcess, environment_without_aspen, wait_settled
 from tests.support.e2e.forked import run_aspen
 from tests.support.e2e.ports import free_port
 from tests.support.http.proxies import (
@@ -94,7 +94,7 @@ class Site:
         self.node = NodeProcess(1, folder / "node", workers=0)
         self.node.init = True
         self.node.settings = {"ASPEN_CONFIG": str(folder / "aspen.toml"), "ASPEN_ADMIN_TOKEN": TOKEN}
-        stack.enter_context(self.node).wait_ready()
+        wait_settled(stack.enter_context(self.node))
 
     def adapt(self, text: str) -> str:
         for directory in (f"/etc/letsencrypt/live/{NAME}", "/etc/nginx"):

@@ -93,9 +93,9 @@ def allocate_port_ranges() -> dict[str, int]:
 
 @contextmanager
 def running_cluster(directory: Path, ports: dict[str, int]) -> Iterator[Path]:
-    """Run the equivalent of `make cluster` in the directory, with the faster `lan` profile."""
+    """Run the equivalent of `make cluster` in the directory."""
     flags = [f"--{use}-port={port}" for use, port in ports.items()]
-    command = [sys.executable, "-m", "aspen.cli.main", "dev", "--nodes", "3", "--profile", "lan", *flags]
+    command = [sys.executable, "-m", "aspen.cli.main", "dev", "--nodes", "3", *flags]
     environment = os.environ | {"ASPEN_DNS_SERVER_RESOLVERS": f"127.0.0.1:{ports['dns']}"}
     with (log := directory / "dev.log").open("wb") as output:
         process = subprocess.Popen(command, cwd=directory, env=environment, stdout=output, stderr=output)

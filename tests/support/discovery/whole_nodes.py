@@ -10,7 +10,7 @@ import pytest
 from aspen.config.joined import JOINED_FILE
 from aspen.node import Node, bootstrap_node
 from aspen.telemetry.logs import redact
-from tests.support.real_node import COOKIE, config_of
+from tests.support.real_node import COOKIE, config_of, settled
 from tests.support.waiting import eventually
 
 
@@ -33,8 +33,7 @@ class JoiningNodes:
 
     async def bootstrap(self, name: str, **settings) -> Node:
         node = await self.start(name, node_id=1, cookie=COOKIE, init=True, **settings)
-        await eventually(lambda: node.consensus.leader_id, "the node is the leader")
-        await eventually(lambda: not node.early_start.initial_sync.is_pending, "the node answers queries")
+        await settled(node)
         return node
 
     async def wait_for_progress(self, name: str, text: str) -> None:

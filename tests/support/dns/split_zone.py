@@ -7,7 +7,6 @@ import dns.message
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.node import Node
-from tests.support.real_node import level_raised
 
 WWW = "www.example.com."
 ZONE = """$TTL 300
@@ -29,7 +28,6 @@ def admin_url(node: Node) -> str:
 
 async def add_split_zone(node: Node, networks: Sequence[str]) -> None:
     """Create `example.com`, and a variant of it for the view `internal`."""
-    await level_raised(node)
     async with NodeClient(admin_url(node), token=node.config.admin_token) as client:
         zones = NodeZones(client)
         await zones.set_view("internal", networks=networks)

@@ -21,13 +21,16 @@ import dns.exception
 import dns.message
 
 from aspen.identity import Identity
+from aspen.state.level import LEVEL, cluster_level
+from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import STATE_TABLES, Store
 from aspen.state.store.logical import LogicalState
 from tests.support.e2e.clients import HOST, Answer, Published, dns_query, http_request, texts
 from tests.support.e2e.forked import ASPEN, ForkedAspen, can_fork, run_aspen
 from tests.support.e2e.ports import free_port
 from tests.support.e2e.processes import children, dns_workers, end_with_parent, resident_kib, session_members
-from tests.support.raft_timings import RAFT_TIMING_VARIABLES
+from tests.support.releases import level_of_tree
+from tests.support.settling import Report, Settling, Stored
 from tests.support.waiting import wait_until
 
 # Unique, because other test clusters are reachable by multicast.
@@ -44,14 +47,11 @@ def environment_without_aspen() -> dict[str, str]:
 class NodeProcess:
     """An `aspen node run` process with its ports, data directory and log. Usable as a context manager."""
 
-    def __init__(
-        self, node_id, data_dir, *, cookie=COOKIE, profile="lan", workers=1, identity=None, host=HOST
-    ):
+    def __init__(self, node_id, data_dir, *, cookie=COOKIE, workers=1, identity=None, host=HOST):
         self.node_id = node_id
         self.host = host
         self.data_dir = data_dir
         self.cookie = cookie
-        self.profile = profile
         self.workers = workers
         self.own_session = True
         """If True, the node runs in a new session, by which its children can be found. This has a cost on a
@@ -70,6 +70,7 @@ class NodeProcess:
         """A function that the forked process calls before it runs the command."""
         self.log_path = data_dir.with_name(data_dir.name + ".log")
         self.process: subprocess.Popen[bytes] | ForkedAspen | None = None
+        self._incarnation = self._previous_incarnation = ""
         data_dir.mkdir(parents=True, exist_ok=True)
         if identity is not None:
             identity.save(data_dir / "identity.key")
@@ -108,8 +109,6 @@ class NodeProcess:
     def environment(self) -> dict[str, str]:
         return environment_without_aspen() | {
             **({} if self.cookie is None else {"ASPEN_COOKIE": self.cookie}),
-            "ASPEN_PROFILE": self.profile,
-            **(RAFT_TIMING_VARIABLES if self.profile == "lan" else {}),
             "ASPEN_PEERS": ",".join(self.peers),
             "ASPEN_DNS_SERVER_ORIGINS": ",".join(ORIGINS),
             "ASPEN_DNS_SERVER_WORKERS": str(self.workers),
@@ -125,6 +124,7 @@ class NodeProcess:
 
     def start(self) -> None:
         assert not self.alive, f"{self} runs already"
+        self._previous_incarnation = self._incarnation
         command = self.command()
         environment = self.environment()
         options = {"start_new_session": self.own_session}
@@ -258,13 +258,37 @@ class NodeProcess:
         wait_until(has_started, f"{self} answers", timeout_s)
 
     def wait_ready(self, timeout_s: float = 60.0) -> None:
+        """Wait for readiness alone. A test that doesn't examine startup uses `wait_settled`."""
         wait_until(lambda: not self.alive or self.ready(), f"{self} is ready", timeout_s)
+        self._assert_alive()
+
+    def _assert_alive(self) -> None:
         assert self.alive, f"{self} ended with {self.process and self.process.poll()}:\n{self.log()[-2_000:]}"
+
+    def report(self) -> Report | None:
+        """Return what `Settling` needs to know, or None if the node isn't ready. Fail if it has ended."""
+        self._assert_alive()
+        if not self.ready() or (status := self.status()) is None:
+            return None
+        level = level_of_tree(self.tree)
+        with closing(Store.open(self.data_dir, read_only=True)) as store:
+            if level < LEVEL:
+                stored = Stored(cluster_level(LmdbSettings(store)))
+            else:
+                stored = Stored.read(store, status["node_id"])
+        self._incarnation = stored.incarnation
+        has_published = stored.incarnation not in ("", self._previous_incarnation)
+        return Report(status, stored, has_published, level)
 
     def wait_removed(self, timeout_s: float = 60.0) -> None:
         wait_until(
             lambda: self.status_field("role") == "removed", f"{self} knows that it was removed", timeout_s
         )
+
+
+def wait_settled(*nodes: NodeProcess, timeout_s: float = 90.0) -> None:
+    """Wait until the cluster of these nodes has settled, as `settling.py` defines it."""
+    wait_until(Settling(nodes, NodeProcess.report), timeout_s=timeout_s)
 
 
 def https_settings(node: NodeProcess, **more: str) -> dict[str, str]:
@@ -297,7 +321,7 @@ class Cluster:
         for node in self.nodes:
             node.start()
         if self.nodes[0].init:
-            self.wait_ready()
+            wait_settled(*self.nodes)
         else:
             for node in self.nodes:
                 wait_until(node.status, f"{node} runs", 60.0)
@@ -309,11 +333,11 @@ class Cluster:
         self.leader(timeout_s)
 
     def restore(self) -> None:
-        """Start any stopped nodes and wait until the cluster is ready."""
+        """Start any stopped nodes and wait until the cluster has settled."""
         for node in self.nodes:
             if not node.alive:
                 node.start()
-        self.wait_ready()
+        wait_settled(*self.nodes)
 
     @property
     def running_nodes(self) -> list[NodeProcess]:

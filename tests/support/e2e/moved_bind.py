@@ -18,7 +18,7 @@ from structlog.testing import capture_logs
 from aspen.node import Node
 from tests.support.cli.runner import aspen
 from tests.support.peers.daemon import Daemon
-from tests.support.real_node import HOST, level_raised, node_in_thread, url_of
+from tests.support.real_node import HOST, node_in_thread, url_of
 
 SECRET = "c2VjcmV0IG9mIHNpeHRlZW4gYnl0ZXM="
 ZONE = "$TTL 300\n@ SOA ns.invalid. admin 1 3600 600 604800 60\n@ NS ns.invalid.\n"
@@ -54,7 +54,6 @@ def start_named(folder: Path, named_conf: Path | str, chroot: Path | None = None
 @contextmanager
 def empty_node(folder: Path) -> Iterator[Node]:
     with capture_logs(), node_in_thread(folder / "node") as thread:
-        thread.run(level_raised(thread.node))
         yield thread.node
 
 

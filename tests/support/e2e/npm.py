@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.network_namespace import machine_network
 from tests.support.programs import require
 
 INSTALL_S = 120
@@ -23,7 +24,8 @@ def installed(package: str) -> Path:
         command = ["npm", "install", "--prefix", str(folder), "--no-audit", "--no-fund", "--ignore-scripts"]
         command.append(package)
         try:
-            subprocess.run(command, cwd=folder, check=True, capture_output=True, timeout=INSTALL_S)
+            with machine_network():
+                subprocess.run(command, cwd=folder, check=True, capture_output=True, timeout=INSTALL_S)
         except (subprocess.CalledProcessError, subprocess.TimeoutExpired):
             pytest.skip(f"npm can't install {package} (offline?)")
         marker.touch()

@@ -23,7 +23,7 @@ from aspen.state.store.schema import SCHEMA_WITH_LOG
 from aspen.state.zones.commands import ZoneAttributed, ZoneLayers, ZoneNsec3Chunk, ZoneSign
 from tests.support.cli.runner import aspen
 from tests.support.e2e.clients import HOST, Published, texts
-from tests.support.e2e.cluster import Cluster, NodeProcess, started
+from tests.support.e2e.cluster import Cluster, NodeProcess, started, wait_settled
 from tests.support.e2e.load import in_background, publish, repeated
 from tests.support.releases import Release
 from tests.support.waiting import wait_until
@@ -134,7 +134,7 @@ class OldCluster(Cluster):
     def filled(self) -> Iterator[None]:
         """Run the cluster for the duration of the block, with data that the release has written."""
         with self.primary, started(self):
-            self.primary.wait_ready()
+            wait_settled(self.primary)
             self.wait_level(self.release.level)
             self._fill(self.leader())
             yield

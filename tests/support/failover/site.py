@@ -120,7 +120,6 @@ class Site:
         for node in self.bed:
             change_route(node, "add 10.77.0.0/16 dev aspen")
             node.tree = tree
-            node.profile = "default"
             node.cookie = None
             node.settings["ASPEN_CLUSTER_SECRET_FILE"] = str(self.secret_file)
         with ExitStack() as daemons:

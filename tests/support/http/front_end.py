@@ -15,7 +15,6 @@ from aspen.node.tls import EncryptedDns
 from tests.support.http.http_fakes import Connection
 from tests.support.http.node_factory import NodeFactory
 from tests.support.node_handle import NodeHandle
-from tests.support.real_node import level_raised
 from tests.support.waiting import eventually
 
 
@@ -25,7 +24,6 @@ async def start_with_workers(
     """Start a node with HTTPS and DoT, and wait until its workers have taken over the ports."""
     config = HttpsConfig(port=0, dot_port=0, domains=["localhost"], enable_doq=False, **(https or {}))
     node = await nodes.start(dns={"https_config": config}, http_workers=http_workers, **settings)
-    await level_raised(node.node)
     await workers_ready(node.node)
     return node
 

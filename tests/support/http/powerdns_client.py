@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 import requests
 
 from tests.support.http.powerdns_requests import NAME, NS, SERVER, TOKEN, ZONE, ZONES
-from tests.support.real_node import level_raised, node_in_thread, url_of
+from tests.support.real_node import node_in_thread, url_of
 
 
 @dataclass
@@ -79,5 +79,4 @@ class Api:
 @contextmanager
 def api_in_thread(folder):
     with node_in_thread(folder, admin_token=TOKEN) as running:
-        running.run(level_raised(running.node))
         yield Api(url_of(running.node), running.node.dns.address)

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import requests
 
-from tests.support.real_node import level_raised, node_in_thread, url_of
+from tests.support.real_node import node_in_thread, url_of
 
 TOKEN = "a-token-for-the-operators-of-this-test"
 SERVER = "/api/v1/servers/localhost"
@@ -181,7 +181,6 @@ ROWS = [
 def one_node(folder):
     """Run a node with `TOKEN` as its admin token, and yield its URL."""
     with node_in_thread(folder, admin_token=TOKEN) as running:
-        running.run(level_raised(running.node))
         yield url_of(running.node)
 
 

@@ -8,7 +8,7 @@ multicast works. Addresses, links and names can all change while nodes are runni
     one = lab.host("one").plug(lan, "10.9.0.1/24")
     node = one.node(1, init=True)
     node.start()
-    node.wait_ready()
+    lab.settle()
     node.request("GET", "/readyz")  # uses a socket inside that host
 
 Only this process's file descriptors keep the namespaces alive, and nodes die with this process, so even an
@@ -18,12 +18,11 @@ raised.
 
 from __future__ import annotations
 
-import ctypes
 import http.client
 import os
 import socket
 import subprocess
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
@@ -33,16 +32,15 @@ from typing import Any, TypeVar
 
 import pytest
 
+from tests.support import network_namespace
 from tests.support.e2e.clients import Answer
-from tests.support.e2e.cluster import NodeProcess
+from tests.support.e2e.cluster import NodeProcess, wait_settled
 from tests.support.e2e.forked import ASPEN, enter_namespace, run_aspen
 from tests.support.e2e.processes import end_with_parent, session_members
 from tests.support.programs import found
 
 T = TypeVar("T")
 
-_CLONE_NEWNET = 0x4000_0000
-_libc = ctypes.CDLL(None, use_errno=True)
 _MOUNTED = ("hosts", "resolv.conf")
 _ENTER_FILES = """
 for name in hosts resolv.conf; do mount --bind "$1/$name" "/etc/$name" || exit 125; done
@@ -60,12 +58,11 @@ class LabUnavailable(pytest.skip.Exception):
     """Skips the test because this machine lacks a privilege or a tool."""
 
 
-def _in_a_thread(enter: Callable[[], int], action: Callable[[], T]) -> T:
+def _in_a_thread(enter: Callable[[], None], action: Callable[[], T]) -> T:
     """Run `action` in a temporary thread, so that `enter` changes the namespace of that thread only."""
 
     def run() -> T:
-        if enter():
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        enter()
         return action()
 
     with ThreadPoolExecutor(1) as pool:
@@ -73,14 +70,13 @@ def _in_a_thread(enter: Callable[[], int], action: Callable[[], T]) -> T:
 
 
 def in_namespace(namespace: int, action: Callable[[], T]) -> T:
-    return _in_a_thread(partial(_libc.setns, namespace, _CLONE_NEWNET), action)
+    return _in_a_thread(partial(network_namespace.join, namespace), action)
 
 
 def _new_namespace() -> int:
     """Create a network namespace, which exists while the returned descriptor is open or a process uses it."""
-    opens = partial(os.open, "/proc/thread-self/ns/net", os.O_RDONLY)
     try:
-        return _in_a_thread(partial(_libc.unshare, _CLONE_NEWNET), opens)
+        return _in_a_thread(network_namespace.create, network_namespace.open_current)
     except OSError as error:
         raise LabUnavailable(
             f"no network namespaces: {error} (root may, or `unshare -Urmn pytest …`)"
@@ -362,12 +358,6 @@ class HostNode(NodeProcess):
         return all(peers.get(o.identity.z32, {}).get("announced_ms_ago", -1) >= 0 for o in others)
 
 
-def agree_on_leader(nodes: Sequence[HostNode]) -> bool:
-    """Return True if all nodes agree on a leader, and have caught up far enough to serve reads."""
-    leaders = {(node.status() or {}).get("leader_id") for node in nodes}
-    return len(leaders) == 1 and not leaders & {None, 0} and all(node.ready() for node in nodes)
-
-
 class Lab:
     """The hosts and networks of one test. Creating a lab raises `LabUnavailable` if namespaces are
     unavailable.
@@ -397,6 +387,10 @@ class Lab:
         except AssertionError as error:
             raise LabUnavailable(f"no bridges: {error}") from None
         return Network(name)
+
+    def settle(self) -> None:
+        """Wait until the lab's running nodes, which must form one cluster, have settled."""
+        wait_settled(*(node for node in self.nodes if node.alive))
 
     def host(self, name: str) -> Host:
         self.hosts.append(Host(self, name, self.base / "hosts" / name))

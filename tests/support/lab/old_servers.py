@@ -18,6 +18,7 @@ import dns.query
 import dns.rcode
 import dns.tsig
 
+from tests.support.e2e.cluster import wait_settled
 from tests.support.lab.lab import Lab, in_namespace
 from tests.support.lab.machines import BIN
 from tests.support.peers.bind import BindPeer
@@ -69,7 +70,7 @@ class MigrationLab:
         self.client = self.hosts[CLIENT]
         self.client.ip(*(f"addr add {address}/24 dev lan" for address in OTHER_CLIENTS))
         self.nodes = [
-            self.hosts[address].node(number, init=number == 1, ASPEN_ADMIN_TOKEN=TOKEN, ASPEN_PROFILE="lan")
+            self.hosts[address].node(number, init=number == 1, ASPEN_ADMIN_TOKEN=TOKEN)
             for number, address in enumerate(NODES, 1)
         ]
         for node in self.nodes:
@@ -77,8 +78,7 @@ class MigrationLab:
             node.arguments = ["--dns-port", "53", "--http-addr", "0.0.0.0:8080"]
             node.peers = [other.as_peer for other in self.nodes if other is not node]
             node.start()
-        for node in self.nodes:
-            node.wait_ready()
+        wait_settled(*self.nodes)
 
     def aspen(self, on: str, *arguments: str, code: int = 0) -> subprocess.CompletedProcess[str]:
         result = self.hosts[on].aspen(

@@ -4,9 +4,10 @@ import base64
 import socket
 from contextlib import contextmanager, suppress
 
+from tests.support.e2e.cluster import wait_settled
 from tests.support.e2e.forked import ASPEN
 from tests.support.e2e.load import repeated
-from tests.support.lab.lab import Host, HostNode, Lab, Network, agree_on_leader
+from tests.support.lab.lab import Host, HostNode, Lab, Network
 from tests.support.waiting import wait_until
 
 NO_MDNS = {"ASPEN_IROH_ENABLE_MDNS": "false"}
@@ -44,9 +45,7 @@ def bootstrap_cluster(nodes: list[HostNode], *, located: list[HostNode] | None =
 
 
 def wait_cluster_healthy(nodes: list[HostNode]) -> None:
-    for node in nodes:
-        node.wait_ready(60)
-    wait_until(lambda: agree_on_leader(nodes), "all nodes agree on a leader", 60)
+    wait_settled(*nodes)
     put(nodes[-1], "greeting", nodes[0])
 
 

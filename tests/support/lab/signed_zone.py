@@ -21,7 +21,7 @@ import dns.query
 import dns.rcode
 import dns.rdatatype
 
-from tests.support.lab.lab import Host, HostNode, Lab, agree_on_leader
+from tests.support.lab.lab import Host, HostNode, Lab
 from tests.support.lab.machines import BIN
 from tests.support.lab.old_servers import NO_ANSWER
 from tests.support.lab.relayed import NO_MDNS, bootstrap_cluster
@@ -136,24 +136,22 @@ class SignedZoneLab:
         return [node for node in self.nodes if node.alive]
 
     def leader(self) -> HostNode:
-        """Wait until the running nodes agree that one of them is the leader, and return it."""
+        """Wait until the running nodes have settled with one of them as the leader, and return it."""
 
         def agreed() -> HostNode | None:
-            nodes = self.running_nodes
-            leader_id = nodes[0].status_field("leader_id")
-            leader = next((node for node in nodes if node.node_id == leader_id), None)
-            return leader if agree_on_leader(nodes) else None
+            self.lab.settle()
+            leader_id = self.running_nodes[0].status_field("leader_id")
+            return next((node for node in self.running_nodes if node.node_id == leader_id), None)
 
-        return wait_until(agreed, "the nodes agree on a leader", 60)
+        return wait_until(agreed, "a running node is the leader", 60)
 
     def restart_nodes(self) -> None:
-        """Start the nodes that aren't running, and wait until all are ready."""
+        """Start the nodes that aren't running, and wait until the cluster has settled."""
         for node in self.nodes:
             if not node.alive:
                 node.init = False
                 node.start()
-        for node in self.nodes:
-            node.wait_ready()
+        self.lab.settle()
 
     @property
     def _url(self) -> str:

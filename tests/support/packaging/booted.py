@@ -13,6 +13,7 @@ from zipfile import ZipFile
 import pytest
 
 from tests.support.e2e.processes import children
+from tests.support.network_namespace import machine_network
 from tests.support.programs import found
 from tests.support.shared_folders import built_once
 from tests.support.waiting import wait_until
@@ -124,7 +125,8 @@ def _make_install(into: Path) -> None:
 
 def make(target: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     command = ["make", "--no-print-directory", "-C", str(REPOSITORY), target, *arguments]
-    return subprocess.run(command, capture_output=True, text=True, timeout=300)
+    with machine_network():
+        return subprocess.run(command, capture_output=True, text=True, timeout=300)
 
 
 def wheels(into: Path) -> str:
@@ -135,7 +137,8 @@ def wheels(into: Path) -> str:
     folder = _write_dependency_wheel(into / "wheels", PACKAGES)
     pip = [sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check"]
     constraints = str(REPOSITORY / "constraints.txt")
-    subprocess.run([*pip, "--constraint", constraints, "--dest", str(folder), "hatchling"], check=True)
+    with machine_network():
+        subprocess.run([*pip, "--constraint", constraints, "--dest", str(folder), "hatchling"], check=True)
     return "--no-deps --no-index --find-links=/wheels aspen-test-packages"
 
 

@@ -17,14 +17,11 @@ import dns.rcode
 import dns.rdatatype
 import dns.rrset
 
-from aspen.state.level import LEVEL
 from tests.support.e2e.clients import HOST
 from tests.support.e2e.cluster import NodeProcess
-from tests.support.e2e.old_cluster import level_of
 from tests.support.lab.inside import inside
 from tests.support.lab.lab import Lab
 from tests.support.releases import FIRST_RELEASE, Release
-from tests.support.waiting import wait_until
 
 ADMIN_TOKEN = "an-admin-token-only-for-these-tests"
 NAME_SERVER_PORT = 1053
@@ -44,12 +41,6 @@ def node_of(release: Release | None, folder: Path, node_id: int = 1) -> NodeProc
     if release is None or release.level >= CHECKS_LEVEL:
         node.settings["ASPEN_CHECK_LOCAL"] = "true"  # the checked server is the test's own
     return node
-
-
-def wait_for_level(node: NodeProcess, release: Release | None) -> None:
-    """Wait until a new cluster accepts the commands of all the features that its version has."""
-    level = release.level if release else LEVEL
-    wait_until(lambda: level_of(node) == level, f"{node} is at feature level {level}")
 
 
 @contextmanager

@@ -46,7 +46,7 @@ class HostingLab(SignedZoneLab):
         """`limits` override values of `aspen.limits` in the nodes. `config_file` must name `RESOLVER`."""
         require("nsd")
         self._limits = limits
-        super().__init__(lab, ASPEN_PROFILE="lan", ASPEN_CONFIG=str(config_file))
+        super().__init__(lab, ASPEN_CONFIG=str(config_file))
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._dnskey = dns.dnssec.make_dnskey(self._key.public_key(), "ECDSAP256SHA256", flags=257)
         self._serial = 0

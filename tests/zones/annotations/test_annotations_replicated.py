@@ -5,7 +5,6 @@ import pytest
 from tests.support.cli.runner import aspen
 from tests.support.e2e.cluster import NodeProcess, running
 from tests.support.e2e.forked import with_limits
-from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -16,10 +15,6 @@ def test_snapshot_and_backup_include_annotations(tmp_path):
     settings = {"ASPEN_LOG_KEEP_ENTRIES": "20"}
     limits = with_limits(RAFT_COMPACT_ENTRIES=32)
     with running(tmp_path, 3, workers=0, settings=settings, enter=limits) as cluster:
-        wait_until(
-            lambda: any("feature_level_raised" in each.log() for each in cluster), "the level is raised"
-        )
-        cluster.wait_caught_up()
         lagging, follower = cluster.followers()
         lagging.kill()
         follower.cli_json("zone", "create", "kept.example", "--ns", "ns.other.example.")

@@ -13,7 +13,7 @@ from aspen.state.zones.commands import ZoneCatalogMember, ZoneDelete
 from tests.support.dns.scripted_primary import SOA, answer_with, scripted
 from tests.support.node_handle import NodeHandle, zone_commands
 from tests.support.overdue import break_commands, report_quickly, wait_overdue, wait_recovered
-from tests.support.real_node import level_raised, real_node, set_limit
+from tests.support.real_node import real_node, set_limit
 from tests.support.state.zone_helpers import change_records, create_zone, op
 from tests.support.waiting import eventually
 
@@ -97,7 +97,6 @@ async def producer(request, tmp_path, monkeypatch):
     producer = Producer()
     dns_settings = getattr(request, "param", None)
     async with scripted(producer.answer) as producer.address, real_node(tmp_path, dns=dns_settings) as node:
-        await level_raised(node)
         producer.node = NodeHandle(node, zone_commands)
         yield producer
 

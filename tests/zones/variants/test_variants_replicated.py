@@ -20,10 +20,6 @@ def test_snapshot_and_backup_include_variants(tmp_path):
     settings = {"ASPEN_LOG_KEEP_ENTRIES": "20"}
     limits = with_limits(RAFT_COMPACT_ENTRIES=32)
     with running(tmp_path, 3, workers=0, settings=settings, enter=limits) as cluster:
-        wait_until(
-            lambda: any("feature_level_raised" in each.log() for each in cluster), "the level is raised"
-        )
-        cluster.wait_caught_up()
         lagging, follower = cluster.followers()
         lagging.kill()
         follower.cli_json("zone", "create", "kept.example", "--ns", "ns.other.example.")
