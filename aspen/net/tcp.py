@@ -28,6 +28,7 @@ from typing import Protocol
 import structlog
 
 from aspen import limits
+from aspen.base.linux import TCP_USER_TIMEOUT
 from aspen.base.ratelimit import ConcurrencyLimiter
 from aspen.base.send_queue import send_queue_bytes
 from aspen.base.tasks import Tasks, accept
@@ -382,7 +383,7 @@ class TcpConnections:
             try:
                 sock.setblocking(False)
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, self._ack_timeout_ms)
+                sock.setsockopt(socket.IPPROTO_TCP, TCP_USER_TIMEOUT, self._ack_timeout_ms)
                 await loop.sock_connect(sock, (host, offer.port, *ipv6_fields))
                 await loop.sock_sendall(sock, offer.token + encryptor.encrypt(b""))
                 decryptor.check_empty(await _read_exactly(sock, EMPTY_RECORD_BYTES))

@@ -18,6 +18,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.process_collector import ProcessCollector as BaseProcessCollector
 from prometheus_client.registry import Collector
 
+from aspen.base.linux import CLOCK_BOOTTIME
 from aspen.telemetry.descriptors import DESCRIPTORS
 from aspen.telemetry.histogram import Histogram
 
@@ -29,8 +30,7 @@ class ProcessCollector(BaseProcessCollector):
     """
 
     def _boot_time(self) -> float:
-        clock = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)  # Only Linux has the former.
-        return round(time.time() - time.clock_gettime(clock))
+        return round(time.time() - time.clock_gettime(CLOCK_BOOTTIME))
 
 
 class MetricsPage(Collector):

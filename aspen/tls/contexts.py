@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import ctypes
-import os
 import ssl
 import sys
 from collections.abc import Sequence
 from importlib import import_module
 from typing import Any, Final
 
+from aspen.base.linux import memory_file
 from aspen.errors import CertificateError, ConfigError
 
 ACME_ALPN: Final = "acme-tls/1"  # RFC 8737 §6.2
 _ACME_ALPN_WIRE: Final = bytes([len(ACME_ALPN)]) + ACME_ALPN.encode()
-_MFD_CLOEXEC: Final = 1
 _UTLS_CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
 """The ciphers for TLS 1.2. BoringSSL's defaults include some without forward secrecy."""
 
@@ -59,18 +57,12 @@ def _openssl_context(chain_pem: bytes, key_pem: bytes) -> ssl.SSLContext:
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION
     # All enabled ciphers are strong, so the client may choose the one that is fastest for it.
     context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
-    # OpenSSL needs a file, but the key must not be written to disk, so use an in-memory file. It is created
-    # through ctypes, because some Python builds, such as conda's, lack `os.memfd_create`.
-    descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"certificate", _MFD_CLOEXEC)
-    if descriptor < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     try:
-        os.write(descriptor, chain_pem + key_pem)
-        context.load_cert_chain(f"/proc/self/fd/{descriptor}")
+        # OpenSSL needs a file, but the key must not be written to disk.
+        with memory_file("certificate", chain_pem + key_pem) as file:
+            context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
     except ssl.SSLError as error:
         raise CertificateError(f"OpenSSL can't use the certificate: {error.reason}") from None
-    finally:
-        os.close(descriptor)
     return context
 
 

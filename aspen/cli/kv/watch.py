@@ -12,6 +12,7 @@ from contextlib import aclosing
 from typing import Final
 
 from aspen import limits
+from aspen.base.linux import memory_file
 from aspen.cli.common import json_text, warn
 from aspen.cli.failures import ExitCodeError
 from aspen.cli.kv.formats import bytes_to_json, entry_json
@@ -80,9 +81,7 @@ class ChangeHandler:
     async def _run_job(self, burst: Burst) -> int:
         deadline = None if self._timeout_s is None else time.monotonic() + self._timeout_s
         # Unlike a pipe, a file doesn't depend on the command reading all of the value.
-        with os.fdopen(os.memfd_create("value"), "w+b") as value:
-            value.write(burst.last.change.value)
-            value.seek(0)
+        with memory_file("value", burst.last.change.value) as value:
             async with Job(
                 self._supervisor,
                 self._command,

@@ -28,9 +28,10 @@ import sys
 from collections.abc import Sequence
 from typing import Any, Final
 
+from aspen.base.linux import IP_PKTINFO
 from aspen.base.networks import Networks, unmapped
 from aspen.dns.server.forward import ForwardedDatagram
-from aspen.dns.server.sockets import IP_PKTINFO, Ancillary, is_wildcard
+from aspen.dns.server.sockets import Ancillary, is_wildcard
 from aspen.errors import ProxyHeaderError
 from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_BATCH, DNS_UDP_LARGE_BYTES, PROXY_HEADER_BYTES
 from aspen.tcp.proxies import Proxies, socket_address

@@ -17,13 +17,12 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import Any, Final
 
+from aspen.base.linux import IP_PKTINFO
 from aspen.limits import DNS_BIND_MS, DNS_UDP_BUFFER_BYTES
 
 Ancillary = list[tuple[int, int, bytes]]
 """Control messages as `socket.sendmsg` takes them: level, type and data."""
 
-# The `socket` module of Python 3.11 lacks this constant. Its value on Linux is 8.
-IP_PKTINFO: Final = getattr(socket, "IP_PKTINFO", 8)
 _ANY_IPV4: Final = "0.0.0.0"  # noqa: S104 -- only used for comparisons
 _BIND_RETRY_S: Final = 0.05
 _EPHEMERAL_TRIES: Final = 32

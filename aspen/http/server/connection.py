@@ -32,6 +32,7 @@ import structlog
 from aiohttp import web
 
 from aspen import limits as defaults
+from aspen.base.linux import TCP_NOTSENT_LOWAT
 from aspen.errors import HttpError
 from aspen.http.server.errors import problem, serialize_problem
 from aspen.http.server.put_fast_path import is_valid_host, read_put
@@ -287,7 +288,7 @@ class Exchange(asyncio.Transport, ABC):
         # Otherwise the kernel would buffer megabytes for each slow reader. The budget wouldn't count them,
         # but a container's memory limit does.
         self.get_extra_info("socket").setsockopt(
-            socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, defaults.RESPONSE_KERNEL_UNSENT_BYTES
+            socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, defaults.RESPONSE_KERNEL_UNSENT_BYTES
         )
         self.reservation = Reservation(client, self, size_bytes)
         self.service.in_flight -= 1  # Waiters have their own limit, so that they can't crowd out the rest.

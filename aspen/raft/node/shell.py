@@ -19,6 +19,7 @@ from typing import Any
 
 import structlog
 
+from aspen.base.linux import CLOCK_BOOTTIME
 from aspen.errors import DuplicateNodeError, InvariantViolation, StorageError
 from aspen.raft.core.driver import Driver
 from aspen.raft.core.messages import HardState, Message, MessageType
@@ -34,7 +35,7 @@ from aspen.telemetry.slow_log import SlowLog
 
 def seconds_since_boot() -> float:
     """Return a monotonic time that, where the platform allows it, includes time spent in suspend."""
-    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+    return time.clock_gettime(CLOCK_BOOTTIME)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,37 @@
+"""Linux's constants and system calls that a build of Python may lack.
+
+Python exposes a name only if it was in the headers and the C library at build time. Portable builds, such as
+conda-forge's, use old ones, although the running kernel has the feature. Each fallback is the kernel's value.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import socket
+import sys
+import time
+from typing import BinaryIO, Final
+
+CLOCK_BOOTTIME: Final[int] = getattr(
+    time, "CLOCK_BOOTTIME", 7 if sys.platform == "linux" else time.CLOCK_MONOTONIC
+)
+IP_PKTINFO: Final[int] = getattr(socket, "IP_PKTINFO", 8)
+MFD_CLOEXEC: Final[int] = getattr(os, "MFD_CLOEXEC", 1)
+TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
+TCP_USER_TIMEOUT: Final[int] = getattr(socket, "TCP_USER_TIMEOUT", 18)
+
+
+def memory_file(name: str, content: bytes) -> BinaryIO:
+    """Return an open file with this content, which is never written to disk (see memfd_create(2))."""
+    descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(name.encode(), MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    file = os.fdopen(descriptor, "w+b")
+    try:
+        file.write(content)
+        file.seek(0)
+    except OSError:
+        file.close()
+        raise
+    return file
