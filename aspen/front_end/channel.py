@@ -5,11 +5,16 @@ call. Sockets travel in the same datagram as their messages (`SCM_RIGHTS` in uni
 
 The senders bound the queue of unsent datagrams: a connection has at most one PUT or one window of tunnel data
 under way, and a worker stops accepting while its channel is congested.
+
+The channel is also congested while a window of sockets is in transit, until the receiver returns credit for
+them. The kernel's buffer alone would hold thousands, which may be more than the receiver can open. Linux also
+limits the descriptors that all processes of an unprivileged user have in transit to the sender's file limit.
 """
 
 from __future__ import annotations
 
 import asyncio
+import errno
 import socket
 from array import array
 from collections import deque
@@ -20,7 +25,7 @@ import msgspec
 import structlog
 
 from aspen import limits
-from aspen.front_end.messages import WithSocket
+from aspen.front_end.messages import SocketCredit, WithSocket
 
 log = structlog.get_logger("aspen.front_end")
 
@@ -66,6 +71,12 @@ class Channel:
         self._buffer = memoryview(bytearray(limits.FRONT_END_DATAGRAM_BYTES))
         self._unsent: deque[_Datagram] = deque()
         self._is_open = True
+        self._is_awaiting_room = False
+        self._retry_timer: asyncio.TimerHandle | None = None
+        self._sockets_in_transit = 0
+        self._sockets_to_credit = 0
+        self.socket_window = limits.FRONT_END_BATCH_SOCKETS
+        """Both ends must set the same value before they send a socket."""
         self.is_congested = False
         self.closed = asyncio.Event()
         sock.setblocking(False)
@@ -88,6 +99,8 @@ class Channel:
         datagram.size_bytes += len(encoded)
         if sock is not None:
             datagram.sockets.append(sock)
+            self._sockets_in_transit += 1
+            self._update_congestion()
 
     def unsent_count(self) -> int:
         """Return the number of messages in the datagram that is being filled."""
@@ -95,7 +108,7 @@ class Channel:
 
     def flush(self) -> None:
         """Send the queued messages without waiting for the end of this iteration of the event loop."""
-        while self._unsent:
+        while self._unsent and self._retry_timer is None:
             datagram = self._unsent[0]
             descriptors = array("i", [sock.fileno() for sock in datagram.sockets])
             ancillary = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, descriptors)] if descriptors else []
@@ -104,21 +117,37 @@ class Channel:
             except BlockingIOError:
                 break
             except OSError as error:
-                self._fail(error)
-                return
+                if error.errno != errno.ETOOMANYREFS:
+                    self._fail(error)
+                    return
+                # The user has too many descriptors in transit, perhaps in other programs. No event reports
+                # the end of that. The socket stays writable, so waiting for room would be a busy loop.
+                self._retry_timer = self._loop.call_later(limits.FRONT_END_RETRY_MS / 1_000, self._retry)
+                break
             self._unsent.popleft().close_sockets()
-        self._set_congested(bool(self._unsent))
+        self._set_awaiting_room(bool(self._unsent) and self._retry_timer is None)
+        self._update_congestion()
 
-    def _set_congested(self, is_congested: bool) -> None:
-        if is_congested == self.is_congested:
+    def _retry(self) -> None:
+        self._retry_timer = None
+        self.flush()
+
+    def _set_awaiting_room(self, is_awaiting_room: bool) -> None:
+        if is_awaiting_room == self._is_awaiting_room:
             return
-        self.is_congested = is_congested
-        if is_congested:
+        self._is_awaiting_room = is_awaiting_room
+        if is_awaiting_room:
             self._loop.add_writer(self._socket.fileno(), self.flush)
         else:
             self._loop.remove_writer(self._socket.fileno())
-        if self._on_congestion is not None:
-            self._on_congestion(is_congested)
+
+    def _update_congestion(self) -> None:
+        is_blocked = self._is_awaiting_room or self._retry_timer is not None
+        is_congested = is_blocked or self._sockets_in_transit >= self.socket_window
+        if is_congested != self.is_congested:
+            self.is_congested = is_congested
+            if self._on_congestion is not None:
+                self._on_congestion(is_congested)
 
     def _receive(self) -> None:
         try:
@@ -139,8 +168,20 @@ class Channel:
             return
         sockets = [socket.socket(fileno=fd) for item in ancillary for fd in array("i", item[2])]
         for message in self._decoder.decode(self._buffer[:size]):
-            has_socket = bool(sockets) and isinstance(message, WithSocket)
-            self._on_message(message, sockets.pop(0) if has_socket else None)
+            if isinstance(message, WithSocket):
+                self._credit_socket()
+                self._on_message(message, sockets.pop(0) if sockets else None)
+            elif isinstance(message, SocketCredit):
+                self._sockets_in_transit -= message.count
+                self._update_congestion()
+            else:
+                self._on_message(message, None)
+
+    def _credit_socket(self) -> None:
+        self._sockets_to_credit += 1
+        if self._sockets_to_credit >= self.socket_window // 2:
+            self.send(SocketCredit(self._sockets_to_credit))
+            self._sockets_to_credit = 0
 
     def _fail(self, error: Exception) -> None:
         """Close the channel, because messages have been lost. The node then replaces the worker."""
@@ -154,7 +195,9 @@ class Channel:
         self._is_open = False
         while self._unsent:
             self._unsent.popleft().close_sockets()
-        self._set_congested(False)
+        if self._retry_timer is not None:
+            self._retry_timer.cancel()
+        self._set_awaiting_room(False)
         self._loop.remove_reader(self._socket.fileno())
         self._socket.close()
         self.closed.set()

@@ -25,6 +25,12 @@ class WithSocket(_Message):
     """The name of the listener: `http`, `https` or `dot`."""
 
 
+class SocketCredit(_Message):
+    """The receiver has taken this many sockets out of the channel."""
+
+    count: int
+
+
 # --- The life of a worker ---------------------------------------------------------------------
 
 
@@ -45,6 +51,7 @@ class Setup(_Message):
     head_ms: int
     send_ms: int
     keepalive_ms: int
+    socket_window: int
 
 
 class Certificate(_Message):
@@ -77,6 +84,7 @@ class Report(_Message):
     evicted_connections: int = 0
     dropped_handshakes: int = 0
     rejected_proxy_headers: int = 0
+    internal_errors: tuple[str, ...] = ()
 
 
 class Drain(_Message):
@@ -164,6 +172,6 @@ class Close(TunnelMessage):
     is_abort: bool
 
 
-_EitherWay = Handover | Data | Credit | Close
+_EitherWay = SocketCredit | Handover | Data | Credit | Close
 ToWorker = Setup | Certificate | Listen | Poll | Drain | Exit | Answer | _EitherWay
 ToNode = Started | Report | Drained | Put | ClientClosed | OpenTunnel | _EitherWay

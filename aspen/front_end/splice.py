@@ -15,14 +15,16 @@ from aspen import limits
 from aspen.base.ratelimit import ConcurrencyLimiter
 from aspen.front_end.messages import OpenTunnel
 from aspen.front_end.tunnel import Tunnel, Tunnels
+from aspen.telemetry.descriptors import file_limit
 
 
 class Splices:
     def __init__(self, tunnels: Tunnels) -> None:
         self.tunnels = tunnels
         self.tunnel_ids = count()
+        capacity = min(limits.FRONT_END_CLOSING, int(file_limit() * limits.FRONT_END_CLOSING_FILE_SHARE))
         self.closing: ConcurrencyLimiter[asyncio.Transport] = ConcurrencyLimiter(
-            limits.FRONT_END_CLOSING, limits.FRONT_END_CLOSING, on_evict=lambda client: client.abort()
+            capacity, capacity, on_evict=lambda client: client.abort()
         )
         """The connections that the node has closed, but whose clients haven't yet."""
 

@@ -18,6 +18,7 @@ from typing import Final
 import structlog
 
 from aspen import limits
+from aspen.base.internal_errors import INTERNAL_ERRORS
 from aspen.base.tasks import Tasks
 from aspen.front_end import messages
 from aspen.front_end.handover import hand_over
@@ -156,6 +157,7 @@ class Supervisor:
     # --- messages -----------------------------------------------------------------------------
 
     def _set_up(self, link: Link) -> None:
+        link.channel.socket_window = self._setup.socket_window
         link.channel.send(self._setup)
         self._send_certificate(link)
         for name, port in self._ports.items():
@@ -191,6 +193,8 @@ class Supervisor:
             self._http.tls.handshakes.refused += report.dropped_handshakes
         if self._proxies is not None:
             self._proxies.rejected += report.rejected_proxy_headers
+        for event in report.internal_errors:
+            INTERNAL_ERRORS.add(event)
         if link not in self._ready:
             self._ready.append(link)
             for port in self._ports.values():

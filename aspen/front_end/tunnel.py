@@ -15,6 +15,7 @@ from typing import Any
 import structlog
 
 from aspen import limits
+from aspen.base.internal_errors import log_internal_error
 from aspen.front_end.channel import Channel
 from aspen.front_end.messages import Close, Credit, Data, TunnelMessage
 
@@ -87,7 +88,7 @@ class Tunnel(asyncio.Transport):
         try:
             method(*arguments)
         except Exception:
-            log.exception("connection_failed")
+            log_internal_error(log, "connection_failed")
             self.abort()
 
     # --- reading ------------------------------------------------------------------------------

@@ -20,6 +20,7 @@ import msgspec
 import uvloop
 
 from aspen import limits
+from aspen.base.internal_errors import INTERNAL_ERRORS
 from aspen.base.networks import Networks
 from aspen.base.tasks import Tasks
 from aspen.front_end import messages
@@ -55,6 +56,7 @@ class Worker:
         self._tls_listeners: list[TlsListener] = []
         self._https: TlsListener | None = None
         self._tasks = Tasks()
+        self._reported_errors = 0
         self.channel.send(messages.Started())
 
     def _on_message(self, message: messages.ToWorker, sock: socket.socket | None) -> None:
@@ -89,6 +91,7 @@ class Worker:
 
     def _set_up(self, setup: messages.Setup) -> None:
         configure(setup.log_format, setup.log_level)
+        self.channel.socket_window = setup.socket_window
         self._proxies = Proxies(Networks(setup.proxy_from)) if setup.proxy_from else None
         clients = Clients(Networks(setup.trusted_proxies))
         self._service = PutService(self.channel, self._splices, clients, setup, self._count_handshakes)
@@ -141,6 +144,8 @@ class Worker:
         pool = self._service.pool
         report = messages.Report(len(pool), pool.idle_count, self._count_handshakes(), pool.evicted)
         pool.evicted = 0
+        report.internal_errors = tuple(INTERNAL_ERRORS.recent(self._reported_errors))
+        self._reported_errors = INTERNAL_ERRORS.total
         if self._https is not None:
             report.dropped_handshakes = self._https.handshakes.refused
             self._https.handshakes.refused = 0

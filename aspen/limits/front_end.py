@@ -34,6 +34,10 @@ FRONT_END_BATCH_SOCKETS: Final = 64
 FRONT_END_DATAGRAM_BYTES: Final = 393_216
 # At most this many datagrams are read from a channel in one iteration of the event loop.
 FRONT_END_READ_DATAGRAMS: Final = 8
+# The workers stop accepting while the sockets on their way to the node reach this share of the file limit.
+FRONT_END_TRANSIT_FILE_SHARE: Final = 1 / 8
+# If the kernel allows no more sockets in transit, the sender tries again at this interval.
+FRONT_END_RETRY_MS: Final = 20
 # The flow-control window for each direction of a tunnel.
 FRONT_END_WINDOW_BYTES: Final = 65_536
 
@@ -55,6 +59,8 @@ FRONT_END_POLL_CLIENTS: Final = 1_024
 FRONT_END_BODY_MS: Final = 1_000
 # A worker waits for at most this many clients to close a connection that the node has closed.
 FRONT_END_CLOSING: Final = 1_024
+# Those connections may use at most this share of the file limit.
+FRONT_END_CLOSING_FILE_SHARE: Final = 1 / 16
 # The node hands a connection without TLS to a worker after this many consecutive fast-path PUTs.
 FRONT_END_HANDOVER_PUTS: Final = 16
 

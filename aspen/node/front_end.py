@@ -20,6 +20,7 @@ from aspen.node.http import Http
 from aspen.node.pkarr import Pkarr
 from aspen.node.tls import DOT_ALPN, EncryptedDns
 from aspen.state.store.available_memory import available_bytes
+from aspen.telemetry.descriptors import file_limit
 from aspen.telemetry.metrics import counter, counters, gauge, gauges, process_samples
 
 
@@ -71,6 +72,7 @@ class FrontEnd(Part):
             head_ms=http_limits.head_ms,
             send_ms=http_limits.send_ms,
             keepalive_ms=http_limits.keepalive_ms,
+            socket_window=max(1, int(file_limit() * limits.FRONT_END_TRANSIT_FILE_SHARE) // count),
         )
         self._workers.start(count, self._ports(), setup)
 
