@@ -16,11 +16,11 @@ from urllib.parse import parse_qsl, urlencode
 import dns.message
 
 from aspen.identity import Identity
-from tests.released.variations import Request, Variation, variations
 from tests.support.e2e.clients import Answer, sign
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.released.differences import differences
-from tests.support.released.nodes import ADMIN_TOKEN
+from tests.support.released.nodes import ADMIN_TOKEN, NAME_SERVER, NAME_SERVER_PORT
+from tests.support.released.variations import Request, Variation, variations
 from tests.support.waiting import wait_until
 
 CAPTURED = "lease", "token", "id"
@@ -139,23 +139,32 @@ class Side:
             return Answer(response.status, received, body)
 
 
+def connect(first: NodeProcess, second: NodeProcess) -> Side:
+    """Connect to the first node once both respond. The cases add the second one to its cluster."""
+    first.wait_responding()
+    second.wait_responding()
+    return Side(
+        first,
+        server=NAME_SERVER,
+        port=NAME_SERVER_PORT,
+        second_id=second.identity.z32,
+        second_address=f"{second.host}:{second.quic_port}",
+    )
+
+
 class Replay:
     def __init__(self, old: Side, new: Side) -> None:
         self.old = old
         self.new = new
         self.old_document = old.send(request("GET /openapi.json")).json
         self.new_document = new.send(request("GET /openapi.json")).json
-        self.untested = {
-            f"{method.upper()} {path}"
-            for path, methods in self.old_document["paths"].items()
-            for method in methods.keys() - {"parameters"}
-        }
+        self.untested = operations(self.old_document)
         """The release's operations that it hasn't yet accepted a request for."""
         self._numbers = itertools.count()
 
     def run(self, case: Case, share: slice = ALL) -> Iterator[str]:
         """Send a request and a share of its variations. Yield the differences in those that succeeded."""
-        template = _template(case.request.path, self.new_document)
+        template = path_template(case.request.path, self.new_document)
         methods = self.old_document["paths"].get(template, {})
         method = case.request.method
         if method.lower() not in methods:
@@ -171,7 +180,7 @@ class Replay:
             events = case.events if attempt == 0 else 0
             sent = vary(self.old.fill(case.request))
             old = self.old.send(sent, events)
-            if not (_is_accepted(old) or old.status == case.status):
+            if not (is_accepted(old) or old.status == case.status):
                 continue
             self.untested.discard(f"{sent.method} {template}")
             new = self.new.send(vary(self.new.fill(case.request)), events)
@@ -203,7 +212,16 @@ class Replay:
         )
 
 
-def _template(path: str, document: dict) -> str:
+def operations(document: dict) -> set[str]:
+    """Return the operations of an OpenAPI document, such as `GET /v1/kv/{key}`."""
+    return {
+        f"{method.upper()} {path}"
+        for path, methods in document["paths"].items()
+        for method in methods.keys() - {"parameters"}
+    }
+
+
+def path_template(path: str, document: dict) -> str:
     """Return the most specific path of an OpenAPI document that matches."""
 
     def matches(template: str) -> bool:
@@ -212,7 +230,7 @@ def _template(path: str, document: dict) -> str:
     return max(filter(matches, document["paths"]), key=lambda each: len(re.sub(r"\{\w+\}", "", each)))
 
 
-def _is_accepted(answer: Answer) -> bool:
+def is_accepted(answer: Answer) -> bool:
     """dyndns2 reports errors in the body, with one line for each host."""
     is_dyndns_error = re.fullmatch(rb"((nohost|notfqdn|bad\w+|911|dnserr)\n)+", answer.body)
     return answer.status < 400 and not is_dyndns_error
