@@ -15,6 +15,7 @@ from typing import Final
 import structlog
 
 from aspen import limits
+from aspen.base.internal_errors import log_internal_error
 from aspen.base.tasks import Tasks
 from aspen.checks.core.config import ServiceCheck, Target, address_family, is_local
 from aspen.checks.core.contact import ContactFilter
@@ -180,7 +181,7 @@ class Prober:
                 result = await self._run(target)
             except Exception:
                 # If this task ended, its last verdict would stay in the ballot forever.
-                log.exception("check_probe_failed", address=target.probe.address)
+                log_internal_error(log, "check_probe_failed", address=target.probe.address)
                 result = ProbeResult("abstaining", "internal error: see the node's log")
             self.results[result.verdict] += 1
             result = result._replace(output=result.output[: limits.CHECK_OUTPUT_CHARS])

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import structlog
 
+from aspen.base.internal_errors import log_internal_error
 from aspen.cluster.proposer import ClusterProposer
 from aspen.errors import ProposalError
 from aspen.identity import EndpointId
@@ -131,5 +132,5 @@ class MemberSettingsUpdater:
             except ProposalError as error:
                 log.info("feature_level_update_postponed", reason=str(error))
             except Exception:
-                log.exception("feature_level_update_failed")
+                log_internal_error(log, "feature_level_update_failed")
             await asyncio.sleep(interval_ms / 1000)

@@ -8,6 +8,7 @@ import structlog
 
 from aspen import limits
 from aspen.audit.auditor import AUDITED_TYPES, Auditor
+from aspen.base.internal_errors import log_internal_error
 from aspen.cluster.level_gate import LevelGate
 from aspen.errors import CommandError, NotLeader, invariant
 from aspen.raft.core.admission import read_marker
@@ -102,7 +103,7 @@ class _CallbackWaiter:
         try:
             self._then(_rejection_error(result) if isinstance(result, bytes) else result)
         except Exception:  # The Raft driver calls this method, and an exception would stop the node.
-            log.exception("request_failed")
+            log_internal_error(log, "request_failed")
 
     def done(self) -> bool:
         return False

@@ -22,6 +22,7 @@ import structlog
 
 from aspen import limits
 from aspen.base.files import DECODE_ERRORS
+from aspen.base.internal_errors import log_internal_error
 from aspen.base.z32 import decode_key, encode_key
 from aspen.discovery.core.gossip import Addresses, Peer
 from aspen.dns.client import DnsClient
@@ -163,7 +164,7 @@ async def _poll_source(
                 log.warning("address_source_unreachable", source=name, reason=str(error) or "no response")
             is_failing = True
         except Exception:
-            log.exception("address_source_failed", source=name)
+            log_internal_error(log, "address_source_failed", source=name)
         if has_missing_nodes():
             await asyncio.sleep(backoff_ms * random.uniform(0.75, 1.25) / 1_000)  # noqa: S311  only jitter
             backoff_ms = min(2 * backoff_ms, limits.LOOKUP_MAX_MS)

@@ -30,6 +30,7 @@ import structlog
 from zeroconf import DNSQuestionType, IPVersion, ServiceStateChange, Zeroconf
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
+from aspen.base.internal_errors import log_internal_error
 from aspen.base.tasks import Tasks, start_task
 from aspen.base.z32 import decode_key, encode_key
 from aspen.discovery.lookups import poll_sources
@@ -109,7 +110,7 @@ class Mdns:
             except OSError as error:
                 log.warning("mdns_unavailable", address=addresses[0], reason=str(error), hint="will retry")
             except Exception:
-                log.exception("mdns_failed", hint="will retry")
+                log_internal_error(log, "mdns_failed", hint="will retry")
             await asyncio.sleep(MDNS_RETRY_MS / 1000)
 
     async def _run_link(self, interface: str, addresses: list[str]) -> None:

@@ -20,7 +20,7 @@ import msgspec
 import uvloop
 
 from aspen import limits
-from aspen.base.internal_errors import INTERNAL_ERRORS
+from aspen.base.internal_errors import INTERNAL_ERRORS, record_unhandled
 from aspen.base.networks import Networks
 from aspen.base.tasks import Tasks
 from aspen.front_end import messages
@@ -178,6 +178,7 @@ async def _wait_until(condition: Callable[[], bool], timeout_ms: int) -> None:
 
 
 async def _run() -> None:
+    asyncio.get_running_loop().set_exception_handler(record_unhandled)
     worker = Worker(socket.socket(fileno=os.dup(sys.stdin.fileno())))
     await worker.channel.closed.wait()
     os._exit(0)  # The kernel frees the ports and thousands of connections faster than Python would.

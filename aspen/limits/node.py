@@ -54,6 +54,9 @@ LEADERLESS_MS: Final = 15_000
 # when it uses more than the second.
 FILES_WARN_PERCENT: Final = 80
 FILES_UNHEALTHY_PERCENT: Final = 95
+# The node is degraded while it has had this many internal errors within the window.
+INTERNAL_ERRORS_DEGRADED: Final = 3
+INTERNAL_ERRORS_WINDOW_MS: Final = 300_000
 # Maximum number of zones that a health check names in its message. It only counts the rest.
 HEALTH_ZONES: Final = 10
 # The checks run at this interval, so that status changes get logged.

@@ -20,6 +20,7 @@ import aiohttp
 import structlog
 
 from aspen import limits
+from aspen.base.internal_errors import log_internal_error
 from aspen.base.ratelimit import keep_latest
 from aspen.base.tasks import Tasks, start_task
 from aspen.errors import RelayError
@@ -97,7 +98,7 @@ class RelayClient:
                 except (aiohttp.ClientError, OSError, TimeoutError) as error:
                     last_error = str(error) or type(error).__name__
                 except Exception as error:
-                    log.exception("relay_client_failed", relay=self.url.websocket)
+                    log_internal_error(log, "relay_client_failed", relay=self.url.websocket)
                     last_error = type(error).__name__
                 was_connected = self.connected
                 self.connected = False

@@ -19,6 +19,7 @@ from typing import Final
 
 import structlog
 
+from aspen.base.internal_errors import log_internal_error
 from aspen.base.z32 import encode_key
 from aspen.errors import HandshakeError
 from aspen.identity import EndpointId
@@ -308,7 +309,7 @@ class Channel:
             stream.abort()
             if not isinstance(error, Exception):
                 raise
-            log.exception("stream_handler_failed", node_id=peer.node_id)
+            log_internal_error(log, "stream_handler_failed", node_id=peer.node_id)
         else:
             stream.close()
 

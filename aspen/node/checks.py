@@ -16,6 +16,7 @@ from prometheus_client.metrics_core import Metric
 
 from aspen import limits
 from aspen.base.backlog import Backlog
+from aspen.base.internal_errors import log_internal_error
 from aspen.checks.admin import CheckAdmin
 from aspen.checks.ballot import BallotPublisher
 from aspen.checks.core.contact import last_quorum_contact_ms
@@ -100,7 +101,7 @@ class NodeChecks(Part):
             except (ProposalError, KeyValueStoreError, StorageError, lmdb.Error) as error:
                 log.debug("check_task_postponed", reason=str(error))
             except Exception:
-                log.exception("check_task_failed")
+                log_internal_error(log, "check_task_failed")
 
     async def _configure_probes(self) -> None:
         self._count_results()

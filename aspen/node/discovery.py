@@ -18,6 +18,7 @@ import structlog
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
+from aspen.base.internal_errors import log_internal_error
 from aspen.base.z32 import encode_key
 from aspen.config import ClusterBootstrapConfig, format_address, is_address
 from aspen.discovery.core import gossip
@@ -208,7 +209,7 @@ class Discovery(Part):
                 self.gossip.tick(self._now_ms())
                 self._flush_gossip()
             except Exception:
-                gossip_log.exception("gossip_tick_failed")
+                log_internal_error(gossip_log, "gossip_tick_failed")
             await asyncio.sleep(limits.GOSSIP_TICK_MS / 1000)
 
     def _flush_gossip(self) -> None:

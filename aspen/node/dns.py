@@ -20,6 +20,7 @@ from prometheus_client.metrics_core import Metric
 
 from aspen import limits
 from aspen.base.backlog import Backlog
+from aspen.base.internal_errors import INTERNAL_ERRORS
 from aspen.cluster.duties import LeaderTask
 from aspen.cluster.early_start import bind_dns_sockets, dns_settings
 from aspen.cluster.lag import LagCause
@@ -133,6 +134,7 @@ class NodeDns(Part):
         if self.settings.cookies is not CookiePolicy.OFF:
             self.tcp.cookies = self._cookies
         self.heartbeats = WorkerHeartbeats()
+        self._seen_udp_failures = 0
         self._tallies: dict[str, ResponseTally] = {}
         """Statistics of the responses sent by this process, by transport."""
         self._query_log: QueryLog | None = None
@@ -253,6 +255,14 @@ class NodeDns(Part):
         while True:
             await asyncio.sleep(limits.DNS_STALENESS_POLL_MS / 1_000)
             self._refresh()
+            self._record_udp_failures()
+
+    def _record_udp_failures(self) -> None:
+        """Record one internal error if any UDP query has raised an exception since the last call."""
+        failures = self._udp_counter(WorkerMetric.FAILURES)
+        if failures > self._seen_udp_failures:
+            INTERNAL_ERRORS.add("replica_unreadable")
+        self._seen_udp_failures = failures
 
     def _refresh(self) -> None:
         """Refresh the member records, the workers' state and the staleness of this node's answers.
@@ -378,8 +388,12 @@ class NodeDns(Part):
         """Return the UDP counters, summed over all workers and indexed by `WorkerMetric`."""
         if isinstance(self.udp, InProcessUdp):
             return self.udp.answers.totals()
-        workers = [self._page.worker(index) for index in range(self._page.worker_count)]
-        return [sum(worker.get(counter) for worker in workers) for counter in range(COUNTER_COUNT)]
+        return [self._udp_counter(counter) for counter in range(COUNTER_COUNT)]
+
+    def _udp_counter(self, counter: int) -> int:
+        if isinstance(self.udp, InProcessUdp):
+            return self.udp.answers.totals()[counter]
+        return sum(self._page.worker(index).get(counter) for index in range(self._page.worker_count))
 
     def metrics(self) -> Iterator[Metric]:
         udp = self._udp_tally()

@@ -17,6 +17,7 @@ import lmdb
 import structlog
 
 from aspen import limits
+from aspen.base.internal_errors import INTERNAL_ERRORS
 from aspen.cluster.lag import LagCause
 from aspen.errors import StorageError
 from aspen.http.admin.health import PUBLIC, Check, Health, HealthState, add_health
@@ -37,7 +38,7 @@ log = structlog.get_logger("aspen.health")
 
 _DEGRADED: Final = HealthState.DEGRADED
 _UNHEALTHY: Final = HealthState.UNHEALTHY
-_LOGGED_CHECKS: Final = frozenset({"clock", "disk", "files", "map"})
+_LOGGED_CHECKS: Final = frozenset({"clock", "disk", "files", "internal_errors", "map"})
 """The checks whose status changes are logged. The others are covered by more specific log events."""
 _READINESS_CHECKS: Final = frozenset({"membership", "leader", "replica"})
 _CHECK_ORDER: Final = (
@@ -163,6 +164,16 @@ def check_files(used: int, limit: int) -> Check:
     return Check("files", status, f"{used} of {limit} file descriptors are in use")
 
 
+def check_internal_errors(recent_events: list[str]) -> Check:
+    """Check for repeated internal errors, which mean that a feature doesn't work on this node."""
+    if len(recent_events) < limits.INTERNAL_ERRORS_DEGRADED:
+        return Check("internal_errors")
+    events = " and ".join(f"`{event}`" for event in sorted(set(recent_events)))
+    minutes = limits.INTERNAL_ERRORS_WINDOW_MS // 60_000
+    reason = f"repeated internal errors in the last {minutes} minutes: search the log for {events}"
+    return Check("internal_errors", _DEGRADED, reason)
+
+
 def _check_usage(name: str, subject: str, used: int, size: int) -> Check:
     percent = 100 * used / size if size else 0.0
     if percent < limits.DISK_WARN_PERCENT:
@@ -182,6 +193,8 @@ class NodeHealth(Part):
         self._awaits_promotion = awaits_promotion
         self._states: dict[str, HealthState] = {}
         """The last logged status of each check."""
+        self._earlier_errors = INTERNAL_ERRORS.total
+        """The internal errors of nodes that this process ran before."""
         DESCRIPTORS.keep_reserve()
 
     async def start(self) -> None:
@@ -232,6 +245,7 @@ class NodeHealth(Part):
         if config.lock_store:
             yield check_memory(self.node.early_start.preloader)
         yield check_files(*DESCRIPTORS.used())
+        yield check_internal_errors(INTERNAL_ERRORS.recent(self._earlier_errors))
 
     def liveness_checks(self) -> list[Check]:
         """Return the results of the liveness checks of all parts."""

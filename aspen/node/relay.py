@@ -17,6 +17,7 @@ from collections.abc import Iterator
 import structlog
 from prometheus_client.metrics_core import Metric
 
+from aspen.base.internal_errors import log_internal_error
 from aspen.config import RelayMode, format_address, is_loopback
 from aspen.discovery.core.gossip import GossipCore
 from aspen.errors import ConfigError
@@ -98,7 +99,7 @@ class NodeRelays(Part):
                 self._update_relays()
                 await self._probe_public_addresses()
             except Exception:
-                log.exception("relay_update_failed")
+                log_internal_error(log, "relay_update_failed")
 
     def _update_relays(self) -> None:
         """Update the relay connections, because the announcements or this node's address may have changed."""

@@ -19,6 +19,7 @@ from yarl import URL
 
 from aspen import limits
 from aspen.base.bodies import read_body
+from aspen.base.internal_errors import log_internal_error
 from aspen.base.tasks import Tasks
 from aspen.base.z32 import KEY_CHARS, encode_key
 from aspen.dns.client import DnsClient, PlainDns
@@ -414,7 +415,7 @@ class Publisher:
             try:
                 published = await self.publish_once(target)
             except Exception:
-                log.exception("pkarr_publish_crashed", target=target.name)
+                log_internal_error(log, "pkarr_publish_crashed", target=target.name)
                 published = False
             failures = self.progress[target.name].failures
             delay_ms = self._republish_ms

@@ -33,6 +33,7 @@ from typing import Final
 import structlog
 
 from aspen import limits
+from aspen.base.internal_errors import log_internal_error
 from aspen.base.ratelimit import Rate, RateLimiter, keep_latest
 from aspen.base.tasks import Tasks
 from aspen.pkarr.core.packet import SignedPacket
@@ -257,7 +258,7 @@ class DhtPublisher:
                 if put.reached_dht:  # Don't log every packet during an outage.
                     log.info("dht_publish_rejected", key=key, errors=result.refusals[:3])
         except Exception:
-            log.exception("dht_publish_crashed", key=key)
+            log_internal_error(log, "dht_publish_crashed", key=key)
         finally:
             self._in_progress -= 1
             publication.end()

@@ -17,6 +17,7 @@ from typing import Any, Final, cast
 import structlog
 
 from aspen import limits
+from aspen.base.internal_errors import log_internal_error
 from aspen.tcp.poller import READ, WRITE, Poller
 
 log = structlog.get_logger("aspen.tcp")
@@ -216,7 +217,7 @@ class TcpTransport:
 
     def _fail(self, error: Exception) -> None:
         """Log an exception from the protocol and close, so that a bug affects only this connection."""
-        log.error("connection_failed", exc_info=error)
+        log_internal_error(log, "connection_failed", exc_info=error)
         self._close_socket(error)
 
     def _close_socket(self, error: Exception | None) -> None:

@@ -31,6 +31,7 @@ from prometheus_client.metrics_core import Metric
 
 from aspen import limits
 from aspen.base.files import DECODE_ERRORS, replace_file
+from aspen.base.internal_errors import log_internal_error
 from aspen.base.tasks import Tasks
 from aspen.errors import CertificateError
 from aspen.identity.key_encryption import KeyEncryptor
@@ -182,7 +183,7 @@ class Certificates:
             try:
                 self.refresh()
             except Exception:
-                log.exception("certificate_check_failed")
+                log_internal_error(log, "certificate_check_failed")
 
     def _install(self, bundle: Bundle) -> None:
         self.bundle = bundle

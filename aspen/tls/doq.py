@@ -23,6 +23,7 @@ import structlog
 from aioquic.quic import events
 
 from aspen import limits
+from aspen.base.internal_errors import log_internal_error
 from aspen.base.networks import ProxyPeer, packed_address
 from aspen.base.ratelimit import client_key
 from aspen.dns.server.connection_answers import MessageAnswers
@@ -106,7 +107,7 @@ class DoqConnection(Connection):
             try:
                 self._handle_stream_data(event.stream_id, event.data, event.end_stream, now)
             except Exception:
-                log.exception("doq_connection_failed")  # Confine the bug to this connection.
+                log_internal_error(log, "doq_connection_failed")  # Confine the bug to this connection.
                 self.close(DoqError.INTERNAL_ERROR)
         elif isinstance(event, events.StreamReset) and event.stream_id in self._partial_queries:
             # The client cancelled its query (§4.3.1). aioquic handles STOP_SENDING itself, with a reset.

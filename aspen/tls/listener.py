@@ -30,6 +30,7 @@ from typing import Any, Final
 import structlog
 
 from aspen import limits
+from aspen.base.internal_errors import log_internal_error
 from aspen.base.ratelimit import ConcurrencyLimiter
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.clients import Clients
@@ -239,7 +240,7 @@ class _Handshake:
         try:
             self._advance(self._session or self._start_session())
         except Exception:  # A bug must affect only this connection.
-            log.exception("tls_handshake_failed")
+            log_internal_error(log, "tls_handshake_failed")
             self.abort()
 
     def _start_session(self) -> TlsSession:

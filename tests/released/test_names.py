@@ -112,6 +112,8 @@ def in_source() -> Found:
                     for titles in map(ast.unparse, tuples(columns, nodes)):
                         ends = [found.start() for found in re.finditer(r"(?<=['\"])(, |,?\))", titles)]
                         yield from ((f"table {titles[1:end]}", ()) for end in ends)
+                case ast.Call(ast.Name("log_internal_error"), [_, ast.Constant(event)]):
+                    yield f"log {event}", ["error", *(keyword.arg for keyword in node.keywords)]
                 case ast.Call(ast.Attribute(log, level), [event, *_]) if (
                     level in LOG_METHODS and "log" in ast.unparse(log)
                 ):

@@ -301,6 +301,7 @@ _HEALTH_HINTS: Final = {
     "disk": "free some space, because a full disk blocks writes; `aspen node compact` shrinks the store",
     "map": "store less data, or move the data directory to a file system that allows larger files",
     "files": "raise the limit (systemd: LimitNOFILE=), or find the clients that open so many connections",
+    "internal_errors": "report a bug, with the tracebacks in the log and the output of `aspen version`",
     "certificate": "check the node's log for the renewal error; see docs/how-to/encrypted-dns.md",
     "resolvers": "check the resolver and the firewall; see docs/how-to/forwarding.md",
     "clock": "enable NTP (timedatectl set-ntp true)",

@@ -17,6 +17,7 @@ PASSED_CHECKS: Final = {
     "map": f"the store fills less than {DISK_WARN_PERCENT:g}% of its memory map",
     "memory": "the store is locked in memory",
     "files": f"less than {FILES_WARN_PERCENT:g}% of the file descriptors are in use",
+    "internal_errors": "there have been no repeated internal errors recently",
     "certificate": "no TLS certificate is about to expire",
     "tasks": "no background work is overdue",
     "signatures": "no DNSSEC signature is about to expire",

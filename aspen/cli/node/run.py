@@ -26,7 +26,6 @@ from aspen.errors import (
     AspenError,
     ConfigError,
     DuplicateNodeError,
-    InvariantViolation,
     JoinError,
     RemovedError,
     StorageSetBack,
@@ -220,6 +219,7 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
 
     import uvloop
 
+    from aspen.base.internal_errors import is_internal, record_unhandled
     from aspen.base.systemd import ActivatedSockets
     from aspen.telemetry.descriptors import raise_file_limit
 
@@ -228,10 +228,10 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
         sockets = ActivatedSockets.from_environment(os.environ, os.getpid())
         log.info("security", **security_report(loaded.config, loaded.origin, sockets.all_addresses()))
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            runner.get_loop().set_exception_handler(record_unhandled)
             should_restart = runner.run(_serve(loaded.config, sockets, lambda: load().config, show_joining))
     except Exception as error:
-        is_expected = isinstance(error, AspenError | OSError) and not isinstance(error, InvariantViolation)
-        if not is_expected:
+        if is_internal(error):
             log.exception("node_failed")  # This is a bug, so log the traceback.
             raise SystemExit(Exit.FAILED) from None
         if is_new_directory and loaded.config.ticket and _was_not_added(error, loaded.config.data_path):

@@ -15,6 +15,7 @@ from typing import Any
 
 import structlog
 
+from aspen.base.internal_errors import log_internal_error
 from aspen.base.networks import UNKNOWN_ADDRESS, unmapped
 from aspen.dns.answer.respond import AnswerContext, DnsTransport, answer, error_reply, servfail
 from aspen.dns.answer.response_stats import ResponseTally
@@ -128,7 +129,7 @@ class MessageAnswers:
             now = asyncio.get_running_loop().time()
             if now - self._failure_logged_at >= DNS_FAILURE_LOG_MS / 1_000:
                 self._failure_logged_at = now
-                log.error("replica_unreadable", error=repr(error))
+                log_internal_error(log, "replica_unreadable", error=repr(error))
             reply = servfail(query_untrusted)
         return reply
 

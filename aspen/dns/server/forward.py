@@ -26,6 +26,7 @@ import msgspec
 import structlog
 
 from aspen import limits
+from aspen.base.internal_errors import log_internal_error
 from aspen.base.ratelimit import ConcurrencyLimiter, Rate, RateLimiter, SharedRateLimiter, rate_limit_key
 from aspen.base.send_queue import send_queue_bytes
 from aspen.dns.answer.response_stats import ResponseTally
@@ -268,7 +269,7 @@ class ForwardedQueries:
         try:
             reply = await answer(forwarded.query, forwarded.client)
         except Exception:
-            log.exception("forwarded_query_failed")
+            log_internal_error(log, "forwarded_query_failed")
             return
         if reply is None:
             return

@@ -32,6 +32,7 @@ import structlog
 from aiohttp import web
 
 from aspen import limits as defaults
+from aspen.base.internal_errors import log_internal_error
 from aspen.base.linux import TCP_NOTSENT_LOWAT
 from aspen.errors import HttpError
 from aspen.http.server.errors import problem, serialize_problem
@@ -187,7 +188,7 @@ class Exchange(asyncio.Transport, ABC):
         except ConnectionError:
             self.close()
         except Exception:
-            log.exception("request_failed")
+            log_internal_error(log, "request_failed")
             self._on_internal_error()
         finally:
             service.tasks.discard(task)
@@ -202,7 +203,7 @@ class Exchange(asyncio.Transport, ABC):
             (self._aiohttp or self._start_aiohttp()).data_received(data)
         except Exception:
             # A bug in the parser must not affect more than this connection.
-            log.exception("http_parser_failed")
+            log_internal_error(log, "http_parser_failed")
             self._close_with_error(*_MALFORMED)
 
     def _start_aiohttp(self) -> asyncio.Protocol:

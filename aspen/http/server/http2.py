@@ -20,6 +20,7 @@ from typing import Any, Final, cast
 import structlog
 
 from aspen import limits as defaults
+from aspen.base.internal_errors import log_internal_error
 from aspen.http.server.connection import HttpConnection, serialize_response
 from aspen.http.server.errors import problem
 from aspen.http.server.http2_framing import Data, ErrorCode, Event, Framer, FramingError, Headers
@@ -139,7 +140,7 @@ class Http2Connection(asyncio.Protocol):
             return
         except Exception:
             # A bug must not affect more than this connection.
-            log.exception("http2_parser_failed")
+            log_internal_error(log, "http2_parser_failed")
             self.transport.abort()
             return
         if not self.framer.awaits_head:

@@ -28,6 +28,7 @@ import structlog
 from aiohttp import web
 
 from aspen import __version__
+from aspen.base.internal_errors import log_internal_error
 from aspen.base.ratelimit import Rate, RateLimiter
 from aspen.base.systemd import NO_SOCKETS, ActivatedSockets
 from aspen.dns.server.sockets import bind_tcp
@@ -398,7 +399,8 @@ def _internal_error_response(
 ) -> web.Response:
     if isinstance(error, OSError) and is_disconnected:
         return problem(400, "bad_request", "the connection was closed")  # Not a bug; no client reads this.
-    log.error(
+    log_internal_error(
+        log,
         "request_failed",
         method=method,
         path=path[:_PATH_CHARS],

@@ -20,6 +20,7 @@ import msgspec
 import structlog
 from aiohttp import web
 
+from aspen.base.internal_errors import log_internal_error
 from aspen.base.tasks import Pace
 from aspen.errors import AspenError, HttpError, InvariantViolation
 from aspen.http.server.connection import Exchange, get_exchange, streaming
@@ -103,7 +104,7 @@ async def event_stream(
             except ConnectionError:
                 pass  # the client has disconnected
             except Exception:
-                log.exception("event_stream_failed", path=request.path[:200])
+                log_internal_error(log, "event_stream_failed", path=request.path[:200])
                 exchange.abort()  # Omit the final chunk, so that the client sees an error.
             return response
     finally:
