@@ -6,6 +6,8 @@ this package rather than from its modules.
 
 If users can reach a limit, add it to `scripts/limits.md.in`, from which the manual's list is generated.
 
+A limit that compiled modules read and tests change is not `Final`, because mypyc would inline it.
+
 The values in `format.py` are not tunable. They are part of the replicated format and must never change.
 """
 

@@ -92,7 +92,7 @@ DNS_ZONE_LOOKUPS: Final = 16_384
 # without a view. The caches share `DNS_CACHE_ENTRIES`. Further combinations are answered by the pipeline.
 DNS_CACHED_VIEWS: Final = 16
 # A worker keeps the names of a variant in memory once it has had this many lookups for each of its records.
-DNS_INDEX_LOOKUPS_PER_RECORD: Final = 8
+DNS_INDEX_LOOKUPS_PER_RECORD: int = 8
 # The maximum size of such a variant, because the worker answers nothing while it reads the names.
 DNS_INDEXED_VARIANT_RECORDS: Final = 10_000
 # The maximum size of all such variants together.

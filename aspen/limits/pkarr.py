@@ -174,7 +174,7 @@ DHT_PUBLISH_CATCH_UP_MS: Final = 250
 DHT_REPEAT_BURST: Final = 5
 DHT_REPEAT_MS: Final = 10_000
 # `PUT /{key}` responds within this time, because pkarr's clients time out after two seconds.
-DHT_REPORT_MS: Final = 1_500
+DHT_REPORT_MS: int = 1_500
 # The last part of `DHT_REPORT_MS` is reserved for storing the packet on the DHT nodes found so far.
 DHT_REPORT_STORE_MS: Final = 400
 

@@ -48,8 +48,8 @@ RAFT_BATCHES_IN_FLIGHT: Final = 8_192
 # --- Proposals and reads -------------------------------------------------------------------------
 
 # At most this many writes, and this many linearizable reads, may be pending on one node.
-RAFT_PENDING_PROPOSALS: Final = 8_192
-RAFT_PENDING_READS: Final = 8_192
+RAFT_PENDING_PROPOSALS: int = 8_192
+RAFT_PENDING_READS: int = 8_192
 
 # At most this many proposals are batched into one message.
 RAFT_PROPOSAL_BATCH: Final = 512
@@ -97,13 +97,13 @@ DISK_STALL_ELECTIONS: Final = 3
 DISK_STALL_MIN_MS: Final = 2_000
 
 # An idle node probes its disk at this interval.
-DISK_PROBE_MS: Final = 5_000
+DISK_PROBE_MS: int = 5_000
 
 # A member with a disk fault reports it to the other members at this interval.
 DISK_REPORT_MS: Final = 1_000
 
 # While the disk is full, a failed write is retried at this interval.
-RAFT_DISK_FULL_RETRY_MS: Final = 500
+RAFT_DISK_FULL_RETRY_MS: int = 500
 
 # Time budget for applying commands in one transaction. The remaining commands go into the next one.
 WRITER_APPLY_MS: Final = 500

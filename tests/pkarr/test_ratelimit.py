@@ -5,7 +5,6 @@ import random
 import pytest
 
 from tests.support.http.http_fakes import get
-from tests.support.real_node import set_limit
 from tests.support.state.signed_packets import PATH
 
 pytestmark = pytest.mark.both_loops
@@ -40,7 +39,7 @@ async def test_zero_rate_disables_the_limit(start):
 
 
 async def test_least_recently_granted_client_is_evicted(turn_clock, start, monkeypatch):
-    set_limit(monkeypatch, "RATE_LIMIT_PEERS", 3)
+    monkeypatch.setattr("aspen.base.ratelimit.RATE_LIMIT_PEERS", 3)
     relay = await relay_with(start, per_s=0.125, burst=1)
     with turn_clock.stopped():  # "d" evicts "a", which was granted nothing after its first request.
         assert await retry_afters(relay, "abcadba") == [0, 0, 0, 8, 0, 8, 0]

@@ -37,8 +37,9 @@ from typing import Any, Final
 
 import msgspec
 
+from aspen import limits
 from aspen.errors import ControlPlaneError, NoLeader, NoRoom, Overloaded, StorageFull
-from aspen.limits import RAFT_BATCHES_IN_FLIGHT, RAFT_PENDING_PROPOSALS
+from aspen.limits import RAFT_BATCHES_IN_FLIGHT
 from aspen.raft.core.admission import (
     ChangeRefusal,
     InitialMember,
@@ -231,7 +232,7 @@ class CommitTimes:
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
-        self._uncommitted: deque[tuple[int, int, float]] = deque(maxlen=RAFT_PENDING_PROPOSALS)
+        self._uncommitted: deque[tuple[int, int, float]] = deque(maxlen=limits.RAFT_PENDING_PROPOSALS)
         """(last index, number of entries, append time) for each batch that isn't committed yet."""
         self.seconds = Histogram()
 

@@ -30,15 +30,10 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import structlog
 
+from aspen import limits
 from aspen.base.ratelimit import keep_latest
 from aspen.errors import StorageFull
-from aspen.limits import (
-    DISK_PROBE_MS,
-    RAFT_DISK_FULL_RETRY_MS,
-    TRACES_WAITING,
-    WRITER_APPLY_MS,
-    WRITER_YIELD_MS,
-)
+from aspen.limits import TRACES_WAITING, WRITER_APPLY_MS, WRITER_YIELD_MS
 from aspen.raft.core.messages import Entry, EntryKind, HardState, MessageType
 from aspen.raft.core.ports import (
     HEAD_BYTES,
@@ -255,7 +250,8 @@ class StoreWriter:
         """
         while self._pending_install is None and not self._stop_dequeued:
             try:
-                job = self._jobs.get(block=not (self._appends or self._applies), timeout=DISK_PROBE_MS / 1000)
+                is_idle = not (self._appends or self._applies)
+                job = self._jobs.get(block=is_idle, timeout=limits.DISK_PROBE_MS / 1000)
             except queue.Empty:
                 break
             if job is _STOP:
@@ -280,7 +276,7 @@ class StoreWriter:
                 if not is_reported:
                     self._on_no_room(error)
                     is_reported = True
-                if self._stopping.wait(RAFT_DISK_FULL_RETRY_MS / 1000):
+                if self._stopping.wait(limits.RAFT_DISK_FULL_RETRY_MS / 1000):
                     raise _StoppedWhileFull from None
             finally:
                 self._busy_since = None

@@ -129,7 +129,7 @@ def fill_disk(member: Member, monkeypatch) -> None:
 
 
 async def test_leader_with_full_disk_hands_over_and_recovers(tmp_path, monkeypatch):
-    monkeypatch.setattr("aspen.raft.node.writer.RAFT_DISK_FULL_RETRY_MS", 20)
+    monkeypatch.setattr("aspen.limits.RAFT_DISK_FULL_RETRY_MS", 20)
     async with cluster(tmp_path) as members:
         await put(members[1], b"before", b"v")
         full = members[1]
