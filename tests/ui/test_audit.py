@@ -4,7 +4,7 @@ import json
 import re
 
 import pytest
-from playwright.sync_api import Page, expect
+from playwright.sync_api import expect
 
 from tests.support.e2e.browser import (
     api,
@@ -24,11 +24,6 @@ from tests.support.e2e.browser import (
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture
-def page(shared_page) -> Page:
-    return shared_page
 
 
 @pytest.fixture

@@ -28,11 +28,6 @@ def create(node, name: str, records: str = "") -> str:
 
 
 @pytest.fixture
-def page(shared_page) -> Page:
-    return shared_page
-
-
-@pytest.fixture
 def zone(ui_node) -> str:
     return create(ui_node, f"bulk{next(NUMBERS)}.example", RECORDS)
 

@@ -8,11 +8,6 @@ from tests.support.e2e.browser import api, button, choose, link, look, opened, r
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture
-def page(shared_page) -> Page:
-    return shared_page
-
-
 def field(page: Page, label: str) -> Locator:
     return page.locator(".editor").get_by_role("textbox", name=label, exact=True)
 
@@ -97,7 +92,7 @@ def test_quick_save_stops_at_an_unseen_warning(browser, ui_node):
     with opened(browser, ui(ui_node, "zones/shop.example")) as page:
         button(page, "Edit @ SOA").wait_for()
         page.clock.install()
-        page.clock.pause_at(page.evaluate("Date.now()") / 1_000 + 1)  # No delayed dry run can start.
+        page.clock.pause_at(page.evaluate("Date.now()") / 1_000 + 60)  # No delayed dry run can start.
         add_record(page, "@", "ALIAS", "Target", "lb.cloud.example")
         button(page, "Save 1 change").click()
         shows(page, "Not saved yet")

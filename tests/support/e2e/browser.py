@@ -7,6 +7,7 @@ wherever there is something new to see. With ASPEN_TEST_SHOTS=FOLDER, `look` lea
 
 import json
 import os
+import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -50,7 +51,8 @@ def opened(browser: Browser, url: str, width: int = WIDE, **options: object) -> 
         if message.type in ("error", "warning") and not any(word in message.text for word in HARMLESS):
             complaints.append(message.text)
 
-    with closing(browser.new_context(viewport={"width": width, "height": 850}, **options)) as context:
+    options = {"viewport": {"width": width, "height": 850}, "timezone_id": _time_zone_at_noon(), **options}
+    with closing(browser.new_context(**options)) as context:
         page = context.new_page()
         page.set_default_timeout(PATIENCE_MS)
         page.on("console", said)
@@ -63,6 +65,12 @@ def opened(browser: Browser, url: str, width: int = WIDE, **options: object) -> 
         assert {each.netloc for each in asked if each.scheme.startswith(("http", "ws"))} == {
             urlsplit(url).netloc
         }
+
+
+def _time_zone_at_noon() -> str:
+    """Return a time zone in which it is about noon, so that "today" doesn't end during a test."""
+    hours_behind_utc = time.gmtime().tm_hour - 12
+    return f"Etc/GMT{hours_behind_utc:+d}"
 
 
 def ui(node: NodeProcess, place: str = "") -> str:
