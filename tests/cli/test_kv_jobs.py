@@ -392,7 +392,7 @@ def test_watch_with_initial_catches_up_after_a_restore(start, tmp_path):
         address = f"{node.host}:{node.quic_port}"
         aspen("cluster", "restore", backup, "--data-dir", node.data_dir, "--node-id", 1, "--address", address)
         node.start()
-        node.wait_ready()
+        wait_settled(node)
         watcher.lines(5)
         client.kv_put("app/later", "new")
         watcher.ends_with(0, "resumes with the current values")

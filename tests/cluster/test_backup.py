@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.cli.runner import Exit, aspen
 from tests.support.e2e.clients import sign
-from tests.support.e2e.cluster import Cluster, NodeProcess, running, started
+from tests.support.e2e.cluster import Cluster, NodeProcess, running, started, wait_settled
 from tests.support.e2e.forked import with_limits
 from tests.support.e2e.load import put_all
 from tests.support.waiting import wait_until
@@ -79,7 +79,7 @@ def grow(cluster, newcomer):
     first = cluster.nodes[0]
     cluster_command("add-learner", newcomer.as_peer, "--addr", first.addr)
     cluster_command("promote", newcomer.node_id, "--addr", first.addr)
-    cluster.wait_ready()
+    wait_settled(*cluster)
     assert_has_all_data(newcomer)
     cluster.wait_same_state()
 
@@ -116,7 +116,7 @@ def test_backup_restores_into_a_new_cluster(old, tmp_path):
     new.nodes[:] = [one, two]
     two.peers = [one.as_peer]
     with started(new):
-        one.wait_ready()
+        wait_settled(one)
         assert_has_all_data(one)
         assert address in one.status_field("members")[0]["addresses"]
         assert one.request("PUT", "/v1/kv/after", b"1").status == 200
@@ -155,7 +155,7 @@ def test_single_survivor_is_recovered(old, tmp_path):
     assert recovered["new_cluster_id"] != recovered["cluster_id"]
     survivor.settings["ASPEN_TICKET"] = ticket  # a leftover join ticket must be harmless
     survivor.start()
-    survivor.wait_ready()
+    wait_settled(survivor)
     assert_has_all_data(survivor)
     assert survivor.request("PUT", "/v1/kv/after", b"recovered").status == 200
 

@@ -12,7 +12,7 @@ from http.client import HTTPConnection
 import pytest
 
 from tests.support.e2e.clients import HOST, sign, texts
-from tests.support.e2e.cluster import running
+from tests.support.e2e.cluster import running, wait_settled
 from tests.support.e2e.forked import with_limits
 from tests.support.e2e.load import missing_at, put_all
 from tests.support.e2e.processes import session_members
@@ -75,7 +75,7 @@ def test_paused_leader_serves_no_stale_read(cluster):
     for connection in waiting.values():
         with closing(connection), connection.getresponse() as answer:
             assert answer.status == 503 or (answer.status, answer.read()) == (200, b"new")
-    cluster.wait_ready()
+    wait_settled(*cluster)
     assert leader.read("slept") == (200, b"new")
 
 

@@ -10,7 +10,7 @@ import pytest
 from aspen.identity import Identity
 from aspen.limits import RAFT_INFLIGHT_BYTES
 from tests.support.e2e.clients import sign, texts
-from tests.support.e2e.cluster import running
+from tests.support.e2e.cluster import running, wait_settled
 from tests.support.e2e.forked import with_limits
 from tests.support.e2e.load import in_background
 from tests.support.waiting import wait_until
@@ -70,7 +70,7 @@ class LaggingFollower:
         """Check that the node serves all packets, has the same state as the others and deletes its
         old state.
         """
-        self.cluster.wait_ready()
+        wait_settled(*self.cluster)
         self.cluster.wait_same_state()
         assert all(map(self.node.stored, self.packets))
         for packet in self.packets[::50]:

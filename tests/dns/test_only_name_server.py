@@ -18,6 +18,7 @@ import dns.message
 import pytest
 
 from tests.dns.dns_clients import DnsClients
+from tests.support.e2e.cluster import wait_settled
 from tests.support.lab.forwarding import (
     INNER_WEB,
     OUTER_WEB,
@@ -224,7 +225,7 @@ def restart(network):
         node.stop()
         node.tree = tree
         node.start()
-        node.wait_ready()
+        wait_settled(node)
 
     yield from_tree
     from_tree(None)

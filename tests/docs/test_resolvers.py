@@ -215,7 +215,7 @@ def restart(node: HostNode, settings: dict[str, str]) -> None:
     node.stop()
     node.settings = settings
     node.start()
-    node.wait_ready()
+    wait_settled(node)
 
 
 def test_forwarding_completes_aliases_for_dnsmasq(request, resolver_lab):

@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from tests.support.e2e.clients import sign
-from tests.support.e2e.cluster import NodeProcess
+from tests.support.e2e.cluster import NodeProcess, wait_settled
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -77,6 +77,6 @@ def test_member_with_a_lost_disk_cannot_fork_the_cluster(cluster):
     wait_until(lambda: others[0].put(written).status == 204, "the other nodes accept writes", timeout_s=30)
     # Without `--init`, it rejoins under its old key and catches up from the others.
     restart_without_disk(first, init=False)
-    cluster.wait_ready()
+    wait_settled(*cluster)
     cluster.wait_stored([packet, written])
     assert {node.status()["cluster_id"] for node in cluster} == {cluster_id}

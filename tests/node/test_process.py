@@ -10,7 +10,7 @@ import pytest
 from aspen.state.store.status_page import StatusPage
 from tests.support.cli.documented import allocate_port_ranges
 from tests.support.e2e.clients import http_request, sign
-from tests.support.e2e.cluster import COOKIE, environment_without_aspen, running
+from tests.support.e2e.cluster import COOKIE, environment_without_aspen, running, wait_settled
 from tests.support.e2e.forked import ASPEN
 from tests.support.e2e.processes import session_members
 from tests.support.e2e.shell import interactive_shell
@@ -132,7 +132,7 @@ def test_no_secret_is_in_any_log(cluster, monkeypatch):
     debug = {"ASPEN_LOG_LEVEL": "debug", "ASPEN_ADMIN_TOKEN": TOKEN}
     monkeypatch.setattr(node, "settings", {**node.settings, **debug})
     node.start()
-    node.wait_ready()
+    wait_settled(node)
     node.request("GET", "/v1/kv/x", headers={"Authorization": f"Bearer {TOKEN}"})
     node.request("GET", "/v1/kv/x", headers={"Authorization": f"Bearer wrong-{TOKEN}"})
     assert node.put(sign("debug=on")).status in (204, 503)

@@ -6,7 +6,7 @@ import os
 import pytest
 
 from aspen.identity import Identity
-from tests.support.e2e.cluster import Cluster, NodeProcess, started
+from tests.support.e2e.cluster import Cluster, NodeProcess, started, wait_settled
 from tests.support.e2e.forked import run_aspen
 from tests.support.e2e.load import repeated
 from tests.support.e2e.secret_files import give_secret_file, reload, write_secret
@@ -89,7 +89,7 @@ def test_admin_token_is_reloaded_and_invalid_changes_are_ignored(tmp_path):
     file = give_secret_file(node, "admin_token_file", old)
     toml = node.data_dir / "aspen.toml"
     with node:
-        node.wait_ready()
+        wait_settled(node)
         assert accepted_tokens() == [old]
         for lines in ([new, old], [new], [short]):
             write_secret(file, *lines)
@@ -116,7 +116,7 @@ def wait_for_new_key(cluster: Cluster, node: NodeProcess, key: str) -> None:
         ]
 
     wait_until(lambda: node.status_field("endpoint_id") == key, "the node uses its new key", 60)
-    cluster.wait_ready()
+    wait_settled(*cluster)
     wait_until(
         lambda: all(as_seen_by(other) == [key] for other in cluster), "all members know the new key", 60
     )

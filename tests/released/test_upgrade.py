@@ -6,10 +6,10 @@ import pytest
 
 from aspen.state.level import CLUSTER_SETTING, FIRST_LEVEL, LEVEL
 from aspen.state.store.environment import Store
+from tests.released.old_cluster import DELETED, EDITED, OldCluster, call, history, level_of
 from tests.support.cli.runner import aspen
 from tests.support.e2e.clients import HOST, sign
 from tests.support.e2e.cluster import running
-from tests.support.e2e.old_cluster import DELETED, EDITED, OldCluster, call, history, level_of
 from tests.support.releases import RELEASES, previous_build
 from tests.support.waiting import wait_until
 

@@ -24,6 +24,7 @@ from aspen.errors import ControlPlaneError
 from aspen.node import Node, bootstrap_node
 from aspen.state.zones.commands import ZoneActivate, ZoneConfigure, ZoneResult, ZoneStage, ZoneStatus
 from aspen.state.zones.tsig_keys import put_key
+from tests.support.real_node import settled
 
 ZONE = "zone.example."
 APEX = name_from_text(ZONE)
@@ -98,12 +99,13 @@ async def propose(node: Node, command: ZoneStage | ZoneActivate | ZoneConfigure)
 
 async def main(data_dir: str, dns_port: int, count: int, http_port: int, quic_port: int, notify: list[str]):
     ports = {"dns_port": dns_port, "http_addr": f"127.0.0.1:{http_port}", "quic_port": quic_port}
-    config = ClusterBootstrapConfig(node_id=1, data_dir=Path(data_dir), cookie=COOKIE, profile="lan", **ports)
+    config = ClusterBootstrapConfig(node_id=1, data_dir=Path(data_dir), cookie=COOKIE, **ports)
     config.dns_server.workers = 1
     config.dns_server.resolvers = [f"127.0.0.1:{dns_port}"]  # keep lookups on loopback
     async with await bootstrap_node(config) as node:
         with suppress(ControlPlaneError):  # already bootstrapped
             await RaftControlClient(node).init(InitRequest([ClusterNode(1, f"127.0.0.1:{quic_port}")]))
+        await settled(node)
         keys = {"transfer_keys": (KEY_NAME,), "update_keys": (KEY_NAME,)}
         settings = ZoneSettings(transfer_acl=("127.0.0.0/8",), notify=tuple(notify), **keys)
         if node.zones.get(APEX) is None:
