@@ -74,9 +74,10 @@ def url_of(node: Node) -> str:
 
 def set_limit(monkeypatch: Any, name: str, value: float) -> None:
     """Override a constant of `aspen.limits`, including in the modules that have imported it."""
-    for module in [each for path, each in sys.modules.items() if path.startswith("aspen.")]:
-        if name in vars(module):
-            monkeypatch.setattr(module, name, value)
+    modules = [each for path, each in sys.modules.items() if path.startswith("aspen.") and name in vars(each)]
+    assert modules, f"no module of Aspen has a constant named {name}"
+    for module in modules:
+        monkeypatch.setattr(module, name, value)
 
 
 class NodeThread:

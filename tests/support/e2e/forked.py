@@ -91,7 +91,12 @@ def run_aspen(*arguments: str, environment=None, given="", timeout_s=60.0, check
 
 
 def with_limits(**limits: float) -> Callable[[], None]:
-    """Return an `enter` function that overrides values of `aspen.limits`, except in compiled modules."""
+    """Return an `enter` function that overrides values of `aspen.limits`."""
+    # The forked processes import this module too, and don't need pytest.
+    from tests.support.compiled_constants import check_override
+
+    for name in limits:
+        check_override("aspen.limits", name)
     return partial(_set_limits, limits)
 
 

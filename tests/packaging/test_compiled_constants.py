@@ -1,0 +1,54 @@
+"""A test fails if it overrides a constant that a compiled module has inlined or copied."""
+
+from unittest.mock import patch
+
+import pytest
+
+from aspen import limits
+from tests.support.e2e.forked import with_limits
+from tests.support.real_node import set_limit
+
+OVERRIDES = {
+    "set_limit": lambda monkeypatch, name: set_limit(monkeypatch, name, 7),
+    "monkeypatch": lambda monkeypatch, name: monkeypatch.setattr(limits, name, 7),
+    "mock": lambda _, name: patch.object(limits, name, 7).start(),
+    "with_limits": lambda _, name: with_limits(**{name: 7}),
+}
+
+
+@pytest.mark.parametrize("method", OVERRIDES)
+def test_inlined_limit_cannot_be_overridden(monkeypatch, method):
+    before = limits.TLS_SWEEP_MS
+    with pytest.raises(pytest.fail.Exception, match=r"no effect on the compiled module aspen\.tls\.listener"):
+        OVERRIDES[method](monkeypatch, "TLS_SWEEP_MS")
+    assert before == limits.TLS_SWEEP_MS
+
+
+@pytest.mark.parametrize(
+    "constant",
+    [
+        "aspen.limits.WRITER_YIELD_MS",
+        "aspen.raft.node.writer.WRITER_YIELD_MS",
+        "aspen.dns.dnssec.signer._EMPTY_NODE",
+    ],
+)
+def test_imported_or_own_constant_cannot_be_overridden(monkeypatch, constant):
+    with pytest.raises(pytest.fail.Exception, match=f"{constant} has no effect"):
+        monkeypatch.setattr(constant, 7)
+
+
+@pytest.mark.parametrize("name", ["TLS_HANDSHAKE_MS", "ACME_POLL_MS"], ids=["not final", "not compiled"])
+def test_other_limits_can_be_overridden(monkeypatch, name):
+    set_limit(monkeypatch, name, 7)
+    assert getattr(limits, name) == 7
+
+
+@pytest.mark.source
+def test_source_test_can_override_an_inlined_limit(monkeypatch):
+    set_limit(monkeypatch, "TLS_SWEEP_MS", 7)
+    assert limits.TLS_SWEEP_MS == 7
+
+
+def test_unknown_limit_cannot_be_overridden(monkeypatch):
+    with pytest.raises(AssertionError, match="NO_SUCH_MS"):
+        set_limit(monkeypatch, "NO_SUCH_MS", 7)
