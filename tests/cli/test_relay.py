@@ -26,8 +26,6 @@ from tests.support.waiting import eventually
 )
 def test_usage(monkeypatch, cookie, arguments, says):
     monkeypatch.setenv("ASPEN_COOKIE", cookie)
-    # Logging configuration would outlive the test.
-    monkeypatch.setattr("aspen.telemetry.logs.configure", lambda *_: None)
     aspen("relay", *arguments.split(), code=2, says=says)
 
 

@@ -33,17 +33,7 @@ def logged_as(monkeypatch, capsys, closed):
         assert "node_failed" in capsys.readouterr().err
         return structlog.get_logger("aspen.node")
 
-    root = logging.getLogger()
-    configure = structlog.configure
-    uncached = {"cache_logger_on_first_use": False}
-    monkeypatch.setattr(structlog, "configure", lambda **given: configure(**given | uncached))
-    monkeypatch.setattr(root, "handlers", root.handlers[:])
-    level = root.level
-    yield logger
-    root.setLevel(level)
-    logging.captureWarnings(False)
-    structlog.reset_defaults()
-    structlog.contextvars.clear_contextvars()
+    return logger
 
 
 @pytest.fixture

@@ -1,0 +1,60 @@
+"""A pytest plugin that undoes what nodes and commands change in the whole process.
+
+Aspen normally has a process to itself. Here, its changes would affect whichever test comes next.
+"""
+
+import gc
+import logging
+import sys
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+import structlog
+
+from aspen import limits
+from aspen.telemetry import logs
+
+
+@pytest.fixture(autouse=True)
+def _restore_logging() -> Iterator[None]:
+    """Restore the configuration, and forget the secrets and member names that the test has registered."""
+    root = logging.getLogger()
+    level = root.level
+    with (
+        patch.object(structlog, "configure", partial(_configure_uncached, structlog.configure)),
+        patch.object(root, "handlers", root.handlers.copy()),
+        patch.object(logs, "_secrets", logs._secrets.copy()),
+        patch.dict(logs._member_names),
+    ):
+        yield
+    root.setLevel(level)
+    logging.captureWarnings(False)
+    structlog.reset_defaults()
+    structlog.contextvars.clear_contextvars()
+
+
+def _configure_uncached(configure: Any, **options: Any) -> None:
+    """A cached logger would keep this configuration for good."""
+    configure(**options | {"cache_logger_on_first_use": False})
+
+
+@pytest.fixture(autouse=True)
+def _restore_garbage_collection() -> Iterator[None]:
+    thresholds = gc.get_threshold()
+    yield
+    gc.set_threshold(*thresholds)
+
+
+@pytest.fixture(autouse=True)
+def _restore_imported_limits() -> Iterator[None]:
+    """A module that is first imported during a test would keep its copies of the overridden limits."""
+    values = vars(limits).copy()
+    imported_before = set(sys.modules)
+    yield
+    for module_name in set(sys.modules) - imported_before:
+        if module_name.startswith("aspen."):
+            variables = vars(sys.modules[module_name])
+            variables.update({name: values[name] for name in variables if name.isupper() and name in values})
