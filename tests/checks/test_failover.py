@@ -26,7 +26,7 @@ from tests.support.raft_timings import QUICK_ELECTIONS
 from tests.support.tiers import RUN, scaled
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 WWW = "www.example.com"
 SHORT_INTERVALS = "--every 2s --timeout 2s --failures 1 --successes 1 --dns-ttl 0"

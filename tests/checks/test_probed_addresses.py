@@ -11,7 +11,7 @@ from tests.support.peers.nginx import NginxPeer
 from tests.support.programs import require
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 SERVER = "192.0.2.80"
 

@@ -14,7 +14,7 @@ from tests.support.e2e.load import in_background, publish
 from tests.support.e2e.renewing import SMALL_JOURNAL, Renewer
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 EXT4_IOC_SHUTDOWN = 0x8004587D
 WITHOUT_FLUSH = struct.pack("I", 2)

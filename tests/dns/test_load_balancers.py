@@ -23,7 +23,7 @@ from tests.support.peers.unbound import UnboundPeer
 from tests.support.real_node import node_in_thread
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 PAGE = "how-to/proxies.md"
 FRONT = "192.0.2.10"

@@ -36,7 +36,7 @@ from tests.support.programs import needs
 from tests.support.tiers import RUN, scaled, seeds
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 GO_PROGRAM = """package main
 

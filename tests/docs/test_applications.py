@@ -18,7 +18,7 @@ from tests.support.lab.public_dns import NODE_COMMAND
 from tests.support.programs import needs
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, needs("openssl", "curl", "dig")]
+pytestmark = [pytest.mark.slow, pytest.mark.root, needs("openssl", "curl", "dig")]
 
 URL = "https://192.0.2.1:8443"
 PYTHON = shlex.quote(sys.executable)

@@ -12,7 +12,7 @@ from tests.support.cli.documented import ROOT, blocks_for, commands_run_by_ci
 from tests.support.lab.machines import Machine, on_one_lan
 from tests.support.programs import needs
 
-pytestmark = [pytest.mark.slow, needs("make")]
+pytestmark = [pytest.mark.slow, pytest.mark.root, needs("make")]
 
 READY = "Aspen is ready"
 SERIAL = {"PYTEST_XDIST_AUTO_NUM_WORKERS": "0"}

@@ -24,7 +24,11 @@ from tests.support.programs import needs
 from tests.support.tls.acme_cluster import make_bundle
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, needs("dig", "curl", "knotd", "knotc", "keymgr", "unbound", "pebble")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.root,
+    needs("dig", "curl", "knotd", "knotc", "keymgr", "unbound", "pebble"),
+]
 
 PAGE = "tutorials/iroh.md"
 URL = "https://dns.example.com"

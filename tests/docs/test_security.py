@@ -15,7 +15,7 @@ from tests.support.programs import needs
 from tests.support.tls.acme_cluster import make_bundle
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, needs("openssl", "curl")]
+pytestmark = [pytest.mark.slow, pytest.mark.root, needs("openssl", "curl")]
 
 NO_WORKERS = {"ASPEN_DNS_SERVER_WORKERS": "0"}
 LOAD_SECRETS = "set -a && source /etc/aspen/aspen.env && set +a\n"

@@ -20,7 +20,7 @@ CLUSTER_SECRET = "of this machine alone, which nobody guesses"
 OTHER_SERVERS = shlex.join([sys.executable, str(Path(__file__).with_name("other_servers.py"))])
 
 
-pytestmark = [pytest.mark.slow, needs("openssl", "curl", "dig")]
+pytestmark = [pytest.mark.slow, pytest.mark.root, needs("openssl", "curl", "dig")]
 
 
 def first_toml_block(page: str) -> str:

@@ -9,7 +9,7 @@ from tests.support.lab.public_dns import NODE_COMMAND
 from tests.support.programs import needs
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 SECRETS = {
     "ASPEN_CLUSTER_SECRET": "c47e09b2d6a1f8353e7b90d2a4c6f118",

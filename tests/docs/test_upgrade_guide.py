@@ -113,6 +113,7 @@ def site(tmp_path) -> Iterator[Site]:
 
 
 @pytest.mark.slow
+@pytest.mark.root
 def test_upgrade_and_both_ways_back(request, site):
     prepare, upgrade, check, roll_back, move_aside, restore = blocks_for(request)[PAGE]
     site.run(prepare)
@@ -158,6 +159,7 @@ def test_upgrade_and_both_ways_back(request, site):
 
 
 @pytest.mark.nightly
+@pytest.mark.root
 def test_switch_to_the_debian_package_and_back(request, site):
     """`make deb` or `make release` must have built the package."""
     switch, switch_back = blocks_for(request)[PAGE]

@@ -31,6 +31,7 @@ def run(folder: Path, faults: str, *options: str) -> subprocess.CompletedProcess
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, nightly=4, first=1))
+@pytest.mark.root
 def test_names_follow_or_are_reported_within_30_seconds(tmp_path, seed):
     last_release_below(LEVEL).tree()  # This skips the test if git doesn't have the release.
     options = [f"--seed={seed}", *scaled([], nightly=["--hold"])]
@@ -44,6 +45,7 @@ def test_names_follow_or_are_reported_within_30_seconds(tmp_path, seed):
 @pytest.mark.slow
 @pytest.mark.nightly
 @pytest.mark.parametrize("fault", ["acl", "unsignable", "full", "resolver"])
+@pytest.mark.root
 def test_oracle_detects_the_silent_failures_of_714f7384(tmp_path, fault):
     (release,) = (release for release in RELEASES if release.name == "714f7384")
     done = run(tmp_path, fault, f"--source={release.tree()}")

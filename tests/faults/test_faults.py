@@ -38,6 +38,7 @@ RUNS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", RUNS)
+@pytest.mark.root
 def test_client_histories_are_correct_under_faults(tmp_path, name):
     """Reads that may be stale must be caught by the checker, or a pass would prove nothing."""
     command = [sys.executable, RUN, "--keep", tmp_path, *RUNS[name].split()]

@@ -18,6 +18,7 @@ from tests.support.http.http_fakes import Client, Connection
 from tests.support.net.proxy_headers import proxy_header
 
 pytestmark = [
+    pytest.mark.root,
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can open sockets of other users"),
     pytest.mark.both_loops,
 ]

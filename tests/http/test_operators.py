@@ -13,6 +13,7 @@ from tests.support.http.http_fakes import Client
 from tests.support.waiting import eventually
 
 pytestmark = [
+    pytest.mark.root,
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can open sockets of other users"),
     pytest.mark.both_loops,
 ]

@@ -34,7 +34,11 @@ from tests.support.http.proxies import (
 )
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="proxies run as other users")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.root,
+    pytest.mark.skipif(os.geteuid() != 0, reason="proxies run as other users"),
+]
 
 PAGE = "how-to/proxies.md"
 SETTINGS, CADDY_SITE = (

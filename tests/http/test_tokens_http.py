@@ -22,6 +22,7 @@ async def create(node, name: str, expires_in_s: int = 0) -> str:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can open sockets of other users")
+@pytest.mark.root
 async def test_limited_tokens_work_for_every_account_without_an_admin_token(empty_node):
     token = await create(empty_node, "monitoring")
     root = await Client.of_user(0, empty_node.address)

@@ -121,6 +121,7 @@ PUBLIC_ZONES = ("blog.test.", "shop.test.")
         pytest.param("allow-query { localhost; };", RED_HAT_DEFAULT, (), (), id="Red Hat default"),
     ],
 )
+@pytest.mark.root
 def test_stock_layout_moves_whole(
     tmp_path, node, port, options, body, private_zones, resolving_clients, is_chroot
 ):
@@ -155,6 +156,7 @@ def test_zone_that_nobody_may_query_is_compared_with_its_file(tmp_path, node, po
 
 
 @needs_root
+@pytest.mark.root
 def test_journal_and_keys_are_found_in_the_root_without_privileges(tmp_path, node, port):
     root = tmp_path / "root"
     body = zone("dhcp.test", 'allow-update { any; }; journal "/link/changes";', "dynamic/records")
@@ -185,6 +187,7 @@ def test_journal_and_keys_are_found_in_the_root_without_privileges(tmp_path, nod
 
 
 @needs_root
+@pytest.mark.root
 def test_root_of_a_process_can_be_read(tmp_path, port):
     root = tmp_path / "root"
     install(root, port, f"allow-query {{ {HOST}; }};", zone("corp.test"), is_chroot=True)
@@ -207,6 +210,7 @@ def edit(file: Path, old: str, new: str) -> None:
 
 
 @needs_root
+@pytest.mark.root
 def test_files_outside_the_chroot_are_not_used(tmp_path, node, port):
     outside = tmp_path / "host"
     root = tmp_path / "root"

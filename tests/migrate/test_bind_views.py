@@ -47,7 +47,7 @@ KEY_WITHOUT_ACCESS = re.compile(
     r"Aspen allows queries by address only|allows queries from \S+ with the key \w+, which"
 )
 """The one difference that needs action: a view's key doesn't open a zone that has a query ACL."""
-pytestmark = [pytest.mark.slow, needs("named", "unbound")]
+pytestmark = [pytest.mark.slow, pytest.mark.root, needs("named", "unbound")]
 
 BIND_PORT = bind_views.PORT
 RESOLVER_PORT = 5454

@@ -12,7 +12,7 @@ from aspen.errors import AspenError
 from aspen.node import bootstrap_node
 from tests.support.real_node import COOKIE, config_of
 
-pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
+pytestmark = [pytest.mark.usefixtures("empty_folder_and_environment"), pytest.mark.root]
 
 USER = 10_001
 

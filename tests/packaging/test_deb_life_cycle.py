@@ -20,7 +20,7 @@ from tests.support.cli.documented import ROOT, blocks_for
 from tests.support.network_namespace import machine_network
 from tests.support.packaging.booted import Machine, booted, skip_unless_systemd_boots
 
-pytestmark = pytest.mark.nightly
+pytestmark = [pytest.mark.nightly, pytest.mark.root]
 
 SERVICE = "aspen.service"
 INSTANCE = "aspen@two.service"

@@ -8,7 +8,7 @@ import pytest
 from tests.support.packaging.booted import Machine, booted, install, skip_unless_systemd_boots
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 SERVICE = "aspen.service"
 ENVIRONMENT = "ASPEN_COOKIE=7d1f0e6b2c9a48d5b3e0f1a2c3d4e5f6\n"

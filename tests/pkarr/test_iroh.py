@@ -22,7 +22,7 @@ from tests.support.e2e.forked import ASPEN
 from tests.support.e2e.processes import end_with_parent
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 HERE = SUPPORT / "e2e"
 INSIDE = 'ip link set lo up && mount --bind "$0" /etc/resolv.conf && echo ready && exec cat'
 

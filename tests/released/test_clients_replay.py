@@ -25,7 +25,7 @@ from tests.support.released.nodes import (
 )
 from tests.support.releases import RELEASES
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("release", RELEASES, ids=str)]
+pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.parametrize("release", RELEASES, ids=str)]
 
 ACCEPTED = [
     # Wrong results

@@ -190,6 +190,7 @@ def test_suggested_start_command_suits_this_machine(monkeypatch, tmp_path):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+@pytest.mark.root
 def test_restore_as_root_keeps_directory_ownership(source):
     nobody = (65_534, 65_534)
     with tempfile.TemporaryDirectory() as name:  # other users can't enter pytest's directories

@@ -140,6 +140,7 @@ def test_preloading_stops_at_the_available_memory(store):
 
 
 @needs_root
+@pytest.mark.root
 def test_lock_follows_growth(store):
     with closing(Preloader(store, lock=True)) as preloader:
         wait_loaded(preloader, store)
@@ -149,6 +150,7 @@ def test_lock_follows_growth(store):
 
 
 @needs_root
+@pytest.mark.root
 def test_lock_follows_a_snapshot(store):
     replaced = store.path
     with closing(Preloader(store, lock=True)) as preloader:
@@ -160,6 +162,7 @@ def test_lock_follows_a_snapshot(store):
 
 @needs_root
 @pytest.mark.usefixtures("sweep_often")
+@pytest.mark.root
 def test_lock_is_released_when_memory_runs_short(store):
     memory = [1_024 * MIB]
     with closing(Preloader(store, lock=True, available=lambda _locked: memory[0])) as preloader:
@@ -194,12 +197,14 @@ print(preloader.locked_bytes, preloader.problem)
 """
 
 
+@pytest.mark.root
 def test_store_that_outgrows_the_memlock_limit_is_still_preloaded(tmp_path):
     command = with_memlock_limit(131_072, [sys.executable, "-c", OUTGROW_THE_LIMIT, str(tmp_path / "node")])
     output = subprocess.check_output(command, text=True, timeout=60)
     assert output.splitlines()[-1].startswith("131072 lock_store needs to lock")
 
 
+@pytest.mark.root
 def test_node_refuses_to_start_with_a_low_memlock_limit(tmp_path):
     node = NodeProcess(1, tmp_path / "node")
     node.settings = {"ASPEN_LOCK_STORE": "true"}
@@ -210,6 +215,7 @@ def test_node_refuses_to_start_with_a_low_memlock_limit(tmp_path):
 
 
 @needs_root
+@pytest.mark.root
 def test_node_reports_its_locked_store(tmp_path):
     node = NodeProcess(1, tmp_path / "node")
     node.init = True

@@ -48,7 +48,11 @@ from tests.support.tiers import RUN, scaled
 from tests.support.waiting import wait_until
 from tests.ui.sign_on import Authorizer, OidcProvider, serving
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="proxies run as other users")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.root,
+    pytest.mark.skipif(os.geteuid() != 0, reason="proxies run as other users"),
+]
 
 GUIDE = "how-to/single-sign-on.md"
 REFERENCE = "reference/tls-and-proxies.md"
