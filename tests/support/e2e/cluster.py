@@ -226,16 +226,17 @@ class NodeProcess:
         assert result.returncode == code, result
         return json.loads(result.stdout or result.stderr)
 
-    def probe(self, path: str) -> Answer:
+    def probe(self, path: str, headers=None) -> Answer:
         """Send a GET request. The status is 0 if the node doesn't respond."""
         try:
-            return self.request("GET", path, timeout_s=2.0)
+            return self.request("GET", path, headers=headers, timeout_s=2.0)
         except (OSError, HTTPException):
             return Answer(0, {}, b"")
 
     def status(self) -> dict[str, Any] | None:
         """Return this node's view of the cluster, or None if it doesn't respond."""
-        answer = self.probe("/v1/cluster/status")
+        token = self.settings.get("ASPEN_ADMIN_TOKEN")
+        answer = self.probe("/v1/cluster/status", {"Authorization": f"Bearer {token}"} if token else None)
         return answer.json if answer.status == 200 else None
 
     def status_field(self, field: str, default: Any = None) -> Any:
