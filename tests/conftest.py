@@ -30,7 +30,11 @@ from tests.support.programs import SERVER_FOLDERS
 from tests.support.shared_folders import RUN_FOLDER_VARIABLE
 from tests.support.tiers import RUN
 
-pytest_plugins = ["tests.support.process_fixtures"]
+pytest_plugins = [
+    "tests.support.compiled_constants",
+    "tests.support.process_fixtures",
+    "tests.support.process_state",
+]
 
 PROGRAM_FOLDERS = [REPOSITORY / "build/clients/programs", REPOSITORY / "build/nightly/programs"]
 """Where scripts/test-clients.sh and scripts/nightly-programs.sh put the programs that they install."""
@@ -109,7 +113,9 @@ def pytest_xdist_auto_num_workers() -> int | None:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Set the time limit. A `timeout` marker on the test itself takes precedence."""
+    """Add the implied markers. A `timeout` marker on the test itself takes precedence."""
+    if "lab" in getattr(item, "fixturenames", ()):
+        item.add_marker(pytest.mark.root)
     if RUN.is_nightly:
         limit_s = NIGHTLY_TIME_LIMIT_S
     else:

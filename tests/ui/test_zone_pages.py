@@ -29,7 +29,7 @@ from tests.support.e2e.clients import HOST
 from tests.support.e2e.cluster import running
 from tests.support.programs import found
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 FILE = "$ORIGIN {}.\n@ 60 SOA ns1 me 1 7200 900 86400 60\n@ 60 NS ns1\nns1 60 A 192.0.2.53\nwww 60 A {}\n"
 CHECKERS = {"BIND": "named-checkconf {}", "Knot": "knotc -c {} conf-check", "NSD": "nsd-checkconf {}"}
