@@ -37,14 +37,14 @@ VENV := .venv
 BIN := $(VENV)/bin
 # Use the first Python that is recent enough and supports venv. The distribution's Python comes first, because other
 # builds often lack optimizations and are about 20% slower.
-PYTHON ?= $(shell for p in /usr/bin/python3 python3 python3.13 python3.12 python3.11; do \
+PYTHON ?= $(shell for p in /usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11; do \
 	$$p -c 'import sys, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && { echo $$p; break; }; done)
 
 ARGS ?=
 
 .PHONY: run cluster test test-all test-installed wheel lint audit lowest docs pages manifest sim mutants
 .PHONY: faults lost-disks soak bench scripts fmt clean venv install uninstall deb test-deb test-containers release
-.PHONY: test-gate test-search test-nightly nightly-programs test-newest-python test-unprivileged
+.PHONY: test-gate test-search test-nightly nightly-programs newest-python test-newest-python test-unprivileged
 .DEFAULT_GOAL := run
 
 # ASPEN_DEV_MAKE tells `aspen dev` which target started it, so that its hints can suggest make commands.
@@ -59,9 +59,10 @@ cluster: $(VENV)/.installed
 # A separate virtual environment with the wheel, installed the way users install it. With PINNED=1, its dependencies
 # have the versions in constraints.txt instead of the newest ones.
 INSTALLED ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/aspen$(subst /,-,$(CURDIR))$(if $(PINNED),-pinned)
+WHEEL_BUILD := build
 
 $(INSTALLED)/.installed: $(shell find aspen -name '*.py') pyproject.toml constraints.txt scripts/compiled_modules.py scripts/install-wheel.sh
-	scripts/install-wheel.sh $(PYTHON) $(INSTALLED)
+	scripts/install-wheel.sh $(PYTHON) $(INSTALLED) $(WHEEL_BUILD)
 	@touch $@
 
 wheel: $(INSTALLED)/.installed
@@ -70,13 +71,29 @@ wheel: $(INSTALLED)/.installed
 PYTEST := python -m pytest --numprocesses auto --maxprocesses 8 --dist loadfile --no-loadscope-reorder
 
 # Tests start hundreds of processes. Enable bytecode caching so that each one doesn't recompile every module.
-test test-installed mutants lowest: export PYTHONDONTWRITEBYTECODE :=
+test test-installed test-newest-python test-unprivileged mutants lowest: export PYTHONDONTWRITEBYTECODE :=
 test: $(VENV)/.installed-test $(VENV)/.test-programs
 	$(BIN)/$(PYTEST) -m "not slow" $(ARGS)
 
-test-installed: export PYTHONSAFEPATH := 1
-test-installed: wheel $(VENV)/.test-programs build/clients/.installed
+test-installed test-newest-python test-unprivileged: export PYTHONSAFEPATH := 1
+test-installed: wheel newest-python $(VENV)/.test-programs build/clients/.installed
 	$(INSTALLED)/bin/$(PYTEST) -m "not source" $(ARGS)
+
+NEWEST = $(realpath build/pythons/newest)
+
+newest-python:
+	@scripts/install-python.sh newest
+
+# This wheel has its own environment and compiler cache, so it can be built beside the usual one.
+test-newest-python: newest-python $(VENV)/.test-programs build/clients/.installed
+	$(MAKE) wheel PYTHON=$(NEWEST)/conda/bin/python INSTALLED=$(INSTALLED)-$(notdir $(NEWEST)) WHEEL_BUILD=$(NEWEST)
+	$(INSTALLED)-$(notdir $(NEWEST))/bin/$(PYTEST) -m "not slow and not source" $(ARGS)
+
+# That user can't write to the checkout, so everything is installed first.
+test-unprivileged: scripts/javascript/node_modules/.installed
+test-unprivileged: wheel newest-python $(VENV)/.test-programs build/clients/.installed
+	$(INSTALLED)/bin/python tests/packaging/unprivileged.py \
+		$(INSTALLED)/bin/$(PYTEST) -p no:cacheprovider --strict-skips -m "slow and not root and not source" $(ARGS)
 
 test-all: build/clients/.installed
 	$(MAKE) --keep-going test test-installed ARGS='--strict-skips $(ARGS)'

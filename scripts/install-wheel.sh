@@ -3,28 +3,32 @@
 # with the newest dependencies that pyproject.toml allows. constraints.txt pins only the build and test tools, unless
 # PINNED=1 is set.
 #
-#   install-wheel.sh PYTHON FOLDER    creates a virtual environment in FOLDER
+#   install-wheel.sh PYTHON FOLDER [BUILD]    creates a virtual environment in FOLDER
+#
+# The wheel goes to BUILD/wheel, and the compiler's cache to BUILD/compiled. BUILD is the checkout's `build` by default.
 set -euo pipefail
 
 python=$1
 folder=$2
 cd "$(dirname "$0")/.."
+build=$(realpath --canonicalize-missing "${3:-build}")
 unset PIP_CONSTRAINT PIP_BUILD_CONSTRAINT HATCH_BUILD_NO_HOOKS
-export PIP_DISABLE_PIP_VERSION_CHECK=1 ASPEN_COMPILED_FOLDER=${ASPEN_COMPILED_FOLDER:-$PWD/build/compiled}
+export PIP_DISABLE_PIP_VERSION_CHECK=1 ASPEN_COMPILED_FOLDER=${ASPEN_COMPILED_FOLDER:-$build/compiled}
 
-rm -rf "$folder" build/wheel
+rm -rf "$folder" "$build/wheel"
 "$python" -m venv "$folder"
 echo "Building the wheel. The first build takes about two minutes."
 # Compile with the same mypyc as `make install`, `make deb` and the Dockerfile. Older versions of pip take the build's
 # constraints from the first variable, and newer ones from the second.
 PIP_CONSTRAINT=$PWD/constraints.txt PIP_BUILD_CONSTRAINT=$PWD/constraints.txt \
-  "$folder/bin/pip" wheel --quiet --no-deps --wheel-dir build/wheel .
-wheel=$(echo "$PWD"/build/wheel/*.whl)
+  "$folder/bin/pip" wheel --quiet --no-deps --wheel-dir "$build/wheel" .
+wheel=$(echo "$build"/wheel/*.whl)
 "$folder/bin/pip" install --quiet ${PINNED:+--constraint constraints.txt} "$wheel[acme]"
-"$folder/bin/pip" freeze --all --exclude aspen-dns >build/wheel/newest.txt
-names=$(sed 's/==.*//; s/[-_.]/[-_.]/g' build/wheel/newest.txt | paste -sd '|')
-grep -viE "^($names)==" constraints.txt >build/wheel/tools.txt
-"$folder/bin/pip" install --quiet --no-compile --constraint build/wheel/newest.txt --constraint build/wheel/tools.txt "$wheel[test]"
+"$folder/bin/pip" freeze --all --exclude aspen-dns >"$build/wheel/newest.txt"
+names=$(sed 's/==.*//; s/[-_.]/[-_.]/g' "$build/wheel/newest.txt" | paste -sd '|')
+grep -viE "^($names)==" constraints.txt >"$build/wheel/tools.txt"
+"$folder/bin/pip" install --quiet --no-compile --constraint "$build/wheel/newest.txt" --constraint "$build/wheel/tools.txt" \
+  "$wheel[test]"
 
 # Put the checkout on the path so that tests and benchmarks can import each other. The installed Aspen takes precedence.
 echo "$PWD" >"$(echo "$folder"/lib/python3*/site-packages)/checkout.pth"

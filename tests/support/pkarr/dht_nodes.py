@@ -1,6 +1,7 @@
 """A BitTorrent DHT on loopback, with one libtorrent session per node."""
 
 import hashlib
+import sys
 import time
 import warnings
 from collections.abc import Iterator
@@ -15,7 +16,8 @@ from tests.support.waiting import wait_until
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")
-    lt: Any = pytest.importorskip("libtorrent")
+    _reason = "libtorrent has no build for Python 3.14" if sys.version_info >= (3, 14) else None
+    lt: Any = pytest.importorskip("libtorrent", reason=_reason)
 
 HOST = "127.0.0.1"
 WAIT_S = 15.0
