@@ -61,9 +61,10 @@ cluster: $(VENV)/.installed
 INSTALLED ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/aspen$(subst /,-,$(CURDIR))$(if $(PINNED),-pinned)
 WHEEL_BUILD := build
 
+# The stamp has the time at which the build began, so that a change during the build makes the wheel out of date.
 $(INSTALLED)/.installed: $(shell find aspen -name '*.py') pyproject.toml constraints.txt scripts/compiled_modules.py scripts/install-wheel.sh
 	scripts/install-wheel.sh $(PYTHON) $(INSTALLED) $(WHEEL_BUILD)
-	@touch $@
+	@touch -r $(INSTALLED)/pyvenv.cfg $@
 
 wheel: $(INSTALLED)/.installed
 
