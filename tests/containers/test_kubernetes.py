@@ -53,6 +53,8 @@ def release(shell, repository, namespace) -> Deployment:
     shell.run(f"kubectl label namespace {shell.name} pod-security.kubernetes.io/enforce=restricted")
     values = f"{repository},image.tag={shell.name},podAntiAffinity=preferred"
     shell.run(documented("helm install").replace("registry.example.com/aspen", values))
+    # At 03:00, a scheduled backup would start in the middle of a test.
+    shell.run("""kubectl patch cronjob/aspen-backup --patch '{"spec": {"suspend": true}}'""")
     shell.run(documented("get secret aspen-tls"))
     wait_until_ready(shell, "client")
     service = shell.run("kubectl get service/aspen --output jsonpath={.spec.clusterIP}")
@@ -138,7 +140,7 @@ def test_restore(request, shell, release, under_load):
     shell.run("kubectl wait job/first-backup --for condition=Complete --timeout 5m")
     release.aspen("zone create after-the-backup.test --ns ns.example.net.")
     with under_load(release, may_fail=("queries", "PUTs")):
-        # The chart's schedule may have added an older backup during an earlier case.
+        # The chart's schedule may have added an older backup before it was suspended.
         file = max(line for line in shell.run(start_pod).splitlines() if line.endswith(".backup"))
         shell.run(fill_placeholders(restore, backup_file=file))
         release.wait_for_voters(3)

@@ -16,7 +16,8 @@ async def tsig_node(tmp_path):
 
 
 @pytest.fixture
-def member(tmp_path):
+def member(tmp_path, monkeypatch):
     member = SignedWorld(tmp_path / "store")
+    member.pin_renewals(monkeypatch)
     yield member
     member.store.close()

@@ -182,9 +182,10 @@ class RolloverWorld(SignedWorld):
 
 
 @pytest.fixture
-async def leader(tmp_path):
+async def leader(tmp_path, monkeypatch):
     # Some tools use the real time. Starting nine days ago keeps the signatures valid for them.
     leader = RolloverWorld(tmp_path / "store", now_s=time.time() - 9 * DAY_S)
+    leader.pin_renewals(monkeypatch)
     await leader.create(*HOSTS)
     yield leader
     leader.store.close()

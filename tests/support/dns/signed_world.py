@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
+from zlib import crc32
 
 import dns.dnssec
 import dns.rdata
@@ -65,6 +66,7 @@ APEX = name_from_text(ZONE)
 HOUR_S = 3_600
 DAY_S = 86_400
 COOKIE = "a cookie for signing zones, long enough"
+PINNED_NOW_S = 1_800_000_000
 SPREAD_S = sum(DEFAULT_SOA_TIMERS[:2]) + DNSSEC_CLOCK_SKEW_S
 """The time until a change has reached secondaries that missed the NOTIFY."""
 PUBLISHED_S = SPREAD_S + DNSSEC_DNSKEY_TTL_S
@@ -119,6 +121,15 @@ class SignedWorld(OneMember):
         """The kind of chain that `secure` asks for, unless its policy names one."""
         self.restart()
         self.apply(SettingPut(CLUSTER_SETTING, str(LEVEL).encode()))
+
+    def pin_renewals(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        """Give each signature the lifetime that it would have if the clock now read `PINNED_NOW_S`.
+
+        The lifetime depends on the date and on a hash of the name, so a test would renew other names each
+        day. The clock itself can't be pinned in tests whose validators use the real time.
+        """
+        shift_s = int(self.now_s) - PINNED_NOW_S
+        monkeypatch.setattr("aspen.dns.dnssec.signer.crc32", lambda owner: crc32(owner) + shift_s)
 
     def restart(self, *origins: str, cookies: Sequence[str] = (COOKIE,)) -> None:
         compiled = compile_origins(DnsSettings(origins=origins)) if origins else {}

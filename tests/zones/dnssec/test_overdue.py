@@ -8,7 +8,7 @@ from aspen import limits
 from aspen.dns.dnssec.records import RRSIG
 from aspen.dns.wire.message import NS
 from aspen.dns.zones.record_input import NewZone
-from tests.support.dns.signed_world import COOKIE, DAY_S, SignedWorld
+from tests.support.dns.signed_world import COOKIE, DAY_S, PINNED_NOW_S, SignedWorld
 from tests.support.overdue import REASON, break_commands
 
 pytestmark = pytest.mark.both_loops
@@ -20,7 +20,7 @@ FINE = "fine.example."
 @pytest.fixture
 async def world(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "WORK_OVERDUE_MS", 0)
-    world = SignedWorld(tmp_path)
+    world = SignedWorld(tmp_path, now_s=PINNED_NOW_S)
     for zone in (BROKEN, FINE):
         await world.signed(zone=zone)
     yield world

@@ -29,7 +29,7 @@ from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_from_text
 from tests.support.dns.answerer import query_of
 from tests.support.dns.rollover_model import HOSTS, ROLLOVERS, RolloverWorld
-from tests.support.dns.signed_world import APEX, DAY_S, HOUR_S, ZONE, refused
+from tests.support.dns.signed_world import APEX, DAY_S, HOUR_S, PINNED_NOW_S, ZONE, refused
 from tests.support.dns.validators import resolved, strict_unbound
 from tests.support.tiers import scaled
 
@@ -113,7 +113,7 @@ class Scene:
         self.folder = folder
         self.cache = Cache()
         self.policy, self.change, _ = ROLLOVERS[kind]
-        self.member = self.registry = RolloverWorld(folder / "zone")
+        self.member = self.registry = RolloverWorld(folder / "zone", now_s=PINNED_NOW_S)
         self.members = [self.member]
         self.servers = [server(self.member)]
         self.others_ds: list[bytes] = []

@@ -84,8 +84,9 @@ def find_values(report: Any, name: str) -> Iterator[Any]:
 
 
 @needs("dnsviz")
-async def test_dnsviz_finds_no_error_after_a_thousand_changes(lab, tmp_path):
+async def test_dnsviz_finds_no_error_after_a_thousand_changes(lab, tmp_path, monkeypatch):
     world = SignedWorld(tmp_path / "store", now_s=time.time() - 40 * DAY_S)
+    world.pin_renewals(monkeypatch)
     host = lab.host("alone")
     anchor = tmp_path / "anchor"
     await changed_zone(world)

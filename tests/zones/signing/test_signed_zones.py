@@ -28,6 +28,7 @@ from tests.support.dns.signed_world import (
     COOKIE,
     DAY_S,
     FILE_HEAD,
+    PINNED_NOW_S,
     PUBLISHED_S,
     SPREAD_S,
     ZONE,
@@ -416,7 +417,7 @@ async def test_renewal_is_spread_evenly(tmp_path, request, monkeypatch):
     """Also, the journal still has the diffs for a secondary that was offline for three days."""
     set_limit(monkeypatch, "ZONE_CHANGES_BYTES", 4_096)  # enough without signatures
     # The starting time decides which names are renewed on the same day.
-    member = SignedWorld(tmp_path / "store", now_s=1_800_000_000)
+    member = SignedWorld(tmp_path / "store", now_s=PINNED_NOW_S)
     request.addfinalizer(member.store.close)
     await member.signed()
     await member.bring_in(FILE_HEAD + "\n".join(hosts(600)))

@@ -18,9 +18,10 @@ SOME_DS = "1 13 2 " + 32 * "ab"
 
 
 @pytest.fixture
-async def unsigned_site(tmp_path):
+async def unsigned_site(tmp_path, monkeypatch):
     """The view `office` lies within `internal`, which includes the validator."""
     site = Site(tmp_path / "store", now_s=time.time() - 3 * DAY_S)
+    site.pin_renewals(monkeypatch)
     site.set_view("internal", "127.0.0.0/8")
     site.set_view("office", "127.1.0.0/16")
     site.set_view("guests", "192.168.0.0/16")

@@ -29,8 +29,9 @@ pytestmark = pytest.mark.both_loops
 
 
 @pytest.fixture
-async def model(tmp_path):
+async def model(tmp_path, monkeypatch):
     model = VariantWorld(tmp_path / "store")
+    model.pin_renewals(monkeypatch)
     model.add_views()
     await model.create("a A 192.0.2.1", "a TXT one", "a.b A 192.0.2.1", "z CNAME ns1")
     yield model
