@@ -12,6 +12,7 @@ from aspen.errors import JoinError
 from aspen.identity import Identity
 from aspen.limits import CONTROL_MS, CONTROL_PROGRESS_MS
 from tests.support.cli.runner import aspen
+from tests.support.waiting import OUTLASTS_STALL_MS
 
 IDENTITY = Identity.from_seed(b"\2" * 32)
 KEY = IDENTITY.endpoint_id.hex()
@@ -169,7 +170,7 @@ def test_endpoint_id_is_never_truncated(columns, monkeypatch, at_terminal, fake_
 )
 def test_check_reports_diverged_members(states, exit_code, fake_node, monkeypatch):
     monkeypatch.setattr("aspen.limits.HASH_CHECK_PROGRESS_MS", 50)
-    monkeypatch.setattr("aspen.limits.HASH_CHECK_UNREACHABLE_TIMEOUT_MS", 90)
+    monkeypatch.setattr("aspen.limits.HASH_CHECK_UNREACHABLE_TIMEOUT_MS", OUTLASTS_STALL_MS)
     members = [{"node_id": n, "state": each, "reached": each != "silent"} for n, each in enumerate(states, 1)]
     for member in members:
         member["hash"] = f"{member['node_id']:064x}" if member["reached"] else None
@@ -178,6 +179,7 @@ def test_check_reports_diverged_members(states, exit_code, fake_node, monkeypatc
     assert "index 77" in result.stdout
     for state in states:
         assert state in result.stdout
+    monkeypatch.setattr("aspen.limits.HASH_CHECK_UNREACHABLE_TIMEOUT_MS", 90)
     as_json = aspen("cluster", "check", "--timeout", "2", "--json", "--addr", fake_node.url, code=exit_code)
     assert json.loads(as_json.stdout) == fake_node.check
     bodies = [body for _, body in fake_node.changes]

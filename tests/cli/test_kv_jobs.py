@@ -13,7 +13,7 @@ from tests.support.e2e.cluster import NodeProcess, environment_without_aspen, wa
 from tests.support.e2e.forked import ForkedAspen
 from tests.support.e2e.processes import command_line
 from tests.support.e2e.shell import interactive_shell
-from tests.support.waiting import wait_until
+from tests.support.waiting import OUTLASTS_STALL_MS, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -324,7 +324,7 @@ def test_failed_command_ends_the_watch(kv, client, name):
 def test_watch_keeps_going_after_a_timeout(kv, client, name):
     first = client.kv_put(name, "600").revision
     client.kv_put(name, "0")
-    options = ("--from", first, "--count", 2, "--timeout", "1s", "--keep-going")
+    options = ("--from", first, "--count", 2, "--timeout", f"{OUTLASTS_STALL_MS}ms", "--keep-going")
     watcher = kv("watch", name, *options, "--", "sh", "-c", "sleep $(cat) && echo done")
     watcher.ends_with(0, f"timed out for '{name}' at revision {first}")
     assert watcher.lines() == ["done"]

@@ -21,8 +21,8 @@ from aspen.client import Client, Lock, NodeClient, NodeZones, Session, parse_add
 from aspen.client.calls import HttpResponse, NodeCalls, parse_url, response_error
 from aspen.client.plain import BlockingNodeClient, finish
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
-from aspen.limits import CLIENT_CONNECT_MS
-from tests.support.waiting import eventually
+from tests.support.real_node import set_limit
+from tests.support.waiting import OUTLASTS_STALL_MS, eventually
 
 pytestmark = pytest.mark.both_loops
 
@@ -81,7 +81,10 @@ def http_response(status: int, body: bytes, headers: str = "") -> bytes:
     return f"HTTP/1.1 {status} So\r\nContent-Length: {len(body)}\r\n{headers}\r\n".encode() + body
 
 
-def test_rfc8305_unresponsive_address_is_skipped(run_client, two_addresses):
+def test_rfc8305_unresponsive_address_is_skipped(run_client, two_addresses, monkeypatch):
+    connect_ms = 60_000
+    set_limit(monkeypatch, "CLIENT_CONNECT_MS", connect_ms)
+
     async def request(stack: ExitStack) -> None:
         async with fake_node(http_response(200, b"{}")) as node:
             port = int(node.address.rpartition(":")[2])
@@ -92,9 +95,9 @@ def test_rfc8305_unresponsive_address_is_skipped(run_client, two_addresses):
                 client.connect_ex(("::1", port))
             started = time.monotonic()
             response = await run_client(
-                f"http://{two_addresses}:{port}", lambda client: client.ask("GET", "/")
+                f"http://{two_addresses}:{port}", lambda client: client.ask("GET", "/"), timeout_ms=connect_ms
             )
-            assert (response.body, time.monotonic() - started < CLIENT_CONNECT_MS / 1_000) == (b"{}", True)
+            assert (response.body, time.monotonic() - started < connect_ms / 1_000) == (b"{}", True)
 
     with ExitStack() as stack:
         asyncio.run(request(stack))  # uvloop would resolve the name itself.
@@ -110,10 +113,12 @@ async def test_truncated_response_fails_without_a_retry(run_client, part):
 
 
 async def test_request_times_out(run_client):
+    async def times_out(action: Action, error: type[ClientError]) -> None:
+        with pytest.raises(error, match=r"no response from .*: timed out"):
+            await run_client(node.address, action, timeout_ms=OUTLASTS_STALL_MS)
+
     async with fake_node(keep_open=True) as node:
-        for action, error in ((put, ClientOutcomeUnknown), (get, ClientUnavailable)):
-            with pytest.raises(error, match=r"no response from .*: timed out"):
-                await run_client(node.address, action, timeout_ms=200)
+        await asyncio.gather(times_out(put, ClientOutcomeUnknown), times_out(get, ClientUnavailable))
 
 
 async def test_connection_refused_is_reported_as_unreachable(run_client):
@@ -270,7 +275,10 @@ def test_a_write_that_was_not_proposed_has_a_known_outcome(kind):
 async def test_export_has_an_idle_timeout_but_no_deadline(nodes):
     half = CHUNKED + b"4\r\nhalf\r\n"
     rest = asyncio.get_running_loop().create_future()
-    async with fake_node(half, rest) as node, NodeClient(node.address, timeout_ms=200) as client:
+    async with (
+        fake_node(half, rest) as node,
+        NodeClient(node.address, timeout_ms=OUTLASTS_STALL_MS) as client,
+    ):
         parts = NodeZones(client).export_parts("example.com")
         assert await anext(parts) == b"half"
         with pytest.raises(ClientUnavailable, match="timed out"):
@@ -322,20 +330,24 @@ async def test_import_continues_while_it_makes_progress(nodes):
 
 
 async def test_client_fails_over_from_an_unresponsive_node(nodes, empty_node):
-    nodes.limit(CLIENT_WATCH_IDLE_TIMEOUT_MS=200)
+    nodes.limit(CLIENT_WATCH_IDLE_TIMEOUT_MS=OUTLASTS_STALL_MS)
     async with fake_node(keep_open=True) as hung:
         addrs = [hung.address, empty_node.url]
         # Concurrent failures all switch to the same next node.
-        async with Client(addrs, timeout_ms=1_000) as many:
+        async with Client(addrs, timeout_ms=OUTLASTS_STALL_MS) as many:
             lost = await asyncio.gather(put(many), put(many), return_exceptions=True)
             assert [type(error) for error in lost] == [ClientOutcomeUnknown] * 2
             assert (await put(many)).changed == 1
         async with Client(addrs) as impatient:  # A cancelled request also causes a failover.
+            hung.received.clear()
+            request = asyncio.ensure_future(put(impatient))
+            await eventually(lambda: hung.received)
             with pytest.raises(TimeoutError):
-                await asyncio.wait_for(put(impatient), 0.1)
+                await asyncio.wait_for(request, 0.1)
             assert (await put(impatient)).changed == 1
         lease = (await empty_node.post("/v1/leases", {"ttl_ms": 9_000})).json["lease"]
-        async with Client(addrs, timeout_ms=1_000) as one, Client(addrs, timeout_ms=1_000) as other:
+        timeout_ms = 2 * OUTLASTS_STALL_MS  # Each attempt gets only half of the remaining time.
+        async with Client(addrs, timeout_ms=timeout_ms) as one, Client(addrs, timeout_ms=timeout_ms) as other:
             calls = one.lease_grant(9_000, once="silent"), other.lease_keep_alive(lease)
             assert [lease.ttl_ms for lease in await asyncio.gather(*calls)] == [9_000, 9_000]
         async with Client(addrs) as watching, aclosing(watching.kv_watch()) as watch:
@@ -351,7 +363,7 @@ async def test_watches_fail_over_when_a_request_times_out(empty_node):
         next_batch = asyncio.ensure_future(anext(watch))
         empty_node.held = asyncio.Event()
         with pytest.raises(ClientOutcomeUnknown):
-            await client.call("PUT", "/v1/kv/k", body=b"", timeout_ms=200)
+            await client.call("PUT", "/v1/kv/k", body=b"", timeout_ms=OUTLASTS_STALL_MS)
         assert (await asyncio.wait_for(next_batch, 10)).changes == (), "the watch restarts on the other node"
         empty_node.held.set()
 

@@ -21,7 +21,6 @@ SETTINGS = {"dns": {"workers": 0}}
 async def members(nodes, monkeypatch):
     """Three voters, the leader first, and a learner. All of them answer with `OLD`."""
     monkeypatch.setattr("aspen.limits.LAG_POLL_MS", 100)
-    monkeypatch.setattr("aspen.limits.LAG_EVIDENCE_MS", 1_000)
     monkeypatch.setattr("aspen.limits.LAG_ALLOWED_MS", 500)
     first = await nodes.bootstrap("1", **SETTINGS)
     for name in "23":
@@ -64,7 +63,7 @@ async def withholds(node, cause: str, reason: str) -> None:
     assert (health.ready, health.answers) == (False, True)
 
 
-async def test_disk_faults_withhold_addresses_only_while_a_majority_works(members, disks):
+async def test_disk_faults_withhold_addresses_only_while_a_majority_works(members, disks, monkeypatch):
     leader, other, voter, learner = members
     disks.fail(voter, "full")
     disks.fail(learner, "stalled")
@@ -74,6 +73,7 @@ async def test_disk_faults_withhold_addresses_only_while_a_majority_works(member
     await answers(other, NEW)
 
     await other.shutdown()  # The full voter still acknowledges heartbeats, but nothing can be committed.
+    monkeypatch.setattr("aspen.limits.LAG_EVIDENCE_MS", 1_000)
     await answers(voter, OLD)
     await answers(learner, OLD)
     disks.heal()

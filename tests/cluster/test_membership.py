@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from aspen.limits import RAFT_PROPOSE_MS
 from aspen.state.store.environment import Store
 from tests.support.cli.runner import Exit
 from tests.support.e2e.cluster import NodeProcess, running
@@ -39,6 +38,7 @@ def stranger(tmp_path):
     def start(node_id, like):
         node = NodeProcess(node_id, tmp_path / f"stranger-{node_id}", workers=0)
         node.settings = like.settings
+        node.enter = like.enter
         stack.enter_context(node)
         wait_until(node.status, f"{node} runs")
         return node
@@ -50,6 +50,8 @@ def stranger(tmp_path):
 def test_resizing_from_1_to_3_to_5_to_3_under_load(tmp_path, stranger):
     """No acknowledged write is lost, and no write waits for an election, which would take a minute here."""
     settings = {"ASPEN_ELECTION_TIMEOUT_MIN_MS": "50000", "ASPEN_ELECTION_TIMEOUT_MAX_MS": "60000"}
+    propose_ms = 9_000  # This is nearly as long as the client waits.
+    patient = with_limits(RAFT_PROPOSE_MS=propose_ms)
     acknowledged = set()
     numbers = itertools.count()
 
@@ -60,13 +62,13 @@ def test_resizing_from_1_to_3_to_5_to_3_under_load(tmp_path, stranger):
         status = targets[number % len(targets)].request("PUT", f"/v1/kv/load-{number}", b"v").status
         if status == 200:
             acknowledged.add(b"load-%d" % number)
-        assert status == 200 or time.monotonic() - start_s < RAFT_PROPOSE_MS / 1_000, "a write timed out"
+        assert status == 200 or time.monotonic() - start_s < propose_ms / 1_000, "a write timed out"
 
     def wait_written():
         goal = len(acknowledged) + 20
         wait_until(lambda: len(acknowledged) >= goal, "writes make progress")
 
-    with running(tmp_path, 1, workers=0, settings=settings) as cluster:
+    with running(tmp_path, 1, workers=0, settings=settings, enter=patient) as cluster:
         nodes = cluster.nodes
         serving = list(cluster)
         with in_background(write, write, write, pause_s=0.03):

@@ -28,7 +28,7 @@ from tests.support.discovery.whole_nodes import (
 )
 from tests.support.net.peers import soon, visitor
 from tests.support.real_node import COOKIE, url_of
-from tests.support.waiting import eventually
+from tests.support.waiting import OUTLASTS_STALL_MS, eventually
 
 STRANGER = Identity.from_seed(b"s" * 32)
 OTHER_COOKIE = "another-cookie-entirely"
@@ -331,6 +331,7 @@ async def test_ticket_clients_are_limited_and_time_out_independently(member, str
     silent = await stranger()
     await silent.wait_for_refusal("timeout")  # A client that sends no request is disconnected.
     assert all(client.endpoint.is_connected_to(client.member_key) for client in waiting)
+    monkeypatch.setattr(limits, "JOIN_REQUEST_TIMEOUT_MS", OUTLASTS_STALL_MS)
     idle_stream = await waiting[0].channel.open_stream(silent.member_key)
     assert "could not handle the request in time" in decode_answer(await soon(idle_stream.receive())).reason
     assert (await request_join(waiting[0])).code == "malformed"
@@ -348,7 +349,7 @@ async def test_ticket_clients_are_limited_and_time_out_independently(member, str
 
 
 async def test_repeated_requests_do_not_extend_the_deadline(stranger, monkeypatch):
-    monkeypatch.setattr(limits, "JOIN_TIMEOUT_MS", 1_000)
+    monkeypatch.setattr(limits, "JOIN_TIMEOUT_MS", OUTLASTS_STALL_MS)
     client = await stranger()
     answers = []
 

@@ -297,6 +297,7 @@ async def test_workers_start_under_load_by_default(nodes, monkeypatch):
     monkeypatch.setattr("aspen.node.front_end.available_cores", lambda: 8)
     monkeypatch.setattr("aspen.node.front_end.available_bytes", lambda: 300 * MIB)
     nodes.limit(FRONT_END_START_LOAD=1, FRONT_END_POLL_MS=10)
+    nodes.limit(FRONT_END_START_POLLS=6_000, FRONT_END_SILENT_POLLS=6_000)  # Each allows a minute.
     embedded = await nodes.start()
     node = await nodes.start(dns={"workers": 1})
     assert (await embedded.exchange(new_key(1))).status == 204

@@ -17,7 +17,7 @@ from aspen.errors import ConfigError
 from tests.support.http.http_fakes import Client, Connection, get
 from tests.support.http.node_helpers import set_keys
 from tests.support.state.signed_packets import PATH, PAYLOAD
-from tests.support.waiting import eventually
+from tests.support.waiting import OUTLASTS_STALL_MS, eventually
 
 pytestmark = pytest.mark.both_loops
 
@@ -265,7 +265,8 @@ async def test_client_reset_releases_the_connection(nodes, body):
     [("HTTP_HEAD_MS", GET + b"X: "), ("HTTP_BODY_MS", PUT + b"Content-Length: 1000\r\n\r\n")],
 )
 async def test_trickled_request_times_out(nodes, limit, start):
-    conn = await (await nodes.start(**{limit: 200}, HTTP_DISCARD_MS=100, HTTP_SEND_MS=200)).connect(start)
+    node = await nodes.start(**{limit: OUTLASTS_STALL_MS}, HTTP_DISCARD_MS=100, HTTP_SEND_MS=200)
+    conn = await node.connect(start)
     response = asyncio.create_task(conn.response())
     async with asyncio.timeout(30):
         while not response.done():
@@ -276,7 +277,7 @@ async def test_trickled_request_times_out(nodes, limit, start):
 
 
 async def test_body_deadline_grows_with_the_bytes_received(nodes):
-    node = await nodes.start(HTTP_BODY_MS=200)
+    node = await nodes.start(HTTP_BODY_MS=OUTLASTS_STALL_MS)
     head = b"PUT /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 300001\r\n\r\n"
     conn = await node.connect(head + bytes(300_000))
     assert (await node.exchange(FULL_PUT[:-9])).error == (408, "timeout")

@@ -39,6 +39,7 @@ from tests.support.http.http2_client import (
     pseudo_headers,
 )
 from tests.support.http.http_fakes import get
+from tests.support.http.node_factory import shorten_http_timeout
 from tests.support.http.node_helpers import set_keys
 from tests.support.state.signed_packets import PATH, PAYLOAD
 from tests.support.tiers import seeded
@@ -201,19 +202,21 @@ async def test_refused_body_may_still_be_sent(nodes):
 
 
 async def test_deadlines(nodes):
-    times = {"HTTP_SEND_MS": 200, "HTTP_BODY_MS": 100, "HTTP_KEEPALIVE_MS": 500}
-    node = await nodes.start_https(admin_token=TOKEN, **times)
+    node = await nodes.start_https(admin_token=TOKEN, HTTP_SEND_MS=200, HTTP_BODY_MS=100)
     await set_keys(node, k=LARGE)
     peer = await http2(node)
     assert (await peer.response(peer.put(b"x", end=False))).error == (408, "timeout")
     peer.opens_windows = False
     assert (await peer.request(KEY, **OPERATOR)).reset == ErrorCodes.CANCEL
+    shorten_http_timeout(node, "keepalive_ms", 100)
     assert await peer.wait_closed() == ErrorCodes.NO_ERROR
 
 
 async def test_incomplete_header_block_times_out(nodes):
-    peer = await http2(await nodes.start_https(HTTP_HEAD_MS=300))
+    node = await nodes.start_https()
+    peer = await http2(node)
     await peer.request("/healthz")
+    shorten_http_timeout(node, "head_ms", 300)
     peer.send_raw(frame(HEADERS, 3, b"\x82"))
     assert await peer.wait_closed() == ErrorCodes.NO_ERROR
 

@@ -8,6 +8,7 @@ import pytest
 from aspen.errors import ConfigError
 from tests.support.http.http2_client import TOKEN, connect_tls, http2
 from tests.support.http.http_fakes import Connection, get
+from tests.support.waiting import OUTLASTS_STALL_MS
 
 pytestmark = pytest.mark.both_loops
 
@@ -49,7 +50,8 @@ async def test_plaintext_request_is_dropped_and_port_in_use_is_an_error(nodes, h
 
 
 async def test_trickled_request_times_out(nodes):
-    conn = await connect_tls(await nodes.start_https(HTTP_HEAD_MS=300), b"GET /healthz HTTP/1.1\r\nX: ")
+    node = await nodes.start_https(HTTP_HEAD_MS=OUTLASTS_STALL_MS)
+    conn = await connect_tls(node, b"GET /healthz HTTP/1.1\r\nX: ")
     response = asyncio.create_task(conn.response())
     async with asyncio.timeout(30):
         while not response.done():

@@ -8,6 +8,7 @@ import structlog
 
 from aspen.errors import CommandError, HttpError
 from tests.support.http.http_fakes import get
+from tests.support.http.node_factory import shorten_http_timeout
 from tests.support.http.node_helpers import set_keys, write_keys
 from tests.support.state.signed_packets import ALICE
 from tests.support.waiting import eventually
@@ -95,8 +96,9 @@ async def test_half_close_keeps_the_stream_and_disconnect_ends_it(nodes):
 
 
 async def test_a_slow_client_is_cut_off(nodes):
-    node = await nodes.start(HTTP_SEND_MS=150, KV_WATCHES=1)
+    node = await nodes.start(KV_WATCHES=1)
     await open_stalled_stream(node)
+    shorten_http_timeout(node, "send_ms", 150)
     await eventually(lambda: node.connections == 0)
     await node.wait_for_admission(get("/v1/watch"))
 

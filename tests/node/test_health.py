@@ -12,7 +12,7 @@ import pytest
 from tests.support.e2e.clients import HOST
 from tests.support.e2e.cluster import running
 from tests.support.e2e.forked import run_aspen, with_limits
-from tests.support.waiting import wait_until
+from tests.support.waiting import OUTLASTS_STALL_MS, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -22,7 +22,7 @@ RECORDS = 3_900
 
 
 def test_stuck_worker_fails_the_liveness_probe(tmp_path):
-    with running(tmp_path, 1, enter=with_limits(DNS_WORKER_STUCK_MS=1_500)) as (node,):
+    with running(tmp_path, 1, enter=with_limits(DNS_WORKER_STUCK_MS=OUTLASTS_STALL_MS)) as (node,):
         wait_until(lambda: node.probe("/healthz").status == 200, "the liveness probe passes")
         with node.paused(*node.workers_alive()):
             wait_until(lambda: node.probe("/healthz").status == 503, "the liveness probe fails")

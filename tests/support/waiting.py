@@ -14,6 +14,11 @@ T = TypeVar("T")
 
 FASTEST_POLL_S = 0.005
 SLOWEST_POLL_S = 0.1
+OUTLASTS_STALL_MS = 3_000
+"""A timeout that one step must meet and another must miss, on a machine that may stall for a second.
+
+If the timer can be changed between the two steps, shorten it there instead.
+"""
 
 
 def wait_until(condition: Callable[[], T], what: str = "", timeout_s: float = 30.0, poll_s: float = 0.0) -> T:

@@ -24,7 +24,7 @@ from tests.support.peers.knot import KnotPeer
 from tests.support.peers.nsd import NsdPeer
 from tests.support.peers.powerdns import PowerDnsPeer
 from tests.support.programs import program
-from tests.support.waiting import wait_until
+from tests.support.waiting import OUTLASTS_STALL_MS, wait_until
 
 HOST = "127.0.0.1"
 CATALOG = "catalog.example."
@@ -46,7 +46,7 @@ def run(*command: str, **options: Any) -> str:
 def serial_at(port: int, zone: str = ZONE) -> int | None:
     """Return the zone's serial at a server, or None if the server doesn't serve the zone yet."""
     try:
-        answer = dns_query(port, zone, "SOA", timeout_s=1.0)
+        answer = dns_query(port, zone, "SOA", timeout_s=OUTLASTS_STALL_MS / 1_000)
     except (dns.exception.DNSException, OSError):
         return None
     if answer.rcode() != dns.rcode.NOERROR or not answer.answer:

@@ -128,6 +128,11 @@ async def node_factory(folder: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIt
         await Connection.close_all()
 
 
+def shorten_http_timeout(handle: NodeHandle, name: str, timeout_ms: int) -> None:
+    """Change a field of a running node's `HttpLimits`, after the steps that must not time out."""
+    object.__setattr__(handle.node.http.limits, name, timeout_ms)  # The listeners share this frozen object.
+
+
 def http_limits(overrides: dict[str, int], **others: Any) -> service.HttpLimits:
     http_overrides = {
         name[5:].lower(): value for name, value in overrides.items() if name.startswith("HTTP_")

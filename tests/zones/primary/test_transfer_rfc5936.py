@@ -187,7 +187,6 @@ async def test_stalled_secondary_is_disconnected_with_bounded_buffering(turn_clo
 
 
 async def test_transfer_waits_for_the_barrier_and_concurrency_is_limited(tsig_node, monkeypatch):
-    monkeypatch.setattr("aspen.limits.DNS_TRANSFER_WAIT_MS", 10)
     await load_zone(tsig_node, consistency="consistent", **OPEN)
     tsig_node.barrier.reset_mock()
     await take(tsig_node)
@@ -202,7 +201,9 @@ async def test_transfer_waits_for_the_barrier_and_concurrency_is_limited(tsig_no
     tsig_node.barrier.side_effect = held
     waiting = asyncio.gather(*(reply(tsig_node, AXFR) for _ in range(DNS_TRANSFERS)))
     await eventually(lambda: tsig_node.barrier.await_count == 2 + DNS_TRANSFERS)
-    assert (await reply(tsig_node, AXFR)).rcode() == SERVFAIL, "too many transfers"
+    with monkeypatch.context() as patch:
+        patch.setattr("aspen.limits.DNS_TRANSFER_WAIT_MS", 10)
+        assert (await reply(tsig_node, AXFR)).rcode() == SERVFAIL, "too many transfers"
     gate.set()
     assert {each.rcode() for each in (*await waiting, await reply(tsig_node, AXFR))} == {NOERROR}
 

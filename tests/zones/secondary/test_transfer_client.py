@@ -17,6 +17,7 @@ from aspen.limits import DNS_TRANSFER_IDLE_MS, TSIG_UNSIGNED
 from tests.support.dns.scripted_primary import KEY, SOA, ZONE, answer_with, records_of, scripted
 from tests.support.dns.zone_parts import take
 from tests.support.state.zone_helpers import HEAD, add_tsig_key, load_zone
+from tests.support.waiting import OUTLASTS_STALL_MS
 
 pytestmark = pytest.mark.both_loops
 
@@ -161,7 +162,7 @@ async def test_stalled_or_slow_primary_times_out(turn_clock, monkeypatch):
 
     with failing("s, before its first record"):
         await take_messages(silent)
-    monkeypatch.setattr("aspen.limits.DNS_TRANSFER_IDLE_MS", 500)
+    monkeypatch.setattr("aspen.limits.DNS_TRANSFER_IDLE_MS", OUTLASTS_STALL_MS)
     with failing(r"nothing or too little for .* after 2"):
         await take_messages(trickle)
 
