@@ -73,6 +73,7 @@ class Channel:
         self._is_open = True
         self._is_awaiting_room = False
         self._retry_timer: asyncio.TimerHandle | None = None
+        self._has_logged_delay = False
         self._sockets_in_transit = 0
         self._sockets_to_credit = 0
         self.socket_window = limits.FRONT_END_BATCH_SOCKETS
@@ -122,11 +123,21 @@ class Channel:
                     return
                 # The user has too many descriptors in transit, perhaps in other programs. No event reports
                 # the end of that. The socket stays writable, so waiting for room would be a busy loop.
-                self._retry_timer = self._loop.call_later(limits.FRONT_END_RETRY_MS / 1_000, self._retry)
+                self._retry_later()
                 break
             self._unsent.popleft().close_sockets()
         self._set_awaiting_room(bool(self._unsent) and self._retry_timer is None)
         self._update_congestion()
+
+    def _retry_later(self) -> None:
+        self._retry_timer = self._loop.call_later(limits.FRONT_END_RETRY_MS / 1_000, self._retry)
+        if not self._has_logged_delay:
+            self._has_logged_delay = True
+            log.warning(
+                "front_end_channel_delayed",
+                reason="this user's processes have too many file descriptors in transit",
+                hint="raise the limit on open files",
+            )
 
     def _retry(self) -> None:
         self._retry_timer = None

@@ -153,6 +153,7 @@ def test_client_waits_while_another_program_has_too_many_descriptors_in_transit(
                 assert not selector.select(timeout=2)
             assert cpu_time_s(children(node.pid)) - before_s < 0.4, "a worker is in a busy loop"
         assert read_status(connection) == 200
+    assert "front_end_channel_delayed" in node.log()
 
 
 def cpu_time_s(pids: set[int]) -> float:
