@@ -44,7 +44,7 @@ ARGS ?=
 
 .PHONY: run cluster test test-all test-installed wheel lint audit lowest docs pages manifest sim mutants
 .PHONY: faults lost-disks soak bench scripts fmt clean venv install uninstall deb test-deb test-containers release
-.PHONY: test-gate test-search test-nightly nightly-programs newest-python test-newest-python test-unprivileged
+.PHONY: test-gate test-search test-nightly newest-python test-newest-python test-unprivileged
 .DEFAULT_GOAL := run
 
 # ASPEN_DEV_MAKE tells `aspen dev` which target started it, so that its hints can suggest make commands.
@@ -60,9 +60,10 @@ cluster: $(VENV)/.installed
 # have the versions in constraints.txt instead of the newest ones.
 INSTALLED ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/aspen$(subst /,-,$(CURDIR))$(if $(PINNED),-pinned)
 WHEEL_BUILD := build
+WHEEL_SOURCES := $(shell find aspen -type f -not -path '*/__pycache__/*')
 
 # The stamp has the time at which the build began, so that a change during the build makes the wheel out of date.
-$(INSTALLED)/.installed: $(shell find aspen -name '*.py') pyproject.toml constraints.txt scripts/compiled_modules.py scripts/install-wheel.sh
+$(INSTALLED)/.installed: $(WHEEL_SOURCES) pyproject.toml constraints.txt scripts/compiled_modules.py scripts/install-wheel.sh
 	scripts/install-wheel.sh $(PYTHON) $(INSTALLED) $(WHEEL_BUILD)
 	@touch -r $(INSTALLED)/pyvenv.cfg $@
 
@@ -99,17 +100,16 @@ test-unprivileged: wheel newest-python $(VENV)/.test-programs build/clients/.ins
 test-all: build/clients/.installed
 	$(MAKE) --keep-going test test-installed ARGS='--strict-skips $(ARGS)'
 
-test-gate: nightly-programs
+test-gate test-search test-nightly: $(VENV)/.installed-test $(VENV)/.test-programs build/clients/.installed
+
+test-gate:
 	$(BIN)/python scripts/nightly.py gate $(STAGES)
 
-test-search: nightly-programs
+test-search:
 	$(BIN)/python scripts/nightly.py search $(STAGES) $(if $(SEED),--seed $(SEED))
 
-test-nightly: nightly-programs
+test-nightly:
 	$(BIN)/python scripts/nightly.py both $(if $(SEED),--seed $(SEED))
-
-nightly-programs: $(VENV)/.installed-test $(VENV)/.test-programs build/clients/.installed
-	scripts/nightly-programs.sh
 
 # Only make's command line can select an existing cluster. A variable in the environment doesn't.
 KUBE_CONTEXT :=

@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-scripts/test-programs.sh postgresql patroni python3-etcd lintian mmdebstrap build-essential debhelper python3-dev
+scripts/test-programs.sh postgresql patroni python3-etcd
 mkdir -p build/nightly/programs
 
 if ! command -v iroh-dns-server >/dev/null; then

@@ -27,6 +27,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
 from enum import Enum, auto
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -34,6 +35,8 @@ ROOT: Final = Path(__file__).resolve().parents[1]
 LOGS: Final = ROOT / "build/nightly"
 PASSED: Final = "passed"
 FAILED: Final = "FAILED"
+_OVERRIDES: Final = ("MAKEFLAGS", "ARGS", "INSTALLED", "PYTEST_ADDOPTS", "PYTHON", "SEEDS", "START")
+"""Variables that would change what a stage checks. Make exports those that are on its command line."""
 
 
 class Lane(Enum):
@@ -58,12 +61,15 @@ class Stage:
     lane: Lane = Lane.ALONE
     repeat_test: str = ""
     """The command that repeats one failed test, whose ID replaces `{test}`."""
+    may_be_unchecked: bool = False
+    """Whether a line that starts with "NOT CHECKED" replaces the exit code as the outcome."""
 
 
-_PRODUCT: Final = ("aspen", "pyproject.toml", "constraints.txt")
+_PRODUCT: Final = ("aspen", "Makefile", "pyproject.toml", "constraints.txt")
 _HARNESS: Final = ("tests/conftest.py", "tests/support")
 _SIMULATOR: Final = (*_PRODUCT, "tests/sim", "tests/support/sim")
 _RAFT_TESTS: Final = ("tests/conftest.py", "tests/raft", "tests/support/raft")
+_CONTAINER_GUIDES: Final = ("docs/how-to/docker.md", "docs/how-to/kubernetes.md")
 # Tests run the manual's commands, the examples, the scripts and the benchmarks.
 _ALL_BUT_TESTS: Final = (".", ":!CHANGELOG.md", ":!tests/costs.txt", ":!tests/findings.txt", ":!*/test_*.py")
 
@@ -83,7 +89,7 @@ GATE: Final = (
     ),
     Stage(
         "wheel-tests",
-        'make test-installed ARGS="--strict-skips {tests}"',
+        'scripts/nightly-programs.sh && make test-installed ARGS="--strict-skips {tests}"',
         _ALL_BUT_TESTS,
         f"--nightly -m '(slow or nightly) and not source' {_WITHOUT_OWN_STAGES}",
     ),
@@ -113,6 +119,7 @@ GATE: Final = (
     Stage("findings", "bash -ex tests/findings.txt", (*_PRODUCT, "tests")),
     Stage(
         "release",
+        "scripts/test-programs.sh lintian mmdebstrap build-essential debhelper python3-dev && "
         'make release PRIVATE_DOCKER=1 && make test-installed ARGS="--strict-skips {tests}"',
         (".",),  # The source archive contains every file.
         f"--nightly {' '.join(_RELEASE_TESTS)}",
@@ -120,7 +127,7 @@ GATE: Final = (
     Stage(
         "containers",
         "make test-containers",
-        (*_PRODUCT, "deploy", "docs/how-to/docker.md", "docs/how-to/kubernetes.md", "tests/*containers/*"),
+        (*_PRODUCT, *_HARNESS, *_CONTAINER_GUIDES, ".dockerignore", "deploy", "scripts", "tests/containers"),
     ),
 )
 
@@ -128,7 +135,7 @@ GATE: Final = (
 def search(seed: int) -> tuple[Stage, ...]:
     def tests(name: str, target: str, selection: str) -> Stage:
         options = f"--nightly --seed {seed}"
-        command = f'make {target} ARGS="{options} --strict-skips {selection}"'
+        command = f'scripts/nightly-programs.sh && make {target} ARGS="{options} --strict-skips {selection}"'
         return Stage(name, command, repeat_test=f"make {target} ARGS=\"{options} -m '' {{test}}\"")
 
     return (
@@ -136,7 +143,7 @@ def search(seed: int) -> tuple[Stage, ...]:
         Stage("soak", f'make soak SECONDS=2760 ARGS="--seed {seed}"', lane=Lane.WAITING),
         Stage("lost-disks", f'make lost-disks ARGS="--seed {seed}"', lane=Lane.WAITING),
         Stage("simulator", f"make sim START={seed}", lane=Lane.IDLE),
-        Stage("audit", "make audit"),
+        Stage("audit", "make audit", may_be_unchecked=True),
         tests("source-tests", "test", "-m source"),
         tests("wheel-tests", "test-installed", f"-m 'not source' {_WITHOUT_OWN_STAGES}"),
     )
@@ -167,8 +174,9 @@ def run_stage(stage: Stage, log: Path, digest: str = "") -> Result:
     start_s = time.monotonic()
     with log.open("wb") as output:
         code = subprocess.call(command, cwd=ROOT, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
-    not_checked = re.search(r"^NOT CHECKED.*", log.read_text(errors="replace"), re.MULTILINE)
-    outcome = not_checked[0] if not_checked else FAILED if code else PASSED
+    outcome = FAILED if code else PASSED
+    if stage.may_be_unchecked and (line := re.search(r"^NOT CHECKED.*", log.read_text(), re.MULTILINE)):
+        outcome = line[0]
     result = Result(outcome, round(time.monotonic() - start_s), digest)
     print(result.describe(stage), flush=True)
     return result
@@ -190,10 +198,10 @@ def run_in_lanes(stages: Sequence[Stage], run: Callable[[Stage], None]) -> None:
 # --- the gate ---------------------------------------------------------------------------------
 
 
-def input_digest(stage: Stage) -> str:
+def input_digest(stage: Stage, test_files: set[str]) -> str:
     """Hash the stage's command and the files that it depends on, whether or not they are committed."""
     listing = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "-z", "--", *stage.inputs]
-    names = set(subprocess.check_output(listing, cwd=ROOT, text=True).split("\0")) | _test_files(stage)
+    names = set(subprocess.check_output(listing, cwd=ROOT, text=True).split("\0")) | test_files
     digest = hashlib.sha256(f"{stage.command} {stage.tests}".encode())
     for name in sorted(names):
         if (ROOT / name).is_file():
@@ -201,7 +209,7 @@ def input_digest(stage: Stage) -> str:
     return digest.hexdigest()
 
 
-def _test_files(stage: Stage) -> set[str]:
+def selected_test_files(stage: Stage) -> set[str]:
     """Return the files of the stage's tests, and those that pytest can't collect."""
     if not stage.tests:
         return set()
@@ -212,13 +220,15 @@ def _test_files(stage: Stage) -> set[str]:
 
 def run_gate(stages: Sequence[Stage], names: Sequence[str], folder: Path) -> bool:
     """Run the named stages, or else those that haven't passed with these files. Return True if they pass."""
-    print("Finding the stages that changes have affected.", flush=True)
-    digests = {stage.name: input_digest(stage) for stage in stages}
+    test_files = cache(selected_test_files)  # Collecting takes many seconds.
+
+    def digest(stage: Stage) -> str:
+        return input_digest(stage, test_files(stage))
 
     def recorded(stage: Stage) -> Result | None:
         file = folder / f"{stage.name}.json"
         result = Result(**json.loads(file.read_text())) if file.exists() else None
-        return result if result and result.digest == digests[stage.name] else None
+        return result if result and result.digest == digest(stage) else None
 
     def has_passed(stage: Stage) -> bool:
         return (result := recorded(stage)) is not None and result.outcome == PASSED
@@ -226,9 +236,13 @@ def run_gate(stages: Sequence[Stage], names: Sequence[str], folder: Path) -> boo
     def run(stage: Stage) -> None:
         file = folder / f"{stage.name}.json"
         file.unlink(missing_ok=True)
-        result = run_stage(stage, file.with_suffix(".log"), digests[stage.name])
-        file.write_text(json.dumps(asdict(result)))
+        result = run_stage(stage, file.with_suffix(".log"), digest(stage))
+        if result.digest == digest(stage):
+            file.write_text(json.dumps(asdict(result)))
+        else:
+            print(f"{stage.name}: this result doesn't count, because files changed meanwhile", flush=True)
 
+    print("Finding the stages that changes have affected.", flush=True)
     chosen = [stage for stage in stages if (stage.name in names if names else not has_passed(stage))]
     run_in_lanes(chosen, run)
 
@@ -291,8 +305,10 @@ def main() -> int:
         parser.error(f"there is no stage {unknown[0]}. The stages are: {', '.join(known)}")
     if os.geteuid() != 0:
         parser.error("the nightly tier needs root")
-    os.environ.pop("MAKEFLAGS", None)  # The variables on make's command line must not change a stage.
+    for variable in _OVERRIDES:
+        os.environ.pop(variable, None)
 
+    start_s = time.monotonic()
     verdicts = {}
     if options.half != "search":
         os.environ["PINNED"] = "1"  # The Makefile then installs the wheel with pinned dependencies.
@@ -303,6 +319,7 @@ def main() -> int:
         verdicts["search"] = run_search(search_stages, options.names, LOGS / "search")
     if options.half == "both":
         print("\n" + ", ".join(f"{half}: {PASSED if ok else FAILED}" for half, ok in verdicts.items()))
+    print(f"This run took {(time.monotonic() - start_s) / 60:.0f} minutes.")
     return 0 if all(verdicts.values()) else 1
 
 

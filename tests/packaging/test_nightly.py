@@ -55,16 +55,27 @@ def test_one_stage_runs_alone_and_does_not_make_the_gate_green(gate, tmp_path):
     assert gate("b") == (["b"], True, "The gate isn't green. It lacks: a")
 
 
+def test_pass_does_not_count_if_files_changed_during_the_stage(nightly, tmp_path):
+    stages = [nightly.Stage("a", "echo good >a; grep good a", ("a",))]
+    for _ in range(2):
+        (tmp_path / "a").write_text("bad")
+        assert not nightly.run_gate(stages, (), tmp_path / "logs")
+
+
 def test_test_file_affects_only_the_stages_that_select_it(nightly, tmp_path):
     (tests := tmp_path / "tests").mkdir()
     (tests / "test_one.py").write_text("def test_first(): pass")
     (tests / "test_two.py").write_text("def test_second(): pass")
     stage = nightly.Stage("first", "true", ("aspen",), tests="-k first")
-    before = nightly.input_digest(stage)
+
+    def digest():
+        return nightly.input_digest(stage, nightly.selected_test_files(stage))
+
+    before = digest()
     (tests / "test_two.py").write_text("def test_second(): assert True")
-    assert nightly.input_digest(stage) == before
+    assert digest() == before
     (tests / "test_two.py").write_text("def test_first_again(): pass")
-    assert nightly.input_digest(stage) != before
+    assert digest() != before
 
 
 def test_search_prints_a_command_for_each_finding(nightly):
