@@ -12,7 +12,7 @@ import pytest
 
 from aspen.state.store.environment import Store
 from tests.support.cli.runner import Exit
-from tests.support.e2e.cluster import NodeProcess, running
+from tests.support.e2e.cluster import NodeProcess, running, wait_settled
 from tests.support.e2e.forked import with_limits
 from tests.support.e2e.load import in_background
 from tests.support.waiting import wait_until
@@ -79,7 +79,7 @@ def test_resizing_from_1_to_3_to_5_to_3_under_load(tmp_path, stranger):
                 voters = range(1, size + 1)
                 assert change(nodes[1], "change-membership", *voters) == dict.fromkeys(voters, "voter")
                 serving = list(nodes)
-                cluster.wait_ready()
+                wait_settled(*cluster)
                 wait_written()
             assert cluster.leader() is nodes[0]
             # Stop sending writes to the departing members.
@@ -156,7 +156,7 @@ def test_bootstrap_by_command_and_divergence_check(tmp_path):
         one, two, three = cluster
         assert one.cli_json("cluster", "promote", "2", code=1)["error"] == "not_initialized"
         assert change(one, "init", "--member", two.as_peer, "--member", three.as_peer) == THREE_VOTERS
-        cluster.wait_ready()
+        wait_settled(*cluster)
         assert two.cli_json("cluster", "init", code=1)["error"] == "invalid_request"
         for node in cluster:
             assert node.request("PUT", f"/v1/kv/key-{node.node_id}", b"true").status == 200
@@ -198,7 +198,7 @@ def crash_while_archiving():
 def test_voter_removed_while_down_rejoins_with_a_new_identity(tmp_path):
     settings = {"ASPEN_AUTO_CLUSTER": "3", "ASPEN_REPLACE_AFTER_SECS": "1800"}
     with running(tmp_path, 3, workers=0, found=False, settings=settings) as cluster:
-        cluster.wait_ready()
+        wait_settled(*cluster)
         member, _, away = cluster
         for name, away.enter in (("killed", crash_while_archiving), ("whole", short_removal_grace)):
             key = (away.data_dir / "identity.key").read_text()
@@ -214,7 +214,7 @@ def test_voter_removed_while_down_rejoins_with_a_new_identity(tmp_path):
                 away.enter = None
                 away.start()
             wait_until(lambda: member.roles() == THREE_VOTERS, "the node is a voter again", 60)
-            away.wait_ready()
+            wait_settled(away)
             (folder,) = away.data_dir.glob("removed-*")
             assert away.status_field("former_data") == str(folder)
             assert (folder / "identity.key").read_text() == key

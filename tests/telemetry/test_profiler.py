@@ -44,7 +44,7 @@ async def test_profile_samples_busy_threads_only(tmp_path):
     assert profile["samples"] == sum(profile["stacks"].values()) == sum(profile["parts"].values()) > 0
     names = {each["name"].rpartition(":")[2]: each for each in profile["functions"]}
     assert names["burn"]["total"] >= names["burn"]["own"] > 0.25 * profile["looks"]
-    assert names["burn"]["place"].endswith(f"test_profile.py:{burn.__code__.co_firstlineno}")
+    assert names["burn"]["place"].endswith(f"test_profiler.py:{burn.__code__.co_firstlineno}")
     assert "sleep_until" not in names
     assert any(stack.endswith(":burn") for stack in profile["stacks"])
 
