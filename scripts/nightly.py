@@ -11,6 +11,8 @@ search has a new seed and the newest dependencies, so a failure is a finding.
 Every stage runs even if an earlier one has failed. Its output goes to build/nightly/HALF/STAGE.log.
 """
 
+# ruff: noqa: S603 -- every command is defined in this file
+
 from __future__ import annotations
 
 import argparse
