@@ -54,9 +54,10 @@ CLIENT_ADDRESSES = (f"127.1.{number // 250}.{number % 250 + 1}" for number in co
 
 
 @contextmanager
-def node(folder: Path, **settings: str) -> Iterator[NodeProcess]:
+def node(folder: Path, admin_port: int | None = None, **settings: str) -> Iterator[NodeProcess]:
     process = NodeProcess(1, folder)
     process.init = True
+    process.admin_port = admin_port
     process.settings = settings
     try:
         process.start()
@@ -79,9 +80,10 @@ def backend(tmp_path_factory):
     assert settings.keys() == {"http_addr", "admin_addr", "trusted_proxies"}
     limits = {"LIMIT_LOOPBACK": "true", "PUTS_PER_ADDRESS": "0.001", "PUTS_PER_ADDRESS_BURST": "1"}
     environment = {f"ASPEN_PKARR_{name}": value for name, value in limits.items()}
-    environment["ASPEN_ADMIN_ADDR"] = f"{HOST}:{free_port()}"
+    admin_port = free_port()
+    environment["ASPEN_ADMIN_ADDR"] = f"{HOST}:{admin_port}"
     environment["ASPEN_TRUSTED_PROXIES"] = ",".join(settings["trusted_proxies"])
-    with node(tmp_path_factory.mktemp("behind") / "node", **environment) as process:
+    with node(tmp_path_factory.mktemp("behind") / "node", admin_port, **environment) as process:
         yield process
 
 

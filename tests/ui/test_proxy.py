@@ -97,6 +97,7 @@ class Site:
         )
         self.node = NodeProcess(1, folder / "node", workers=0)
         self.node.init = True
+        self.node.admin_port = self.admin_port
         self.node.settings = {"ASPEN_CONFIG": str(folder / "aspen.toml"), "ASPEN_ADMIN_TOKEN": TOKEN}
         wait_settled(stack.enter_context(self.node))
 

@@ -60,6 +60,8 @@ class NodeProcess:
         self.dns_port = free_port()
         self.http_port = free_port()
         self.quic_port = free_port()
+        self.admin_port: int | None = None
+        """The port of `admin_addr`, if the test's settings have moved the admin routes there."""
         self.peers: list[str] = []
         self.init = False
         self.settings: dict[str, str] = {}
@@ -226,17 +228,22 @@ class NodeProcess:
         assert result.returncode == code, result
         return json.loads(result.stdout or result.stderr)
 
-    def probe(self, path: str, headers=None) -> Answer:
+    def probe(self, path: str) -> Answer:
         """Send a GET request. The status is 0 if the node doesn't respond."""
         try:
-            return self.request("GET", path, headers=headers, timeout_s=2.0)
+            return self.request("GET", path, timeout_s=2.0)
         except (OSError, HTTPException):
             return Answer(0, {}, b"")
 
     def status(self) -> dict[str, Any] | None:
         """Return this node's view of the cluster, or None if it doesn't respond."""
         token = self.settings.get("ASPEN_ADMIN_TOKEN")
-        answer = self.probe("/v1/cluster/status", {"Authorization": f"Bearer {token}"} if token else None)
+        headers = {"Authorization": f"Bearer {token}"} if token else None
+        send = partial(http_request, self.admin_port) if self.admin_port else self.request
+        try:
+            answer = send("GET", "/v1/cluster/status", headers=headers, timeout_s=2.0)
+        except (OSError, HTTPException):
+            return None
         return answer.json if answer.status == 200 else None
 
     def status_field(self, field: str, default: Any = None) -> Any:
