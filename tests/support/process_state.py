@@ -6,6 +6,7 @@ Aspen normally has a process to itself. Here, its changes would affect whichever
 import gc
 import logging
 import sys
+import threading
 from collections.abc import Iterator
 from functools import partial
 from typing import Any
@@ -18,11 +19,22 @@ from aspen import limits
 from aspen.telemetry import logs
 
 
+def pytest_configure() -> None:
+    structlog.configure(logger_factory=_create_logger)
+
+
+def _create_logger(*_names: str) -> structlog.PrintLogger:
+    """Keep the log of a node in another thread out of the output of the command that a test is running."""
+    is_test = threading.current_thread() is threading.main_thread()
+    return structlog.PrintLogger(None if is_test else sys.__stderr__)
+
+
 @pytest.fixture(autouse=True)
 def _restore_logging() -> Iterator[None]:
     """Restore the configuration, and forget the secrets and member names that the test has registered."""
     root = logging.getLogger()
     level = root.level
+    configuration = structlog.get_config()
     with (
         patch.object(structlog, "configure", partial(_configure_uncached, structlog.configure)),
         patch.object(root, "handlers", root.handlers.copy()),
@@ -32,7 +44,7 @@ def _restore_logging() -> Iterator[None]:
         yield
     root.setLevel(level)
     logging.captureWarnings(False)
-    structlog.reset_defaults()
+    structlog.configure(**configuration)
     structlog.contextvars.clear_contextvars()
 
 
