@@ -89,7 +89,7 @@ def test_admin_token_is_reloaded_and_invalid_changes_are_ignored(tmp_path):
     file = give_secret_file(node, "admin_token_file", old)
     toml = node.data_dir / "aspen.toml"
     with node:
-        wait_settled(node)
+        node.wait_ready()  # Only this test knows the token that the status requires.
         assert accepted_tokens() == [old]
         for lines in ([new, old], [new], [short]):
             write_secret(file, *lines)

@@ -21,6 +21,9 @@ from aspen.state.level import LEVEL, cluster_level
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
 
+_FIRST_LEVEL_WITH_INCARNATIONS = 6
+"""A newer leader doesn't trust the level of a member below this one, which publishes no incarnation."""
+
 
 @dataclass(frozen=True)
 class Stored:
@@ -99,14 +102,19 @@ def _lacking_leader(reports: list[Report]) -> str:
     return ""
 
 
-def _lacking_writes(reports: list[Report]) -> str:
+def _can_raise_level(reports: list[Report]) -> bool:
     running = {report.status["node_id"] for report in reports}
     members = {member["node_id"] for report in reports for member in report.status["members"]}
+    levels = {report.supported_level for report in reports}
+    return members <= running and (len(levels) == 1 or min(levels) >= _FIRST_LEVEL_WITH_INCARNATIONS)
+
+
+def _lacking_writes(reports: list[Report]) -> str:
     level = min(report.supported_level for report in reports)
     for report in reports:
         node = f"node {report.status['node_id']}"
         stored = report.stored
-        if members <= running and stored.level < level:  # The level rises only while all members run.
+        if stored.level < level and _can_raise_level(reports):
             return f"{node} is at feature level {stored.level} instead of {level}"
         if level < LEVEL:
             continue  # Earlier releases make other startup writes.
