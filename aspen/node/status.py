@@ -204,6 +204,8 @@ def dashboard_url(scheme: str, listener: str, hosts: Sequence[str]) -> str:
     if not listener or not hosts:
         return ""
     host, port = parse_address("dashboard", listener)
+    if not port:
+        return ""  # The system chose the port, and only that member knows it.
     if host in ("0.0.0.0", "::"):  # noqa: S104  nothing is bound here
         host = hosts[0]
     elif is_loopback(host) and not is_loopback(hosts[0]):
