@@ -27,7 +27,10 @@ def running_node(folder, host: str, **settings: str):
     node.command = lambda: command
     node.settings = settings
     with node:
-        wait_settled(node)
+        if host == HOST:
+            wait_settled(node)
+        else:
+            node.wait_ready()  # A public listener doesn't serve the status.
         yield node
 
 

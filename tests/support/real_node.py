@@ -16,7 +16,7 @@ import msgspec
 from aspen.api import KvClient
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
 from aspen.dns.server.cookie_secret import CookieSecretRotation
-from aspen.node import Node, bootstrap_node
+from aspen.node import Node, bootstrap_node, replication
 from tests.support.settling import Report, Settling, Stored
 from tests.support.waiting import eventually
 
@@ -58,7 +58,8 @@ def _report(node: Node) -> Report | None:
     if not stored.has_cookie_secret:
         _wake_leader_task(node, CookieSecretRotation.name)  # Its first run would be due after a second.
     status = msgspec.to_builtins(node.status_source.status())
-    return Report(status, stored, has_published=stored.incarnation == node._membership.process.incarnation)
+    has_published = stored.incarnation == node._membership.process.incarnation
+    return Report(status, stored, has_published, replication.LEVEL)  # A test may lower the level.
 
 
 def _wake_leader_task(node: Node, name: str) -> None:
