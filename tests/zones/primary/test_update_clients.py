@@ -162,13 +162,13 @@ def test_octodns_brings_a_zone_up_to_date(primary_node, tmp_path):
 
 
 @needs("ansible")
-def test_ansible_sets_a_record_once(primary_node):
+def test_ansible_sets_a_record_once(primary_node, tmp_path):
     arguments = {"server": "127.0.0.1", "port": primary_node.dns_port, "zone": ZONE, "record": "www"}
     arguments |= {"key_name": "k", "key_secret": create_key(primary_node), "key_algorithm": "hmac-sha256"}
     arguments["value"] = ["192.0.2.1", "192.0.2.2"]
     command = ["ansible", "localhost", "-m", "community.general.nsupdate", "-a", json.dumps(arguments)]
     for changed in ("CHANGED", "SUCCESS"):
-        result = run(*command, ANSIBLE_PYTHON_INTERPRETER=sys.executable)
+        result = run(*command, ANSIBLE_PYTHON_INTERPRETER=sys.executable, ANSIBLE_REMOTE_TMP=str(tmp_path))
         assert f"localhost | {changed}" in result.stdout, result.stdout + result.stderr
     assert texts(primary_node.dig(f"www.{ZONE}.", "A"), "A") == arguments["value"]
 
