@@ -28,7 +28,9 @@ def republish_across_failover(tmp_path, dht: small_dht.Node) -> None:
             node.kill()
             node.settings["ASPEN_DNS_SERVER_ENABLE_DHT_PUBLISH"] = "true"
             node.settings["ASPEN_DNS_SERVER_DHT_PUBLISH_PER_SEC"] = "40"
-        cluster.restore()
+        for node in cluster:
+            node.start()
+        cluster.wait_ready()  # The round takes three seconds, and may end before the cluster has settled.
         leader = cluster.leader()
         wait_until(lambda: saved_position(leader), "a position is saved", 30)
         leader.kill()
