@@ -6,7 +6,7 @@ import json
 import pytest
 
 from tests.support.e2e.clients import sign
-from tests.support.e2e.cluster import running
+from tests.support.e2e.cluster import running, wait_settled
 from tests.support.pkarr import small_dht
 from tests.support.waiting import wait_until
 
@@ -28,12 +28,14 @@ def republish_across_failover(tmp_path, dht: small_dht.Node) -> None:
             node.kill()
             node.settings["ASPEN_DNS_SERVER_ENABLE_DHT_PUBLISH"] = "true"
             node.settings["ASPEN_DNS_SERVER_DHT_PUBLISH_PER_SEC"] = "40"
+        dht.unreachable_after = PACKETS // 2  # The first leader can't finish, however slow this test is.
         for node in cluster:
             node.start()
-        cluster.wait_ready()  # The round takes three seconds, and may end before the cluster has settled.
+        wait_settled(*cluster)
         leader = cluster.leader()
         wait_until(lambda: saved_position(leader), "a position is saved", 30)
         leader.kill()
+        dht.unreachable_after = None
         wait_until(lambda: len(set(dht.keys)) == PACKETS, "all packets are republished", 60)
 
 

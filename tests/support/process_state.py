@@ -26,7 +26,7 @@ def pytest_configure() -> None:
 def _create_logger(*_names: str) -> structlog.PrintLogger:
     """Keep the log of a node in another thread out of the output of the command that a test is running."""
     is_test = threading.current_thread() is threading.main_thread()
-    return structlog.PrintLogger(None if is_test else sys.__stderr__)
+    return structlog.PrintLogger(None if is_test else sys.__stdout__)
 
 
 @pytest.fixture(autouse=True)

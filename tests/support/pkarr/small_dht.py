@@ -30,6 +30,7 @@ class Node(asyncio.DatagramProtocol):
         self.keys: list[bytes] = []  # the public keys of stored items
         self.refuses = False
         self.is_unreachable = False
+        self.unreachable_after: int | None = None  # if set, how many items it stores before it goes silent
         self.put_error: int | None = None  # if set, the error code returned for every `put`
         self.item: dict[bytes, Any] = {}  # the item returned for every `get`
         self.other_messages: list[bytes] = []
@@ -40,7 +41,7 @@ class Node(asyncio.DatagramProtocol):
         self.contact = self.id + socket.inet_aton(host) + port.to_bytes(2, "big")
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        if self.is_unreachable:
+        if self.is_unreachable or len(self.keys) == self.unreachable_after:
             return
         query: Any = decode(data)
         if query[b"y"] != b"q":
