@@ -24,7 +24,6 @@ from tests.support.e2e.cluster import Cluster, started
 from tests.support.faults import checker
 from tests.support.faults.testbed import TOKEN, FaultyNode
 from tests.support.faults.workload import Workload
-from tests.support.raft_timings import QUICK_ELECTIONS
 from tests.support.waiting import wait_until
 
 BACK_S = 120
@@ -94,7 +93,7 @@ async def live(machines: list[Machine], seconds: float, rng: random.Random) -> b
 
 
 def run(options: argparse.Namespace, folder: Path) -> bool:
-    cluster = Cluster(folder, options.nodes, found=False, settings=QUICK_ELECTIONS)
+    cluster = Cluster(folder, options.nodes, found=False)
     machines = cluster.nodes = [Machine(node.node_id, folder, options.aspen) for node in cluster]
     for machine in machines:
         machine.settings = {
