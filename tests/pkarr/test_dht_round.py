@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 
 import pytest
 
@@ -28,14 +29,14 @@ def republish_across_failover(tmp_path, dht: small_dht.Node) -> None:
             node.kill()
             node.settings["ASPEN_DNS_SERVER_ENABLE_DHT_PUBLISH"] = "true"
             node.settings["ASPEN_DNS_SERVER_DHT_PUBLISH_PER_SEC"] = "40"
-        dht.unreachable_after = PACKETS // 2  # The first leader can't finish, however slow this test is.
+        dht.ignores_lookups_after = PACKETS // 2  # The first leader can't finish, however slow this test is.
         for node in cluster:
             node.start()
         wait_settled(*cluster)
         leader = cluster.leader()
         wait_until(lambda: saved_position(leader), "a position is saved", 30)
         leader.kill()
-        dht.unreachable_after = None
+        dht.ignores_lookups_after = math.inf
         wait_until(lambda: len(set(dht.keys)) == PACKETS, "all packets are republished", 60)
 
 

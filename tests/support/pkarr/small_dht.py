@@ -1,6 +1,7 @@
 """A DHT of minimal fake nodes on loopback."""
 
 import asyncio
+import math
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -30,7 +31,7 @@ class Node(asyncio.DatagramProtocol):
         self.keys: list[bytes] = []  # the public keys of stored items
         self.refuses = False
         self.is_unreachable = False
-        self.unreachable_after: int | None = None  # if set, how many items it stores before it goes silent
+        self.ignores_lookups_after = math.inf  # a number of stored items
         self.put_error: int | None = None  # if set, the error code returned for every `put`
         self.item: dict[bytes, Any] = {}  # the item returned for every `get`
         self.other_messages: list[bytes] = []
@@ -41,11 +42,13 @@ class Node(asyncio.DatagramProtocol):
         self.contact = self.id + socket.inet_aton(host) + port.to_bytes(2, "big")
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        if self.is_unreachable or len(self.keys) == self.unreachable_after:
+        if self.is_unreachable:
             return
         query: Any = decode(data)
         if query[b"y"] != b"q":
             self.other_messages.append(data)
+            return
+        if query[b"q"] != b"put" and len(self.keys) >= self.ignores_lookups_after:
             return
         self.asked_by = addr
         if query[b"q"] == b"put" and self.put_error is not None:
