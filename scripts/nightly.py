@@ -75,9 +75,14 @@ _CONTAINER_GUIDES: Final = ("docs/how-to/docker.md", "docs/how-to/kubernetes.md"
 # Tests run the manual's commands, the examples, the scripts and the benchmarks.
 _ALL_BUT_TESTS: Final = (".", ":!CHANGELOG.md", ":!tests/costs.txt", ":!tests/findings.txt", ":!*/test_*.py")
 
-_RELEASE_TESTS: Final = ("tests/packaging/test_release.py", "tests/packaging/test_deb_life_cycle.py")
+_RELEASE_TESTS: Final = (
+    "tests/packaging/test_release.py",
+    "tests/packaging/test_deb_life_cycle.py",
+    "tests/docs/test_upgrade_guide.py::test_switch_to_the_debian_package_and_back",
+)
+"""These tests need the files that `make release` builds."""
 _PYTHON_TESTS: Final = "tests/packaging/test_pythons.py"
-_WITHOUT_OWN_STAGES: Final = " ".join(f"--ignore {file}" for file in (*_RELEASE_TESTS, _PYTHON_TESTS))
+_WITHOUT_OWN_STAGES: Final = " ".join(f"--deselect {tests}" for tests in (*_RELEASE_TESTS, _PYTHON_TESTS))
 _COVERAGE: Final = "--cov=aspen --cov-report=term:skip-covered --cov-report=html:build/nightly/coverage"
 
 GATE: Final = (
