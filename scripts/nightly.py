@@ -68,9 +68,11 @@ class Stage:
 
 
 _PRODUCT: Final = ("aspen", "Makefile", "pyproject.toml", "constraints.txt")
+_WHEEL_SCRIPTS: Final = ("scripts/compiled_modules.py", "scripts/install-wheel.sh")
 _HARNESS: Final = ("tests/conftest.py", "tests/support")
 _SIMULATOR: Final = (*_PRODUCT, "tests/sim", "tests/support/sim")
 _RAFT_TESTS: Final = ("tests/conftest.py", "tests/raft", "tests/support/raft")
+_ZONE_WALK_HELPERS: Final = ("tests/zones/conftest.py", "tests/zones/twins", "tests/zones/zone_model")
 _CONTAINER_GUIDES: Final = ("docs/how-to/docker.md", "docs/how-to/kubernetes.md")
 # Tests run the manual's commands, the examples, the scripts and the benchmarks.
 _ALL_BUT_TESTS: Final = (".", ":!CHANGELOG.md", ":!tests/costs.txt", ":!tests/findings.txt", ":!*/test_*.py")
@@ -83,16 +85,34 @@ _RELEASE_TESTS: Final = (
 """These tests need the files that `make release` builds."""
 _PYTHON_TESTS: Final = "tests/packaging/test_pythons.py"
 _WITHOUT_OWN_STAGES: Final = " ".join(f"--deselect {tests}" for tests in (*_RELEASE_TESTS, _PYTHON_TESTS))
+_ZONE_WALKS: Final = (
+    "tests/zones/test_zone_model.py::test_zones_behave_like_the_model",
+    "tests/zones/test_twins.py::test_outsider_cannot_tell_the_twins_apart",
+)
+"""With their nightly sizes, these two tests take so long that they need the wheel and all CPUs."""
+_WITHOUT_ZONE_WALKS: Final = " ".join(f"--deselect {test}" for test in _ZONE_WALKS)
 _COVERAGE: Final = "--cov=aspen --cov-report=term:skip-covered --cov-report=html:build/nightly/coverage"
 
 GATE: Final = (
     Stage("mutations", "make mutants", _SIMULATOR + _RAFT_TESTS, lane=Lane.IDLE),
     Stage("simulator", "make sim START=51", _SIMULATOR, lane=Lane.IDLE),  # CI runs the first 50 seeds
     Stage(
+        "zone-walks",
+        'make test-installed ARGS="--strict-skips --dist load --numprocesses $(nproc) {tests}"',
+        (
+            *_PRODUCT,
+            *_HARNESS,
+            *_ZONE_WALK_HELPERS,
+            "scripts/compiled_modules.py",
+            "scripts/install-wheel.sh",
+        ),
+        f"--nightly {' '.join(_ZONE_WALKS)}",
+    ),
+    Stage(
         "source-tests",
         f'make test ARGS="--strict-skips {_COVERAGE} {{tests}}"',
         _ALL_BUT_TESTS,
-        "--nightly -m 'source or not (slow or nightly)'",
+        f"--nightly -m 'source or not (slow or nightly)' {_WITHOUT_ZONE_WALKS}",
     ),
     Stage(
         "wheel-tests",
