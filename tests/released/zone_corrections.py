@@ -30,7 +30,7 @@ CORRECTIONS = (
     "aspen.dns.zones.annotation._reworded",
     "aspen.dns.zones.annotation.Annotation.follow_edited_record",
     "aspen.zones.powerdns.comments._read_comments",
-    "aspen.zones.history.variant_undo._changes_only_placeholder_mark",
+    "aspen.zones.history.past_change.PastChange.is_placeholder_mark",
 )
 """Each of these functions is switched off by making it return an empty tuple."""
 

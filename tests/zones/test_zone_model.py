@@ -27,7 +27,6 @@ VARIANT = "example.com..internal"
 ALIAS = op("set", "www", "ALIAS", "lb.example.com.")
 
 
-@pytest.mark.no_cover  # With coverage, the nightly walks outlast all the other tests.
 @pytest.mark.parametrize("seed", seeds(2, nightly=8))
 async def test_zones_behave_like_the_model(tmp_path, seed):
     async def start_resolver(answer):
@@ -262,10 +261,24 @@ async def test_mark_for_a_placeholder_does_not_block_an_undo(node):
     assert "TXT" in await types_at(node, VARIANT)
 
 
-async def test_conflict_over_hidden_types_is_named(node):
-    await change(node, ZONE, op("set", "www", "A", "192.0.2.1"), op("set", "www", "TXT", "text"))
+@pytest.mark.parametrize("zone_target", ["gone", "lb"])
+async def test_later_mark_for_a_placeholder_does_not_block_an_undo(node, zone_target):
+    """The result is the same whether or not the zone's ALIAS has addresses."""
+    await change(node, ZONE, op("set", "www", "ALIAS", zone_target), op("set", "lb", "A", "192.0.2.1"))
+    await change(node, VARIANT, op("delete", "www", "ALIAS"), op("set", "other", "TXT", "text"))
+    number = (await latest_change(node, VARIANT))["number"]
+    await change(node, ZONE, op("delete", "www"))
+    await change(node, VARIANT, ALIAS)
+    assert (await undo(node, VARIANT, number=number)).status == 200
+    assert not await node.zones.records(VARIANT, "other")
+    assert "ALIAS" in await types_at(node, VARIANT)
+
+
+@pytest.mark.parametrize(("rrtype", "data"), [("TXT", "text"), ("HINFO", "cpu os")])
+async def test_conflict_over_hidden_types_is_named(node, rrtype, data):
+    await change(node, ZONE, op("set", "www", "A", "192.0.2.1"), op("set", "www", rrtype, data))
     await change(node, VARIANT, op("delete", "www", "A"))
     number = (await latest_change(node, VARIANT))["number"]
-    await change(node, VARIANT, op("delete", "www", "TXT"))
+    await change(node, VARIANT, op("delete", "www", rrtype))
     answer = await undo(node, VARIANT, number=number)
     assert answer.json["reason"].startswith("the set of hidden types at www.example.com. was changed again")

@@ -19,13 +19,15 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import annotated_type, is_annotation
 from aspen.dns.zones.diff import ChangedRRset, compare
 from aspen.dns.zones.entry_checks import ZONEMD
+from aspen.dns.zones.placeholder import HINFO, without_placeholder
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.variants import ABSENT
+from aspen.dns.zones.variants import ABSENT, hidden_type
 from aspen.dns.zones.zone import Node, canonical_order, make_rrset
 from aspen.errors import ZoneError
 from aspen.state.zones.commands import ChangeKind, RecordUpdate
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZone, LmdbZones
+from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.aliases.edit import AliasEdit
 from aspen.zones.transaction.draft import AliasEntry, DraftEntry, RecordEntry
 from aspen.zones.user_zone import RecordedZone
@@ -218,17 +220,28 @@ class PastChange:
                 version = self._before_import(entry, version, must_preserve)
             if not must_preserve:
                 _check_still_present(entry, version)
-            for owner, rrtype, _, _ in (*entry.removed, *entry.added):
+            for record in (*entry.removed, *entry.added):
                 if must_preserve:
-                    for touched in _ALIAS_RELATED_TYPES if rrtype == ALIAS else (rrtype,):
-                        self._later_changes[owner, touched] = entry
+                    self._note_later_change(entry, record)
                 elif self._affected_owners is not None:
-                    self._affected_owners.add(owner)
+                    self._affected_owners.add(record.owner)
             version.revert(entry)
             if entry.number == target.number:
                 self._before = version
                 return
         raise other_zone_error()
+
+    def _note_later_change(self, entry: Entry, record: ZoneRecord) -> None:
+        if not self.is_placeholder_mark(record):
+            for rrtype in _ALIAS_RELATED_TYPES if record.rrtype == ALIAS else (record.rrtype,):
+                self._later_changes[record.owner, rrtype] = entry
+
+    def is_placeholder_mark(self, record: ZoneRecord) -> bool:
+        """Return True for a variant's mark that hides the zone's placeholder, which no user has asked for."""
+        zone = self._history.zone
+        if not isinstance(zone, VariantZone) or record.rrtype != ABSENT or hidden_type(record.rdata) != HINFO:
+            return False
+        return HINFO not in without_placeholder(zone.base.annotated_node(record.owner))
 
     def _before_import(self, entry: Entry, after: _Version, must_preserve: bool) -> _Version:
         retained = self._history.before(entry)

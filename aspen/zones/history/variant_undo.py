@@ -10,7 +10,7 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.zones.diff import ChangedRRset
-from aspen.dns.zones.placeholder import HINFO, without_derived_records, without_placeholder
+from aspen.dns.zones.placeholder import without_derived_records
 from aspen.dns.zones.rules import check_node
 from aspen.dns.zones.variants import ABSENT, hidden_types, with_marks
 from aspen.dns.zones.zone import Node
@@ -41,7 +41,7 @@ async def _plan_undo(draft: ZoneDraft, history: ZoneHistory, entry: Entry, *, si
     by_owner: dict[bytes, list[ChangedRRset]] = {}
     async for batch in Pace().batches(change.rrsets(), limits.ZONE_SLICE):
         for rrset in filter(None, batch):
-            if change.keeps_alias(rrset.owner) and _changes_only_placeholder_mark(zone, rrset):
+            if change.keeps_alias(rrset.owner) and _changes_only_placeholder_mark(change, rrset):
                 continue
             change.check_no_conflict(rrset)
             by_owner.setdefault(rrset.owner, []).append(rrset)
@@ -62,12 +62,12 @@ async def _plan_undo(draft: ZoneDraft, history: ZoneHistory, entry: Entry, *, si
         draft.variant_plan = plan
 
 
-def _changes_only_placeholder_mark(zone: VariantZone, rrset: ChangedRRset) -> bool:
+def _changes_only_placeholder_mark(change: PastChange, rrset: ChangedRRset) -> bool:
     """The mark that hides the zone's placeholder comes and goes with the addresses of the variant's ALIAS."""
     if rrset.rrtype != ABSENT or rrset.before is None or rrset.after is None:
         return False
-    changed = hidden_types({ABSENT: rrset.before}) ^ hidden_types({ABSENT: rrset.after})
-    return changed == {HINFO} and HINFO not in without_placeholder(zone.base.annotated_node(rrset.owner))
+    removed, added = changed_records(rrset)
+    return all(map(change.is_placeholder_mark, removed + added))
 
 
 def _revert(
