@@ -99,13 +99,7 @@ GATE: Final = (
     Stage(
         "zone-walks",
         'make test-installed ARGS="--strict-skips --dist load --numprocesses $(nproc) {tests}"',
-        (
-            *_PRODUCT,
-            *_HARNESS,
-            *_ZONE_WALK_HELPERS,
-            "scripts/compiled_modules.py",
-            "scripts/install-wheel.sh",
-        ),
+        (*_PRODUCT, *_HARNESS, *_ZONE_WALK_HELPERS, *_WHEEL_SCRIPTS),
         f"--nightly {' '.join(_ZONE_WALKS)}",
     ),
     Stage(
