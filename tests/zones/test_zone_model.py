@@ -280,5 +280,6 @@ async def test_conflict_over_hidden_types_is_named(node, rrtype, data):
     await change(node, VARIANT, op("delete", "www", "A"))
     number = (await latest_change(node, VARIANT))["number"]
     await change(node, VARIANT, op("delete", "www", rrtype))
+    await change(node, ZONE, op("delete", "www", rrtype))  # The type must stay hidden if it returns.
     answer = await undo(node, VARIANT, number=number)
     assert answer.json["reason"].startswith("the set of hidden types at www.example.com. was changed again")

@@ -218,26 +218,35 @@ class PastChange:
                 self._after = _Version(version.stored, dict(version.nodes))
             if not entry.listed and (entry.kind is Kind.IMPORTED or self._history.view):
                 version = self._before_import(entry, version, must_preserve)
-            if not must_preserve:
+            if must_preserve:
+                self._note_later_change(entry)
+            else:
                 _check_still_present(entry, version)
-            for record in (*entry.removed, *entry.added):
-                if must_preserve:
-                    self._note_later_change(entry, record)
-                elif self._affected_owners is not None:
-                    self._affected_owners.add(record.owner)
+                if self._affected_owners is not None:
+                    self._affected_owners.update(record.owner for record in (*entry.removed, *entry.added))
             version.revert(entry)
             if entry.number == target.number:
                 self._before = version
                 return
         raise other_zone_error()
 
-    def _note_later_change(self, entry: Entry, record: ZoneRecord) -> None:
-        if not self.is_placeholder_mark(record):
-            for rrtype in _ALIAS_RELATED_TYPES if record.rrtype == ALIAS else (record.rrtype,):
-                self._later_changes[record.owner, rrtype] = entry
+    def _note_later_change(self, entry: Entry) -> None:
+        """Setting an ALIAS in a variant also removes the name's placeholder mark, which is no conflict.
+
+        Every other change of such a mark counts. It may have been for a user's HINFO record that has gone.
+        """
+        aliased = {record.owner for record in entry.added if record.rrtype == ALIAS}
+        removed = (
+            record
+            for record in entry.removed
+            if not (record.owner in aliased and self.is_placeholder_mark(record))
+        )
+        for owner, rrtype, _, _ in chain(removed, entry.added):
+            for touched in _ALIAS_RELATED_TYPES if rrtype == ALIAS else (rrtype,):
+                self._later_changes[owner, touched] = entry
 
     def is_placeholder_mark(self, record: ZoneRecord) -> bool:
-        """Return True for a variant's mark that hides the zone's placeholder, which no user has asked for."""
+        """Return True for a variant's mark that hides HINFO where the zone has at most a placeholder."""
         zone = self._history.zone
         if not isinstance(zone, VariantZone) or record.rrtype != ABSENT or hidden_type(record.rdata) != HINFO:
             return False
