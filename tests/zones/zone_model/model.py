@@ -273,7 +273,11 @@ class Zone:
             if wanted.records[key] != base.records.get(key) or not self._inherits(view, *key):
                 own.records[key] = wanted.records[key]
         unwanted = self.shown(view).types(name) - types
-        own.hide(name, *unwanted - {"ALIAS"}, *(ADDRESSES if is_deleted and "ALIAS" in unwanted else ()))
+        own.hide(name, *unwanted - {"ALIAS"})
+        if is_deleted and "ALIAS" in unwanted:
+            own.hide(name, *ADDRESSES)
+            for rrtype in types.intersection(ADDRESSES):  # They may happen to equal those of the ALIAS.
+                own.records[name, rrtype] = wanted.records[name, rrtype]
         if "CNAME" in own.types(name):
             own.hidden.pop(name, None)
 
