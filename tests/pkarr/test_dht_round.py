@@ -7,7 +7,7 @@ import math
 import pytest
 
 from tests.support.e2e.clients import sign
-from tests.support.e2e.cluster import running, wait_settled
+from tests.support.e2e.cluster import running
 from tests.support.pkarr import small_dht
 from tests.support.waiting import wait_until
 
@@ -30,9 +30,7 @@ def republish_across_failover(tmp_path, dht: small_dht.Node) -> None:
             node.settings["ASPEN_DNS_SERVER_ENABLE_DHT_PUBLISH"] = "true"
             node.settings["ASPEN_DNS_SERVER_DHT_PUBLISH_PER_SEC"] = "40"
         dht.ignores_lookups_after = PACKETS // 2  # The first leader can't finish, however slow this test is.
-        for node in cluster:
-            node.start()
-        wait_settled(*cluster)
+        cluster.restore()
         leader = cluster.leader()
         wait_until(lambda: saved_position(leader), "a position is saved", 30)
         leader.kill()

@@ -275,11 +275,13 @@ async def test_later_mark_for_a_placeholder_does_not_block_an_undo(node, zone_ta
 
 
 @pytest.mark.parametrize(("rrtype", "data"), [("TXT", "text"), ("HINFO", "cpu os")])
-async def test_conflict_over_hidden_types_is_named(node, rrtype, data):
+@pytest.mark.parametrize("leaves_zone", [False, True])
+async def test_conflict_over_hidden_types_is_named(node, rrtype, data, leaves_zone):
     await change(node, ZONE, op("set", "www", "A", "192.0.2.1"), op("set", "www", rrtype, data))
     await change(node, VARIANT, op("delete", "www", "A"))
     number = (await latest_change(node, VARIANT))["number"]
     await change(node, VARIANT, op("delete", "www", rrtype))
-    await change(node, ZONE, op("delete", "www", rrtype))  # The type must stay hidden if it returns.
+    if leaves_zone:  # The type must stay hidden if it returns.
+        await change(node, ZONE, op("delete", "www", rrtype))
     answer = await undo(node, VARIANT, number=number)
     assert answer.json["reason"].startswith("the set of hidden types at www.example.com. was changed again")

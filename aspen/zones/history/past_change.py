@@ -231,8 +231,9 @@ class PastChange:
         raise other_zone_error()
 
     def _note_later_change(self, entry: Entry) -> None:
-        """Setting an ALIAS in a variant also removes the name's placeholder mark, which is no conflict.
+        """Remember the RRsets that a later entry changed, so that an undo doesn't overwrite them.
 
+        Setting an ALIAS in a variant also removes the name's placeholder mark, which isn't a conflict.
         Every other change of such a mark counts. It may have been for a user's HINFO record that has gone.
         """
         aliased = {record.owner for record in entry.added if record.rrtype == ALIAS}
