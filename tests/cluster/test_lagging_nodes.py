@@ -9,7 +9,7 @@ from aspen.raft.core.messages import MessageType
 from tests.cluster.links import drop_frames
 from tests.support.discovery.whole_nodes import voters
 from tests.support.node_handle import NodeHandle
-from tests.support.real_node import COOKIE
+from tests.support.real_node import COOKIE, settled
 from tests.support.waiting import eventually
 
 OLD = "192.0.2.1"
@@ -20,16 +20,17 @@ SETTINGS = {"dns": {"workers": 0}}
 @pytest.fixture
 async def members(nodes, monkeypatch):
     """Three voters, the leader first, and a learner. All of them answer with `OLD`."""
-    monkeypatch.setattr("aspen.limits.LAG_POLL_MS", 100)
-    monkeypatch.setattr("aspen.limits.LAG_ALLOWED_MS", 500)
     first = await nodes.bootstrap("1", **SETTINGS)
     for name in "23":
         await nodes.start(name, cookie=COOKIE, ticket=first.discovery.ticket(), **SETTINGS)
     await eventually(lambda: all(len(voters(node)) == 3 for node in nodes.started))
     await nodes.start("4", cookie=COOKIE, ticket=first.discovery.ticket(), learner=True, **SETTINGS)
+    await settled(*nodes.started)
     await register(first, OLD)
     for node in nodes.started:
         await answers(node, OLD)
+    # The poll interval stays as it is. On a busy machine, faster polls saturate the nodes' shared event loop.
+    monkeypatch.setattr("aspen.limits.LAG_ALLOWED_MS", 500)
     await eventually(lambda: any(node.consensus.is_leader for node in nodes.started))
     return sorted(nodes.started, key=lambda node: not node.consensus.is_leader)
 
@@ -63,7 +64,7 @@ async def withholds(node, cause: str, reason: str) -> None:
     assert (health.ready, health.answers) == (False, True)
 
 
-async def test_disk_faults_withhold_addresses_only_while_a_majority_works(members, disks, monkeypatch):
+async def test_disk_faults_withhold_addresses_only_while_a_majority_works(members, disks):
     leader, other, voter, learner = members
     disks.fail(voter, "full")
     disks.fail(learner, "stalled")
@@ -73,7 +74,6 @@ async def test_disk_faults_withhold_addresses_only_while_a_majority_works(member
     await answers(other, NEW)
 
     await other.shutdown()  # The full voter still acknowledges heartbeats, but nothing can be committed.
-    monkeypatch.setattr("aspen.limits.LAG_EVIDENCE_MS", 1_000)
     await answers(voter, OLD)
     await answers(learner, OLD)
     disks.heal()
