@@ -415,7 +415,7 @@ class NodeDns(Part):
                 # The response statistics follow the `WorkerMetric` counters in the same list.
                 tally.add(ResponseTally(udp[len(WorkerMetric) :]))
             for code, count in enumerate(tally.counts_by_rcode):
-                if count or code == Rcode.NOERROR:  # NOERROR is exported even while it is 0.
+                if count or code in _RCODES_EXPORTED_FROM_ZERO:
                     label_values = [transport, _RCODE_NAMES.get(code, str(code))]
                     queries.add_metric(label_values, count)
                     buckets = cumulative(_BOUNDS_S, tally.buckets[code])
@@ -462,6 +462,8 @@ class NodeDns(Part):
 _NS_PER_S: Final = 1e9
 _BOUNDS_S: Final = [bound / _NS_PER_S for bound in LATENCY_BOUNDS_NS]
 _RCODE_NAMES: Final = {code.value: code.name for code in Rcode}
+_RCODES_EXPORTED_FROM_ZERO: Final = (Rcode.NOERROR, Rcode.SERVFAIL)
+"""Alerts use these series, and Prometheus's `rate` misses the events with which a series first appears."""
 _COOKIE_METRICS: Final = {
     "new": WorkerMetric.COOKIES_NEW,
     "good": WorkerMetric.COOKIES_GOOD,

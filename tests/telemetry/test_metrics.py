@@ -70,6 +70,9 @@ def check_counters(http_port: int, dns_port: int, https: HttpsConfig) -> None:
     for name in ("aspen_pkarr_rate_limited_total", "aspen_raft_proposal_failures_total"):
         assert len(before.samples(name)) >= 4
         assert {each.value for each in before.samples(name)} == {0}
+    samples = before.samples("aspen_dns_queries_total")
+    over_udp = {each.labels["rcode"]: each.value for each in samples if each.labels["transport"] == "udp"}
+    assert over_udp == {"NOERROR": 0, "SERVFAIL": 0}
     older = sign("metrics=no")
     packet = sign("metrics=yes", identity=older.identity)
     puts = (packet.payload, 204), (packet.payload, 204), (older.payload, 409), (b"junk", 400)

@@ -39,7 +39,8 @@ async def test_responses_are_counted_by_extended_rcode(empty_node, transport):
     for query in queries.values():
         await exchange(empty_node.node.dns_address[1], query.to_wire(), tcp=transport == "tcp")
     counted = await response_times(empty_node, transport=transport, le="+Inf")
-    assert {sample.labels["rcode"]: sample.value for sample in counted} == dict.fromkeys(queries, 1)
+    expected = dict.fromkeys(queries, 1) | {"SERVFAIL": 0}
+    assert {sample.labels["rcode"]: sample.value for sample in counted} == expected
 
 
 async def test_response_time_lands_in_the_right_bucket(empty_node, monkeypatch):
@@ -61,7 +62,10 @@ async def test_multi_message_response_is_counted_once(empty_node):
     )
     host, port = empty_node.node.dns_address
     assert len(await asyncio.to_thread(list, dns.query.xfr(host, "example.com", port=port))) > 1
-    timed = [sample for sample in await response_times(empty_node, transport="tcp") if "le" in sample.labels]
+    totals = await response_times(empty_node, transport="tcp", le="+Inf")
+    assert {sample.labels["rcode"]: sample.value for sample in totals} == {"NOERROR": 1, "SERVFAIL": 0}
+    samples = await response_times(empty_node, transport="tcp", rcode="NOERROR")
+    timed = [sample for sample in samples if "le" in sample.labels]
     bounds = [float(sample.labels["le"]) for sample in timed]
     counts = [sample.value for sample in timed]
     assert (bounds, counts) == (sorted(set(bounds)), sorted(counts))
