@@ -29,7 +29,7 @@ async def members(nodes, monkeypatch):
     await register(first, OLD)
     for node in nodes.started:
         await answers(node, OLD)
-    # The poll interval stays as it is. On a busy machine, faster polls saturate the nodes' shared event loop.
+    # Don't shorten the poll interval: on a busy machine, faster polls saturate the nodes' shared event loop.
     monkeypatch.setattr("aspen.limits.LAG_ALLOWED_MS", 500)
     await eventually(lambda: any(node.consensus.is_leader for node in nodes.started))
     return sorted(nodes.started, key=lambda node: not node.consensus.is_leader)

@@ -276,7 +276,8 @@ class Zone:
         own.hide(name, *unwanted - {"ALIAS"})
         if is_deleted and "ALIAS" in unwanted:
             own.hide(name, *ADDRESSES)
-            for rrtype in types.intersection(ADDRESSES):  # They may happen to equal those of the ALIAS.
+            # Store the addresses even if they equal those of the ALIAS.
+            for rrtype in types.intersection(ADDRESSES):
                 own.records[name, rrtype] = wanted.records[name, rrtype]
         if "CNAME" in own.types(name):
             own.hidden.pop(name, None)
