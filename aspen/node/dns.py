@@ -463,7 +463,7 @@ _NS_PER_S: Final = 1e9
 _BOUNDS_S: Final = [bound / _NS_PER_S for bound in LATENCY_BOUNDS_NS]
 _RCODE_NAMES: Final = {code.value: code.name for code in Rcode}
 _RCODES_EXPORTED_FROM_ZERO: Final = (Rcode.NOERROR, Rcode.SERVFAIL)
-"""Alerts use these series, and Prometheus's `rate` misses the events with which a series first appears."""
+"""Alerts use these series, and `rate` misses the first increase of a series that doesn't start at 0."""
 _COOKIE_METRICS: Final = {
     "new": WorkerMetric.COOKIES_NEW,
     "good": WorkerMetric.COOKIES_GOOD,

@@ -234,7 +234,8 @@ class PastChange:
         """Remember the RRsets that a later entry changed, so that an undo doesn't overwrite them.
 
         Setting an ALIAS in a variant also removes the name's placeholder mark, which isn't a conflict.
-        Every other change of such a mark counts. It may have been for a user's HINFO record that has gone.
+        Any other change to such a mark is a conflict, because the mark may have hidden a user's HINFO record
+        that has since been deleted.
         """
         aliased = {record.owner for record in entry.added if record.rrtype == ALIAS}
         removed = (
@@ -247,7 +248,7 @@ class PastChange:
                 self._later_changes[owner, touched] = entry
 
     def is_placeholder_mark(self, record: ZoneRecord) -> bool:
-        """Return True for a variant's mark that hides HINFO where the zone has at most a placeholder."""
+        """Return True for a variant's mark that hides HINFO where the zone has none but a placeholder."""
         zone = self._history.zone
         if not isinstance(zone, VariantZone) or record.rrtype != ABSENT or hidden_type(record.rdata) != HINFO:
             return False
