@@ -29,7 +29,6 @@ from aspen.state.zones.commands import (
     ZoneRefresh,
     ZoneResult,
     ZoneSetPrimaries,
-    ZoneStatus,
 )
 from aspen.state.zones.reader import LmdbZones, SecondaryZone
 from aspen.zones.aliases.stage import alias_deletions
@@ -38,6 +37,7 @@ from aspen.zones.secondary.catalog_state import active_membership
 from aspen.zones.secondary.sharing import check_free_space
 from aspen.zones.secondary.transfer_client import IncomingTransfer, TransferClient, parse_primary
 from aspen.zones.transaction.attributes import ZoneAttributes
+from aspen.zones.transaction.conflicts import is_conflict, repeat_after_conflicts
 from aspen.zones.transaction.downgrade import propose_change
 from aspen.zones.transaction.proposing import check_result, propose_zone
 from aspen.zones.transaction.settings import require_settings
@@ -127,14 +127,19 @@ class SecondaryZoneAdmin:
         await self._proposer.barrier(Consistency.CONSISTENT)
         zone = require_secondary(self._zones, apex)
 
-        async def commit(content: StagedZone) -> ZoneResult:
-            # A refresh may have changed the serial during the transfer.
-            await self._proposer.barrier(Consistency.CONSISTENT)
+        async def attempt(content: StagedZone) -> ZoneResult:
             with self._zones.existing(apex) as current:
                 serial = current.serial
+                status = current.secondary_status
+            if status is None or status.zone_id != zone.zone_id:
+                raise ZoneError.ImportLost("the zone was promoted or recreated during the transfer")
             command = ZoneRefresh(apex, zone.zone_id, serial, zone.state.handled_notify_count, content)
-            result = await propose_change(self._proposer, ZoneChange(command, author))
-            if result.status is ZoneStatus.CONFLICT:
+            return await propose_change(self._proposer, ZoneChange(command, author))
+
+        async def commit(content: StagedZone) -> ZoneResult:
+            # A scheduled refresh can change the serial at any time.
+            result = await repeat_after_conflicts(lambda: attempt(content))
+            if is_conflict(result):
                 raise ZoneError.ImportLost("the zone changed while the transfer was being stored: try again")
             return check_result(result)
 

@@ -17,10 +17,11 @@ from aspen.errors import NoLeader, ZoneError
 from aspen.limits import ZONE_REFRESH_LATE_MS, ZONE_REFRESH_START_SLOTS
 from aspen.state.commands import ClockRewind
 from aspen.state.zones.commands import ZoneChunk, ZoneRefresh, ZoneSecondaryStatus
+from aspen.zones.transaction.conflicts import CONFLICT
 from tests.support.dns.loopback import exchange
 from tests.support.dns.scripted_primary import SOA, ZONE, answer_with, scripted
 from tests.support.dns.zone_parts import APEX, RefreshingLeader
-from tests.support.node_handle import quiet_node
+from tests.support.node_handle import quiet_node, unwrapped
 from tests.support.real_node import set_limit
 from tests.support.state.zone_helpers import (
     OPEN,
@@ -376,6 +377,54 @@ async def test_retransfer_discards_diffs_of_the_old_serials(secondary, server):
     for serial, is_full_zone in ((5, True), (6, True), (3, False)):
         reply = await exchange(secondary.dns_address[1], query_for("IXFR", serial).to_wire(), tcp=True)
         assert any(rrset.rdtype == dns.rdatatype.NS for rrset in reply.answer) == is_full_zone
+
+
+async def retransfer_overtaken_by(node: Any, *requests: tuple) -> Any:
+    """Retransfer the zone, and complete other requests just before that transfer is committed."""
+
+    async def overtake(command: Any) -> Any:
+        if isinstance(unwrapped(command), ZoneRefresh):
+            node.instead = None
+            for request in requests:
+                assert (await node.send(*request)).status == 200
+        return await node.propose(command)
+
+    node.instead = overtake
+    return await node.send("POST", PATH + "/retransfer")
+
+
+async def test_retransfer_succeeds_after_a_concurrent_transfer(secondary, server):
+    server.serial = 6
+    response = await retransfer_overtaken_by(secondary, ("POST", PATH + "/retransfer"))
+    assert response.status == 200, response
+    assert response.json["serial"] == 6
+
+
+async def test_retransfer_gives_up_if_the_zone_keeps_changing(secondary, monkeypatch):
+    async def conflict(command: Any) -> Any:
+        return CONFLICT if isinstance(unwrapped(command), ZoneRefresh) else await secondary.propose(command)
+
+    set_limit(monkeypatch, "ZONE_CONFLICT_RETRY_MS", 0)
+    secondary.instead = conflict
+    response = await secondary.send("POST", PATH + "/retransfer")
+    assert response.status == 409, response
+    assert "try again" in response.json["reason"]
+
+
+async def test_retransfer_spares_a_zone_that_was_promoted_meanwhile(secondary, server):
+    server.serial = 9
+    response = await retransfer_overtaken_by(secondary, ("DELETE", PATH + "/primaries"))
+    assert response.status == 409, response
+    assert (await secondary.get_json(PATH))["serial"] == 5
+
+
+async def test_retransfer_spares_a_zone_that_was_recreated_meanwhile(secondary, servers):
+    old, new, _ = servers
+    old.serial = 9
+    recreate = ("POST", PATH + "/primaries", {"primaries": [new.address]})
+    response = await retransfer_overtaken_by(secondary, ("DELETE", PATH), recreate)
+    assert response.status == 409, response
+    assert (await secondary.get_json(PATH))["serial"] == 5
 
 
 async def test_failed_retransfer_changes_nothing(secondary, server):
