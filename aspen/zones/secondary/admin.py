@@ -75,12 +75,12 @@ class SecondaryZoneAdmin:
         await require_settings(self._proposer, self._zones, new_settings)
 
         async def configure() -> None:
-            if new_settings == old_settings:
+            if not settings or new_settings == old_settings:
                 return
             if zone is None:
                 await self.add_pending(apex, primaries, new_settings, author)
             else:
-                await self._propose(ZoneChange(ZoneReconfigure(apex, new_settings, expected=old_settings)))
+                await self._change_settings(apex, settings)
 
         if zone is not None and zone.primaries:
             await configure()
@@ -99,6 +99,17 @@ class SecondaryZoneAdmin:
             return await self._propose(self._without_aliases(command, author))
 
         return await self.transfer_in_full(apex, primaries, commit)
+
+    async def _change_settings(self, apex: bytes, changes: dict[str, Any]) -> None:
+        """Apply `changes` to the zone's current settings, which its catalog may change at any time."""
+
+        async def attempt() -> ZoneResult:
+            with self._zones.existing(apex) as zone:
+                old = zone.settings
+            command = ZoneReconfigure(apex, apply_setting_changes(old, changes), expected=old)
+            return await propose_change(self._proposer, ZoneChange(command))
+
+        check_result(await repeat_after_conflicts(attempt))
 
     async def add_pending(
         self, apex: bytes, primaries: Sequence[str], settings: ZoneSettings, author: Author

@@ -16,7 +16,7 @@ from aspen.dns.wire.name import name_from_text
 from aspen.errors import NoLeader, ZoneError
 from aspen.limits import ZONE_REFRESH_LATE_MS, ZONE_REFRESH_START_SLOTS
 from aspen.state.commands import ClockRewind
-from aspen.state.zones.commands import ZoneChunk, ZoneRefresh, ZoneSecondaryStatus
+from aspen.state.zones.commands import ZoneChunk, ZoneReconfigure, ZoneRefresh, ZoneSecondaryStatus
 from aspen.zones.transaction.conflicts import CONFLICT
 from tests.support.dns.loopback import exchange
 from tests.support.dns.scripted_primary import SOA, ZONE, answer_with, scripted
@@ -379,23 +379,32 @@ async def test_retransfer_discards_diffs_of_the_old_serials(secondary, server):
         assert any(rrset.rdtype == dns.rdatatype.NS for rrset in reply.answer) == is_full_zone
 
 
-async def retransfer_overtaken_by(node: Any, *requests: tuple) -> Any:
-    """Retransfer the zone, and complete other requests just before that transfer is committed."""
+def overtake_next(node: Any, command_type: type, *requests: tuple) -> None:
+    """Complete `requests` just before the node proposes its next command of this type."""
 
     async def overtake(command: Any) -> Any:
-        if isinstance(unwrapped(command), ZoneRefresh):
+        if isinstance(unwrapped(command), command_type):
             node.instead = None
             for request in requests:
                 assert (await node.send(*request)).status == 200
         return await node.propose(command)
 
     node.instead = overtake
-    return await node.send("POST", PATH + "/retransfer")
+
+
+async def test_settings_sent_with_primaries_keep_a_concurrent_change(secondary, server):
+    overtake_next(secondary, ZoneReconfigure, ("PATCH", PATH, {"settings": {"query_acl": ["10.0.0.0/8"]}}))
+    body = {"primaries": [server.address], "settings": {"transfer_acl": ["192.0.2.0/24"]}}
+    response = await secondary.send("POST", PATH + "/primaries", body)
+    assert response.status == 200, response
+    settings = response.json["settings"]
+    assert (settings["query_acl"], settings["transfer_acl"]) == (["10.0.0.0/8"], ["192.0.2.0/24"])
 
 
 async def test_retransfer_succeeds_after_a_concurrent_transfer(secondary, server):
     server.serial = 6
-    response = await retransfer_overtaken_by(secondary, ("POST", PATH + "/retransfer"))
+    overtake_next(secondary, ZoneRefresh, ("POST", PATH + "/retransfer"))
+    response = await secondary.send("POST", PATH + "/retransfer")
     assert response.status == 200, response
     assert response.json["serial"] == 6
 
@@ -413,7 +422,8 @@ async def test_retransfer_gives_up_if_the_zone_keeps_changing(secondary, monkeyp
 
 async def test_retransfer_spares_a_zone_that_was_promoted_meanwhile(secondary, server):
     server.serial = 9
-    response = await retransfer_overtaken_by(secondary, ("DELETE", PATH + "/primaries"))
+    overtake_next(secondary, ZoneRefresh, ("DELETE", PATH + "/primaries"))
+    response = await secondary.send("POST", PATH + "/retransfer")
     assert response.status == 409, response
     assert (await secondary.get_json(PATH))["serial"] == 5
 
@@ -422,7 +432,8 @@ async def test_retransfer_spares_a_zone_that_was_recreated_meanwhile(secondary, 
     old, new, _ = servers
     old.serial = 9
     recreate = ("POST", PATH + "/primaries", {"primaries": [new.address]})
-    response = await retransfer_overtaken_by(secondary, ("DELETE", PATH), recreate)
+    overtake_next(secondary, ZoneRefresh, ("DELETE", PATH), recreate)
+    response = await secondary.send("POST", PATH + "/retransfer")
     assert response.status == 409, response
     assert (await secondary.get_json(PATH))["serial"] == 5
 
