@@ -16,8 +16,14 @@ from aspen.dns.wire.name import name_from_text
 from aspen.errors import NoLeader, ZoneError
 from aspen.limits import ZONE_REFRESH_LATE_MS, ZONE_REFRESH_START_SLOTS
 from aspen.state.commands import ClockRewind
-from aspen.state.zones.commands import ZoneChunk, ZoneReconfigure, ZoneRefresh, ZoneSecondaryStatus
-from aspen.zones.transaction.conflicts import CONFLICT
+from aspen.state.zones.commands import (
+    ZoneChunk,
+    ZoneReconfigure,
+    ZoneRefresh,
+    ZoneResult,
+    ZoneSecondaryStatus,
+    ZoneStatus,
+)
 from tests.support.dns.loopback import exchange
 from tests.support.dns.scripted_primary import SOA, ZONE, answer_with, scripted
 from tests.support.dns.zone_parts import APEX, RefreshingLeader
@@ -402,16 +408,28 @@ async def test_settings_sent_with_primaries_keep_a_concurrent_change(secondary, 
 
 
 async def test_retransfer_succeeds_after_a_concurrent_transfer(secondary, server):
-    server.serial = 6
-    overtake_next(secondary, ZoneRefresh, ("POST", PATH + "/retransfer"))
+    async def transfer_older_version_first(command: Any) -> Any:
+        if isinstance(unwrapped(command), ZoneRefresh):
+            secondary.instead = None
+            server.serial = 6
+            await secondary.send("POST", PATH + "/retransfer")
+            serials.append((await secondary.get_json(PATH))["serial"])
+        return await secondary.propose(command)
+
+    serials = []
+    server.serial = 7
+    secondary.instead = transfer_older_version_first
     response = await secondary.send("POST", PATH + "/retransfer")
     assert response.status == 200, response
-    assert response.json["serial"] == 6
+    serials.append((await secondary.get_json(PATH))["serial"])
+    assert serials == [6, 7]
 
 
 async def test_retransfer_gives_up_if_the_zone_keeps_changing(secondary, monkeypatch):
     async def conflict(command: Any) -> Any:
-        return CONFLICT if isinstance(unwrapped(command), ZoneRefresh) else await secondary.propose(command)
+        if isinstance(unwrapped(command), ZoneRefresh):
+            return ZoneResult(ZoneStatus.CONFLICT)
+        return await secondary.propose(command)
 
     set_limit(monkeypatch, "ZONE_CONFLICT_RETRY_MS", 0)
     secondary.instead = conflict
@@ -425,6 +443,7 @@ async def test_retransfer_spares_a_zone_that_was_promoted_meanwhile(secondary, s
     overtake_next(secondary, ZoneRefresh, ("DELETE", PATH + "/primaries"))
     response = await secondary.send("POST", PATH + "/retransfer")
     assert response.status == 409, response
+    assert "promoted or recreated" in response.json["reason"]
     assert (await secondary.get_json(PATH))["serial"] == 5
 
 
@@ -435,6 +454,7 @@ async def test_retransfer_spares_a_zone_that_was_recreated_meanwhile(secondary, 
     overtake_next(secondary, ZoneRefresh, ("DELETE", PATH), recreate)
     response = await secondary.send("POST", PATH + "/retransfer")
     assert response.status == 409, response
+    assert "promoted or recreated" in response.json["reason"]
     assert (await secondary.get_json(PATH))["serial"] == 5
 
 
