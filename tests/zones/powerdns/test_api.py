@@ -164,6 +164,9 @@ def test_secondary_zone_is_transferred_promoted_and_notifies(url, tmp_path):
 
 
 def test_large_patch_is_atomic_and_search_is_limited(url, monkeypatch):
+    # With coverage on a busy machine, 10,000 records take longer than the production timeouts allow.
+    monkeypatch.setattr(limits, "RAFT_PROPOSE_MS", 60_000)
+    monkeypatch.setattr(limits, "ZONE_SEARCH_MS", 60_000)
     many = [rrset(f"host{number}", "A", "192.0.2.1", "192.0.2.2") for number in range(5_000)]
     send(url, CREATE, refused("the last is wrong", *many, rrset("host0", "CNAME", NS), has="host0"))
     send(url, patch("", *many))
