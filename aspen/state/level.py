@@ -32,7 +32,7 @@ from aspen.state.zones import commands as zones
 from aspen.state.zones.change import Wrapper, unwrap
 
 FIRST_LEVEL: Final = 1
-LEVEL: Final = 8
+LEVEL: Final = 9
 """The feature level of this version. Raise it when adding a new level to `LEVELS`."""
 LEVELS: Final[dict[type[Command], int]] = {
     zones.ZoneEdit: 2,
@@ -94,6 +94,8 @@ LAG_REPORT_LEVEL: Final = 8
 """From this level on, members report their progress. Older members would log the request as malformed."""
 OVERDUE_WORK_LEVEL: Final = 8
 """From this level on, the leader replicates its report of overdue work."""
+BOUND_PROPOSALS_LEVEL: Final = 9
+"""From this level on, a forwarded proposal is valid in only one term. An older leader appends it in any."""
 AUDIT_LEVEL: Final = LEVELS[Audited]
 """From this level on, changes are recorded in the audit log."""
 SIGNING_ALGORITHM_LEVELS: Final = {10: 7, 14: 7}
