@@ -387,7 +387,7 @@ class ProposalError(StatusError):
 
 
 class NoLeader(ProposalError):
-    """This node doesn't know of a leader. The write was not proposed."""
+    """This node doesn't know of a leader, or has just lost it. Nothing was written."""
 
     code = "no_leader"
 
@@ -413,7 +413,7 @@ class NotLeader(ProposalError):
 
 
 class Overloaded(ProposalError):
-    """A queue is full. The write was not proposed."""
+    """A queue is full. Nothing was written."""
 
     code = "overloaded"
 

@@ -17,6 +17,7 @@ from aspen.limits import KV_SCAN_BYTES, KV_SCAN_DEFAULT, KV_SCAN_MAX, KV_WATCH_B
 from aspen.operations.folders import FolderChanged, FolderCopy, FolderDelete, FolderPreview, run_steps
 from aspen.operations.kv_types import KvEntry
 from aspen.raft.node.control import MembershipControl
+from aspen.state.audit.actor import THIS_PROCESS, acting_as
 from aspen.state.kv import commands
 from aspen.state.kv.commands import Compare, KvPlainCommand, KvResult, KvTxnResult, LeaseResult, TxnOp
 from aspen.state.kv.leases import LmdbLeases
@@ -379,7 +380,8 @@ class KvClient:
     async def keep_alive(self, lease: int) -> LeaseResult:
         """Renew a lease. Raises `KeyValueStoreError.LeaseNotFound` if it has already ended."""
         try:
-            return await self._node.lease_keeper.renew(lease)
+            with acting_as(THIS_PROCESS):
+                return await self._node.lease_keeper.renew(lease)
         except ProposalError as error:
             raise _to_kv_error(error) from error
 
@@ -395,7 +397,8 @@ class KvClient:
         """Propose a command and return its result. Errors are translated into `KeyValueStoreError`."""
         request_id = to_optional_bytes(idempotency_key, "an idempotency key")
         try:
-            result, _ = await propose_kv(self._node.proposer, command, request_id)
+            with acting_as(THIS_PROCESS):
+                result, _ = await propose_kv(self._node.proposer, command, request_id)
         except ProposalError as error:
             raise _to_kv_error(error) from error
         except CommandError as error:

@@ -103,7 +103,8 @@ class ZoneClient:
 
     async def create(self, zone: NewZone) -> ChangeResult:
         """Create a primary zone. Raises `ZoneError.Exists` if there already is a zone with that name."""
-        return _change_result(await self._admin.create(zone))
+        with acting_as(THIS_PROCESS):
+            return _change_result(await self._admin.create(zone))
 
     async def configure(self, name: str, **settings: Any) -> ZoneSettings:
         """Change the given settings, which are fields of `ZoneSettings`, and return all current settings."""
@@ -119,11 +120,13 @@ class ZoneClient:
 
     async def delete(self, name: str) -> ChangeResult:
         """Delete a zone with its records and variants, or only one variant."""
-        return _change_result(await self._admin.delete(zone_name_from_text(name)))
+        with acting_as(THIS_PROCESS):
+            return _change_result(await self._admin.delete(zone_name_from_text(name)))
 
     async def change(self, name: str, changes: Iterable[RecordChange]) -> ChangeResult:
         """Apply a list of record changes atomically."""
-        return _change_result(await self._admin.change(zone_name_from_text(name), tuple(changes)))
+        with acting_as(THIS_PROCESS):
+            return _change_result(await self._admin.change(zone_name_from_text(name), tuple(changes)))
 
     async def change_with_ptr(
         self, name: str, changes: Iterable[RecordChange], *, publish: bool = False
@@ -134,7 +137,8 @@ class ZoneClient:
         `publish` lets a reverse zone show the names of a private zone to a wider audience.
         """
         zone = ZoneName(apex_from_text(name))
-        outcome = await self._admin.change(zone, tuple(changes), ptr=True, publish=publish)
+        with acting_as(THIS_PROCESS):
+            outcome = await self._admin.change(zone, tuple(changes), ptr=True, publish=publish)
         return _change_result(outcome), outcome.ptr
 
     async def paste(
@@ -169,9 +173,10 @@ class ZoneClient:
 
         Records that point to a name of the source point to its copy, unless `keep_targets` is set.
         """
-        return await self._admin.copy(
-            zone_name_from_text(source), apex_from_text(name), keep_targets=keep_targets
-        )
+        with acting_as(THIS_PROCESS):
+            return await self._admin.copy(
+                zone_name_from_text(source), apex_from_text(name), keep_targets=keep_targets
+            )
 
     async def replace_address(
         self,
@@ -191,7 +196,8 @@ class ZoneClient:
         ptr_records = PtrRecords(self._node.zones, publish=publish)
         replacement = AddressReplacement(self._node.zones, request, ptr_records, Access())
         await self._node.proposer.barrier(Consistency.CONSISTENT)
-        return await replacement.dry_run() if dry_run else await replacement.run(self._editor)
+        with acting_as(THIS_PROCESS):
+            return await replacement.dry_run() if dry_run else await replacement.run(self._editor)
 
     async def reverse_zones(
         self, network: str, consistency: Consistency = Consistency.CONSISTENT
@@ -202,7 +208,8 @@ class ZoneClient:
 
     async def create_reverse_zones(self, zones: NewReverseZones) -> ReverseZonesCreated:
         """Create the missing reverse zones of a network. For example, a /22 has four."""
-        return await create_reverse_zones(self._editor, zones)
+        with acting_as(THIS_PROCESS):
+            return await create_reverse_zones(self._editor, zones)
 
     async def records(
         self,
@@ -254,7 +261,8 @@ class ZoneClient:
         """
         chunks = _split_into_chunks(master_file) if isinstance(master_file, bytes) else master_file
         options = ImportOptions(replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, views=views)
-        return await self._admin.import_zone(zone_name_from_text(name), chunks, options, publish=publish)
+        with acting_as(THIS_PROCESS):
+            return await self._admin.import_zone(zone_name_from_text(name), chunks, options, publish=publish)
 
     async def export_zone(self, name: str, consistency: Consistency = Consistency.CONSISTENT) -> str:
         """Return the zone as a zone file."""

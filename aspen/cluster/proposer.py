@@ -13,6 +13,7 @@ from aspen.cluster.level_gate import LevelGate
 from aspen.errors import CommandError, NotLeader, invariant
 from aspen.raft.core.admission import read_marker
 from aspen.raft.node.cluster import Consensus
+from aspen.state.audit.actor import is_requested
 from aspen.state.commands import Command, Result, encode_command, validate_command
 from aspen.state.level import required_level
 from aspen.state.ports import Consistency, Freshness, require_data
@@ -43,7 +44,7 @@ class ClusterProposer:
         await self.check(command)
         if type(command) in AUDITED_TYPES and self.auditor is not None:
             command = await self.auditor.wrap(command)
-        result = await self.consensus.propose(encode_command(command))
+        result = await self.consensus.propose(encode_command(command), repeat_if_lost=is_requested())
         if isinstance(result, bytes):  # The leader rejected the command, and logged this marker in its place.
             raise _rejection_error(result)
         invariant(isinstance(result, Result), "the state machine returned an unknown result")
@@ -64,11 +65,13 @@ class ClusterProposer:
         self.level_gate.check(level, feature)
 
     def submit(self, command: Command, trace: Trace, then: Callable[[object], None]) -> None:
-        """Propose a command and pass its result or error to `then`. See `pkarr.relay.intake.Submitter`."""
+        """Propose a client's command and pass its outcome to `then`. See `pkarr.relay.intake.Submitter`."""
         try:
             validate_command(command)
             self.level_gate.check(required_level(command))
-            self.consensus.driver.propose(encode_command(command), _CallbackWaiter(then), trace=trace)
+            self.consensus.driver.propose(
+                encode_command(command), _CallbackWaiter(then), trace=trace, repeat_if_lost=True
+            )
         except Exception as error:
             then(error)
 

@@ -31,6 +31,7 @@ from aspen.raft.core.rawnode import RawNode, Role
 from aspen.raft.core.roster import CLUSTER_ID_BYTES, Roster
 from aspen.raft.node.control import MembershipControl
 from aspen.raft.node.member import ClusterMember
+from aspen.state.audit.actor import is_requested
 from aspen.state.commands import Command, Result, encode_command, validate_command
 from aspen.state.kv.leases import LmdbLeases
 from aspen.state.kv.reader import LmdbKv
@@ -248,6 +249,7 @@ class DeterministicMember(ClusterMember):
             tick_s=TICK_MS / 1_000,
             incarnation=incarnation,
         )
+        self.driver.binds_proposals = True
         self.is_up = True
         self._schedule(self.now_s() + self._rng.random() * TICK_MS / 1_000, self._tick)
 
@@ -373,7 +375,7 @@ class DeterministicProposer:
 
     async def propose(self, command: Command) -> Result:
         validate_command(command)
-        result: Result = await self._member.propose(encode_command(command))
+        result: Result = await self._member.propose(encode_command(command), repeat_if_lost=is_requested())
         return result
 
     async def barrier(self, consistency: Consistency) -> None:

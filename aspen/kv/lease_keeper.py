@@ -190,13 +190,16 @@ class LeaseKeeper:
 
         Raises `NoLeader` or `Overloaded`.
         """
+        deadline_ms = self._monotonic_ms() + limits.RAFT_READ_MS
         while self._is_enabled() and self._leading() is None:
             request = FetchRequest(self._new_request_id(), self._member.term, self._fetched)
             # Unlike a renewal, this request has no fallback, so it waits as long as any other read.
             records = await self._ask_leader(request, limits.RAFT_READ_MS)
             if records is None:
-                raise NoLeader("no leader reported the remaining time of the leases; try again")
-            if len(records) < limits.LEASE_READ_BATCH:
+                if self._monotonic_ms() >= deadline_ms:
+                    raise NoLeader("no leader reported the remaining time of the leases; try again")
+                await self._member.read_barrier()  # The leader is changing, so wait for the next one.
+            elif len(records) < limits.LEASE_READ_BATCH:
                 return
 
     def remaining_ms(self, lease: KvLease) -> int:

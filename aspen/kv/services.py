@@ -38,14 +38,12 @@ from aspen.operations import services as operations
 from aspen.operations.checks import CHECK_OWNER
 from aspen.operations.kv_types import KvEntry
 from aspen.operations.registry import ListedInstance, TargetGroup, service_key
-from aspen.state.audit.actor import acting_as
-from aspen.state.audit.commands import Actor, Note
+from aspen.state.audit.commands import Note
 from aspen.state.kv import commands
 from aspen.state.kv.commands import build_precondition
 from aspen.state.kv.leases import KvLease, LmdbLeases
 from aspen.state.kv.reader import LmdbKv, prefix_range
 from aspen.state.ports import Consistency, Proposer, propose_kv
-from aspen.state.zones.commands import ChangeChannel
 
 
 class _Registration(NamedTuple):
@@ -324,9 +322,7 @@ class ServiceRoutes:
             reason = f"has no instance {instance_id}" if body.drained else f"{instance_id} isn't drained"
             raise HttpError(404, "not_found", f"{service} {reason}")
         action = "drained" if body.drained else "undrained"
-        # Unlike other routes, those of the key-value store have no actor.
-        with acting_as(Actor(call.caller.author_name, ChangeChannel.HTTP.value)):
-            await record_note(self._proposer, Note("instance", action, f"{service}/{instance_id}"))
+        await record_note(self._proposer, Note("instance", action, f"{service}/{instance_id}"))
         return registry.ServiceDrained(service, instance_id, written.revision, body.drained)
 
     async def remove(self, call: Call, instance: tuple[str, str, bytes]) -> registry.ServiceRemoved:

@@ -51,8 +51,12 @@ RAFT_BATCHES_IN_FLIGHT: Final = 8_192
 RAFT_PENDING_PROPOSALS: int = 8_192
 RAFT_PENDING_READS: int = 8_192
 
-# At most this many proposals are batched into one message.
+# Proposals are batched into one message until it has this many, or has reached this size.
 RAFT_PROPOSAL_BATCH: Final = 512
+RAFT_PROPOSAL_BATCH_BYTES: Final = 2 * 1_048_576
+
+# While a leader hands over leadership, it holds forwarded proposals up to this total size.
+RAFT_HELD_BYTES: int = 64 * 1_048_576
 
 # A write times out after this long. If it was already proposed by then, it may or may not be committed.
 RAFT_PROPOSE_MS: Final = 4_000
@@ -220,4 +224,5 @@ SNAPSHOT_PROGRESS_MS: Final = 2_000
 assert SNAPSHOT_CHUNK_BYTES + KV_VALUE_BYTES + KV_KEY_BYTES < SNAPSHOT_FRAME_BYTES
 assert KV_VALUE_BYTES + KV_KEY_BYTES < KV_COMMAND_BYTES < RAFT_ENTRY_BYTES
 assert ZONE_STAGE_BYTES < ZONE_UPDATE_BYTES < ZONE_STEP_BYTES < RAFT_ENTRY_BYTES
+assert RAFT_PROPOSAL_BATCH_BYTES + RAFT_ENTRY_BYTES < RAFT_FRAME_BYTES
 assert RAFT_PROPOSE_MS < 5_000  # Clients get a response within five seconds.

@@ -18,7 +18,7 @@ from aspen.node.network import Network
 from aspen.operations.member_names import add_member_names
 from aspen.raft.core.roster import Roster
 from aspen.raft.node.shell import Listeners
-from aspen.state.level import DASHBOARDS, LEVEL, check_level
+from aspen.state.level import BOUND_PROPOSALS_LEVEL, DASHBOARDS, LEVEL, check_level
 from aspen.telemetry.metrics import gauge, gauges
 from aspen.telemetry.slow_log import SlowLog
 
@@ -69,6 +69,10 @@ class Replication(Part):
             self.run_in_background(
                 initial_sync.run(consensus.read_barrier, self._notify_parts), "initial sync"
             )
+
+    def on_progress(self) -> None:
+        level_gate = self.node.cluster_proposer.level_gate
+        self.node.consensus.driver.binds_proposals = level_gate.has(BOUND_PROPOSALS_LEVEL)
 
     def on_members_changed(self) -> None:
         self.divergence.on_members_changed()

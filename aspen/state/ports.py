@@ -51,10 +51,11 @@ class Proposer(Protocol):
         |---|---|---|
         | a result | yes: it is on a majority of disks and visible to reads on this node | |
         | `CommandError`, `KeyValueStoreError` | no: the command is invalid or exceeds a limit | correct it |
-        | `NoLeader`, `Overloaded`, `NoRoom` | no: it was not proposed | retry, possibly on another node |
+        | `NoLeader`, `Overloaded`, `NoRoom` | no, and it never will be | retry, possibly on another node |
         | `LevelTooLow` | no: a member's version can't apply it | upgrade that member |
         | `OutcomeUnknown` | possibly, now or later | read before retrying, or use an idempotency key |
 
+        Inside `acting_as`, a command that is lost with its leader is proposed to the next one.
         Cancelling the call doesn't withdraw the command.
         """
         ...

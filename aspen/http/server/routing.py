@@ -43,10 +43,9 @@ from aspen.telemetry.tracing import Trace
 _T = TypeVar("_T")
 
 _CONSISTENCY: Final = {level.value: level for level in Consistency}
-_UNAUDITED: Final = frozenset(
-    {Permission.PUBLIC, Permission.KEY, Permission.KEY_RANGE, Permission.ANY_KEYS, Permission.SERVICE}
+_KEY_PERMISSIONS: Final = frozenset(
+    {Permission.KEY, Permission.KEY_RANGE, Permission.ANY_KEYS, Permission.SERVICE}
 )
-"""The permissions of the pkarr and key-value operations, whose commands are never audited."""
 
 Handler = Callable[..., Awaitable[object]]
 """A route handler. It is called with the `Call`, the path parameters and the request body, and returns a
@@ -184,8 +183,12 @@ def resolve_declared(kind: object) -> Any:
 
 
 def _attributed(operation: Operation, handler: Handler) -> Handler:
-    """Wrap a handler, so that the audit log attributes its changes to the caller."""
-    if operation.right in _UNAUDITED:
+    """Wrap a handler, so that its changes are attributed to the caller.
+
+    A public handler names the actor itself if it writes. Reads of keys are spared the cost.
+    """
+    reads_keys = operation.right in _KEY_PERMISSIONS and operation.method == "GET"
+    if operation.right is Permission.PUBLIC or reads_keys:
         return handler
     channel = ChangeChannel.POWERDNS if operation.right is Permission.POWERDNS else ChangeChannel.HTTP
 

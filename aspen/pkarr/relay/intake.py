@@ -30,6 +30,8 @@ from aspen.pkarr.dht_network import DhtItem
 from aspen.pkarr.relay.conditions import NO_CONDITIONS, Conditions
 from aspen.pkarr.relay.publish_policy import PublishPolicy
 from aspen.pkarr.relay.renewal_delay import RenewalDelay
+from aspen.state.audit.actor import acting_as
+from aspen.state.audit.commands import Actor
 from aspen.state.commands import Command, Rejected
 from aspen.state.packets.commands import (
     PacketOutcome,
@@ -42,6 +44,7 @@ from aspen.state.packets.commands import (
 )
 from aspen.state.packets.table import LmdbPackets, PacketClock, PacketRecord, PacketRetention, unpublishes
 from aspen.state.ports import Consistency, Proposer
+from aspen.state.zones.commands import ChangeChannel
 from aspen.telemetry.histogram import Histogram
 from aspen.telemetry.tracing import CURRENT, Trace
 
@@ -358,7 +361,8 @@ class Intake:
         CURRENT.set(put.trace)
         started_s = time.monotonic()
         try:
-            await self._replicate(packet, put.conditions, put.address)
+            with acting_as(Actor(put.address, ChangeChannel.HTTP.value)):
+                await self._replicate(packet, put.conditions, put.address)
         except Exception as error:
             self._reject(put, error)
         else:

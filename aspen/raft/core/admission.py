@@ -307,7 +307,7 @@ def validate_proposals(
 def may_take_over(raft: RaftState, node_id: int) -> bool:
     """Return True if `node_id` is a suitable target for a leadership transfer.
 
-    The leader drops proposals during a transfer, so it must not wait for a voter that has a disk fault, is
+    Proposals are delayed during a transfer, so the leader must not wait for a voter that has a disk fault, is
     unreachable or lags far behind. A follower can check only for disk faults.
     """
     if node_id in raft.disk_faults:

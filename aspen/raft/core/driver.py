@@ -15,6 +15,7 @@ production:
   reads a clock to count the missed ticks.
 - **Membership.** A change takes effect when its entry is handed to the state machine. By then the entry is
   committed and can't be undone. After a crash it is applied again.
+- **Lost writes.** A client's write that is lost with its leader is proposed again (see `forwarding`).
 - **Disk faults, removal and the lease** are handled by `DiskGuard`, `RemovalStatus` and `Lease`.
 
 While its disk is full or stalled, a member *withdraws* from everything that requires a durable write. A
@@ -49,6 +50,7 @@ from aspen.raft.core.admission import (
     may_take_over,
     validate_proposals,
 )
+from aspen.raft.core.forwarding import HeldProposals, is_bound, rejected_request_ids, rejection_of
 from aspen.raft.core.messages import (
     LOCAL_APPEND_THREAD,
     LOCAL_APPLY_THREAD,
@@ -88,7 +90,9 @@ from aspen.raft.core.state import VoteRefusal
 from aspen.telemetry.histogram import Histogram
 from aspen.telemetry.tracing import Trace
 
-_NEEDS_NO_WRITE: Final = frozenset({MessageType.HEARTBEAT, MessageType.READ_INDEX_RESP})
+_NEEDS_NO_WRITE: Final = frozenset(
+    {MessageType.HEARTBEAT, MessageType.READ_INDEX_RESP, MessageType.PROP_REJECTED}
+)
 """The message types that a follower can process without writing to disk."""
 
 
@@ -173,7 +177,7 @@ class DiskGuard:
         if not self.withdrawn:
             return True
         if self._raw.role is Role.LEADER:
-            return message.type is not MessageType.PROP
+            return message.type is not MessageType.PROP or is_bound(message)  # The driver holds those.
         return message.type in _NEEDS_NO_WRITE
 
 
@@ -331,6 +335,8 @@ class Driver:
         """The monotonic time at which this node last was the leader or received a message from the leader."""
         self.stopped = False
         """Set by the shell at shutdown. From then on, the driver neither accepts nor sends anything."""
+        self.binds_proposals = False
+        """Set by the shell once all members respect the term of a proposal (see `forwarding`)."""
         self.election_timeout_s = raw.raft.config.timeout_bounds[1] * tick_s
         """The upper end of the randomized election timeout."""
         self._shell = shell
@@ -346,6 +352,7 @@ class Driver:
             endpoint_id, roster, self.election_timeout_s, shell.now_s, shell.log, self._removed
         )
         self.proposals = PendingProposals(incarnation)
+        self._held = HeldProposals()
         self.reads = PendingReads(incarnation)
         self.commits = CommitTimes(shell.boot_s)
         self.leaders = LeaderTimes(shell.boot_s)
@@ -391,11 +398,13 @@ class Driver:
             return
         kind = message.type
         if kind is MessageType.PROP:
-            self._propose_forwarded(message)
+            self._receive_proposal(message)
+        elif kind is MessageType.PROP_REJECTED:
+            self.proposals.rejected(rejected_request_ids(message), message.term)
         elif kind is MessageType.SNAP and self._needs_snapshot(message):
             self._shell.fetch(message)
         else:
-            self._step(message)
+            self.raw.step(message)
         if kind in _VOTE_REQUESTS:
             self._log_refusal()
         elif kind in _FROM_LEADER and message.sender == self.raw.leader_id:
@@ -439,13 +448,6 @@ class Driver:
             return False
         return message.snapshot.metadata.index > self.raw.commit_index
 
-    def _step(self, message: Message) -> None:
-        try:
-            self.raw.step(message)
-        except ProposalDropped:
-            # The forwarding node isn't notified. It will report the outcome as unknown.
-            self._shell.log.debug("forwarded_proposal_dropped", sender=message.sender)
-
     def fetched(self, message: Message) -> bool:
         """Report that the snapshot for a SNAP message has been fetched. Return False if it is obsolete."""
         raw = self.raw
@@ -453,7 +455,7 @@ class Driver:
             # The leader has changed. The snapshot contains only committed state, which the new leader has
             # too, so present it to the core as coming from the new leader.
             message = msgspec.structs.replace(message, term=raw.term, sender=raw.leader_id)
-        self._step(message)
+        raw.step(message)
         is_needed = raw.pending_snapshot is not None
         self._shell.wake()
         return is_needed
@@ -477,21 +479,25 @@ class Driver:
         *,
         change: ConfChangeV2 | None = None,
         trace: Trace | None = None,
+        repeat_if_lost: bool = False,
     ) -> None:
         """Propose a command, or a membership change. For a change, `command` must be `MARKER`.
 
         Once the entry is applied on this node, `waiter` receives the state machine's result. The result of a
         membership change is True, or the encoded reason for its rejection (see `admission.read_marker`).
 
+        With `repeat_if_lost`, a command that is lost with its leader is proposed to the next one. That is
+        meant for clients' commands. It is wrong for a leader's decisions, which its successor makes afresh.
+
         `NoLeader`, `Overloaded` and `NoRoom`, whether raised here or passed to `waiter`, guarantee that the
-        command was not proposed. Every other failure is reported as `OutcomeUnknown`.
+        command is never applied. Every other failure is reported as `OutcomeUnknown`.
         """
         self._check_in_service()
         if self.disk.full is not None:
             raise NoRoom("this node's disk is full; try another node")
         if self.disk.withdrawn:
             raise Overloaded("this node's disk is not responding; try another node")
-        self.proposals.add(command, waiter, self._shell.now_s(), change, trace)
+        self.proposals.add(command, waiter, self._shell.now_s(), change, trace, repeat_if_lost)
         self._shell.wake()
 
     def may_read_now(self) -> bool:
@@ -572,21 +578,47 @@ class Driver:
         if not batch:
             return
         now_ms = self._shell.wall_ms()
+        bound_term = raw.term if self.binds_proposals else 0
         try:
             if proposals.changes:
                 entries = build_entries(batch, proposals.changes, now_ms)
                 entries = validate_proposals(raw.raft, self.roster, entries, now_ms)
-                raw.step(Message(MessageType.PROP, sender=self.node_id, entries=entries))
+                raw.step(Message(MessageType.PROP, sender=self.node_id, log_term=bound_term, entries=entries))
             else:
-                raw.propose_many([seal(request_id, now_ms, command) for request_id, command in batch])
+                payloads = [seal(request_id, now_ms, command) for request_id, command in batch]
+                raw.propose_many(payloads, bound_term)
         except ProposalDropped as error:
             proposals.refuse(batch, Overloaded(f"not proposed: {error}; try again"))
             return
-        proposals.proposed(batch, raw.term, now_s)
+        proposals.proposed(batch, raw.term, now_s, self.binds_proposals)
         for http_request_id in _traced_request_ids(batch):
             self._shell.log.info(
                 "write_proposed", request_id=http_request_id, leader=raw.leader_id, term=raw.term
             )
+
+    def _receive_proposal(self, message: Message) -> None:
+        """Propose, hold or discard what another node has forwarded."""
+        if not is_bound(message):
+            self._propose_forwarded(message)
+        elif not self._leads_in(message.log_term):
+            # The sender notices the loss when it applies the first entry of a later term.
+            self._shell.log.debug("forwarded_proposal_dropped", sender=message.sender)
+        elif not self._is_handing_over():
+            self._propose_forwarded(message)
+        elif not self._held.add(message):
+            self._reject(message)
+
+    def _leads_in(self, term: int) -> bool:
+        return self.raw.role is Role.LEADER and self.raw.term == term
+
+    def _is_handing_over(self) -> bool:
+        """Return True while a leadership transfer or a disk fault keeps this node from appending."""
+        return bool(self.raw.raft.lead_transferee) or self.disk.withdrawn
+
+    def _release_held(self) -> None:
+        """After a handover, append the held proposals if it was abandoned, and otherwise discard them."""
+        for message in self._held.take_all():
+            self._receive_proposal(message)
 
     def _propose_forwarded(self, message: Message) -> None:
         """Propose the entries that another node has forwarded.
@@ -610,7 +642,16 @@ class Driver:
             )
             entries = validate_proposals(self.raw.raft, self.roster, entries, now_ms)
             message = msgspec.structs.replace(message, entries=entries)
-        self._step(message)
+        try:
+            self.raw.step(message)
+        except ProposalDropped:
+            self._reject(message)
+
+    def _reject(self, proposal: Message) -> None:
+        """Drop a forwarded proposal, and tell its sender unless that may be too old to understand."""
+        self._shell.log.debug("forwarded_proposal_dropped", sender=proposal.sender)
+        if is_bound(proposal):
+            self._shell.send([rejection_of(proposal)])
 
     def _validate_forwarded(self, entry: Entry, sender: int, now_ms: int) -> Entry:
         """Return the entry stamped with the leader's time.
@@ -632,6 +673,8 @@ class Driver:
         if self.stopped:
             return
         raw = self.raw
+        if self._held.messages and not self._is_handing_over():
+            self._release_held()
         if raw.leader_id:
             if self.proposals.waiting and not self.disk.withdrawn:
                 self._propose_waiting()
@@ -765,13 +808,15 @@ class Driver:
 
     def _applied_to(self, index: int, term: int) -> None:
         self.applied_index = index
-        self.proposals.term_applied(term)
+        if repeated := self.proposals.term_applied(term):
+            self._shell.log.info("writes_proposed_again", count=repeated, term=term)
         self.reads.applied(index)
 
     def installed(self, index: int, term: int, roster: Roster) -> None:
         """Report that a snapshot has replaced this node's state. `stored` follows for the same job."""
         self.roster = roster
         self.removal.applied(roster)
+        self.proposals.snapshot_installed(term)
         self._applied_to(index, term)
 
     def storage_full(self, error: StorageFull) -> None:

@@ -71,6 +71,7 @@ class MessageType(IntEnum):
     STORAGE_APPLY = 21
     STORAGE_APPLY_RESP = 22
     FORGET_LEADER = 23
+    PROP_REJECTED = 64  # Aspen's own type, which the driver handles. See `forwarding`.
 
 
 LOCAL_TYPES: Final = frozenset(
@@ -142,7 +143,7 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
 
     `term` is 0 in local and forwarded messages. `index` and `log_term` identify a log entry: the entry that
     precedes `entries` in an append, the candidate's last entry in a vote request, and the acknowledged or
-    rejected entry in a response.
+    rejected entry in a response. In a proposal, `log_term` is the term to which it is bound, or 0.
     """
 
     type: MessageType

@@ -1,7 +1,8 @@
 """Pending requests: proposals that wait to be applied, and reads that wait for their ReadIndex.
 
 The number of pending requests is limited, and no request waits forever. Each one completes by its deadline,
-either with a result or with an error that says whether the write may have taken effect.
+either with a result or with an error that says whether the write may have taken effect. A client's write that
+is known to be lost with its leader is proposed again. `forwarding` explains how a node can know that.
 
 Besides commands, the queue contains *markers*: log entries that accompany a membership change or a traced
 write, and that bypass the state machine. `ports` describes them.
@@ -12,6 +13,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
@@ -32,8 +34,10 @@ Batch = Sequence[tuple[bytes, bytes]]
 
 @dataclass(slots=True)
 class _Proposal:
+    command: bytes
     waiter: Waiter
     since_s: float
+    repeat_if_lost: bool
     trace: Trace | None = None
     """The trace of the HTTP request that caused the proposal."""
     client: RequestClient | None = None
@@ -42,6 +46,8 @@ class _Proposal:
     """The request ID of the trace marker that precedes this proposal in the log, if there is one."""
     term: int = 0
     """The term in which the proposal was passed to the core, or 0 while it waits for a leader."""
+    is_tracked: bool = False
+    """True if the command can be committed only in `term`, and this node would then apply it itself."""
 
 
 class PendingProposals:
@@ -74,6 +80,7 @@ class PendingProposals:
         now_s: float,
         change: ConfChangeV2 | None = None,
         trace: Trace | None = None,
+        repeat_if_lost: bool = False,
     ) -> None:
         """Queue a proposal. Raises `Overloaded` if the queue is full.
 
@@ -83,7 +90,7 @@ class PendingProposals:
             self.failures[Overloaded.code] += 1
             raise Overloaded(f"{limits.RAFT_PENDING_PROPOSALS} writes are waiting on this node; try again")
         request_id = self._next_id()
-        proposal = self._pending[request_id] = _Proposal(waiter, now_s)
+        proposal = self._pending[request_id] = _Proposal(command, waiter, now_s, repeat_if_lost)
         if trace is not None:
             # If a client disconnects, only the first write of its HTTP request may be dropped. Move the
             # client from the trace to this proposal, so that later writes of the request don't see it.
@@ -91,12 +98,17 @@ class PendingProposals:
             trace.client = None
             if change is None:
                 proposal.trace = trace
-                if trace.carried:  # The HTTP request's ID should appear in the other members' log output too.
-                    proposal.trace_marker_id = self._next_id()
-                    self.waiting[proposal.trace_marker_id] = encode_trace_marker(request_id, trace.request_id)
-        self.waiting[request_id] = command
+        self._enqueue(request_id, proposal)
         if change is not None:
             self.changes[request_id] = _with_request_id(change, request_id)
+
+    def _enqueue(self, request_id: bytes, proposal: _Proposal) -> None:
+        proposal.term = 0
+        if (trace := proposal.trace) is not None and trace.carried:
+            # The HTTP request's ID should appear in the other members' log output too.
+            proposal.trace_marker_id = self._next_id()
+            self.waiting[proposal.trace_marker_id] = encode_trace_marker(request_id, trace.request_id)
+        self.waiting[request_id] = proposal.command
 
     def _next_id(self) -> bytes:
         self._counter += 1
@@ -128,12 +140,14 @@ class PendingProposals:
         return proposal.client is not None and proposal.since_s < cutoff_s and proposal.client.is_gone()
 
     def _oldest(self) -> Batch:
-        """Dequeue the oldest commands, up to the batch size."""
-        if len(self.waiting) <= limits.RAFT_PROPOSAL_BATCH:
-            return self.take_all()
-        # Zipping with a range takes only the first `RAFT_PROPOSAL_BATCH` items.
-        pairs = zip(self.waiting.items(), range(limits.RAFT_PROPOSAL_BATCH), strict=False)
-        batch = [pair for pair, _ in pairs]
+        """Dequeue the oldest commands, as many as fit in one message."""
+        batch = []
+        size_bytes = 0
+        for request_id, command in islice(self.waiting.items(), limits.RAFT_PROPOSAL_BATCH):
+            batch.append((request_id, command))
+            size_bytes += len(command)
+            if size_bytes >= limits.RAFT_PROPOSAL_BATCH_BYTES:
+                break
         for request_id, _ in batch:
             del self.waiting[request_id]
         return batch
@@ -144,11 +158,12 @@ class PendingProposals:
         self.waiting.clear()
         return batch
 
-    def proposed(self, batch: Batch, term: int, now_s: float) -> None:
+    def proposed(self, batch: Batch, term: int, now_s: float, is_bound: bool = False) -> None:
         """Record that the core accepted `batch`. From now on it may be committed, even if this node fails."""
         for request_id, _ in batch:
             if (proposal := self._pending.get(request_id)) is not None:
                 proposal.term = term
+                proposal.is_tracked = is_bound
                 if proposal.trace is not None:
                     proposal.trace.queued_s = now_s
             if self.changes:
@@ -158,6 +173,14 @@ class PendingProposals:
         """Fail the proposals in `batch`, which were not proposed."""
         for request_id, _ in batch:
             self._fail(request_id, error)
+
+    def rejected(self, request_ids: Sequence[bytes], term: int) -> None:
+        """Fail the proposals that the leader of `term` had no room for."""
+        for request_id in request_ids:
+            proposal = self._pending.get(request_id)
+            # A delayed rejection says nothing about a write that has since been proposed to another leader.
+            if proposal is not None and proposal.term == term:
+                self._fail(request_id, Overloaded("the leader is overloaded; nothing was written; try again"))
 
     def applied(
         self, request_id: bytes, result: Any, now_s: float, written: WriteTimestamps | None = None
@@ -171,18 +194,33 @@ class PendingProposals:
             if not proposal.waiter.done():
                 proposal.waiter.set_result(result)
 
-    def term_applied(self, term: int) -> None:
-        """Record that an entry of `term` was applied, and fail the pending proposals of earlier terms.
+    def snapshot_installed(self, term: int) -> None:
+        """Record that this node has skipped entries up to one of `term`. They may include its proposals."""
+        for proposal in self._pending.values():
+            if proposal.term <= term:
+                proposal.is_tracked = False
 
-        Those proposals were probably lost along with their leader. The new leader may still receive a
-        forwarded copy, though, so their outcome is unknown.
+    def term_applied(self, term: int) -> int:
+        """Record that an entry of `term` was applied, and settle the pending proposals of earlier terms.
+
+        A tracked one is now known to be lost. Any other is probably lost too, but may be in a snapshot or may
+        still reach a later leader. Return the number of proposals that were queued again.
         """
         if term <= self._newest_term:
-            return
+            return 0
         self._newest_term = term
-        lost_ids = [request_id for request_id, proposal in self._pending.items() if 0 < proposal.term < term]
-        for request_id in lost_ids:
-            self._fail(request_id, OutcomeUnknown("the leader changed before the write was confirmed"))
+        repeated = 0
+        for request_id, proposal in list(self._pending.items()):
+            if not 0 < proposal.term < term:
+                continue
+            if not proposal.is_tracked:
+                self._fail(request_id, OutcomeUnknown("the leader changed before the write was confirmed"))
+            elif proposal.repeat_if_lost:
+                self._enqueue(request_id, proposal)
+                repeated += 1
+            else:
+                self._fail(request_id, NoLeader("the leader changed; nothing was written"))
+        return repeated
 
     def expire(self, now_s: float) -> None:
         """Fail the proposals that have timed out."""
@@ -204,7 +242,7 @@ class PendingProposals:
         if proposal.term == 0:
             self.waiting.pop(request_id, None)
             self.waiting.pop(proposal.trace_marker_id, None)
-            self._fail(request_id, NoLeader("no leader is known; the write was not proposed"))
+            self._fail(request_id, NoLeader("no leader is known; nothing was written"))
         else:
             self._fail(request_id, OutcomeUnknown("no quorum confirmed the write in time"))
 

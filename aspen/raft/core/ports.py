@@ -31,7 +31,7 @@ from aspen.raft.core.roster import Roster
 MARKER: Final = b"\xc1"
 """The only byte that never starts a MessagePack value, and therefore never starts a command."""
 _TRACE: Final = MARKER + b"trace:"
-_ID_BYTES: Final = 16
+REQUEST_ID_BYTES: Final = 16
 
 _HEAD: Final = struct.Struct(">16sQ")
 
@@ -75,7 +75,7 @@ def decode_trace_marker(command: bytes) -> TraceMarker | None:
     if not command.startswith(_TRACE):
         return None
     content = command[len(_TRACE) :]
-    return TraceMarker(content[:_ID_BYTES], content[_ID_BYTES:].decode("ascii", "replace"))
+    return TraceMarker(content[:REQUEST_ID_BYTES], content[REQUEST_ID_BYTES:].decode("ascii", "replace"))
 
 
 class Waiter(Protocol):

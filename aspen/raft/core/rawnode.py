@@ -160,10 +160,13 @@ class RawNode:
         """Append `data` to the log, or forward it to the leader. Raises `ProposalDropped`."""
         self._propose((Entry(data=data),))
 
-    def propose_many(self, payloads: Sequence[bytes]) -> None:
-        """Propose several entries atomically. If this raises `ProposalDropped`, none was proposed."""
+    def propose_many(self, payloads: Sequence[bytes], bound_term: int = 0) -> None:
+        """Propose several entries atomically. If this raises `ProposalDropped`, none was proposed.
+
+        A follower forwards `bound_term` along with them (see `forwarding`).
+        """
         if payloads:
-            self._propose(tuple([Entry(0, 0, EntryKind.NORMAL, data) for data in payloads]))
+            self._propose(tuple([Entry(0, 0, EntryKind.NORMAL, data) for data in payloads]), bound_term)
 
     def propose_conf_change(self, change: ConfChange | ConfChangeV2) -> None:
         """Propose a membership change. Raises `ProposalDropped`.
@@ -172,8 +175,9 @@ class RawNode:
         """
         self._propose((Entry(kind=conf_change_kind(change), data=encode_conf_change(change)),))
 
-    def _propose(self, entries: tuple[Entry, ...]) -> None:
-        core.step(self.raft, Message(MessageType.PROP, sender=self.node_id, entries=entries))
+    def _propose(self, entries: tuple[Entry, ...], bound_term: int = 0) -> None:
+        proposal = Message(MessageType.PROP, sender=self.node_id, log_term=bound_term, entries=entries)
+        core.step(self.raft, proposal)
 
     def apply_conf_change(self, change: ConfChange | ConfChangeV2) -> ConfState:
         """Apply a membership change. Raises `ConfigurationRefused` if it is invalid.

@@ -109,7 +109,7 @@ def _forward(raft: RaftState, message: Message) -> None:
             raise ProposalDropped("this node is not the leader")
     elif raft.leader_id == NO_NODE:
         return
-    # Proposals and reads are forwarded without a term, because any leader can handle them.
+    # Proposals and reads are forwarded without a term, so that they never change the receiver's term.
     term = raft.term if message.type is MessageType.TRANSFER_LEADER else 0
     raft.emit(
         Message(
@@ -117,6 +117,7 @@ def _forward(raft: RaftState, message: Message) -> None:
             to=raft.leader_id,
             sender=message.sender or raft.node_id,
             term=term,
+            log_term=message.log_term,
             entries=message.entries,
             context=message.context,
         )

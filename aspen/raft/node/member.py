@@ -45,9 +45,7 @@ class _TermBoundWaiter:
 
     def set_exception(self, exception: Any, /) -> None:
         if isinstance(exception, NoLeader):
-            exception = NoLeader(
-                f"this node no longer leads in term {self._term}; the write was not proposed"
-            )
+            exception = NoLeader(f"this node no longer leads in term {self._term}; nothing was written")
         self._waiter.set_exception(exception)
 
 
@@ -116,15 +114,19 @@ class ClusterMember:
         """Bootstrap a new cluster of `members`. Raises `ControlPlaneError.InvalidRequest`."""
         self.driver.bootstrap(members, secrets.token_bytes(CLUSTER_ID_BYTES))
 
-    async def propose(self, command: bytes, change: ConfChangeV2 | None = None) -> Any:
+    async def propose(
+        self, command: bytes, change: ConfChangeV2 | None = None, *, repeat_if_lost: bool = False
+    ) -> Any:
         """Propose a command and return its result once it is applied on this node.
 
-        See `Driver.propose` for the errors and for the `change` argument.
+        See `Driver.propose` for the errors and the arguments.
         """
         # Raises an error if the HTTP client has already disconnected.
         await check_client()
         result: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        self.driver.propose(command, result, change=change, trace=CURRENT.get())
+        self.driver.propose(
+            command, result, change=change, trace=CURRENT.get(), repeat_if_lost=repeat_if_lost
+        )
         return await self.wait_for(result)
 
     def propose_in_term(self, command: bytes, term: int, waiter: Waiter) -> None:

@@ -14,6 +14,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextvars import copy_context
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -76,6 +77,8 @@ class NodeShell:
         self.failure: Exception | None = None
         """The fatal error that stopped the node, if any."""
         self._loop = asyncio.get_running_loop()
+        self._context = copy_context()
+        """The context of `_run`. What its listeners start must not belong to the request that woke it."""
         self._log_storage = log_storage
         self._listeners = listeners
         self._wake_scheduled = False
@@ -214,7 +217,7 @@ class NodeShell:
     def wake(self) -> None:
         if not self._wake_scheduled:
             self._wake_scheduled = True
-            self._loop.call_soon(self._call_or_halt, self._run)
+            self._loop.call_soon(self._call_or_halt, self._run, context=self._context)
 
     def _run(self) -> None:
         self._wake_scheduled = False

@@ -1,4 +1,9 @@
-"""Tracks on whose behalf the current task changes the cluster, so that the audit log can name them."""
+"""Tracks who is changing the cluster.
+
+The audit log names this actor. It also decides whether a write outlives its leader: a requested one is
+proposed again if it is lost, and an automatic one is left to the next leader. So every interface through
+which clients write must use `acting_as`.
+"""
 
 from __future__ import annotations
 
@@ -50,3 +55,8 @@ def actor_may_read(resource: str) -> bool:
 def current_actor() -> Actor:
     scope = _SCOPE.get()
     return AUTOMATIC if scope is None else scope.actor
+
+
+def is_requested() -> bool:
+    """Return True if a client has asked for the current change, and False if the cluster makes it itself."""
+    return current_actor() != AUTOMATIC

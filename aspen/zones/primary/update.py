@@ -59,6 +59,8 @@ from aspen.errors import (
     ZoneError,
     ZoneRuleError,
 )
+from aspen.state.audit.actor import acting_as
+from aspen.state.audit.commands import Actor
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import (
     Author,
@@ -328,8 +330,10 @@ class Updates:
             draft.prerequisites = command.prerequisites
             draft.add_updates(changes)
 
+        author = Author(author_name, ChangeChannel.UPDATE)
         try:
-            result = await self._changes.try_commit(name, build, Author(author_name, ChangeChannel.UPDATE))
+            with acting_as(Actor(author.who, author.way.value)):
+                result = await self._changes.try_commit(name, build, author)
         except OutcomeUnknown:
             log.warning("update_outcome_unknown", zone=apex)
             return Outcome(Rcode.SERVFAIL, EDE_OTHER, "it is not known whether the update was applied")

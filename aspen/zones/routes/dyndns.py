@@ -36,6 +36,8 @@ from aspen.http.server.forwarded import ClientAddressResolver
 from aspen.http.server.request import split_request_target
 from aspen.http.server.routing import Call, Caller
 from aspen.operations import TEXT, Body, Operation, Permission
+from aspen.state.audit.actor import acting_as
+from aspen.state.audit.commands import Actor
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.reader import LmdbZone
@@ -183,7 +185,8 @@ class DynDns:
         editor = ZoneEditor(self._changes, Author(caller.author_name, ChangeChannel.DYNDNS))
         for zone_name, changes_by_index in changes_by_zone.items():
             try:
-                indexes = await _change_zone(editor, zone_name, changes_by_index, ignored)
+                with acting_as(Actor(caller.author_name, ChangeChannel.DYNDNS.value)):
+                    indexes = await _change_zone(editor, zone_name, changes_by_index, ignored)
                 line = f"good {address_list}".rstrip()
             except ZoneError as error:
                 indexes = list(changes_by_index)

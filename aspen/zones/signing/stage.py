@@ -23,6 +23,8 @@ from aspen.dns.wire.message import Rcode
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.entry_checks import SIGNED
 from aspen.errors import CommandError, CommandTooLarge, Overloaded, ZoneError
+from aspen.state.audit.actor import acting_as, current_actor
+from aspen.state.audit.commands import Actor
 from aspen.state.commands import validate_command
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.settings import LmdbSettings
@@ -64,6 +66,7 @@ _DNSKEY_IN_UNSIGNED_ZONE: Final = ZoneResult(
 class _QueuedChange(NamedTuple):
     command: ZoneUpdate | ZoneEdit
     change: ZoneChange
+    actor: Actor
     result: asyncio.Future[ZoneResult]
 
 
@@ -200,14 +203,16 @@ class SigningStage:
             self._tasks.start(self._drain_queue(apex, queue), "changes of a signed zone")
         elif len(queue) >= limits.DNSSEC_QUEUED_CHANGES:
             raise Overloaded("too many changes to this zone are queued: try again")
-        queued = _QueuedChange(command, change, asyncio.get_running_loop().create_future())
+        queued = _QueuedChange(command, change, current_actor(), asyncio.get_running_loop().create_future())
         queue.append(queued)
         return await queued.result
 
     async def _drain_queue(self, apex: bytes, queue: deque[_QueuedChange]) -> None:
         try:
             while queue:
-                await self._process_batch(_pop_batch(queue))
+                # This task outlives the request that started it, and works for others too.
+                with acting_as(queue[0].actor):
+                    await self._process_batch(_pop_batch(queue))
         finally:
             del self._queues[apex]
             for change in queue:
@@ -312,7 +317,7 @@ def _pop_batch(queue: deque[_QueuedChange]) -> list[_QueuedChange]:
     author = first.change.author
 
     def is_shareable(queued: _QueuedChange) -> bool:
-        return queued.change == ZoneChange(queued.command, author)
+        return queued.change == ZoneChange(queued.command, author) and queued.actor == first.actor
 
     while queue and owners and is_shareable(first) and is_shareable(queue[0]):
         next_owners = _batchable_owners(queue[0].command)

@@ -55,8 +55,8 @@ class ObservedNode(RawNode):
         check_step(self._process.world.profile, self.raft, _TICK, before)
         self._process.observe()
 
-    def _propose(self, entries: tuple[Entry, ...]) -> None:
-        super()._propose(entries)
+    def _propose(self, entries: tuple[Entry, ...], bound_term: int = 0) -> None:
+        super()._propose(entries, bound_term)
         self._process.observe()
         self._process.took_proposal(len(entries))
 
