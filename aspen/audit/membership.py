@@ -8,14 +8,15 @@ itself, the leader notices that the recorded membership is out of date and write
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import structlog
+from msgspec.structs import replace
 
 from aspen import limits
 from aspen.audit.auditor import Auditor
-from aspen.audit.notes import property_lines
+from aspen.audit.notes import build_note, property_lines
 from aspen.base.z32 import encode_key
 from aspen.config import format_address
 from aspen.errors import CommandError, ProposalError
@@ -32,13 +33,14 @@ from aspen.state.audit.commands import (
     Note,
     RecordedMembership,
 )
-from aspen.state.audit.table import AuditTable
+from aspen.state.audit.table import AuditTable, Entry
 from aspen.state.ports import Proposer
 from aspen.state.store.environment import TableStore
 
 log = structlog.get_logger("aspen.audit")
 
 _UNKNOWN: Final = Actor("unknown", AUTOMATIC.source)
+_OPERATOR: Final = Actor("operator", "offline")
 
 
 class MembershipAudit:
@@ -109,6 +111,29 @@ class MembershipAudit:
                 await self._proposer.propose(command)
         except (ProposalError, CommandError, TimeoutError, ConnectionResetError) as error:
             log.warning("audit_entry_postponed", reason=str(error) or "timed out")
+
+
+def record_new_cluster(
+    table: AuditTable, action: str, details: Mapping[str, object], roster: Roster, now_ms: int
+) -> None:
+    """Record a restore or a recovery, and the members that it replaces, in the store of a stopped node.
+
+    This needs no command, because all other members of the new cluster start from a snapshot of this store.
+    """
+    recorded = table.membership()
+    if recorded is None:  # The audit log hasn't begun.
+        return
+    membership = _describe_roster(roster)
+    new_lines = [*_cluster_lines(membership), *property_lines(details)]
+    note = build_note("cluster", action, _cluster_lines(recorded), new_lines)
+    entry = Entry(0, now_ms, _OPERATOR, note.topic, note.action)
+    table.append(replace(entry, removed=note.removed, added=note.added, omitted=note.omitted))
+    table.put_membership(membership)
+
+
+def _cluster_lines(membership: RecordedMembership) -> list[str]:
+    members = [f"node {member.node_id}: {', '.join(member.properties)}" for member in membership.members]
+    return [f"cluster ID: {membership.cluster_id.hex()}", *members]
 
 
 def _describe_roster(roster: Roster) -> RecordedMembership:

@@ -47,6 +47,7 @@ _TOPICS: Final = {
     ZONE_SETTINGS: Topic("settings", "zone settings", ITS_ZONE),
     DNSSEC: Topic("dnssec", "DNSSEC", ITS_ZONE),
     MEMBER: Topic("member", "node", "cluster"),
+    "cluster": Topic("member", "cluster", "cluster"),
     "token": Topic("access", "token"),
     "grant": Topic("access", "grant for"),
     "ticket": Topic("access", "signed ticket"),
@@ -71,6 +72,8 @@ _SUMMARIES: Final = {
     (DNSSEC, "nsec3_disabled"): "switched from NSEC3 to NSEC",
     (MEMBER, "listed"): "node {name} was a member when the audit log began",
     (MEMBER, "removal_requested"): "removal of node {name} requested",
+    ("cluster", "restored"): "cluster restored from a backup",
+    ("cluster", "recovered"): "cluster recovered from quorum loss",
     ("token", "deleted"): "token {name} revoked",
     ("grant", "deleted"): "grant for {name} revoked",
 }

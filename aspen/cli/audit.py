@@ -49,7 +49,7 @@ def audit(
         option(help="Only changes of this kind."),
     ] = None,
     source: Annotated[
-        Literal["http", "powerdns", "dyndns", "update", "transfer", "python", "automatic"] | None,
+        Literal["http", "powerdns", "dyndns", "update", "transfer", "python", "automatic", "offline"] | None,
         option(help="Only changes that came through this channel."),
     ] = None,
     since: Annotated[

@@ -21,8 +21,10 @@ from __future__ import annotations
 import os
 import secrets
 import shutil
+import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from datetime import UTC, datetime
 from itertools import chain, islice
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
@@ -30,7 +32,9 @@ from typing import IO, Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from aspen import limits
+from aspen.audit.membership import record_new_cluster
 from aspen.base.files import describe_denied_access, directory_contents
+from aspen.cluster.numbering import Numbering, choose_numbering
 from aspen.config.joined import Joined, write_joined
 from aspen.errors import BackupError, ConfigError, StorageError, StorageFull
 from aspen.identity import Identity
@@ -38,15 +42,20 @@ from aspen.raft.core.messages import Entry, EntryKind, HardState, decode_conf_ch
 from aspen.raft.core.ports import MARKER, open_envelope
 from aspen.raft.core.roster import CLUSTER_ID_BYTES, Member, Roster, decode_context, single_member_roster
 from aspen.raft.node.storage import LocalRaftState, NodeRecord, RaftStorage, copy_local_state, put_local_state
+from aspen.state.audit.table import AuditTable
 from aspen.state.kv.leases import clear_checkpoints
-from aspen.state.kv.revisions import skip_lost_revisions
+from aspen.state.kv.revisions import skip_lost_revisions, stored_revision
+from aspen.state.level import CLUSTER_LEVEL, CLUSTER_SETTING, FIRST_LEVEL, LEVEL
 from aspen.state.machine import Machine
 from aspen.state.store.backup_format import Decoder, Header, ReadChunk
-from aspen.state.store.chunks import Position, read_chunks, write_chunk
+from aspen.state.store.chunks import Chunk, Position, read_chunks, write_chunk
 from aspen.state.store.environment import (
     STATE_SCHEMA,
+    STATE_TABLES,
     DataDirectoryLock,
+    HasTables,
     Store,
+    Txn,
     current_folder,
     make_current,
     open_environment,
@@ -66,14 +75,35 @@ class Restored(NamedTuple):
     cluster_id: bytes
     node_id: int
     endpoint_id: bytes
+    numbering: Numbering
 
 
-def verify(file: IO[bytes], progress: Progress) -> Decoder:
-    """Read a whole backup. Raises `BackupError` at the first invalid byte."""
+class _NewStore(NamedTuple):
+    tables: dict[str, Any]
+
+
+def verify(file: IO[bytes], progress: Progress) -> tuple[Decoder, int]:
+    """Read a whole backup, and also return its feature level. Raises `BackupError` at an invalid byte."""
     decoder = Decoder()
-    for _ in _read_backup(file, decoder, progress):
-        pass
-    return decoder
+    levels = (_level_in(item.chunk) for item in _read_backup(file, decoder, progress))
+    return decoder, max(levels, default=FIRST_LEVEL)
+
+
+def _level_in(chunk: Chunk) -> int:
+    """Return the cluster's feature level if it is stored in this chunk, and otherwise the first level."""
+    if STATE_TABLES[chunk.table] != "settings":
+        return FIRST_LEVEL
+    return CLUSTER_LEVEL.decode(dict(chunk.pairs).get(CLUSTER_SETTING.encode())) or FIRST_LEVEL
+
+
+def level_problem(level: int) -> str | None:
+    """Return why this version can't restore a backup of the given feature level, or None if it can."""
+    if level <= LEVEL:
+        return None
+    return (
+        f"the backup has feature level {level}, but this version of Aspen supports only level {LEVEL}: "
+        "restore it with a newer version"
+    )
 
 
 def restore(
@@ -83,8 +113,11 @@ def restore(
     identity_file: Path,
     addresses: tuple[tuple[str, int], ...],
     progress: Progress,
+    above: int,
 ) -> Restored:
     """Create the data directory of a new single-member cluster from a backup, without overwriting anything.
+
+    The new cluster's revisions and log indexes exceed `above`.
 
     Raises `ConfigError` if the directory is in use or contains anything but a node key, `BackupError` if the
     backup is damaged, and `StorageError` on disk errors. A failed restore leaves nothing behind.
@@ -105,18 +138,43 @@ def restore(
             if header is None:
                 raise BackupError("the backup has no header")
             identity = existing_identity or Identity.load_or_create(identity_file)
-            member = Member(node_id, identity.endpoint_id, addresses, cluster_id)
+            roster = single_member_roster(Member(node_id, identity.endpoint_id, addresses, cluster_id))
             with write_to(environment) as txn:
-                index = skip_lost_revisions(txn, tables, header.index)
-                clear_checkpoints(txn, tables)
+                rollback = _Rollback("restored", header.index, header.created_at_ms)
+                numbering = _begin_cluster(_NewStore(tables), txn, rollback, roster, above)
+                index = numbering.start
                 hard_state = HardState(term=header.term, vote=0, commit=index)
-                raft_state = LocalRaftState(index, header.term, hard_state, single_member_roster(member))
+                raft_state = LocalRaftState(index, header.term, hard_state, roster)
                 put_local_state(txn, tables, NodeRecord(node_id, identity.endpoint_id), raft_state)
             environment.sync(True)
         # Record the node ID, since the settings may only describe how to join the old cluster.
         write_joined(data_dir, Joined(cluster_id=cluster_id.hex(), node_id=node_id))
         make_current(data_dir, _RESTORED_FOLDER)
-    return Restored(header, cluster_id, node_id, identity.endpoint_id)
+    return Restored(header, cluster_id, node_id, identity.endpoint_id, numbering)
+
+
+class _Rollback(NamedTuple):
+    """The point in an old cluster's history from which a new cluster continues."""
+
+    audit_action: str
+    log_index: int
+    time_ms: int
+
+
+def _begin_cluster(store: HasTables, txn: Txn, rollback: _Rollback, roster: Roster, above: int) -> Numbering:
+    """Turn the replicated state of an old cluster into the first state of a new one."""
+    now_ms = time.time_ns() // 1_000_000
+    highest_known = max(rollback.log_index, stored_revision(txn, store.tables), above)
+    numbering = choose_numbering(highest_known, rollback.time_ms, now_ms, secrets.SystemRandom())
+    skip_lost_revisions(txn, store.tables, rollback.log_index, numbering.start)
+    clear_checkpoints(txn, store.tables)
+    details = {
+        "data as of": datetime.fromtimestamp(rollback.time_ms // 1_000, UTC).isoformat(),
+        "last log index": rollback.log_index,
+        "new revision": numbering.start,
+    }
+    record_new_cluster(AuditTable(store, txn), rollback.audit_action, details, roster, now_ms)
+    return numbering
 
 
 def _list_data_dir(data_dir: Path) -> set[str]:
@@ -191,6 +249,8 @@ def _write_chunks(
                     raise BackupError(
                         f"its store has schema {decoder.header.schema}; this version has {STATE_SCHEMA}"
                     )
+                if (problem := level_problem(_level_in(item.chunk))) is not None:
+                    raise BackupError(problem)
                 try:
                     position = write_chunk(txn, tables, item.chunk, position)
                 except StorageError as error:
@@ -258,8 +318,11 @@ class StoppedNode:
             disk_written_ms=written_ms,
         )
 
-    def recover(self) -> Roster:
-        """Atomically turn this node into a new single-member cluster. Raises `StorageError`."""
+    def recover(self, above: int) -> tuple[Roster, Numbering]:
+        """Atomically turn this node into a new single-member cluster. Raises `StorageError`.
+
+        The new cluster's revisions and log indexes exceed `above`.
+        """
         log = self._log
         node = self._node
         roster = log.roster
@@ -282,13 +345,14 @@ class StoppedNode:
                 roster = replace(roster, members=tuple(members_by_id.values()), version=roster.version + 1)
             machine.end(txn)
             roster = roster.recovered(node.node_id, node.endpoint_id, secrets.token_bytes(CLUSTER_ID_BYTES))
-            index = skip_lost_revisions(txn, self._store.tables, last)
-            clear_checkpoints(txn, self._store.tables)
+            rollback = _Rollback("recovered", last, machine.time_ms)
+            numbering = _begin_cluster(self._store, txn, rollback, roster, above)
+            index = numbering.start
             hard_state = HardState(term=log.hard_state.term + 1, vote=0, commit=index)
             raft_state = LocalRaftState(index, log.term(last), hard_state, roster)
             put_local_state(txn, self._store.tables, node, raft_state)
         self._store.sync()
-        return roster
+        return roster, numbering
 
 
 def replay_committed(store: Store) -> None:

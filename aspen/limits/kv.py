@@ -49,9 +49,16 @@ KV_MIN_REVISION_MS: Final = 4_000
 
 # --- Restore and import -----------------------------------------------------------------------
 
-# Restoring a backup advances the revision and the log index by this much. The gap exceeds the number of
-# writes that can have happened since the backup, so no revision or index is ever used twice.
+# A restored or recovered cluster numbers its revisions and log indexes from the Unix time in microseconds. It
+# ignores a clock that is before 2025 or after 2112, which leaves half of JSON's exact integers for counting.
+ROLLBACK_EARLIEST_MS: Final = 1_735_689_600_000
+ROLLBACK_START_MAX: Final = 2**52
+# The operator is warned if the clock is further than this behind the time of the data.
+ROLLBACK_CLOCK_SKEW_MS: Final = 10_000
+# Without a usable clock, the numbers advance by a random gap in this range. Even the smallest exceeds the
+# number of writes that can have been lost.
 ROLLBACK_GAP: Final = 10_000_000_000
+ROLLBACK_GAP_MAX: Final = 1_000 * ROLLBACK_GAP
 # The store remembers this many such gaps.
 ROLLBACKS_KEPT: Final = 64
 # `aspen kv import` writes up to this many bytes of keys and values in one command.

@@ -10,7 +10,7 @@ from aspen import limits
 from aspen.operations import CONSISTENCY, FRESHNESS, Operation, Parameter, Permission
 
 AuditKind = Literal["records", "zone", "settings", "dnssec", "access", "member"]
-AuditSource = Literal["http", "powerdns", "dyndns", "update", "transfer", "python", "automatic"]
+AuditSource = Literal["http", "powerdns", "dyndns", "update", "transfer", "python", "automatic", "offline"]
 
 
 class AuditEntry(msgspec.Struct, frozen=True):
@@ -22,8 +22,8 @@ class AuditEntry(msgspec.Struct, frozen=True):
     by: str
     """Who made the change, such as `user alice`, `token deploy`, `key dhcp.` or `cluster`."""
     source: str
-    """The channel of the change: `http`, `powerdns`, `dyndns`, `update`, `transfer`, `python` or
-    `automatic`."""
+    """The channel of the change: `http`, `powerdns`, `dyndns`, `update`, `transfer`, `python`,
+    `automatic` or `offline`."""
     kind: str
     """`records`, `zone`, `settings`, `dnssec`, `access` or `member`."""
     topic: str

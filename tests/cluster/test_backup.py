@@ -23,6 +23,20 @@ def cluster_command(*arguments):
     return json.loads(aspen("cluster", *arguments, "--json").stdout)
 
 
+def kept_by_restore(tables, original):
+    """Leave out what a restore changes: its numbering, and what it adds to the audit log."""
+    audit_summaries = b"\xfem", b"\xfet"
+    keys = original["zone_changes"].keys() - audit_summaries
+    return tables | {"machine": None, "zone_changes": {key: tables["zone_changes"][key] for key in keys}}
+
+
+def assert_audited(node, action):
+    """The log's newest entry about members is the operator's, and names those that it has replaced."""
+    entry = json.loads(node.request("GET", "/v1/audit?kind=member").body)["entries"][0]
+    assert (entry["by"], entry["source"], entry["action"]) == ("operator", "offline", action)
+    assert {"node 1", "node 2"} <= {line.partition(":")[0] for line in entry["removed"]}
+
+
 def test_snapshot_and_backup_include_history_and_deleted_zones(tmp_path):
     path = "/v1/zones/kept.example"
     settings = {"ASPEN_LOG_KEEP_ENTRIES": "20"}
@@ -46,7 +60,9 @@ def test_snapshot_and_backup_include_history_and_deleted_zones(tmp_path):
     options = "--data-dir", restored.data_dir, "--node-id", "7", "--address", "127.0.0.1:7304"
     aspen("cluster", "restore", tmp_path / "backup", *options)
     for table, text in (("zone_changes", b"text 0"), ("rrsets", b"text 99")):
-        assert restored.tables()[table] == expected[table]
+        assert (
+            kept_by_restore(restored.tables(), expected)[table] == kept_by_restore(expected, expected)[table]
+        )
         assert any(text in value for value in expected[table].values())
 
 
@@ -110,7 +126,7 @@ def test_backup_restores_into_a_new_cluster(old, tmp_path):
     assert restored["endpoint_id"] == one.identity.z32
     assert "not empty" in aspen("cluster", *restore, code=Exit.USAGE).stderr
     aspen("cluster", "recover", "--data-dir", data_dir, "--accept-loss", code=Exit.FAILED, says="only voter")
-    assert one.tables() | {"machine": None} == expected | {"machine": None}
+    assert kept_by_restore(one.tables(), expected) == kept_by_restore(expected, expected)
 
     new = Cluster(tmp_path, 1)
     new.nodes[:] = [one, two]
@@ -118,6 +134,7 @@ def test_backup_restores_into_a_new_cluster(old, tmp_path):
     with started(new):
         wait_settled(one)
         assert_has_all_data(one)
+        assert_audited(one, "restored")
         assert address in one.status_field("members")[0]["addresses"]
         assert one.request("PUT", "/v1/kv/after", b"1").status == 200
         assert one.status_field("applied_index") > manifest["index"]
@@ -157,6 +174,7 @@ def test_single_survivor_is_recovered(old, tmp_path):
     survivor.start()
     wait_settled(survivor)
     assert_has_all_data(survivor)
+    assert_audited(survivor, "recovered")
     assert survivor.request("PUT", "/v1/kv/after", b"recovered").status == 200
 
     # The two lost members return. They must not affect the recovered node.

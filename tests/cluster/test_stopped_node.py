@@ -133,7 +133,8 @@ def test_recovery_keeps_the_log_and_removes_other_members(survivor, outgoing):
     assert report["newest_write"] == "1970-01-01T00:00:04+00:00"
     with opened(survivor) as store:
         log = RaftStorage(store)
-        end = 10 + ROLLBACK_GAP
+        end = report["new_revision"]
+        assert end > 10 + ROLLBACK_GAP
         assert (log.hard_state, log.applied_index, log.applied_term) == (HardState(6, 0, end), end, 2)
         assert (log.first_index(), log.last_index()) == (end + 1, end)
     roster = log.roster

@@ -16,7 +16,17 @@ from aspen import limits
 from aspen.base.z32 import encode_key
 from aspen.cli.cluster.members import MEMBER_IDENTIFIERS, MemberArgument, Members, Timeout, Yes, timeout_to_ms
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Advance, DataDir, Nodes, Output, open_output, print_json, progress, read_stdin
+from aspen.cli.common import (
+    Advance,
+    DataDir,
+    Nodes,
+    Output,
+    open_output,
+    print_json,
+    progress,
+    read_stdin,
+    warn,
+)
 from aspen.cli.durations import duration
 from aspen.cli.failures import Exit
 from aspen.cli.table import print_table
@@ -25,6 +35,7 @@ from aspen.operations.member_names import add_member_names
 
 if TYPE_CHECKING:
     from aspen.client import NodeClient, requests, responses
+    from aspen.cluster.numbering import Numbering
     from aspen.cluster.offline import Survivor
     from aspen.state.store.backup_format import Decoder
 
@@ -314,6 +325,14 @@ def _member_row(member: responses.MemberStatus, leader_id: int) -> tuple[str, ..
 
 
 Backup = Annotated[Path, argument("FILE", "The backup file.")]
+RevisionAbove = Annotated[
+    int | None,
+    option(
+        help="The highest fencing token or lease ID issued so far. Needed only if a clock is or was wrong.",
+        min=0,
+        max=limits.ROLLBACK_START_MAX,
+    ),
+]
 
 
 @app.command(example="aspen cluster backup aspen-2027-01-31.backup")
@@ -355,8 +374,10 @@ def verify(output: Output, file: Backup) -> None:
     from aspen.cluster import offline
 
     with open(file, "rb") as source, _backup_progress("verified") as show_progress:
-        decoder = offline.verify(source, show_progress)
-    _show_backup(output, str(file), decoder)
+        decoder, level = offline.verify(source, show_progress)
+    _show_backup(output, str(file), decoder, level)
+    if (problem := offline.level_problem(level)) is not None:
+        warn(problem)
 
 
 @app.command(example="aspen cluster restore aspen.backup --data-dir /var/lib/aspen --node-id 1")
@@ -368,6 +389,7 @@ def restore(
     address: Annotated[
         list[str] | None, option("HOST:PORT", "QUIC address to advertise to other nodes. Repeatable.")
     ] = None,
+    revision_above: RevisionAbove = None,
 ) -> None:
     """Restore a backup into the data directory of a new single-node cluster.
 
@@ -386,8 +408,9 @@ def restore(
     addresses = tuple(parse_address("--address", text) for text in address or ())
     with open(file, "rb") as source, _backup_progress("restored") as show_progress:
         restored = offline.restore(
-            source, data_dir, node_id, data_dir / IDENTITY_FILE, addresses, show_progress
+            source, data_dir, node_id, data_dir / IDENTITY_FILE, addresses, show_progress, revision_above or 0
         )
+    _warn_of_suspect_clock(restored.numbering, revision_above)
     document = {
         "data_dir": str(data_dir),
         "node_id": restored.node_id,
@@ -396,6 +419,7 @@ def restore(
         "from_cluster_id": restored.header.cluster_id.hex(),
         "index": restored.header.index,
         "pairs": restored.header.pairs_total,
+        "new_revision": restored.numbering.start,
         "start": start_command(node_id, data_dir, addresses),
     }
     # `cookie` and `cookie_file` are the old names of `cluster_secret` and `cluster_secret_file`.
@@ -420,6 +444,7 @@ def recover(
     accept_loss: Annotated[
         bool, option("--accept-loss", "Perform the recovery, losing writes that only the lost members have.")
     ] = False,
+    revision_above: RevisionAbove = None,
 ) -> None:
     """Turn a stopped member into a new cluster after a permanent loss of quorum.
 
@@ -446,7 +471,10 @@ def recover(
             if summary["voters"] == [summary["node_id"]]:
                 raise AspenError("this node is the only voter, so there is nothing to recover: just start it")
             asyncio.run(require_lost_majority(data_dir, node.survivor.node_id, node.survivor.roster))
-            summary["new_cluster_id"] = node.recover().cluster_id.hex()
+            roster, numbering = node.recover(revision_above or 0)
+            summary["new_cluster_id"] = roster.cluster_id.hex()
+            summary["new_revision"] = numbering.start
+            _warn_of_suspect_clock(numbering, revision_above)
     if output.as_json:
         print_json({"recovered": accept_loss, **summary})
     elif accept_loss:
@@ -463,7 +491,16 @@ def recover(
 # --- backup and recovery output -------------------------------------------------------------------
 
 
-def _show_backup(output: Output, file: str, decoder: Decoder) -> None:
+def _warn_of_suspect_clock(numbering: Numbering, revision_above: int | None) -> None:
+    if numbering.is_clock_suspect and revision_above is None:
+        warn(
+            "this machine's clock is wrong, or the data comes from a machine whose clock was. Fencing "
+            f"tokens and lease IDs continue at {numbering.start}. If clients have seen higher ones since an "
+            "earlier restore or recovery, restore a backup with --revision-above before they connect"
+        )
+
+
+def _show_backup(output: Output, file: str, decoder: Decoder, level: int | None = None) -> None:
     header = decoder.header
     assert header is not None  # `Decoder.finish` rejects a file without a header.
     members = [
@@ -485,6 +522,8 @@ def _show_backup(output: Output, file: str, decoder: Decoder) -> None:
         "members": members,
         "tables": header.pairs,
     }
+    if level is not None:
+        document["feature_level"] = level
     if output.as_json:
         print_json(document)
         return
@@ -493,7 +532,8 @@ def _show_backup(output: Output, file: str, decoder: Decoder) -> None:
     print(f"{file}: complete; {decoder.pairs} pairs in {decoder.chunks} chunks, {decoder.offset} bytes")
     print(f"cluster {document['cluster_id']} (members {ids}), taken from node {header.node_id}")
     position = f"index {header.index}, term {header.term}, revision {header.revision}"
-    print(f"at {document['created_at']}: {position}; aspen {header.aspen_version}")
+    version = header.aspen_version if level is None else f"{header.aspen_version} (feature level {level})"
+    print(f"at {document['created_at']}: {position}; aspen {version}")
     rows = [(table, str(count)) for table, count in header.pairs.items() if count]
     print_table(None, ("table", "pairs"), rows)
 

@@ -21,7 +21,7 @@ from msgspec.msgpack import decode, encode
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.state.audit.commands import Actor, RecordedMembership
-from aspen.state.store.environment import TableStore, Txn, pairs_under
+from aspen.state.store.environment import HasTables, Txn, pairs_under
 
 _ENTRY: Final = b"\xfee"
 _MEMBERSHIP: Final = b"\xfem"
@@ -98,7 +98,7 @@ def stored_size(value: bytes) -> int:
 class AuditTable:
     """Reads and writes the audit log within one transaction."""
 
-    def __init__(self, store: TableStore, txn: Txn) -> None:
+    def __init__(self, store: HasTables, txn: Txn) -> None:
         self._txn = txn
         self._table = store.tables["zone_changes"]
 

@@ -210,17 +210,21 @@ class Gap(NamedTuple):
     next_log_index: int
 
 
-def skip_lost_revisions(txn: Txn, tables: Mapping[str, Any], index: int) -> int:
-    """Skip revisions and log indexes after a rollback to the log index `index`. Return the new log index."""
+def stored_revision(txn: Txn, tables: Mapping[str, Any]) -> int:
+    revision, *_ = _STATE.unpack(txn.get(_STATE_KEY, bytes(_STATE.size), db=tables["machine"]))
+    return int(revision)
+
+
+def skip_lost_revisions(txn: Txn, tables: Mapping[str, Any], index: int, start: int) -> None:
+    """Record a rollback to the log index `index`, after which revisions and indexes continue at `start`."""
     stored_state = txn.get(_STATE_KEY, bytes(_STATE.size), db=tables["machine"])
     revision, *other_fields = _STATE.unpack(stored_state)
-    gap = Gap(revision, index, revision + limits.ROLLBACK_GAP, index + limits.ROLLBACK_GAP)
+    gap = Gap(revision, index, start, start)
     txn.put(_STATE_KEY, _STATE.pack(gap.next_revision, *other_fields), db=tables["machine"])
     stored_gaps = txn.get(_GAPS_KEY, db=tables["machine"]) or b""
     keep_bytes = (limits.ROLLBACKS_KEPT - 1) * _GAP.size  # Leave room for the new gap.
     recent_gaps = stored_gaps[-keep_bytes:]
     txn.put(_GAPS_KEY, recent_gaps + _GAP.pack(*gap), db=tables["machine"])
-    return gap.next_log_index
 
 
 def gaps(store: TableStore, txn: Txn) -> list[Gap]:

@@ -52,6 +52,13 @@ DISK_FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 """The `errno` values for a full disk or an exhausted quota."""
 
 
+class HasTables(Protocol):
+    """A store, or the environment of one that is still being built."""
+
+    @property
+    def tables(self) -> dict[str, Any]: ...
+
+
 class TableStore(Protocol):
     """The subset of a store's interface that the state machine and its readers use."""
 

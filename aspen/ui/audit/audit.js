@@ -28,6 +28,7 @@ const SOURCES = {
   transfer: "Zone transfer",
   python: "Python API",
   automatic: "Automatic",
+  offline: "Offline",
 };
 const TEXT_FILTERS = ["text", "by", "zone", "kind", "source"];
 const TIME_FILTERS = ["since", "until"];

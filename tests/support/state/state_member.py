@@ -3,6 +3,7 @@
 from unittest.mock import Mock
 
 from aspen.kv.lease_expiry import LeaseClock
+from aspen.limits import ROLLBACK_GAP
 from aspen.state.commands import encode_command
 from aspen.state.kv import reader, revisions
 from aspen.state.kv.commands import KvSet
@@ -78,5 +79,7 @@ class Member(OneMember):
     def set_back(self):
         """Roll the state back as a restore would, and return the recorded gaps."""
         with self.store.write() as txn:
-            self.index = revisions.skip_lost_revisions(txn, self.store.tables, self.index)
+            start = self.index + ROLLBACK_GAP
+            revisions.skip_lost_revisions(txn, self.store.tables, self.index, start)
+            self.index = start
             return revisions.gaps(self.store, txn)
