@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from aspen.cli import service_checks
 from aspen.cli.command import Command, Group, argument, option
-from aspen.cli.common import Consistency, Nodes, print_table
+from aspen.cli.common import Consistency, Nodes, print_table, warn
 from aspen.cli.durations import duration
 from aspen.cli.service_checks import Name
-from aspen.errors import ClientNotFound, InputError
-from aspen.limits import SERVICE_TTL_MS, SERVICE_WAIT_MS
+from aspen.errors import ClientNotFound, ClientUnavailable, InputError
+from aspen.limits import CLIENT_RETRY_MAX_MS, SERVICE_TTL_MS, SERVICE_WAIT_MS
 
 if TYPE_CHECKING:
     from aspen.client.calls import KvCalls
@@ -220,14 +220,31 @@ class _WatchCommand(Command):
 
 @app.command(cls=_WatchCommand)
 def watch(nodes: Nodes, service: Name) -> None:
-    """Print the instances of a service whenever they change. Drained instances are omitted."""
+    """Print the instances of a service whenever they change. Drained instances are omitted.
+
+    Once it has started, the command outlasts an outage of the cluster.
+    """
+    import asyncio
+
     import msgspec
 
     async def action(client: KvCalls) -> None:
+        services = _services(client)
+        has_warned = False
         after: int | None = None
         last_printed: tuple[object, ...] | None = None
         while True:
-            response = await _services(client).instances(service, after=after, wait_ms=SERVICE_WAIT_MS // 10)
+            try:
+                response = await services.instances(service, after=after, wait_ms=SERVICE_WAIT_MS // 10)
+            except ClientUnavailable as error:
+                if last_printed is None:  # The address may be wrong.
+                    raise
+                if not has_warned:
+                    warn(f"{error}; still waiting for changes")
+                has_warned = True
+                await asyncio.sleep(CLIENT_RETRY_MAX_MS / 1_000)
+                continue
+            has_warned = False
             after = response.revision
             active = tuple(instance for instance in response.instances if not instance.drained)
             response = msgspec.structs.replace(response, instances=active)

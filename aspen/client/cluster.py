@@ -10,7 +10,7 @@ from typing import Self
 
 from aspen import limits
 from aspen.client.failover import ClusterCalls
-from aspen.client.node import NodeClient
+from aspen.client.node import NodeClient, read_watch, report_stall
 from aspen.errors import ClientCompacted, ClientUnavailable
 from aspen.operations.kv_types import Changes
 
@@ -60,9 +60,12 @@ class Client(ClusterCalls):
     ) -> AsyncGenerator[Changes, None]:
         """Yield every change under `prefix`, or to a single `key`, exactly once and in order.
 
-        The watch starts at revision `start`, or now if that is None. If a node fails or stops responding, the
-        watch resumes on another node. Raises `ClientCompacted` if the nodes don't have the revision to resume
-        from. Raises `ClientUnavailable` if no node responds within the client's `timeout_ms`.
+        The watch starts at revision `start`, or now if that is None. If a node fails, stops responding or is
+        no longer current, the watch resumes on another node. If no node is current, it logs one warning and
+        keeps waiting.
+
+        Raises `ClientCompacted` if the nodes don't have the revision to resume from. Raises
+        `ClientUnavailable` if no node responds within the client's `timeout_ms`.
         """
         loop = asyncio.get_running_loop()
         # With several nodes, give up on a silent node sooner, because another one can take over.
@@ -70,15 +73,23 @@ class Client(ClusterCalls):
         backoff_ms = limits.CLIENT_RETRY_MIN_MS
         failed_attempts = 0
         failing_since = 0.0
+        tried: set[int] = set()  # the nodes that were tried since the last event from a current node
+        has_warned = False
         while True:
             index = self._current
-            watch = self._clients[index].kv_watch(prefix, key=key, start=start, silence_ms=idle_timeout_ms)
+            watch = read_watch(self._clients[index], prefix, key, start, idle_timeout_ms)
             try:
                 async with aclosing(watch):
                     async for event in watch:
                         failed_attempts = 0
-                        self._failures[index] = 0
                         backoff_ms = limits.CLIENT_RETRY_MIN_MS
+                        if not event.stalled:
+                            self._failures[index] = 0
+                            tried.clear()
+                            has_warned = False
+                        elif not has_warned and len(tried | {index}) == len(self._nodes):
+                            report_stall(self._clients[index], event)
+                            has_warned = True
                         if start is not None and event.changes and event.revision < start:
                             continue  # These changes precede the revision that the watch resumes from.
                         start = event.revision + 1
@@ -87,6 +98,7 @@ class Client(ClusterCalls):
                 last_error = ClientUnavailable(0, "unreachable", "the watch ended")
             except ClientUnavailable as error:
                 last_error = error
+            tried.add(index)
             self._fail_over(index)
             if not failed_attempts:
                 failing_since = loop.time()

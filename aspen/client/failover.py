@@ -5,6 +5,8 @@ backoff, until the deadline. A write with an unknown outcome is retried only if 
 idempotency key, or executing it twice has no further effect. Otherwise the caller gets the error, and the
 next request goes to another node.
 
+A long poll that moves to another node waits there only for the rest of its `wait_ms`.
+
 For monotonic reads, the client sends the highest revision that it has seen as `min_revision`. A node that
 doesn't have that revision responds with the error `future_revision`.
 """
@@ -70,13 +72,18 @@ class ClusterCalls(KvCalls):
         is_revision_missing = False  # True if a node in this round of attempts lacked `min_revision`
         consistency_override: dict[str, str] = {}
         unknown_outcome_error: ClientError | None = None
+        wait_ms = _requested_wait_ms(query)
+        wait_ends_at = time.monotonic() + wait_ms / 1_000
         while True:
             remaining_ms = int((deadline - time.monotonic()) * 1_000)
             if may_repeat and len(self._nodes) > 1:
                 # A node may accept the connection and then hang, so save half of the time for another node.
-                remaining_ms //= 2
+                # The wait of a long poll is no sign of a hang, so it isn't halved.
+                remaining_ms -= max(remaining_ms - wait_ms, 0) // 2
             index = self._current
             parameters = {**(query or {}), **consistency_override}
+            if attempts and _requested_wait_ms(query):
+                parameters["wait_ms"] = str(wait_ms)
             min_revision = self.revision
             if is_monotonic_read and min_revision:
                 parameters["min_revision"] = str(min_revision)
@@ -127,6 +134,7 @@ class ClusterCalls(KvCalls):
                 # If an earlier attempt had an unknown outcome, report that. The write may still take effect.
                 raise unknown_outcome_error or last_error
             await self.pause(pause_s)
+            wait_ms = max(int((wait_ends_at - time.monotonic()) * 1_000), 0)
 
     def _fail_over(self, index: int, *, is_unreachable: bool = False) -> None:
         """Record a node's failure and switch to another node, unless a concurrent request already has."""
@@ -140,3 +148,9 @@ class ClusterCalls(KvCalls):
             # Prefer the node with the fewest failures. Simply taking the next node could mean switching to a
             # dead node every time a slow node times out.
             self._current = min(other_indexes, key=lambda other: self._failures[other])
+
+
+def _requested_wait_ms(query: Query | None) -> int:
+    """Return how long a node may hold a request. An invalid value counts as 0, and the node rejects it."""
+    text = (query or {}).get("wait_ms", "")
+    return int(text) if text.isascii() and text.isdigit() else 0

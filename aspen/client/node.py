@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Mapping
 from contextlib import aclosing, asynccontextmanager
 from typing import Self
@@ -29,6 +30,8 @@ from aspen.errors import ClientError
 from aspen.limits import CLIENT_CONNECT_MS, CLIENT_IDLE_TIMEOUT_MS, CLIENT_REQUEST_MS, CLIENT_RESPONSE_BYTES
 from aspen.operations import admin, kv
 from aspen.operations.kv_types import Changes
+
+log = logging.getLogger("aspen.client.watch")
 
 
 def parse_addr(text: str) -> URL:
@@ -163,27 +166,25 @@ class NodeClient(NodeCalls):
         """Yield every change under `prefix`, or to a single `key`, from revision `start` (default: now).
 
         A `Changes` object with no changes is a progress notification: it reports the revision that the watch
-        has reached. The first one arrives immediately.
+        has reached. The first one arrives immediately. While the node isn't current, the watch logs one
+        warning and keeps waiting.
 
         Raises `ClientUnavailable` if the connection breaks, and `ClientCompacted` if `start` has been
         compacted.
         """
-        prefix = to_bytes(prefix, "a prefix")
-        key = to_optional_bytes(key, "a key")
-        query = build_query(kv.WATCH, prefix=prefix if key is None else None, key=key, from_=start)
-        # The response is a stream of server-sent events.
-        event_type = "message"  # the default type of a server-sent event
-        data = b""
-        async with aclosing(self.stream(kv.WATCH.path, query, silence_ms=silence_ms)) as lines:
-            async for line in lines:
-                if line.startswith(b"event: "):
-                    event_type = line.removeprefix(b"event: ").decode("ascii", "replace")
-                elif line.startswith(b"data: "):
-                    data = line.removeprefix(b"data: ")
-                elif not line and data:  # An empty line ends an event.
-                    yield read_event(event_type, data)
-                    event_type = "message"
-                    data = b""
+        is_stalled = False
+        while True:
+            async with aclosing(read_watch(self, prefix, key, start, silence_ms)) as events:
+                async for event in events:
+                    if event.stalled and not is_stalled:
+                        report_stall(self, event)
+                    is_stalled = bool(event.stalled)
+                    start = event.revision + 1
+                    yield event
+            # A node that isn't current ends its streams every few seconds. Behind a load balancer, the next
+            # request may reach a better one.
+            if not is_stalled:
+                return
 
     def backup(self) -> AsyncGenerator[bytes, None]:
         """Yield a backup of the node's state in chunks. Only a complete backup ends with a trailer."""
@@ -221,6 +222,32 @@ class NodeClient(NodeCalls):
             raise connect_error(self.base, OSError(str(error))) from None
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             raise no_response_error(self.base, method, error) from None
+
+
+async def read_watch(
+    node: NodeClient, prefix: str | bytes, key: str | bytes | None, start: int | None, silence_ms: int | None
+) -> AsyncGenerator[Changes, None]:
+    """Send one watch request, and yield its server-sent events until the node ends the stream."""
+    prefix = to_bytes(prefix, "a prefix")
+    key = to_optional_bytes(key, "a key")
+    query = build_query(kv.WATCH, prefix=prefix if key is None else None, key=key, from_=start)
+    event_type = "message"  # the default type of a server-sent event
+    data = b""
+    async with aclosing(node.stream(kv.WATCH.path, query, silence_ms=silence_ms)) as lines:
+        async for line in lines:
+            if line.startswith(b"event: "):
+                event_type = line.removeprefix(b"event: ").decode("ascii", "replace")
+            elif line.startswith(b"data: "):
+                data = line.removeprefix(b"data: ")
+            elif not line and data:  # An empty line ends an event.
+                yield read_event(event_type, data)
+                event_type = "message"
+                data = b""
+
+
+def report_stall(node: NodeClient, event: Changes) -> None:
+    """Warn that a watch has no current node to move to."""
+    log.warning("aspen: warning: %s: %s; still waiting for changes", node.base, event.stalled)
 
 
 async def _read_bounded(response: aiohttp.ClientResponse) -> bytes:

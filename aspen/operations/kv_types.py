@@ -113,6 +113,8 @@ class Changes(msgspec.Struct, frozen=True):
 
     revision: int
     changes: tuple[Change, ...] = ()
+    stalled: str = ""
+    """In a progress report, why the node isn't current and may lack later changes. Otherwise empty."""
 
 
 class LeaseInfo(msgspec.Struct, frozen=True):
