@@ -66,6 +66,8 @@ NET_RETRY_ABOVE: Final = 16
 NET_HELLO_BYTES: Final = 1_024
 # Refused connections are logged at most once in this interval for each refusal code.
 NET_REFUSAL_LOG_MS: Final = 60_000
+# A reason for refusing connections or announcements counts as repaired once it hasn't occurred for this long.
+NET_REFUSAL_RECENT_MS: Final = 60_000
 
 # --- Two processes with the same identity key (see `aspen.net.duplicates`) ------------------------
 

@@ -103,6 +103,7 @@ class Endpoint(Driver[NodeConnection]):
         self._relayed_datagrams: list[Datagram] = []
         """Datagrams that arrived through NAT relays in this event loop iteration."""
         self._refusals = Refusals(logged=not is_starting)
+        self.recent_refusals = self._refusals.recent
         self.refusals = self._refusals.counts
         """The number of refused connections for each refusal code."""
         self._tcp = TcpConnections(self.channel, self._refusals, tcp_timeout_ms)

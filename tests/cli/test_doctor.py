@@ -250,6 +250,29 @@ def test_node_problems_are_reported(doctor, fake_node):
         assert_only(report, says)
 
 
+def test_rejections_that_have_ended_are_no_problem(doctor, fake_node):
+    status = {"refusals": {"wrong_cookie": 2, "version": 1}, "recent_refusals": ["version"]}
+    describe(fake_node, status, {"refused": {"future": 3}, "recent_refusals": []})
+    report = doctor(None, "--addr", fake_node.url).rpartition(" configuration: ")[2].partition("\n")[2]
+    assert_only(report, "warning refused: .*a different protocol version")
+    assert "ok refused: none in the last minute (wrong_cookie, 2 times" in report
+
+
+@pytest.mark.parametrize(
+    ("name", "reason", "hint"),
+    [
+        ("replica", "catching up", "fix the problem under `disk` first"),
+        ("members", "node 1 has a full disk", "free space on that member's disk"),
+        ("disk", "the disk is stalled", "check the device"),
+        ("signatures", "this node can't decrypt the DNSSEC keys of a.", ".*ASPEN_CLUSTER_SECRET_ACCEPTED"),
+    ],
+)
+def test_advice_fits_the_cause(doctor, fake_node, name, reason, hint):
+    describe(fake_node, disk="unhealthy")
+    fake_node.documents["/health"]["checks"].append({"name": name, "status": "degraded", "reason": reason})
+    assert re.search(f"{reason} → {hint}", doctor(None, "--addr", fake_node.url))
+
+
 def test_passed_checks_say_what_was_checked(doctor, fake_node):
     manual = (Path(__file__).parents[2] / "docs/reference/health.md").read_text()
     table = manual.partition("| Check | `degraded`")[2].partition("\n\n")[0]

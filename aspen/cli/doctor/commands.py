@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -379,8 +379,12 @@ def node_findings(
         return
     yield from health_findings(health)
     yield from peer_findings(status, peers)
-    yield from rejection_findings("refused", status.get("refusals", {}), _CONNECTION_ADVICE)
-    yield from rejection_findings("gossip", peers.get("refused", {}), _GOSSIP_ADVICE)
+    yield from rejection_findings(
+        "refused", status.get("refusals", {}), status.get("recent_refusals"), _CONNECTION_ADVICE
+    )
+    yield from rejection_findings(
+        "gossip", peers.get("refused", {}), peers.get("recent_refusals"), _GOSSIP_ADVICE
+    )
 
 
 def health_findings(health: responses.HealthResponse) -> Iterator[DoctorFinding]:
@@ -391,7 +395,26 @@ def health_findings(health: responses.HealthResponse) -> Iterator[DoctorFinding]
             yield ok(name, _HEALTHY)
         else:
             make_finding = problem if state == "unhealthy" else warning
-            yield make_finding(name, check["reason"], _HEALTH_HINTS.get(name, "check the node's log"))
+            yield make_finding(name, check["reason"], _health_hint(name, check["reason"], health))
+
+
+def _health_hint(name: str, reason: str, health: responses.HealthResponse) -> str:
+    """Return the advice for a failing check. One cause can fail several checks, and then decides for all."""
+    usual_hint = _HEALTH_HINTS.get(name, "check the node's log")
+    if "can't decrypt" in reason:
+        return (
+            "set the secret that encrypted the keys as ASPEN_CLUSTER_SECRET_ACCEPTED, and restart the node; "
+            "see docs/how-to/rotate-secrets.md"
+        )
+    if name == "disk" and "stalled" in reason:
+        return "check the device and the kernel's log (dmesg); the node recovers when its disk does"
+    if name == "members" and ("full disk" in reason or "stalled disk" in reason):
+        hint = "free space on that member's disk, or repair it; the member then recovers by itself"
+        return f"{hint}. For one that is unreachable, {usual_hint}" if "unreachable" in reason else hint
+    unhealthy = {check["name"] for check in health["checks"] if check["status"] == "unhealthy"}
+    if name == "replica" and "disk" in unhealthy:
+        return "fix the problem under `disk` first; the node then catches up by itself"
+    return usual_hint
 
 
 def peer_findings(status: responses.ClusterStatus, peers: responses.PeersStatus) -> Iterator[DoctorFinding]:
@@ -446,9 +469,17 @@ def _outdated_address_findings(
         )
 
 
-def rejection_findings(topic: str, counts: Mapping[str, int], advice: _Advice) -> Iterator[DoctorFinding]:
+def rejection_findings(
+    topic: str, counts: Mapping[str, int], recent_codes: Collection[str] | None, advice: _Advice
+) -> Iterator[DoctorFinding]:
+    """`recent_codes` is None for an older node, which doesn't say whether its rejections have ended."""
     for code, count in sorted(counts.items()):
-        if count and code in advice:
+        if not count or code not in advice:
+            continue
+        total = f"{code}, {count} times since startup"
+        if recent_codes is None or code in recent_codes:
             meaning, hint = advice[code]
             make_finding = problem if code in _SEVERE_CODES else warning
-            yield make_finding(topic, f"{meaning} ({code}, {count} times since startup)", hint)
+            yield make_finding(topic, f"{meaning} ({total})", hint)
+        else:
+            yield ok(topic, f"none in the last minute ({total})")

@@ -336,6 +336,8 @@ class GossipCore:
         """The nodes that have announced themselves within `GOSSIP_NODE_TTL_MS`, oldest first."""
         self.refused: Counter[str] = Counter()
         """The number of rejected announcements for each reason."""
+        self.refused_at_ms: dict[str, int] = {}
+        """The time of the latest rejection for each reason."""
         self.sent: Counter[type[GossipMessage]] = Counter()
         self.received: Counter[type[GossipMessage]] = Counter()
         self._own_payload = b""
@@ -519,6 +521,7 @@ class GossipCore:
             announcement = self._validate(payload)
         except GossipError as error:
             self.refused[error.code] += 1
+            self.refused_at_ms[error.code] = self._now_ms
             is_invalid = error.code in ("malformed", "signature", "topic")
             # `take` returns a nonzero delay once the sender has exceeded its limit.
             if is_invalid and self._invalid_limiter.take(sender, self._now_ms / 1_000) > 0:

@@ -67,9 +67,10 @@ function localFacts({ status, health, metrics }) {
   const checkItem = ({ name, status: state, reason }) =>
     h("li", null, badge(HEALTH_BADGES[state], reason ? `${name}: ${reason}` : name, state));
   const keys = formatted("aspen_store_table_entries", ({ table: name }) => name === "kv");
-  const rejected = Object.entries(status.refusals).map(
-    ([reason, total]) => `${reason} ${formatCount(total)}`,
-  );
+  const rejected = Object.entries(status.refusals).map(([reason, total]) => {
+    const hasEnded = status.recent_refusals?.includes(reason) === false;
+    return `${reason} ${formatCount(total)}${hasEnded ? " (none in the last minute)" : ""}`;
+  });
   return [
     ["Name", [member && memberName(member), aside(`node ${status.node_id}, Aspen ${status.version}`)]],
     ["Health checks", h("ul", { class: "state" }, health.checks.map(checkItem))],
