@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Any, Self, TypeVar
 from weakref import WeakValueDictionary
 
-from aspen.limits import PACE_MAX_SLEEP_MS, PACE_SLICE_MS
+from aspen.limits import PACE_MAX_SLEEP_MS, PACE_SLICE_MS, SHUTDOWN_POLL_MS
 
 _T = TypeVar("_T")
 
@@ -48,6 +48,22 @@ def start_task(coroutine: Coroutine[Any, Any, None], name: str) -> Callable[[], 
     tasks = Tasks()
     tasks.start(coroutine, name)
     return tasks.stop
+
+
+async def wait_at_most(work: Awaitable[object], timeout_ms: int) -> bool:
+    """Wait for `work`. If it takes too long, cancel it and return False."""
+    try:
+        async with asyncio.timeout(timeout_ms / 1_000):
+            await work
+    except TimeoutError:
+        return False
+    return True
+
+
+async def poll_until(condition: Callable[[], bool]) -> None:
+    """Poll a condition during shutdown, which spares the paths of all requests from signalling it."""
+    while not condition():  # noqa: ASYNC110
+        await asyncio.sleep(SHUTDOWN_POLL_MS / 1_000)
 
 
 async def readable(sock: socket.socket) -> None:

@@ -11,8 +11,6 @@ import os
 import socket
 import ssl
 import sys
-from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -22,7 +20,7 @@ import uvloop
 from aspen import limits
 from aspen.base.internal_errors import INTERNAL_ERRORS, record_unhandled
 from aspen.base.networks import Networks
-from aspen.base.tasks import Tasks
+from aspen.base.tasks import Tasks, poll_until, wait_at_most
 from aspen.front_end import messages
 from aspen.front_end.channel import Channel
 from aspen.front_end.connection import PutConnection, PutService
@@ -38,7 +36,6 @@ from aspen.tls.contexts import create_context
 from aspen.tls.listener import TlsListener
 
 _CONGESTED: Final = "the node isn't keeping up"
-_STOP_CHECK_S: Final = 0.01
 
 
 class Worker:
@@ -161,20 +158,12 @@ class Worker:
             acceptor.close()
         for connection in self._service.pool:
             connection.stop()
-        await _wait_until(lambda: not self._service.unanswered, limits.SHUTDOWN_MS)
+        await poll_until(lambda: not self._service.unanswered)
         self.channel.send(messages.Drained())
 
     async def _exit(self) -> None:
-        await _wait_until(lambda: not self._splices.has_unsent_data(), limits.TLS_CLOSE_MS)
+        await wait_at_most(poll_until(lambda: not self._splices.has_unsent_data()), limits.TLS_CLOSE_MS)
         self.channel.close()
-
-
-async def _wait_until(condition: Callable[[], bool], timeout_ms: int) -> None:
-    """Poll a condition during shutdown, which spares the paths of all requests from signalling it."""
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout_ms / 1_000):
-            while not condition():  # noqa: ASYNC110
-                await asyncio.sleep(_STOP_CHECK_S)
 
 
 async def _run() -> None:

@@ -67,3 +67,6 @@ assert REPLACE_POLL_MS < SNAPSHOT_DISK_FULL_MS
 assert NET_DIAL_MS + SNAPSHOT_SUPERSEDE_MS < SNAPSHOT_REQUEST_TIMEOUT_MS
 # A client must receive the node's timeout error before its own timeout expires.
 assert RAFT_PROPOSE_MS < CLIENT_REQUEST_MS
+# A write that has just begun must get its response before a stopping node closes the connection.
+assert RAFT_PROPOSE_MS < SHUTDOWN_MS
+assert SHUTDOWN_LEADER_TRANSFER_MS + SHUTDOWN_MS + 2 * TLS_CLOSE_MS + DNS_WORKER_STOP_MS < SHUTDOWN_FORCED_MS

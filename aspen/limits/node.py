@@ -122,8 +122,13 @@ STATE_FILE_BYTES: Final = 1_048_576
 
 # --- Scheduling and shutdown -------------------------------------------------------------------
 
-# On shutdown, running work gets this long to finish.
+# On shutdown, the requests in progress on all listeners together get this long to finish.
 SHUTDOWN_MS: Final = 5_000
+# A listener that is waiting for its requests checks them at this interval.
+SHUTDOWN_POLL_MS: Final = 10
+# A node that was removed, or whose disk is stalled, exits after this long even if its store hasn't closed.
+# The stop timeouts of the systemd units, the Compose file and the Helm chart must be longer.
+SHUTDOWN_FORCED_MS: Final = 20_000
 # A long task sleeps after every PACE_SLICE_MS of work. The sleep is proportional to the work, and at most
 # PACE_MAX_SLEEP_MS.
 PACE_SLICE_MS: Final = 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, Literal
@@ -241,6 +242,7 @@ class EncryptedDns(Part):
         self._dns = dns
         self._tls = tls
         self.dot_listener: TlsListener | None = None
+        self._servers: list[TcpServer | DoqServer] = []
 
     async def start(self) -> None:
         https = self._tls.config
@@ -250,6 +252,11 @@ class EncryptedDns(Part):
                 self._start_dot(https.dot_port, certificates)
             if https.enable_doq:
                 self._start_doq(https.doq_port, certificates)
+
+    async def drain(self) -> None:
+        if self.dot_listener is not None:
+            self.dot_listener.close()
+        await asyncio.gather(*(server.drain() for server in self._servers))
 
     def _start_dot(self, port: int, certificates: Certificates) -> None:
         host = self.node.config.encrypted_dns_host
@@ -270,6 +277,7 @@ class EncryptedDns(Part):
         )
         self.resources.callback(listener.close)
         listener.start(sock)
+        self._servers.append(dot)
 
     def _start_doq(self, port: int, certificates: Certificates) -> None:
         host = self.node.config.encrypted_dns_host
@@ -290,3 +298,4 @@ class EncryptedDns(Part):
         doq = DoqServer(answers, certificates, Identity.from_seed(seed), self.node.proxies)
         self.resources.callback(doq.stop)
         doq.listen(sock)
+        self._servers.append(doq)

@@ -26,6 +26,7 @@ from aspen import limits
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.networks import ProxyPeer, packed_address
 from aspen.base.ratelimit import client_key
+from aspen.base.tasks import poll_until
 from aspen.dns.server.connection_answers import MessageAnswers
 from aspen.dns.server.forward import needs_deferring
 from aspen.dns.server.sockets import reply_source
@@ -63,6 +64,7 @@ class DoqConnection(Connection):
         """The tasks that are producing deferred responses, at most one per stream."""
         self.datagram_arrived = asyncio.Event()
         """Set when datagrams arrive, because their acknowledgements may have freed send buffer space."""
+        self.is_stopping = False
         self._answers = server.answers
         self._mark_dirty = server.mark_dirty
         self._proxies = server.proxies
@@ -153,6 +155,10 @@ class DoqConnection(Connection):
             self._peer = ProxyPeer(address[0], address[1]) if is_proxy else address
         answers = self._answers
         self._responding_streams.add(stream_id)
+        if self.is_stopping:
+            with suppress(*_STREAM_CLOSED_ERRORS):
+                self.quic.reset_stream(stream_id, DoqError.REQUEST_CANCELLED)
+            return
         is_deferred = answers.defer is not None and needs_deferring(query_untrusted)
         reply = None
         if not is_deferred:
@@ -169,6 +175,11 @@ class DoqConnection(Connection):
         else:
             with suppress(*_STREAM_CLOSED_ERRORS):  # The client has cancelled the query.
                 self.quic.send_stream_data(stream_id, _framed(reply), end_stream=True)
+
+    @property
+    def owes_reply(self) -> bool:
+        """Closing a QUIC connection discards its data, so a reply counts until it is acknowledged."""
+        return self.state is State.OPEN and bool(self.deferred_tasks or self._unacknowledged_bytes)
 
     @property
     def _unacknowledged_bytes(self) -> int:
@@ -234,8 +245,25 @@ class DoqServer(Driver[DoqConnection]):
         self.answers = answers
         self.proxies = proxies
         self._certificates = certificates
+        self._is_stopping = False
 
-    def _accept(self, address: SocketAddress, now: float, ids: tuple[bytes, bytes | None]) -> DoqConnection:
+    async def drain(self) -> None:
+        """Take no more requests, and wait until those in progress have been answered."""
+        self._is_stopping = True
+        busy = []
+        for connection in self.tracked:
+            connection.is_stopping = True
+            if connection.owes_reply:
+                busy.append(connection)
+            else:
+                self.drop(connection)
+        await poll_until(lambda: not any(connection.owes_reply for connection in busy))
+
+    def _accept(
+        self, address: SocketAddress, now: float, ids: tuple[bytes, bytes | None]
+    ) -> DoqConnection | None:
+        if self._is_stopping:
+            return None
         bundle = self._certificates.bundle
         settings = configuration(
             [ALPN],

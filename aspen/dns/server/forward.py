@@ -226,11 +226,18 @@ class ForwardedQueries:
         self._upstream = upstream
         self._main_lane = _Lane(answer)
         self._upstream_lane = _Lane(answer if upstream is None else upstream.datagram)
+        self._is_stopping = False
         self.tally = ResponseTally()
         self.dropped = 0
         """The number of datagrams dropped because of the concurrency limit or the rate limit."""
         for pair, udp in sockets:
             asyncio.get_running_loop().add_reader(pair.fileno(), self._on_readable, pair, udp)
+
+    async def drain(self) -> None:
+        """Wait for the replies in progress. From now on, only queries are taken, as they change nothing."""
+        self._is_stopping = True
+        if tasks := [*self._main_lane.tasks, *self._upstream_lane.tasks]:
+            await asyncio.wait(tasks)
 
     async def close(self) -> None:
         loop = asyncio.get_running_loop()
@@ -244,6 +251,8 @@ class ForwardedQueries:
 
     def submit(self, udp: socket.socket, forwarded: ForwardedDatagram) -> None:
         """Answer a datagram in a background task, and reply through `udp`, the socket it arrived on."""
+        if self._is_stopping and forwarded.query[FLAGS_OFFSET] & OPCODE_MASK:
+            return
         loop = asyncio.get_running_loop()
         client = rate_limit_key(forwarded.client[0])
         lane = self._main_lane

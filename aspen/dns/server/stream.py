@@ -22,6 +22,7 @@ import structlog
 from aspen import limits
 from aspen.base.networks import UNKNOWN_ADDRESS, packed_address
 from aspen.base.ratelimit import client_key
+from aspen.base.tasks import poll_until
 from aspen.dns.answer.respond import AnswerContext
 from aspen.dns.server.connection_answers import MessageAnswers, Padding
 from aspen.dns.server.forward import Defer, needs_deferring
@@ -65,6 +66,13 @@ class TcpServer(MessageAnswers):
     def new_connection(self) -> asyncio.Protocol:
         return _Connection(self)
 
+    async def drain(self) -> None:
+        """Take no more requests, and wait until those in progress have been answered."""
+        self._acceptor.close()
+        for connection in self.connections:
+            connection.stop()
+        await poll_until(lambda: not any(connection.owes_reply() for connection in self.connections))
+
     async def close(self) -> None:
         self._acceptor.close()
         for connection in self.connections:
@@ -92,6 +100,7 @@ class _Connection(asyncio.Protocol):
         """True while the write buffer is full. No queries are answered until the client catches up."""
         self._eof_received = False
         """True once the client has closed its sending side."""
+        self._is_stopping = False
         self._deferred_tasks: set[asyncio.Task[None]] = set()
         self._writable = asyncio.Event()
         self._writable.set()
@@ -118,6 +127,8 @@ class _Connection(asyncio.Protocol):
         self._writable.set()
 
     def data_received(self, data: bytes) -> None:
+        if self._is_stopping:
+            return  # Keep reading, because closing with unread data would reset the connection.
         self._server.connections.mark_active(self)
         self._received += data
         if self._next_batch is None and not self._write_paused:
@@ -137,6 +148,15 @@ class _Connection(asyncio.Protocol):
     def waits_for_client(self) -> bool:
         """Return True unless the connection is waiting for the server to finish a deferred answer."""
         return self._write_paused or not self._deferred_tasks
+
+    def stop(self) -> None:
+        """Discard the requests that haven't begun, and close once the others have been answered."""
+        self._is_stopping = True
+        self._received.clear()
+        self._close_when_done()
+
+    def owes_reply(self) -> bool:
+        return bool(self._deferred_tasks or self.transport.get_write_buffer_size())
 
     def evict(self) -> None:
         self.transport.close()  # With TLS, this sends close_notify.
@@ -261,9 +281,9 @@ class _Connection(asyncio.Protocol):
             self._has_partial_message = True
 
     def _close_when_done(self) -> None:
-        """Close a half-closed connection once all its queries have been answered."""
+        """Close a half-closed or stopping connection once all its queries have been answered."""
         if (
-            self._eof_received
+            (self._eof_received or self._is_stopping)
             and not self._write_paused
             and self._next_batch is None
             and not self._deferred_tasks

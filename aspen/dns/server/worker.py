@@ -97,6 +97,7 @@ class Worker:
 
     def __init__(self, options: WorkerOptions) -> None:
         self._options = options
+        self._is_stopping = False
         self._status_page = StatusPage.open(Path(options.status_page))
         self._counters = self._status_page.worker(options.index)
         self._published_totals = [0] * COUNTER_COUNT
@@ -128,8 +129,11 @@ class Worker:
             samples = socket.socket(fileno=options.samples_descriptor)
             self._sampler = QuerySampler(samples, options.settings.log_every)
 
-    def run(self) -> NoReturn:
-        """Answer queries until a signal handler raises `SystemExit`."""
+    def stop(self, _signal: int, _frame: object) -> None:
+        self._is_stopping = True
+
+    def run(self) -> None:
+        """Answer queries until `stop` is called. A batch that has been received is always answered."""
         datagrams = self._datagrams
         answers = self._answers
         shared_counters = self._status_page.words
@@ -138,7 +142,7 @@ class Worker:
         self._counters.add(HEARTBEAT_COUNTER, 1)  # The first heartbeat signals that the worker is ready.
         next_tick_s = time.monotonic() + _TICK_S
         try:
-            while True:
+            while not self._is_stopping:
                 sizes = datagrams.receive()
                 if is_waiting_for_data and self._status_page.dns_staleness != Staleness.NO_DATA.value:
                     is_waiting_for_data = False
@@ -305,6 +309,7 @@ def main() -> None:
         gc.collect()
         gc.freeze()
         gc.disable()
+        signal.signal(signal.SIGTERM, worker.stop)
         worker.run()
     except AspenError as error:
         log.error("worker_cannot_go_on", worker=options.index, error=str(error))

@@ -353,8 +353,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._upgraded = False
         self._stopping = False
         self._consecutive_fast_puts = 0
-        self._fast_put_done: asyncio.Future[None] | None = None
-        """During shutdown, the server waits on this future for a fast-path PUT to finish."""
+        self._shutdown_done: asyncio.Future[None] | None = None
+        """During shutdown, the server waits on this future for a request that has no task."""
 
     def _deadline_after(self, ms: int) -> float:
         return self._loop.time() + ms / 1_000
@@ -368,6 +368,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.service.release(self)
+        self._finish_shutdown()
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
@@ -418,18 +419,25 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self.abort()
 
     def stop(self) -> None:
+        if self._stopping:
+            return
         self._stopping = True
-        if self._request is None and not self._in_fast_put:
+        if self._request is None and (self._awaits_head or self.is_closing()):
             self.close()
             if not self._has_unsent_data():
                 self.abort()  # Don't wait for an idle client to close its side.
-        elif self._in_fast_put and self._fast_put_done is None:
-            self._fast_put_done = self._loop.create_future()
-            self.service.tasks.add(self._fast_put_done)
+        elif self._request is None:  # This is a fast-path PUT, or aiohttp is about to start the handler.
+            self._shutdown_done = self._loop.create_future()
+            self.service.tasks.add(self._shutdown_done)
         elif self.signal is not None:
             self.signal.end()
             if self.stalled_since is not None:
                 self.abort()
+
+    def _finish_shutdown(self) -> None:
+        if self._shutdown_done is not None:
+            self.service.tasks.discard(self._shutdown_done)
+            self._shutdown_done.cancel()
 
     # --- request sequencing -------------------------------------------------------------------
 
@@ -509,9 +517,6 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def answer_put(self, data: bytes) -> None:
         """Send the serialized response to a fast-path PUT."""
         self._in_fast_put = False
-        if self._fast_put_done is not None:
-            self._fast_put_done.cancel()
-            self.service.tasks.discard(self._fast_put_done)
         self.service.in_flight -= 1
         self._send(data)
         self._await_next_request(keep_alive=True)
@@ -665,6 +670,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def close(self) -> None:
         if self.transport is not None:
             self.transport.close()
+        self._finish_shutdown()
 
     def abort(self) -> None:
         """Close the connection immediately, discarding unsent data."""

@@ -97,6 +97,8 @@ class Http2Connection(asyncio.Protocol):
         self.transport.abort()
 
     def stop(self) -> None:
+        if self._shutdown_done is not None:
+            return
         if not self._streams:
             self.close()
             if not self.transport.get_write_buffer_size():
