@@ -31,6 +31,7 @@ NAMES: Final = (
     "commands",
     "dns",
     "kv",
+    "leader_changes",
     "learners",
     "net",
     "put",

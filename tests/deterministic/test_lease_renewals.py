@@ -273,6 +273,13 @@ async def test_read_of_remaining_time_waits_for_a_slow_leader(story, monkeypatch
     assert story.now_ms() - started_ms > LEASE_REQUEST_MS + LEASE_CHECK_MS
 
 
+async def test_read_of_remaining_time_moves_to_the_next_leader(story):
+    follower = story.follower
+    story.cluster.leader.crash()
+    await follower.lease_keeper.catch_up()
+    assert story.remaining_ms(follower) == pytest.approx(TTL_MS, abs=50)
+
+
 async def test_restarted_follower_learns_of_many_renewals(story):
     follower = story.follower
     kv = KvClient(story.cluster.leader)

@@ -3,7 +3,6 @@
 import asyncio
 import itertools
 import time
-from contextlib import aclosing
 
 import dns.rcode
 import pytest
@@ -12,14 +11,20 @@ from aspen.client import Change, Changes, Client, Counter, Session
 from aspen.errors import ClientError, ClientOutcomeUnknown
 from tests.support.e2e.clients import texts
 from tests.support.e2e.cluster import Cluster, NodeProcess, running
-from tests.support.e2e.kv_history import PRESENT, KvHistoryRecorder, KvOperation, check_kv_history
+from tests.support.e2e.kv_history import (
+    END,
+    PRESENT,
+    KvHistoryRecorder,
+    KvOperation,
+    check_kv_history,
+    collect_changes,
+)
 from tests.support.tiers import scaled, seeded
 from tests.support.waiting import eventually, wait_until
 
 pytestmark = pytest.mark.slow
 
 SECONDS = scaled(5, nightly=20)
-END = b"the end"
 
 
 @pytest.fixture
@@ -58,16 +63,6 @@ def inject_faults(cluster: Cluster, history: KvHistoryRecorder) -> None:
         with (victim := cluster.leader()).paused():
             wait_for_another(victim)
     wait_for_progress()
-
-
-async def collect_changes(client: Client, start: int) -> list[Changes]:
-    """Return every batch of changes, up to and including the write of `END`."""
-    batches = []
-    async with aclosing(client.kv_watch(start=start)) as watch:
-        while not batches or batches[-1].changes[0].key != END:
-            if (entry := await anext(watch)).changes:
-                batches.append(entry)
-    return batches
 
 
 async def test_history_is_linearizable_and_watches_are_exactly_once(cluster, client):

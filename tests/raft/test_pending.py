@@ -105,6 +105,12 @@ async def test_batches_are_bounded_and_oldest_first(proposals, monkeypatch):
     assert batches == [[b"0", b"1"], [b"2", b"3"], [b"4"], []]
 
 
+async def test_large_writes_that_waited_for_a_leader_fit_in_their_messages(proposals):
+    for _ in range(9):
+        proposals.ask(bytes(1_048_576))
+    assert [len(proposals.take(0)) for _ in range(6)] == [2, 2, 2, 2, 1, 0]
+
+
 async def test_cancelled_proposal_does_not_affect_others(proposals):
     future = proposals.ask(b"command")
     batch = proposals.take(0)

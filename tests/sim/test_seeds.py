@@ -26,6 +26,7 @@ def test_all_invariants_hold():
     assert all(seen[what] for what in ("disk errors found", "fault bit_flip", "transactions undone"))
     assert all(seen[what] for what in ("learners' logs lost", "voters' disks lost"))
     assert all(seen[what] for what in ("changes made", "leader reads ok"))
+    assert all(seen[what] for what in ("writes proposed again", "proposals rejected"))
     assert min(seen["snapshots installed"], seen["transfers asked"]) > len(SEEDS)
     assert seen["configurations"] > 5 * len(SEEDS)
     assert seen["terms with a leader"] > 5 * len(SEEDS)

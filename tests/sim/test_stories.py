@@ -4,12 +4,14 @@ Each scenario returns the rule that was violated. Without the bug, no rule is vi
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import pytest
 
 from aspen.raft.core.messages import Message, MessageType
 from tests.sim.sim_worlds import followers, stable_world
+from tests.support.sim.history import Outcome
 from tests.support.sim.kernel import TICK, Violation
 from tests.support.sim.node import Node
 from tests.support.sim.profile import Lease
@@ -128,13 +130,57 @@ def a_slow_disk_confirms_what_was_overwritten() -> str:
     return ""
 
 
+def _transfer(world: World, to: Node) -> None:
+    """Transfer leadership, and wait until the new leader has applied its whole log."""
+    world.leader().process.transfer_leader(to.node_id)
+    assert world.run_until(lambda: to.leads and to.applied == to.raft.log.last_index, 10 * TICK)
+
+
+def _violation_within(world: World, ticks: int) -> str:
+    try:
+        world.run_until(lambda: False, ticks * TICK)
+    except Violation as violation:
+        return violation.invariant
+    return ""
+
+
+def a_proposal_arrives_two_terms_late(binds_from_index: int | None = 0) -> str:
+    """A forwarded write is delayed until its leader has lost leadership and regained it."""
+    world, leader = stable_world(binds_from_index=binds_from_index)
+    asked, other = followers(world)
+    world.network.clog(asked.node_id, leader.node_id, world.kernel.now + 20 * TICK)
+    write = world.clients.write(0, 0, asked)
+    _transfer(world, other)
+    assert world.run_until(lambda: write.outcome is not Outcome.PENDING, 10 * TICK)
+    _transfer(world, leader)
+    return _violation_within(world, 30)
+
+
+def a_snapshot_contains_a_pending_write() -> str:
+    """A follower misses the commit of its write, and catches up from the next leader's snapshot."""
+    world, leader = stable_world(binds_from_index=0)
+    asked, other = followers(world)
+    write = world.clients.write(0, 0, asked)
+    world.network.partition(((asked.node_id,), (leader.node_id, other.node_id)))
+    assert world.run_until(lambda: write.request_id in world.invariants.request_index, 5 * TICK)
+    _transfer(world, other)
+    other.process.compact(other.applied)
+    assert world.run_until(lambda: other.disk.before[0] == other.applied, 10 * TICK)
+    world.network.heal()
+    assert world.run_until(lambda: asked.applied == other.applied, 15 * TICK)
+    return _violation_within(world, 10)
+
+
 STORIES: Final[dict[str, Callable[[], str]]] = {
     "late_answer_frees_voter": a_late_answer_arrives,
+    "later_leader_appends_proposal": a_proposal_arrives_two_terms_late,
     "lease_is_too_long": a_leader_is_isolated,
+    "lost_write_is_retried": partial(a_proposal_arrives_two_terms_late, binds_from_index=None),
     "missed_ticks_are_not_told": a_leader_sleeps,
     "reads_before_the_time_is_told": a_leader_wakes_for_a_read,
     "restarted_voter_breaks_lease": a_voter_restarts,
     "stale_write_confirms_newer": a_slow_disk_confirms_what_was_overwritten,
+    "write_in_snapshot_is_repeated": a_snapshot_contains_a_pending_write,
 }
 """The scenarios, keyed by the name of the mutation that they detect."""
 

@@ -9,13 +9,15 @@ finished has no smaller revision. Since the order is known, no search is needed.
 import asyncio
 import itertools
 import random
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass
 
-from aspen.client import Changes, KvScan, NodeClient, compare, op_get, op_put
+from aspen.client import Changes, Client, KvScan, NodeClient, compare, op_get, op_put
 from aspen.errors import ClientCompareFailed, ClientError, ClientNotFound, ClientOutcomeUnknown
 
 KEYS = [b"h/%d" % n for n in range(4)]
+END = b"end"
+"""The key that a test writes last."""
 ABSENT = b""
 """Represents a missing key. No write uses this value."""
 PRESENT = b"*"
@@ -52,7 +54,9 @@ class KvOperation:
 class KvHistoryRecorder:
     """Clients that read and write a few shared keys through all nodes and record the results."""
 
-    def __init__(self, addrs: list[str], seed: int, *, token=None, reads="consistent", pause_s=0.0) -> None:
+    def __init__(
+        self, addrs: list[str], seed: int, *, token=None, reads="consistent", pause_s=0.0, timeout_ms=2_500
+    ) -> None:
         """Each client sleeps for `pause_s` between operations.
 
         With `reads="stale"`, consistent reads are downgraded to stale reads, which the checker must detect.
@@ -60,6 +64,7 @@ class KvHistoryRecorder:
         self._addrs = addrs
         self._token = token
         self._pause_s = pause_s
+        self._timeout_ms = timeout_ms
         self._asked = READS | {"read": reads}
         self._rng = random.Random(seed)
         self._values = itertools.count(1)
@@ -69,7 +74,7 @@ class KvHistoryRecorder:
 
     async def client(self, number: int, until: asyncio.Event) -> None:
         """Run operations sequentially until `until` is set, each on a random node and without retries."""
-        nodes = [NodeClient(addr, token=self._token, timeout_ms=2_500) for addr in self._addrs]
+        nodes = [NodeClient(addr, token=self._token, timeout_ms=self._timeout_ms) for addr in self._addrs]
         async with AsyncExitStack() as stack:
             for node in nodes:
                 await stack.enter_async_context(node)
@@ -144,6 +149,16 @@ class KvHistoryRecorder:
             ).revision
         except ClientCompareFailed:
             operation.wrote = None
+
+
+async def collect_changes(client: Client, start: int) -> list[Changes]:
+    """Return every batch of changes, up to and including the write of `END`."""
+    batches = []
+    async with aclosing(client.kv_watch(start=start)) as watch:
+        while not batches or batches[-1].changes[0].key != END:
+            if (entry := await anext(watch)).changes:
+                batches.append(entry)
+    return batches
 
 
 def check_kv_history(operations: list[KvOperation], changes: list[Changes], first: int) -> list[str]:

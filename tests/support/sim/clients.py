@@ -13,6 +13,8 @@ if TYPE_CHECKING:
     from tests.support.sim.world import World
 
 _SWEEP: Final = 3 * TICK
+_DECISION_EVERY: Final = 3
+"""Every third write at a leader stands for a decision of its own, such as the expiry of a lease."""
 OPERATIONS: Final = 2_000
 """The maximum number of operations in a history."""
 
@@ -95,6 +97,8 @@ class Clients:
         padding = self._random.randrange(self._profile.padding + 1)
         data = encode_command(request_id, code, key, request_id, expected, padding)
         self._call(operation, node)
+        if node.leads and request_id % _DECISION_EVERY == 0:
+            self._world.invariants.decisions.add(request_id)
         node.process.propose(operation, data)
         return operation
 

@@ -17,6 +17,7 @@ nothing.
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from aspen.raft.core.log import LogCompacted, LogUnavailable
@@ -55,6 +56,10 @@ class Invariants:
         """The request IDs of writes that were reported to clients as definitely failed."""
         self.request_index: dict[int, int] = {}
         """Request id → where it was committed."""
+        self.decisions: set[int] = set()
+        """The request IDs of the commands that a node proposed because it led."""
+        self.times_proposed: Counter[int] = Counter()
+        """By request ID."""
         self._last_leader: Node | None = None
         self._entries: dict[tuple[int, int], tuple[Entry, int | None]] = {}
         """(index, term) → the entry and the term of the one before it."""
@@ -116,6 +121,14 @@ class Invariants:
         return log.matches(index, self.committed[index].term)
 
     # --- the log ------------------------------------------------------------------------------
+
+    def proposed(self, entries: tuple[Entry, ...]) -> None:
+        """Check the entries that a node appends or forwards for its own requests."""
+        for entry in entries:
+            if entry.kind is EntryKind.NORMAL and (request_id := request_id_of(entry.data)):
+                self.times_proposed[request_id] += 1
+                if self.times_proposed[request_id] > 1 and request_id in self.decisions:
+                    raise Violation("a leader's own command is never repeated", f"request {request_id}")
 
     def appended(self, node: Node, entries: tuple[Entry, ...]) -> None:
         """Check the entries that `node` writes to its disk."""

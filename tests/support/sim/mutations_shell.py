@@ -4,11 +4,11 @@ import dataclasses
 from collections.abc import Sequence
 
 from aspen.errors import NoLeader
-from aspen.raft.core.driver import Lease
+from aspen.raft.core.driver import Driver, Lease
 from aspen.raft.core.messages import Entry, EntryKind, HardState
-from aspen.raft.core.pending import Batch, PendingProposals, PendingReads
+from aspen.raft.core.pending import PendingProposals, PendingReads
 from aspen.raft.core.ports import AppendJob
-from aspen.raft.core.rawnode import RawNode
+from aspen.raft.core.rawnode import RawNode, Role
 from aspen.raft.node import log_files as production
 from tests.support.sim import config
 from tests.support.sim.disk import Compaction, Disk
@@ -86,27 +86,10 @@ def unknown_outcome_is_failure(original, self, request_id, error):
     original(self, request_id, NoLeader("it failed"))
 
 
-@mutation("never retried silently")
-def lost_write_is_retried(patch: Patch) -> None:
-    """A write is proposed again after a leader change, although it may have been committed."""
-    original = PendingProposals.proposed
-    commands: dict[bytes, bytes] = {}
-
-    def proposed(self: PendingProposals, batch: Batch, term: int, now_s: float) -> None:
-        commands.update(batch)
-        original(self, batch, term, now_s)
-
-    def term_applied(self: PendingProposals, term: int) -> None:
-        if term <= self._newest_term:
-            return
-        self._newest_term = term
-        for request_id, proposal in self._pending.items():
-            if 0 < proposal.term < term:
-                proposal.term = 0
-                self.waiting[request_id] = commands[request_id]
-
-    patch.attribute(PendingProposals, "proposed", proposed)
-    patch.attribute(PendingProposals, "term_applied", term_applied)
+@wraps(PendingProposals, "proposed", "only a bound proposal is known to be lost")
+def lost_write_is_retried(original, self, batch, term, now_s, is_bound):
+    """A write is proposed again although an older member may still append its first copy."""
+    original(self, batch, term, now_s, True)
 
 
 @wraps(Process, "store", "figure 2: persistent state")
@@ -179,3 +162,35 @@ def reads_before_applied(original, self, context, index, applied_index):
 def lost_snapshot_is_final(patch: Patch) -> None:
     """A leader waits forever for a snapshot that was never fetched."""
     patch.attribute(RawNode, "report_snapshot", lambda self, node_id, failed: None)
+
+
+@replaces(Driver, "_leads_in", "only the leader of a proposal's term appends it")
+def later_leader_appends_proposal(self, term):
+    """A node that was elected again appends a delayed proposal for its earlier term."""
+    return self.raw.role is Role.LEADER
+
+
+@replaces(PendingProposals, "snapshot_installed", "a snapshot may contain a pending write")
+def write_in_snapshot_is_repeated(self, term):
+    """A write counts as lost although the node has skipped entries."""
+
+
+@wraps(Driver, "_role_changed", "a write is lost only once a later term is applied")
+def write_is_repeated_on_election(original, self, leader_id, role):
+    """A write counts as lost as soon as there is a new leader, which may have inherited it."""
+    original(self, leader_id, role)
+    self.proposals.term_applied(self.raw.term)
+
+
+@wraps(Driver, "propose", "a new leader decides afresh")
+def leaders_own_command_is_repeated(original, self, command, waiter, **options):
+    """Every lost command is proposed again, including the decisions of a deposed leader."""
+    original(self, command, waiter, **options | {"repeat_if_lost": "change" not in options})
+
+
+@wraps(Driver, "_reject", "a rejected proposal is never appended")
+def rejected_proposal_is_held(original, self, proposal):
+    """The leader rejects a proposal, but appends it once there is room."""
+    original(self, proposal)
+    if proposal.log_term:
+        self._held.add(proposal)

@@ -47,6 +47,8 @@ class ObservedNode(RawNode):
         check_step(self._process.world.profile, self.raft, message, before)
         self._process.observe()
         if message.type is MessageType.PROP:
+            if message.sender == self.node_id:
+                self._process.world.invariants.proposed(message.entries)
             self._process.took_proposal(len(message.entries))
 
     def tick(self, passed: int = 1) -> None:
@@ -57,6 +59,7 @@ class ObservedNode(RawNode):
 
     def _propose(self, entries: tuple[Entry, ...], bound_term: int = 0) -> None:
         super()._propose(entries, bound_term)
+        self._process.world.invariants.proposed(entries)
         self._process.observe()
         self._process.took_proposal(len(entries))
 
@@ -238,8 +241,9 @@ class Process:
 
     def propose(self, operation: Operation, data: bytes) -> None:
         if not self.defers(self.propose, operation, data):
+            is_decision = operation.request_id in self.world.invariants.decisions
             try:
-                self.driver.propose(data, Answer(self, operation))
+                self.driver.propose(data, Answer(self, operation), repeat_if_lost=not is_decision)
             except ProposalError:
                 self.world.ended(operation, Outcome.REFUSED, 0)
 
@@ -334,6 +338,8 @@ class Process:
             node.crash_point()
             if message.type is MessageType.SNAP:
                 self.snapshots.offered(message)
+            elif message.type is MessageType.PROP_REJECTED:
+                world.count("proposals rejected")
             world.network.send(node.node_id, message)
         node.crash_point()
 
@@ -358,4 +364,5 @@ class Process:
         """Reject nothing, since the registers accept every command."""
 
     def progressed(self) -> None:
-        """Do nothing, since the simulation has no listeners."""
+        index = self.world.profile.binds_from_index
+        self.driver.binds_proposals = index is not None and self.driver.applied_index >= index

@@ -77,6 +77,7 @@ class World:
             "operations ok": outcomes[Outcome.OK],
             "operations refused": outcomes[Outcome.REFUSED],
             "operations of unknown outcome": outcomes[Outcome.UNKNOWN],
+            "writes proposed again": sum(times > 1 for times in self.invariants.times_proposed.values()),
             "reads ok": len(reads),
             "leader reads ok": sum(read.mode is ReadMode.LEADER for read in reads),
         }

@@ -412,7 +412,7 @@ async def test_retransfer_succeeds_after_a_concurrent_transfer(secondary, server
         if isinstance(unwrapped(command), ZoneRefresh):
             secondary.instead = None
             server.serial = 6
-            await secondary.send("POST", PATH + "/retransfer")
+            assert (await secondary.send("POST", PATH + "/retransfer")).status == 200
             serials.append((await secondary.get_json(PATH))["serial"])
         return await secondary.propose(command)
 
@@ -423,6 +423,7 @@ async def test_retransfer_succeeds_after_a_concurrent_transfer(secondary, server
     assert response.status == 200, response
     serials.append((await secondary.get_json(PATH))["serial"])
     assert serials == [6, 7]
+    assert response.json["serial"] == 7
 
 
 async def test_retransfer_gives_up_if_the_zone_keeps_changing(secondary, monkeypatch):

@@ -1,0 +1,134 @@
+"""Compares how many writes Aspen and etcd fail while their leaders change.
+
+Both clusters have three members and their default timings. Three clients at each member write a key every
+20 ms, and never repeat a request. Only the requests to members that stay up are counted. A rolling restart
+moves on as soon as the restarted member says that it is ready.
+"""
+
+from __future__ import annotations
+
+import argparse
+import base64
+import json
+import subprocess
+import sys
+import tempfile
+from contextlib import closing
+from http.client import HTTPException
+from pathlib import Path
+
+from bench import load, peers
+from bench.nodes import end_with_parent, free_port, http_request, running, wait_until
+from tests.support.e2e.leader_changes import (
+    EVENTS,
+    MEMBERS,
+    AspenServers,
+    Attempt,
+    LeaderChanges,
+    Servers,
+    Write,
+    succeeded,
+)
+
+CLIENTS_PER_MEMBER = 3
+PAUSE_S = 0.02
+VALUE = b"x" * 100
+
+
+class EtcdServers:
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._members = [peers.EtcdMember(f"m{member}", free_port(), free_port()) for member in MEMBERS]
+        self._processes = [self._launch(member) for member in self._members]
+        for member in self._members:
+            self._wait_healthy(member)
+
+    def _launch(self, member: peers.EtcdMember) -> subprocess.Popen[bytes]:
+        initial = ",".join(f"{each.name}={each.peer_url}" for each in self._members)
+        command = peers.etcd_command(self._folder, len(MEMBERS), member, initial)
+        with open(self._folder / f"{member.name}.log", "ab") as log_file:
+            return subprocess.Popen(command, stdout=log_file, stderr=log_file, preexec_fn=end_with_parent)
+
+    def _wait_healthy(self, member: peers.EtcdMember) -> None:
+        def is_healthy() -> bool:
+            try:
+                return http_request(member.client_port, "GET", "/health").status == 200
+            except (OSError, HTTPException):
+                return False
+
+        wait_until(is_healthy, f"etcd's member {member.name} is healthy", 60.0)
+
+    def _post(self, member: int, path: str, document: dict[str, str]) -> None:
+        succeeded(http_request(self._members[member].client_port, "POST", path, json.dumps(document)))
+
+    def put(self, member: int, number: int) -> None:
+        key = base64.b64encode(b"%d" % number).decode()
+        self._post(member, "/v3/kv/put", {"key": key, "value": base64.b64encode(VALUE).decode()})
+
+    def leader(self) -> int:
+        return self._members.index(peers.await_leader(self._members))
+
+    def transfer(self, to: int) -> None:
+        target_id = self._members[to].request("/v3/maintenance/status", {})["header"]["member_id"]
+        self._post(self.leader(), "/v3/maintenance/transfer-leadership", {"targetID": target_id})
+
+    def stop(self, member: int) -> None:
+        self._processes[member].terminate()
+        self._processes[member].wait(60)
+
+    def kill(self, member: int) -> None:
+        self._processes[member].kill()
+        self._processes[member].wait()
+
+    def start(self, member: int) -> None:
+        self._processes[member] = self._launch(self._members[member])
+        self._wait_healthy(self._members[member])
+
+    def close(self) -> None:
+        for member in MEMBERS:
+            self.kill(member)
+
+
+def measure(servers: Servers, put: Write, event: str) -> list[Attempt]:
+    """Repeat one kind of event, and return the requests to surviving members."""
+    changes = LeaderChanges(servers, seed=1)
+    for _ in range(EVENTS[event]):
+        # Each event has its own clients, so that none of them is still waiting because of the last one.
+        with changes.writing(CLIENTS_PER_MEMBER * [put], PAUSE_S):
+            getattr(changes, event)()
+    return list(filter(changes.is_at_survivor, changes.attempts))
+
+
+def figures(attempts: list[Attempt]) -> dict[str, float]:
+    return {
+        "writes": len(attempts),
+        "failed": sum(bool(each.error) for each in attempts),
+        "longest_ms": max(each.ended_s - each.began_s for each in attempts) * 1_000,
+    }
+
+
+def bench(folder: Path) -> None:
+    with running(folder / "aspen", 3, own_sessions=False) as cluster, closing(EtcdServers(folder)) as etcd:
+
+        def put(member: int, number: int) -> None:
+            succeeded(cluster.nodes[member].request("PUT", f"/v1/kv/{number}", VALUE))
+
+        for event in EVENTS:
+            ours = figures(measure(AspenServers(cluster), put, event))
+            theirs = figures(measure(etcd, etcd.put, event))
+            for name in ours:
+                load.report(f"leader_{event}_{name}", ours[name], theirs[name], "etcd")
+
+
+def main() -> int:
+    argparse.ArgumentParser(prog="python -m bench.leader_changes", description=__doc__).parse_args()
+    if not peers.etcd_available():
+        print("# leader_changes: needs etcd (Debian: apt-get install etcd-server)", file=sys.stderr)
+        return 1
+    with tempfile.TemporaryDirectory(prefix="aspen-bench-") as folder:
+        bench(Path(folder))
+    return 0
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())
