@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from aspen.checks.admin import CheckAdmin
 from aspen.http.server.routing import Call, Router
+from aspen.http.server.stall_guard import StallGuard
 from aspen.operations import checks as operations
 from aspen.operations.checks import CheckConfig, CheckList, CheckRemoved, CheckStatus, CheckWritten
 
@@ -13,6 +14,7 @@ from aspen.operations.checks import CheckConfig, CheckList, CheckRemoved, CheckS
 @dataclass
 class CheckRoutes:
     admin: CheckAdmin
+    stall_guard: StallGuard
 
     def add_routes(self, router: Router) -> None:
         router.add({operations.LIST: self.list_checks, operations.SHOW: self.show})
@@ -24,7 +26,8 @@ class CheckRoutes:
 
     async def show(self, call: Call, service: str) -> CheckStatus:
         await call.wait_for_consistency(self.admin.proposer)
-        return await self.admin.status(service, call.query.get("wait_ms", 0))
+        async with self.stall_guard.long_poll(call):
+            return await self.admin.status(service, call.query.get("wait_ms", 0))
 
     async def put(self, call: Call, service: str, config: CheckConfig) -> CheckWritten:
         return await self.admin.put(service, config, dry_run=call.query.get("dry_run", False))

@@ -186,9 +186,12 @@ class NodeClient(NodeCalls):
             if not is_stalled:
                 return
 
-    def backup(self) -> AsyncGenerator[bytes, None]:
-        """Yield a backup of the node's state in chunks. Only a complete backup ends with a trailer."""
-        return self.parts(admin.BACKUP.path)
+    def backup(self, *, require_current: bool = False) -> AsyncGenerator[bytes, None]:
+        """Yield a backup of the node's state in chunks. Only a complete backup ends with a trailer.
+
+        With `require_current`, raise `ClientUnavailable` if the backup might lack acknowledged writes.
+        """
+        return self.parts(admin.BACKUP.path, build_query(admin.BACKUP, require_current=require_current))
 
     @asynccontextmanager
     async def _send(

@@ -5,6 +5,9 @@ is read only after the client has received the previous one, so only one chunk i
 
 Writes continue during a backup, but LMDB can't reuse pages that are visible to an open transaction. For that
 reason the number of concurrent backups is limited, and a client that stops reading is disconnected.
+
+A backup starts with a read barrier, so it has every write that was acknowledged before it. A node that isn't
+current can still be backed up, because after a loss of quorum there is nothing better. The header says so.
 """
 
 from __future__ import annotations
@@ -12,12 +15,13 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import AsyncGenerator, Callable, Iterator
-from typing import Any
+from typing import Any, Protocol
 
 import structlog
 
 from aspen import __version__
 from aspen.base.tasks import Pace
+from aspen.cluster.currency import Currency
 from aspen.cluster.divergence import Divergence
 from aspen.cluster.proposer import ClusterProposer
 from aspen.errors import HttpError, NotReady, StorageError
@@ -33,10 +37,21 @@ from aspen.state.store.logical import count_entries
 log = structlog.get_logger("aspen.services.backup")
 
 
+class CurrencySource(Protocol):
+    """See `aspen.node.currency.NodeCurrency`."""
+
+    last_contact_at_ms: int
+
+    async def confirm(self) -> Currency: ...
+
+
 class Backups:
     """Streams backups of this node's state, and counts them for the metrics."""
 
-    def __init__(self, proposer: ClusterProposer, clock: Clock, divergence: Divergence) -> None:
+    def __init__(
+        self, proposer: ClusterProposer, clock: Clock, divergence: Divergence, currency: CurrencySource
+    ) -> None:
+        self._currency = currency
         self._proposer = proposer
         self._divergence = divergence
         self._consensus = proposer.consensus
@@ -46,7 +61,7 @@ class Backups:
         self.completed = 0
         self.aborted = 0
         self.last_completed_s = 0.0
-        """The Unix time of the last completed backup, or 0 if there has been none since startup."""
+        """The Unix time of the last completed backup that was current, or 0 if none since startup."""
         self._store.before_close.append(self._abort_all)
 
     def _abort_all(self) -> None:
@@ -54,16 +69,21 @@ class Backups:
         for transaction in list(self._transactions):
             transaction.close()
 
-    async def stream(self) -> AsyncGenerator[bytes, None]:
+    async def stream(self, require_current: bool) -> AsyncGenerator[bytes, None]:
         """Yield a backup of the current state. Close the generator if you don't exhaust it.
 
         Raises `HttpError` if too many backups are running, or if the node has no state or has diverged.
-        Raises `NotReady` before the initial sync is complete, and `StorageError` if the backup is
-        interrupted.
+        Raises `NotReady` before the initial sync is complete, or if `require_current` isn't met. Raises
+        `StorageError` if the backup is interrupted.
         """
-        # A node without a cluster skips this check, and gets a more specific error from `_build_header`.
+        # A node without a cluster skips these checks, and gets a more specific error from `_build_header`.
+        currency = Currency.NO_CONTACT
         if self._consensus.initialised:
             require_data(self._proposer)
+            currency = await self._currency.confirm()
+            if require_current and currency is not Currency.CURRENT:
+                subject = f"node {self._consensus.node_id}"
+                raise NotReady(f"{currency.describe(subject)}, so its backup might lack recent changes")
         # A backup of diverged data would pass verification, and might then replace good backups.
         if self._divergence.is_self_diverged:
             reason = "this node's data has diverged from the majority: back up another member"
@@ -73,7 +93,7 @@ class Backups:
         transaction = _ReadTransaction(self._store)
         self._transactions.add(transaction)
         try:
-            header = await asyncio.to_thread(transaction.call, self._build_header)
+            header = await asyncio.to_thread(transaction.call, self._build_header, currency)
             # `pairs_total` is the number of key-value pairs in all tables together.
             log.info("backup_started", index=header.index, pairs=header.pairs_total)
             encoder = Encoder()
@@ -91,7 +111,8 @@ class Backups:
             yield encoder.end()
             log.info("backup_completed", index=header.index)
             self.completed += 1
-            self.last_completed_s = self._clock.wall_ms() / 1000
+            if currency is Currency.CURRENT:
+                self.last_completed_s = self._clock.wall_ms() / 1000
         except (GeneratorExit, StorageError):
             self.aborted += 1
             raise
@@ -99,7 +120,7 @@ class Backups:
             self._transactions.discard(transaction)
             transaction.close()
 
-    def _build_header(self, txn: Txn, tables: dict[str, Any]) -> Header:
+    def _build_header(self, txn: Txn, tables: dict[str, Any], currency: Currency) -> Header:
         index, term, roster = self._consensus.log_storage.read_applied(txn)
         if index == 0:
             raise HttpError(409, "not_initialized", "this node is not part of a cluster, so it has no data")
@@ -108,6 +129,7 @@ class Backups:
             BackupMember(member.node_id, member.endpoint_id, member.node_id in voters)
             for member in roster.members
         )
+        is_current = currency is Currency.CURRENT
         return Header(
             schema=STATE_SCHEMA,
             cluster_id=roster.cluster_id,
@@ -121,6 +143,8 @@ class Backups:
             tables=STATE_TABLES,
             # The number of key-value pairs in each table.
             pairs={name: count_entries(txn, tables, name) for name in STATE_TABLES},
+            stalled="" if is_current else currency.value,
+            last_contact_at_ms=0 if is_current else self._currency.last_contact_at_ms,
         )
 
 

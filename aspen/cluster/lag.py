@@ -6,12 +6,12 @@ is *behind* while it has fresh evidence of both of these facts:
 
 1. **A majority works.** Only the leader sees this for itself. Reports pass on how long ago it last did, and
    each hop adds its round trip to that age. Members therefore can't keep old news alive among themselves.
-2. **A *witness* has been ahead for too long.** That is a member that answers all DNS queries, and that had
-   applied an entry `LAG_ALLOWED_MS` ago which this node still lacks. The allowance grows with the duration of
-   the witness's own writes, because members drift apart by a few writes when all disks are slow.
+2. **A *witness* has been ahead for too long.** That is a member that had applied an entry `LAG_ALLOWED_MS`
+   ago which this node still lacks. The allowance grows with the duration of the witness's own writes, because
+   members drift apart by a few writes when all disks are slow.
 
-Nodes compare applied indexes, not commit indexes. The name server that has applied the most has no witness,
-so it is never behind.
+Nodes compare applied indexes, not commit indexes. For withholding addresses, only the witnesses that answer
+all DNS queries count. The name server that has applied the most has no such witness, so it never withholds.
 
 All times are on this node's monotonic clock.
 """
@@ -55,6 +55,7 @@ class _Milestone(NamedTuple):
 class _Witness:
     asked_at_ms: int = 0
     allowed_lag_ms: int = 0
+    answers_dns: bool = False
     milestones: deque[_Milestone] = field(default_factory=lambda: deque(maxlen=limits.LAG_MILESTONES))
     """The indexes that it has reported and this node has yet to apply, oldest first."""
 
@@ -79,11 +80,9 @@ class LagDetector:
     def on_report(self, node_id: int, report: Report, asked_at_ms: int, now_ms: int) -> None:
         """Record a member's report. It counts as being as old as the request, however late it arrives."""
         self.on_majority(asked_at_ms - report.majority_age_ms, now_ms)
-        if not report.answers_dns:
-            self._witnesses.pop(node_id, None)
-            return
         witness = self._witnesses.setdefault(node_id, _Witness())
         witness.asked_at_ms = asked_at_ms
+        witness.answers_dns = report.answers_dns
         witness.allowed_lag_ms = limits.LAG_ALLOWED_MS + limits.LAG_ALLOWED_WRITES * report.slowest_write_ms
         milestones = witness.milestones
         while milestones and milestones[-1].applied_index > report.applied_index:
@@ -92,18 +91,22 @@ class LagDetector:
             milestones.append(_Milestone(report.applied_index, now_ms))
 
     def lacks_witness(self, now_ms: int) -> bool:
-        """Return True if no witness has replied to the previous poll."""
+        """Return True if no witness that answers DNS queries has replied to the previous poll."""
         since_ms = now_ms - 2 * limits.LAG_POLL_MS
-        return all(witness.asked_at_ms < since_ms for witness in self._witnesses.values())
+        return all(each.asked_at_ms < since_ms for each in self._witnesses.values() if each.answers_dns)
 
-    def is_behind(self, applied_index: int, now_ms: int) -> bool:
-        """Return True if this node, which has applied `applied_index`, is behind a working majority."""
+    def is_behind(self, applied_index: int, now_ms: int, *, any_witness: bool = False) -> bool:
+        """Return True if this node, which has applied `applied_index`, is behind a working majority.
+
+        With `any_witness`, members that don't answer DNS queries count too.
+        """
         self._expire(now_ms)
         for witness in self._witnesses.values():
             milestones = witness.milestones
             while milestones and milestones[0].applied_index <= applied_index:
                 milestones.popleft()
-            if milestones and now_ms - milestones[0].reported_at_ms >= witness.allowed_lag_ms:
+            is_ahead = milestones and now_ms - milestones[0].reported_at_ms >= witness.allowed_lag_ms
+            if is_ahead and (any_witness or witness.answers_dns):
                 return True
         return False
 

@@ -92,7 +92,7 @@ class ClusterProposer:
         consensus = self.consensus
         driver = consensus.driver
         return Freshness(
-            driver.applied_index, driver.leader_id, consensus.since_contact_ms(), self._has_data()
+            driver.applied_index, driver.leader_id, consensus.without_updates_ms(), self._has_data()
         )
 
 

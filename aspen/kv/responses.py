@@ -112,9 +112,11 @@ class ChangesEvent(msgspec.Struct):
     changes: list[WatchedChange]
 
 
-class ProgressEvent(msgspec.Struct):
+class ProgressEvent(msgspec.Struct, omit_defaults=True):
     revision: int
     last_contact_ms: int
+    stalled: str = ""
+    """Why the node isn't current. Absent if it is."""
 
 
 class Renewed(msgspec.Struct):

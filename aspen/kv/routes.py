@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain
 from typing import Any, Final
 
@@ -24,6 +25,7 @@ from aspen.http.server.errors import json_response, problem
 from aspen.http.server.request import Query, bad_query, freshness_headers, read_body, read_number
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.sse import ServerSentEvent, event_stream, resume_point
+from aspen.http.server.stall_guard import StallGuard
 from aspen.kv import responses
 from aspen.kv.lease_keeper import LeaseKeeper
 from aspen.kv.managed_keys import ManagedKeys, require_unmanaged
@@ -50,6 +52,7 @@ class KvRoutes:
     lease_keeper: LeaseKeeper
     hub: WatchHub
     managed: ManagedKeys
+    stall_guard: StallGuard
 
     def add_routes(self, router: Router) -> None:
         router.add({kv.GET: self.get, kv.PUT: self.put, kv.INCREMENT: self.increment, kv.DELETE: self.delete})
@@ -241,7 +244,7 @@ class KvRoutes:
             # Read the first changes now, while an error can still be reported as an HTTP status.
             backlog = self.hub.take_changes(watch)
             events = self._events(watch, backlog, keys_only=keys_only)
-            return await event_stream(call.request, events, progress=lambda: self._progress_event(watch))
+            return await event_stream(call, events, self.stall_guard, partial(self._progress_event, watch))
 
     async def _events(
         self, watch: Watch, backlog: list[RevisionChanges], *, keys_only: bool
@@ -249,13 +252,13 @@ class KvRoutes:
         if backlog:
             yield [changes.event(keys_only=keys_only) for changes in backlog]
         else:
-            yield (self._progress_event(watch),)
+            yield (self._progress_event(watch, self.stall_guard.reason),)
         while True:
             yield [changes.event(keys_only=keys_only) for changes in await watch.next()]
 
-    def _progress_event(self, watch: Watch) -> ServerSentEvent:
+    def _progress_event(self, watch: Watch, stalled: str) -> ServerSentEvent:
         last_contact_ms = self.proposer.freshness().last_contact_ms
-        data = responses.ProgressEvent(watch.position, last_contact_ms)
+        data = responses.ProgressEvent(watch.position, last_contact_ms, stalled)
         return ServerSentEvent(data, watch.position, "progress")
 
     # --- Leases -------------------------------------------------------------------------------

@@ -28,6 +28,7 @@ from aspen.http.server.connection import streaming
 from aspen.http.server.request import bad_query
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.service import Request, StreamSignal
+from aspen.http.server.stall_guard import StallGuard
 from aspen.identity import format_address
 from aspen.kv.lease_keeper import LeaseKeeper
 from aspen.kv.managed_keys import ManagedKeys
@@ -68,6 +69,7 @@ class ServiceRoutes:
         lease_keeper: LeaseKeeper,
         hub: WatchHub,
         managed: ManagedKeys,
+        stall_guard: StallGuard,
         monotonic_ms: Callable[[], int],
         wall_ms: Callable[[], int],
     ) -> None:
@@ -77,6 +79,7 @@ class ServiceRoutes:
         self._lease_keeper = lease_keeper
         self._hub = hub
         self._managed = managed
+        self._stall_guard = stall_guard
         self._monotonic_ms = monotonic_ms
         self._wall_ms = wall_ms
         self._cache: dict[bytes, tuple[int, _CachedInstances]] = {}
@@ -144,7 +147,8 @@ class ServiceRoutes:
         await call.wait_for_consistency(self._proposer)
         if after is not None:
             wait_ms = limits.SERVICE_WAIT_MS if wait_ms is None else wait_ms
-            await self._wait_for_change(call.request, prefix, after, wait_ms)
+            async with self._stall_guard.long_poll(call):
+                await self._wait_for_change(call.request, prefix, after, wait_ms)
 
         def read() -> tuple[bytes, int]:
             revision, cached = self._read_service(prefix)

@@ -93,6 +93,23 @@ LAG_MILESTONES: Final = 300
 # Evidence must survive being passed on, but must expire before an election has used up the allowance.
 assert 3 * LAG_POLL_MS < LAG_EVIDENCE_MS < LAG_ALLOWED_MS
 
+# --- Whether a node is current -------------------------------------------------------------------
+
+# A node isn't current after `CONTACT_LOST_MS` without contact with a leader, or `CONTACT_LOST_ELECTIONS` of
+# its longest election timeouts if that is longer. This leaves time for an election with one split vote.
+CONTACT_LOST_MS: Final = 6_500
+CONTACT_LOST_ELECTIONS: Final = 2
+
+# A node checks whether it is current at the first interval, and tells the other members at the second.
+CURRENCY_POLL_MS: Final = 250
+CURRENCY_ANNOUNCE_MS: Final = 1_000
+
+# A node that isn't current ends a watch or a long poll once it has lasted this long.
+STALLED_WAIT_MS: Final = 2_000
+
+# The manual promises that a watch leaves a stalled node within ten seconds, even by way of a second one.
+assert LAG_POLL_MS + max(CONTACT_LOST_MS, LAG_ALLOWED_MS) + STALLED_WAIT_MS + 2 * CURRENCY_POLL_MS <= 10_000
+
 # --- The disk and the writer thread --------------------------------------------------------------
 
 # The disk counts as stalled when a write or fsync takes `DISK_STALL_ELECTIONS` times the minimum election
@@ -138,7 +155,7 @@ RAFT_REMOVED_VOTES_MS: Final = 10_000
 # The process of a removed node exits after this long, unless the node has been added again.
 NODE_REMOVED_MS: Final = 60_000
 
-# A node that lags by more entries than this is not ready for traffic.
+# A node that lags by more entries than this isn't current.
 RAFT_READY_LAG_ENTRIES: Final = 1_000
 
 # A learner that lags by more entries than this can't be promoted to voter yet.

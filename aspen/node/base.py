@@ -36,6 +36,7 @@ from aspen.dns.answer.origin import compile_origins
 from aspen.dns.client import PlainDns
 from aspen.http.admin.health import Check
 from aspen.http.server.listeners import HttpServer
+from aspen.http.server.stall_guard import StallGuard
 from aspen.identity import Address, ClusterSecrets, Identity
 from aspen.identity.key_encryption import KeyEncryptor
 from aspen.net.address_book import AddressBook
@@ -212,6 +213,8 @@ class NodeBase:
         self.control = consensus.control
         """Changes the membership and transfers leadership."""
         self.leader_task_runner = LeaderTaskRunner(consensus.leading_term, self.clock)
+        self.stall_guard = StallGuard()
+        """Ends watches and long polls while `NodeCurrency` finds that this node isn't current."""
 
         # The write path.
         encryptor = KeyEncryptor(self.cluster_secrets)

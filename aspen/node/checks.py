@@ -150,7 +150,7 @@ class NodeChecks(Part):
         yield self._watch.backlog
 
     def routes(self, http: HttpServer) -> None:
-        CheckRoutes(self.admin).add_routes(http.router)
+        CheckRoutes(self.admin, self.node.stall_guard).add_routes(http.router)
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         yield self._decision_task

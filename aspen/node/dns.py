@@ -271,10 +271,10 @@ class NodeDns(Part):
         """
         self._refresh_members()
         self._refresh_workers()
-        since_contact_ms = self.node.consensus.since_contact_ms()
+        since_contact_ms = self.node.consensus.without_updates_ms()
         now_ms = self.node.clock.monotonic_ms()
         has_had_contact = since_contact_ms >= 0
-        if has_had_contact and not self._is_faulty_follower:
+        if has_had_contact:
             # Keep the later time, because a former leader was up to date until it stepped down.
             self._last_contact_at_ms = max(self._last_contact_at_ms, now_ms - since_contact_ms)
         self.context.status.now_s = int(self.node.now_s())
@@ -288,15 +288,6 @@ class NodeDns(Part):
             self.context.status.staleness = staleness
             self._page.dns_staleness = staleness.value  # Workers read this once per second.
             self._reload_in_process_context()
-
-    @property
-    def _is_faulty_follower(self) -> bool:
-        """Whether this node is a follower with a disk fault.
-
-        Such a node still hears from the leader, but its data gets stale because it can't persist new writes.
-        """
-        consensus = self.node.consensus
-        return consensus.node_id in consensus.shell.disk_faults.by_member and not consensus.is_leader
 
     def without_contact_ms(self) -> int:
         """Return the time since this node was the leader, or heard from one whose writes it could persist.

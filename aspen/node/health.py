@@ -18,6 +18,7 @@ import structlog
 
 from aspen import limits
 from aspen.base.internal_errors import INTERNAL_ERRORS
+from aspen.cluster.currency import Currency
 from aspen.cluster.lag import LagCause
 from aspen.errors import StorageError
 from aspen.http.admin.health import PUBLIC, Check, Health, HealthState, add_health
@@ -100,15 +101,14 @@ def check_leader(consensus: Consensus) -> Check:
 
 
 def check_replica(
-    consensus: Consensus,
+    currency: Currency,
     without_contact_ms: int,
     max_stale_ms: int,
     *,
     is_syncing: bool = False,
     lag_cause: LagCause | None = None,
 ) -> Check:
-    """Check that the replica is up to date. `without_contact_ms` is the time since contact with a leader."""
-    driver = consensus.driver
+    """Check that the replica is current. `without_contact_ms` is the time since contact with a leader."""
     if is_syncing:
         return Check("replica", _DEGRADED, "this node has not received the cluster's data yet", PUBLIC)
     if lag_cause is not None:
@@ -117,12 +117,11 @@ def check_replica(
             "it answers SERVFAIL for addresses that can fail over"
         )
         return Check("replica", _DEGRADED, reason, PUBLIC)
-    lag_entries = driver.raw.commit_index - driver.applied_index
-    if lag_entries > limits.RAFT_READY_LAG_ENTRIES:
-        return Check("replica", _DEGRADED, f"catching up: {lag_entries} entries behind", PUBLIC)
     if max_stale_ms and without_contact_ms > max_stale_ms:
         reason = f"no contact with the cluster for {without_contact_ms // 1000} s: answers may be stale"
         return Check("replica", _DEGRADED, reason, PUBLIC)
+    if currency not in (Currency.CURRENT, Currency.REMOVED):  # `check_membership` reports a removal.
+        return Check("replica", _DEGRADED, currency.describe(), PUBLIC)
     return Check("replica")
 
 
@@ -187,9 +186,16 @@ def _sort_position(check: Check) -> int:
 
 
 class NodeHealth(Part):
-    def __init__(self, node: NodeBase, dns: NodeDns | None, awaits_promotion: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        node: NodeBase,
+        dns: NodeDns | None,
+        currency: Callable[[], Currency],
+        awaits_promotion: Callable[[], bool],
+    ) -> None:
         super().__init__(node)
         self._dns = dns
+        self._currency = currency
         self._awaits_promotion = awaits_promotion
         self._states: dict[str, HealthState] = {}
         """The last logged status of each check."""
@@ -234,7 +240,7 @@ class NodeHealth(Part):
         without_contact_ms = 0 if self._dns is None else self._dns.without_contact_ms()
         is_syncing = self.node.early_start.initial_sync.is_pending
         yield check_replica(
-            consensus,
+            self._currency(),
             without_contact_ms,
             config.dns_server.max_stale_ms,
             is_syncing=is_syncing,
@@ -279,8 +285,7 @@ class NodeHealth(Part):
         is_in_sync = all(
             check.status is HealthState.HEALTHY for check in checks if check.name in _READINESS_CHECKS
         )
-        can_persist = consensus.driver.disk.full is None and not consensus.driver.disk.stalled
-        ready = alive and is_in_sync and (can_answer_dns or dns is None) and can_persist
+        ready = alive and is_in_sync and (can_answer_dns or dns is None)
         return Health(
             tuple(checks),
             alive=alive,

@@ -80,8 +80,11 @@ class NodeKv(Part):
     def routes(self, http: HttpServer) -> None:
         common_arguments = (self.node.proposer, self.node.kv, self._leases, self.lease_keeper, self.hub)
         clock = self.node.clock
-        KvRoutes(*common_arguments, self.check_store).add_routes(http.router)
-        services = ServiceRoutes(*common_arguments, self.check_store, clock.monotonic_ms, clock.wall_ms)
+        stall_guard = self.node.stall_guard
+        KvRoutes(*common_arguments, self.check_store, stall_guard).add_routes(http.router)
+        services = ServiceRoutes(
+            *common_arguments, self.check_store, stall_guard, clock.monotonic_ms, clock.wall_ms
+        )
         services.add_routes(http.router)
         folders = Folders(self.node.kv, self._leases, self.lease_keeper)
         FolderRoutes(self.node.proposer, folders, self.check_store).add_routes(http.router)

@@ -1,4 +1,6 @@
-"""Exchanges the reports of `aspen.cluster.lag`, and tells the DNS server when this node is behind.
+"""Exchanges the reports of `aspen.cluster.lag`, and measures how well this node keeps up.
+
+It tells the DNS server when the node is behind, and gives `aspen.node.currency` its observations.
 
 The frames use the Raft connection, and need no disk::
 
@@ -11,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections import deque
+from collections.abc import Collection
 from typing import Final
 
 import lmdb
@@ -25,7 +28,7 @@ from aspen.net.handshake import AuthenticatedPeer
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.node.network import LAG_FRAME, Network
-from aspen.raft.core.progress import joint_committed_index
+from aspen.raft.core.progress import ReplicationState, joint_committed_index
 from aspen.state.level import LAG_REPORT_LEVEL, cluster_level, member_level
 
 log = structlog.get_logger("aspen.lag")
@@ -47,10 +50,40 @@ class NodeLag(Part):
         self._detector = LagDetector()
         self._write_samples_ms = deque([0], maxlen=limits.LAG_WRITE_SAMPLES)
         """How long the current write to disk had been running at each of the latest polls."""
+        self._contact_at_ms: int | None = None
+        self._unanswered_since_ms: dict[int, int] = {}
+        """The time of the first request since each member's last reply, by node ID."""
+        self._far_behind: set[int] = set()
+        """The members whose last report was over `RAFT_READY_LAG_ENTRIES` behind this node."""
         network.frame_handlers[LAG_FRAME] = self._on_frame
 
     async def start(self) -> None:
         self.run_in_background(self._keep_polling(), "lag")
+
+    def is_behind(self) -> bool:
+        """Return True if this node is behind a working majority."""
+        consensus = self._consensus
+        return self._detector.is_behind(consensus.applied_index, consensus.driver.now_ms(), any_witness=True)
+
+    def is_far_behind(self, node_id: int) -> bool:
+        """Return True if another member is known to need a snapshot, or to lack many entries."""
+        progress = self._consensus.driver.raw.followers.get(node_id)
+        needs_snapshot = progress is not None and progress.state is ReplicationState.SNAPSHOT
+        return needs_snapshot or node_id in self._far_behind
+
+    def silence_ms(self) -> int | None:
+        """Return the time without contact with a leader, or None before the first. Call this regularly.
+
+        Contact must work both ways. The leader has it while it hears from a majority. A follower has it while
+        it gets heartbeats, and the leader replies to its requests.
+        """
+        consensus = self._consensus
+        now_ms = consensus.driver.now_ms()
+        if consensus.is_leader:
+            self._contact_at_ms = self._majority_heard_at_ms(now_ms) or self._contact_at_ms
+        elif consensus.leader_id and (heard_at_ms := consensus.driver.last_contact_ms) is not None:
+            self._contact_at_ms = min(heard_at_ms, self._unanswered_since_ms.get(consensus.leader_id, now_ms))
+        return None if self._contact_at_ms is None else now_ms - self._contact_at_ms
 
     async def _keep_polling(self) -> None:
         while True:
@@ -72,24 +105,42 @@ class NodeLag(Part):
             self._transport.connect_to([member.node_id for member in consensus.roster.members])
 
     def _request_reports(self) -> None:
-        recipients = {
-            connection.endpoint_id
-            for connection in self._endpoint.connections()
-            if connection.alpn == ALPN_RAFT
-            and self._consensus.roster.member(connection.node_id) is not None
-            and self._can_report(connection.node_id, connection.incarnation)
+        recipients = self.connected_from(LAG_REPORT_LEVEL)
+        now_ms = self._consensus.driver.now_ms()
+        self._far_behind.intersection_update(recipients.values())
+        self._unanswered_since_ms = {
+            node_id: self._unanswered_since_ms.get(node_id, now_ms) for node_id in recipients.values()
         }
-        request = LAG_FRAME + _REQUEST.pack(self._consensus.driver.now_ms())
+        request = LAG_FRAME + _REQUEST.pack(now_ms)
         for endpoint_id in recipients:
             self._channel.send(endpoint_id, [request])
 
-    def _can_report(self, node_id: int, incarnation: bytes) -> bool:
+    def connected_from(self, level: int) -> dict[bytes, int]:
+        """Return the node IDs of the connected members that support a feature level, by endpoint ID."""
+        return {
+            connection.endpoint_id: connection.node_id
+            for connection in self._endpoint.connections()
+            if connection.alpn == ALPN_RAFT
+            and self._consensus.roster.member(connection.node_id) is not None
+            and self._supports(level, connection.node_id, connection.incarnation)
+        }
+
+    def connected_below(self, level: int) -> dict[int, bytes]:
+        """Return the incarnations of the connected members that may lack a feature level, by node ID."""
+        return {
+            connection.node_id: connection.incarnation
+            for connection in self._endpoint.connections()
+            if self._consensus.roster.member(connection.node_id) is not None
+            and not self._supports(level, connection.node_id, connection.incarnation)
+        }
+
+    def _supports(self, level: int, node_id: int, incarnation: bytes) -> bool:
         settings = self.node.settings
-        if cluster_level(settings) >= LAG_REPORT_LEVEL:
+        if cluster_level(settings) >= level:
             return True
         # The member may have been downgraded since it published its level.
         is_same_process = member_process(settings, node_id).incarnation == incarnation.hex()
-        return is_same_process and member_level(settings, node_id) >= LAG_REPORT_LEVEL
+        return is_same_process and member_level(settings, node_id) >= level
 
     def _on_frame(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
         body = frame_untrusted.removeprefix(LAG_FRAME)
@@ -101,9 +152,17 @@ class NodeLag(Part):
         elif len(body) == _REPLY.size:
             asked_at_ms, *fields = _REPLY.unpack(body)
             if asked_at_ms <= now_ms:  # Otherwise, the request is from before this machine rebooted.
-                self._detector.on_report(peer.node_id, Report(*fields), asked_at_ms, now_ms)
+                self._on_report(peer.node_id, Report(*fields), asked_at_ms, now_ms)
         else:
             log.debug("lag_frame_malformed", node_id=peer.node_id)
+
+    def _on_report(self, node_id: int, report: Report, asked_at_ms: int, now_ms: int) -> None:
+        self._detector.on_report(node_id, report, asked_at_ms, now_ms)
+        self._unanswered_since_ms.pop(node_id, None)
+        if self._consensus.applied_index - report.applied_index > limits.RAFT_READY_LAG_ENTRIES:
+            self._far_behind.add(node_id)
+        else:
+            self._far_behind.discard(node_id)
 
     def _own_report(self, now_ms: int) -> Report:
         if self._consensus.is_leader:
@@ -122,12 +181,16 @@ class NodeLag(Part):
 
         Being the leader isn't enough, because voters with a disk fault still acknowledge heartbeats.
         """
+        faulty = self._consensus.shell.disk_faults.by_member
+        if worked_at_ms := self._majority_heard_at_ms(now_ms, without=faulty):
+            self._detector.on_majority(worked_at_ms, now_ms)
+
+    def _majority_heard_at_ms(self, now_ms: int, without: Collection[int] = ()) -> int:
+        """Return when this node last heard from a majority of the voters, or 0 if it never has."""
         shell = self._consensus.shell
         heard_at_ms = shell.last_message_ms | {self.node.node_id: now_ms}
-        for node_id in shell.disk_faults.by_member:
+        for node_id in without:
             heard_at_ms.pop(node_id, None)
         configuration = shell.driver.raw.raft.configuration
         # Like the commit index, this is the highest value that a majority has reached.
-        worked_at_ms = joint_committed_index(configuration.voters, configuration.voters_outgoing, heard_at_ms)
-        if worked_at_ms:
-            self._detector.on_majority(worked_at_ms, now_ms)
+        return joint_committed_index(configuration.voters, configuration.voters_outgoing, heard_at_ms)

@@ -133,8 +133,8 @@ def _raft_metrics(consensus: Consensus) -> Iterator[Metric]:
     )
     yield from _write_metrics(consensus)
     yield gauge("aspen_raft_last_index", "Highest index in this node's log.", driver.raw.last_index)
-    since_ms = consensus.since_contact_ms()
-    help_text = "Time since the last message from a leader: 0 on the leader, -1 if there has been none."
+    since_ms = consensus.without_updates_ms()
+    help_text = "Time since a leader could last update this node: 0 on the leader, -1 if none ever could."
     yield gauge("aspen_raft_last_contact_seconds", help_text, -1.0 if since_ms < 0 else since_ms / 1_000)
     yield gauge(
         "aspen_raft_proposals_pending", "Pending writes proposed by this node.", len(driver.proposals)

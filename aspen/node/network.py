@@ -35,6 +35,8 @@ CLOCK_FRAME: Final = _NOT_RAFT + b"clock"
 """The prefix of clock probes (`aspen.node.clock`)."""
 LAG_FRAME: Final = _NOT_RAFT + b"lag"
 """The prefix of the frames with which members compare their progress (`aspen.node.lag`)."""
+CURRENCY_FRAME: Final = _NOT_RAFT + b"currency"
+"""The prefix of the frames in which a member says whether it is current (`aspen.node.currency`)."""
 
 
 class Network(Part):
@@ -47,6 +49,8 @@ class Network(Part):
 
         Such a frame may be lost, or delivered twice.
         """
+        self.connection_listeners: list[Callable[[AuthenticatedPeer], None]] = []
+        """Called when a peer has opened a Raft connection to this node."""
         self.incarnation = os.urandom(INCARNATION_BYTES)
         self.relays = RelayPool(node.identity, node.cluster_secrets.authenticators(MAC_CONTEXT))
         config = node.config
@@ -120,6 +124,8 @@ class Network(Part):
     def _on_connected(self, peer: AuthenticatedPeer) -> None:
         self.node.consensus.on_connected(peer.node_id, peer.endpoint_id)
         self.transport.peer_connected(peer)
+        for listener in self.connection_listeners:
+            listener(peer)
 
     def metrics(self) -> Iterator[Metric]:
         connections = self.endpoint.connections()

@@ -27,6 +27,7 @@ from aspen.node.base import NodeBase, Parts
 from aspen.node.bootstrap import join_or_bootstrap, log_report
 from aspen.node.checks import NodeChecks
 from aspen.node.clock import NodeClock
+from aspen.node.currency import NodeCurrency
 from aspen.node.discovery import Discovery, NodeLookups
 from aspen.node.dns import NodeDns
 from aspen.node.forward_rules import ForwardRules
@@ -125,12 +126,14 @@ class Node(NodeBase):
         self.forward_admin = forward_rules.admin
         self._membership = membership = Membership(self, network, http.server, on_join)
         self._replication = Replication(self, network, membership.process)
+        lag = NodeLag(self, network, dns)
+        self.currency = currency = NodeCurrency(self, network, lag)
         self.status_source = NodeStatus(
-            self, self, network, membership.process, dns, self._replication.divergence
+            self, self, network, membership.process, dns, self._replication.divergence, currency
         )
         self.rotation = IdentityRotation(self)
         self.health = NodeHealth(
-            self, dns, lambda: membership.awaits_promotion(self.status_source.reachability())
+            self, dns, currency.own, lambda: membership.awaits_promotion(self.status_source.reachability())
         )
         self.aliases = NodeAliases(self, dns)
         pkarr_discovery = PkarrDiscovery(self, pkarr.dht)
@@ -156,7 +159,8 @@ class Node(NodeBase):
             pkarr,
             dns,
             encrypted_dns,
-            NodeLag(self, network, dns),
+            lag,
+            currency,
             self.status_source,
             NodeMetrics(self, dns),
             self.rotation,

@@ -81,7 +81,9 @@ class Pkarr(Part):
         )
         self.resources.push_async_callback(self.intake.close)
         events = LmdbPacketEvents(node.store)
-        self._watch = PacketWatch(events, proposer, lambda: node.consensus.driver.applied_index, policy)
+        self._watch = PacketWatch(
+            events, proposer, lambda: node.consensus.driver.applied_index, policy, node.stall_guard
+        )
 
     def on_progress(self) -> None:
         self._watch.on_entries_applied()

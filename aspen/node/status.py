@@ -12,6 +12,7 @@ from prometheus_client.metrics_core import Metric
 from aspen import __version__
 from aspen.base.z32 import encode_key
 from aspen.cluster.backup import Backups
+from aspen.cluster.currency import Currency
 from aspen.cluster.divergence import Divergence
 from aspen.cluster.duties import LeaderTask
 from aspen.cluster.level import Process, member_process
@@ -31,6 +32,7 @@ from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import EndpointId
 from aspen.node.base import NodeBase, Part
+from aspen.node.currency import NodeCurrency
 from aspen.node.dns import NodeDns
 from aspen.node.network import Network
 from aspen.operations.member_names import add_member_names
@@ -51,13 +53,15 @@ class NodeStatus(Part):
         process: Process,
         dns: NodeDns | None,
         divergence: Divergence,
+        currency: NodeCurrency,
     ) -> None:
         """`process` is the description that this member publishes in `PROCESSES`."""
         super().__init__(node)
         self._consensus = node.consensus
         self._settings = node.settings
         self._local = local
-        self._backups = Backups(node.cluster_proposer, node.clock, divergence)
+        self._backups = Backups(node.cluster_proposer, node.clock, divergence, currency)
+        self._currency = currency
         self._divergence = divergence
         self._network = network
         self._process = process
@@ -73,7 +77,7 @@ class NodeStatus(Part):
         backups = self._backups
         yield counter("aspen_backups", "Backups completed by this node.", backups.completed)
         yield counter("aspen_backup_failures", "Backups that were interrupted.", backups.aborted)
-        help_text = "Unix time of this node's last completed backup; 0 if there has been none since startup."
+        help_text = "Unix time of the last backup while this node was current; 0 if none since startup."
         yield gauge("aspen_backup_last_timestamp_seconds", help_text, backups.last_completed_s)
         yield from self._member_metrics()
 
@@ -81,6 +85,9 @@ class NodeStatus(Part):
         reachability = self.reachability()
         help_text = "How many more voters can fail before writes stop. -N means that a quorum lacks N voters."
         yield gauge("aspen_raft_failure_tolerance", help_text, reachability.failure_tolerance)
+        help_text = "How many voters the cluster should have: `auto_cluster`, or its voters if they are more."
+        intended_voters = max(self.node.config.auto_cluster, reachability.voters)
+        yield gauge("aspen_raft_intended_voters", help_text, intended_voters)
         members = self._consensus.roster.members
         faults = {
             str(member.node_id): float(member.node_id in reachability.disk_faults) for member in members
@@ -93,7 +100,8 @@ class NodeStatus(Part):
         yield VoterReplacement(self.node.cluster_proposer, self.reachable_spares, after_ms)
 
     def checks(self) -> Iterator[Check]:
-        yield check_members(Reachability() if self._consensus.removed else self.reachability())
+        reachability = Reachability() if self._consensus.removed else self.reachability()
+        yield check_members(reachability, self.node.config.auto_cluster)
 
     def reachability(self) -> Reachability:
         """Return which members are reachable from this node, and what that means for the quorum."""
@@ -101,7 +109,8 @@ class NodeStatus(Part):
         reachable = {key for key, _incarnation in self._network.reachable_nodes()}
         names = {member.node_id: self._get_process(member).name for member in roster.members}
         reachable_ids = {member.node_id for member in roster.members if member.endpoint_id in reachable}
-        return compute_reachability(roster, reachable_ids, names, self._consensus.shell.disk_faults.by_member)
+        disk_faults = self._consensus.shell.disk_faults.by_member
+        return compute_reachability(roster, reachable_ids, names, disk_faults, self._currency.of_members())
 
     def _get_process(self, member: Member) -> Process:
         is_self = member.node_id == self.node.node_id
@@ -139,7 +148,7 @@ class NodeStatus(Part):
             term=driver.raw.term,
             commit_index=driver.raw.commit_index,
             applied_index=driver.applied_index,
-            last_contact_ms=consensus.since_contact_ms(),
+            last_contact_ms=consensus.without_updates_ms(),
             version=__version__,
             members=tuple(
                 self._member_status(member, reachability, reachable_nodes) for member in roster.members
@@ -178,21 +187,27 @@ class NodeStatus(Part):
             name=process.name,
             version=process.version if is_version_current else "",
             disk_fault=str(reachability.disk_faults.get(member.node_id, "")),
+            currency=reachability.currency_of(member.node_id).value,
             diverged=member.node_id in self._divergence.diverged,
         )
 
 
-def check_members(reachability: Reachability) -> Check:
-    """Check that all members are reachable and can write to disk.
+def check_members(reachability: Reachability, auto_cluster: int = 0) -> Check:
+    """Check that all members are reachable and current, and that there are as many voters as intended.
 
     If a majority is unreachable, there is no leader either, and `check_leader` reports that as unhealthy.
     Voters with disk faults still answer heartbeats, so there can be a leader even though nothing can be
     written. This check therefore reports that case as unhealthy itself.
     """
-    if reachability.disk_faults and reachability.failure_tolerance < 0:
+    if reachability.disk_faults and not reachability.has_working_majority:
         return Check("members", HealthState.UNHEALTHY, str(reachability))
-    if reachability.disk_faults or reachability.unreachable:
-        return Check("members", HealthState.DEGRADED, str(reachability))
+    problems = [failures] if (failures := str(reachability)) else []
+    if 0 < reachability.voters < auto_cluster:
+        problems.append(
+            f"the cluster has only {reachability.voters} of {auto_cluster} voters (`auto_cluster`)"
+        )
+    if problems:
+        return Check("members", HealthState.DEGRADED, "; ".join(problems))
     return Check("members")
 
 
@@ -229,17 +244,33 @@ class Reachability(NamedTuple):
     """The faults of reachable members that can't write to disk, by node ID."""
     voters_working: int = 0
     """The number of reachable voters without a disk fault."""
+    has_working_majority: bool = True
+    stalled: Mapping[int, Currency] = MappingProxyType({})
+    """The members that are reachable and can write to disk but aren't current, by node ID."""
+    voters_current: int = 0
+
+    def currency_of(self, node_id: int) -> Currency:
+        if node_id in self.unreachable:
+            return Currency.NO_CONTACT
+        if node_id in self.disk_faults:
+            return Currency.DISK_FAULT
+        return self.stalled.get(node_id, Currency.CURRENT)
 
     def __str__(self) -> str:
         """Describe the failures and their consequences. The result is empty if all members are healthy."""
         failures = [f"node {node_id} has a {fault} disk" for node_id, fault in self.disk_faults.items()]
+        if self.has_working_majority:  # Otherwise, no member can be current.
+            failures += [currency.describe(f"node {node_id}") for node_id, currency in self.stalled.items()]
         if self.unreachable:
             node_ids = ", ".join(map(str, self.unreachable))
             subject = f"node {node_ids} is" if len(self.unreachable) == 1 else f"nodes {node_ids} are"
             failures.append(f"{subject} unreachable")
         if not failures:
             return ""
-        if self.disk_faults:
+        if self.has_working_majority and self.voters_current < self.voters_working:
+            verb = "is" if self.voters_current == 1 else "are"
+            summary = f"{self.voters_current} of {self.voters} voters {verb} current"
+        elif self.disk_faults:
             summary = f"{self.voters_working} of {self.voters} voters can write"
         else:
             verb = "is" if self.voters_reachable == 1 else "are"
@@ -263,6 +294,7 @@ def compute_reachability(
     reachable: Collection[int],
     names: Mapping[int, str] = MappingProxyType({}),
     disk_faults: Mapping[int, DiskFault] = MappingProxyType({}),
+    currency: Mapping[int, Currency] = MappingProxyType({}),
 ) -> Reachability:
     """Compute the cluster's reachability from the IDs of the reachable nodes, including this node."""
     conf = roster.conf_state
@@ -270,18 +302,29 @@ def compute_reachability(
     working = set(reachable).difference(disk_faults)
     # During joint consensus, the old and the new voters each need a majority (Raft §6).
     groups = [set(group) for group in (conf.voters, conf.voters_outgoing) if group]
-    tolerances = []
-    for group in groups:
-        quorum = len(group) // 2 + 1
-        tolerances.append(len(group & working) - quorum)
+    stalled = {
+        node_id: state
+        for node_id, state in currency.items()
+        if node_id in working and state is not Currency.CURRENT
+    }
+    current = working.difference(stalled)
+
+    def tolerance(members: set[int]) -> int:
+        return min((len(group & members) - (len(group) // 2 + 1) for group in groups), default=0)
+
+    has_working_majority = tolerance(working) >= 0
     return Reachability(
         unreachable=tuple(member.node_id for member in roster.members if member.node_id not in reachable),
         voters=len(voters),
         voters_reachable=len(voters.intersection(reachable)),
-        failure_tolerance=min(tolerances, default=0),
+        # The survivors of a lost quorum aren't current, but they aren't the ones that need to recover.
+        failure_tolerance=tolerance(current if has_working_majority else working),
         names=names,
         disk_faults={
             node_id: fault for node_id, fault in sorted(disk_faults.items()) if node_id in reachable
         },
         voters_working=len(voters & working),
+        has_working_majority=has_working_majority,
+        stalled=stalled,
+        voters_current=len(voters & current),
     )

@@ -117,6 +117,7 @@ BACKUP: Final = _cluster(
     "The backup, in the same format as `aspen cluster backup` writes. It contains secrets.",
     answer={OCTETS: BINARY},
     errors=_NO_CLUSTER,
+    parameters=(Parameter("require_current", "Fail with 503 `not_ready` unless the node is current.", bool),),
     description="The request fails with 503 `overloaded` if another backup of this node is in progress.",
 )
 
@@ -134,7 +135,7 @@ HEALTHZ: Final = _health(
 READYZ: Final = _health(
     "GET /readyz",
     "Check whether the node should receive requests (readiness probe)",
-    "The node has a leader and has caught up. With `for=dns`, the node is answering DNS queries.",
+    "The node has a leader and is current. With `for=dns`, the node is answering DNS queries.",
     answer=_HEALTH_TYPES + "ProbeResponse",
     errors={503: "The node is not ready: it can't write, or it is lagging."},
     parameters=(

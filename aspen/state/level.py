@@ -92,6 +92,8 @@ FORWARD_RULES_LEVEL: Final = 8
 """From this level on, there may be forwarding rules. An older member would ask the general resolvers."""
 LAG_REPORT_LEVEL: Final = 8
 """From this level on, members report their progress. Older members would log the request as malformed."""
+CURRENCY_LEVEL: Final = 9
+"""From this level on, members announce whether they are current. Older ones would log that as malformed."""
 OVERDUE_WORK_LEVEL: Final = 8
 """From this level on, the leader replicates its report of overdue work."""
 BOUND_PROPOSALS_LEVEL: Final = 9

@@ -244,15 +244,18 @@ async function* readEvents(path, { signal, lastEventId }) {
 export async function watch(path, { signal, since, onEvent, onState }) {
   let lastEventId = since === undefined ? undefined : Math.max(0, since - 1);
   let backoffMs = 1_000;
+  let stalled = ""; // A node that isn't current says why, and ends the stream every few seconds.
   while (!signal.aborted) {
     try {
-      onState("connecting");
+      if (!stalled) onState("connecting");
       for await (const event of readEvents(path, { signal, lastEventId })) {
         if (event.name === "end")
           throw new ApiError(200, event.data.error, summaryOf(event.data), event.data);
         if (event.id !== undefined) lastEventId = event.id;
         backoffMs = 1_000;
-        onState("live");
+        stalled = event.data.stalled ?? "";
+        if (stalled) onState("stalled", new ApiError(200, "not_ready", stalled));
+        else onState("live");
         onEvent(event);
       }
     } catch (error) {

@@ -86,6 +86,9 @@ function clusterState({ status, health, error }) {
   if (diskFaults) return ["warn", `disk fault on ${diskFaults} of ${members.length} members`, "disk fault"];
   const diverged = members.filter((member) => member.diverged).length;
   if (diverged) return ["bad", `${diverged} of ${members.length} members diverged`, "diverged"];
+  const stalled = members.filter((member) => member.currency !== "current").length;
+  if (stalled && health.status !== "unhealthy")
+    return ["warn", `${stalled} of ${members.length} members not current`, `${stalled} behind`];
   if (health.status !== "healthy")
     return [health.status === "degraded" ? "warn" : "bad", `this node is ${health.status}`, health.status];
   return ["well", members.length > 1 ? `all ${members.length} members healthy` : "healthy", "healthy"];

@@ -148,7 +148,7 @@ spec:
                     """Delays the shutdown of a node. The arguments are quorumWaitSeconds and drainSeconds.
 
                     A rolling update ignores the disruption budget, and deletes a pod even if one with a lower number is unready.
-                    A voter therefore waits here while another voter is missing and the quorum depends on this one.
+                    A voter therefore waits here while another voter isn't current and the quorum depends on this one.
                     """
 
                     import http.client
@@ -187,8 +187,15 @@ spec:
                         status = fetch_status_with_retries()
                         voters = [member for member in status["members"] if member["role"] == "voter"]
                         working = [voter["node_id"] for voter in voters if voter["reachable"] and not voter.get("disk_fault")]
-                        is_voter_missing = len(working) < len(voters)
-                        return is_voter_missing and status["failure_tolerance"] == 0 and status["node_id"] in working
+                        own_id = status["node_id"]
+                        if own_id not in working or len(working) <= len(voters) // 2:
+                            return False  # There is no quorum that this node could protect.
+                        # An older image reports no currency.
+                        stalled = [voter["node_id"] for voter in voters if voter.get("currency", "current") != "current"]
+                        current = set(working).difference(stalled)
+                        is_other_voter_missing = len(current | {own_id}) < len(voters)
+                        tolerance_after_stop = status["failure_tolerance"] - (1 if own_id in current else 0)
+                        return is_other_voter_missing and tolerance_after_stop < 0
 
 
                     quorum_wait_s, drain_s = map(int, sys.argv[1:])
@@ -283,12 +290,12 @@ spec:
             - name: backup
               image: aspen:latest
               workingDir: /var/backups/aspen
-              # Old backups are deleted only after a successful one.
+              # Old backups are deleted only after a successful one, of a node that is current.
               command:
                 - sh
                 - -ec
                 - |
-                  aspen cluster backup "aspen-$(date --utc +%Y%m%dT%H%M%SZ).backup"
+                  aspen cluster backup --require-current "aspen-$(date --utc +%Y%m%dT%H%M%SZ).backup"
                   find . -maxdepth 1 -name 'aspen-*Z.backup' -mtime "+$KEEP_DAYS" -print -delete
               env:
                 - name: ASPEN_ADMIN_TOKEN

@@ -31,7 +31,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: No member has completed a backup for two days.
+          summary: No current member has completed a backup for two days.
           description: Enable aspen-backup.timer, and check journalctl --unit aspen-backup.service.
 
       - alert: AspenNoLeader
@@ -51,6 +51,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no contact with a leader."
           description: The node is partitioned from the cluster or was removed. Check aspen cluster status.
+
+      - alert: AspenFailureToleranceLow
+        # Only the leader's view counts, because a node that is cut off sees all the others as failed.
+        expr: |
+          max by (job) (aspen_raft_failure_tolerance{job="aspen"} and on (job, instance) aspen_raft_role{job="aspen", role="leader"} == 1)
+            < floor((max by (job) (aspen_raft_intended_voters{job="aspen"}) - 1) / 2)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cluster's failure tolerance is {{ $value }}, which is less than its size promises."
+          description: A voter is missing, unreachable or not current. Run aspen health on the leader, and repair or replace the voter.
 
       - alert: AspenElections
         expr: sum by (job) (increase(aspen_raft_elections_total{job="aspen"}[10m])) > 5
@@ -123,7 +135,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} is answering DNS queries from stale data."
-          description: The node has had no contact with a leader for over a minute, or never if the value is -1. It marks or refuses its answers, depending on stale_answers.
+          description: No leader could update the node for over a minute, or ever if the value is -1. Check its network and its disk. It marks or refuses its answers, depending on stale_answers.
 
       - alert: AspenDnsWithholding
         expr: max by (job, instance) (aspen_dns_withholding{job="aspen"}) == 1

@@ -8,7 +8,7 @@ import pytest
 from aspen.errors import ControlPlaneError
 from aspen.state.settings import SettingPut
 from tests.support.discovery.whole_nodes import voters
-from tests.support.real_node import COOKIE, url_of
+from tests.support.real_node import COOKIE, settled, url_of
 from tests.support.waiting import eventually
 
 
@@ -18,7 +18,7 @@ async def three_voters(nodes, **settings) -> list:
     for name in "23":
         await nodes.start(name, cookie=COOKIE, ticket=first.discovery.ticket(), **settings)
     await eventually(lambda: all(len(voters(node)) == 3 for node in nodes.started))
-    await eventually(lambda: any(node.consensus.is_leader for node in nodes.started))
+    await settled(*nodes.started)
     return sorted(nodes.started, key=lambda node: not node.consensus.is_leader)
 
 

@@ -1,9 +1,10 @@
-"""When a node counts as behind a working majority."""
+"""When a node counts as behind a working majority, and when it is current."""
 
 import random
 
 import pytest
 
+from aspen.cluster.currency import Observations, assess
 from aspen.cluster.lag import LagDetector, Report
 from aspen.limits import LAG_EVIDENCE_MS
 
@@ -83,3 +84,40 @@ def test_some_node_always_answers():
             detectors[asker].on_report(asked, AHEAD._replace(applied_index=applied[asked]), now_ms, now_ms)
         counts.add(sum(detectors[node].is_behind(applied[node], now_ms) for node in range(3)))
     assert counts == {0, 1, 2}
+
+
+def test_witness_without_dns_counts_only_for_currency():
+    detector = LagDetector()
+    for now_ms in range(0, 7_000, 1_000):
+        detector.on_report(2, AHEAD._replace(answers_dns=False), now_ms, now_ms)
+    assert detector.is_behind(10, 6_000, any_witness=True)
+    assert not detector.is_behind(10, 6_000)
+
+
+@pytest.mark.parametrize(
+    ("facts", "expected"),
+    [
+        ({}, "current"),
+        ({"silence_ms": 6_500}, "current"),  # an election with a split vote
+        ({"silence_ms": 6_501}, "no_contact"),
+        ({"silence_ms": 20_000, "election_timeout_ms": 10_000}, "current"),
+        ({"silence_ms": None, "is_confirmed": False}, "no_contact"),
+        ({"is_confirmed": False}, "behind"),
+        ({"is_lagging": True}, "behind"),
+        ({"unapplied_entries": 1_000}, "current"),
+        ({"unapplied_entries": 1_001}, "behind"),
+        ({"has_disk_fault": True, "is_lagging": True, "silence_ms": None}, "disk_fault"),
+        ({"is_removed": True, "has_disk_fault": True}, "removed"),
+    ],
+)
+def test_currency_names_the_root_cause(facts, expected):
+    healthy = Observations(
+        is_removed=False,
+        has_disk_fault=False,
+        silence_ms=0,
+        election_timeout_ms=3_000,
+        is_lagging=False,
+        unapplied_entries=0,
+        is_confirmed=True,
+    )
+    assert assess(healthy._replace(**facts)) == expected

@@ -8,7 +8,7 @@ from aspen.identity import Identity
 from aspen.state.settings import SettingPut
 from tests.support.discovery.whole_nodes import voters
 from tests.support.net.peers import soon
-from tests.support.real_node import url_of
+from tests.support.real_node import settled, url_of
 from tests.support.waiting import eventually
 
 LOSSES = [
@@ -46,6 +46,7 @@ async def test_failure_tolerance_drops_as_voters_fail(nodes):
     for number in "2345":
         await nodes.start(number, node_name=f"db-{number}", ticket=first.discovery.signed_ticket(3_600)[0])
     await eventually(lambda: len(voters(first)) == 5)
+    await settled(*nodes.started)
     await soon(status_when(first, lambda status: all(member["name"] for member in status["members"])))
     for reachable, (tolerance, summary, unreachable) in zip(range(5, 0, -1), LOSSES, strict=True):
         status, reason = await soon(

@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace as Part
 
+from aspen.cluster.currency import Currency
 from aspen.dns.server.udp import WorkerHeartbeats
 from aspen.node import clock, dns, health, status, tls
 from aspen.node.zones import check_signatures
@@ -19,8 +20,7 @@ def verdict(name: str, **facts) -> str:
     for look in fact("pulses", ()):
         pulses.observe(*look)
     shell = Part(failure=fact("failure"), writer=Part(alive=fact("alive", True), busy_ms=fact("busy_ms", 0)))
-    raw = Part(commit_index=10 + fact("behind", 0))
-    driver = Part(applied_index=10, raw=raw, leader_id=fact("leader", 1))
+    driver = Part(leader_id=fact("leader", 1))
     driver.leaders = Part(without_ms=fact("for_ms", 0))
     driver.disk = Part(full=fact("no_room"), stalled=False)
     member = Part(removed=fact("removed", False), roster=Part(members=fact("members", [1])), driver=driver)
@@ -30,13 +30,17 @@ def verdict(name: str, **facts) -> str:
     zones = Part(presigned=lambda followed: presigned)
     joint = ConfState((1, 2, 3), voters_outgoing=(1, 4, 5))
     changing = Part(conf_state=joint, members=[Part(node_id=number) for number in range(1, 6)])
+    stalled = {node_id: Currency(state) for node_id, state in fact("stalled", {}).items()}
+    reachability = status.compute_reachability(changing, fact("heard", ()), {}, fact("disks", {}), stalled)
     check = {
         "writer": lambda: health.check_writer(shell),
         "workers": lambda: dns.check_workers(pulses, fact("started", True), fact("at_ms", 0)),
         "membership": lambda: health.check_membership(member),
         "leader": lambda: health.check_leader(member),
-        "members": lambda: status.check_members(status.compute_reachability(changing, fact("heard"))),
-        "replica": lambda: health.check_replica(member, fact("for_ms", 0), fact("max_stale_ms", 60_000)),
+        "members": lambda: status.check_members(reachability, fact("auto_cluster", 0)),
+        "replica": lambda: health.check_replica(
+            Currency(fact("currency", "current")), fact("for_ms", 0), fact("max_stale_ms", 60_000)
+        ),
         "disk": lambda: health.check_disk(None, driver),
         "map": lambda: health.check_map(fact("store")),
         "certificate": lambda: tls.check_certificate(Part(bundle=bundle), NOW_S),

@@ -20,7 +20,7 @@ ALLOWED = {
         raft.node.writer
         raft.node.commit_notices raft.node.transport""",
     "the rules by which members agree on the time": "cluster.clock",
-    "the rules by which a member knows that it is behind": "cluster.lag",
+    "the rules by which a member knows that it is behind": "cluster.currency cluster.lag",
     "the rules by which background work is retried and overdue": "base.backlog cluster.duties",
     "the rules by which an ALIAS is examined and reported": """zones.aliases.external zones.aliases.failures
         zones.aliases.watch""",

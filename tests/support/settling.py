@@ -3,7 +3,7 @@
 A node is ready before a new cluster has finished writing on its own. A test that starts at that point may
 find a feature refused, or may count a write that it didn't make. A cluster has settled when its members
 
-1. are ready,
+1. are ready, and know that of each other,
 2. agree on a leader,
 3. have the highest feature level that they all support,
 4. have made their startup writes, and
@@ -83,7 +83,7 @@ class Settling:
             if (report := self._report(node)) is None:
                 return f"{node} isn't ready"
             reports.append(report)
-        if lacking := _lacking_leader(reports) or _lacking_writes(reports):
+        if lacking := _lacking_leader(reports) or _lacking_writes(reports) or _lacking_currency(reports):
             self._committed = None
             return lacking
         if self._committed is None:  # A fixed target can be reached even if clients keep writing.
@@ -99,6 +99,16 @@ def _lacking_leader(reports: list[Report]) -> str:
     (leader_id, *others) = leaders
     if others or not leader_id or claims.get(leader_id, "leader") != "leader":
         return f"the members name the leaders {sorted(leaders)}"
+    return ""
+
+
+def _lacking_currency(reports: list[Report]) -> str:
+    running = {report.status["node_id"] for report in reports}
+    for report in reports:
+        for member in report.status["members"]:
+            is_stalled = member.get("currency", "current") != "current" and member["reachable"]
+            if is_stalled and member["node_id"] in running:
+                return f"node {report.status['node_id']} doesn't count node {member['node_id']} as current"
     return ""
 
 

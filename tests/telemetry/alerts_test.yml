@@ -71,6 +71,60 @@ tests:
               summary: "a is down."
               description: Check the node's log and /healthz. The cluster needs a majority of its voters to accept writes.
 
+  - name: One of three voters is missing
+    interval: 1m
+    input_series:
+      - {series: 'aspen_raft_role{job="aspen", instance="a", role="leader"}', values: "1x20"}
+      - {series: 'aspen_raft_role{job="aspen", instance="b", role="leader"}', values: "0x20"}
+      - {series: 'aspen_raft_failure_tolerance{job="aspen", instance="a"}', values: "0x20"}
+      - {series: 'aspen_raft_failure_tolerance{job="aspen", instance="b"}', values: "1x20"}
+      - {series: 'aspen_raft_intended_voters{job="aspen", instance="a"}', values: "3x20"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname="AspenFailureToleranceLow", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="AspenFailureToleranceLow"}', value: 1}
+
+  - name: One of five voters is missing
+    interval: 1m
+    input_series:
+      - {series: 'aspen_raft_role{job="aspen", instance="a", role="leader"}', values: "1x20"}
+      - {series: 'aspen_raft_role{job="aspen", instance="b", role="leader"}', values: "0x20"}
+      - {series: 'aspen_raft_failure_tolerance{job="aspen", instance="a"}', values: "1x20"}
+      - {series: 'aspen_raft_failure_tolerance{job="aspen", instance="b"}', values: "1x20"}
+      - {series: 'aspen_raft_intended_voters{job="aspen", instance="a"}', values: "5x20"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname="AspenFailureToleranceLow", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="AspenFailureToleranceLow"}', value: 1}
+
+  - name: A voter restarts, and a learner is cut off
+    interval: 1m
+    input_series:
+      - {series: 'aspen_raft_role{job="aspen", instance="a", role="leader"}', values: "1x20"}
+      - {series: 'aspen_raft_role{job="aspen", instance="b", role="leader"}', values: "0x20"}
+      - {series: 'aspen_raft_failure_tolerance{job="aspen", instance="a"}', values: "1x7 0x3 1x8"}
+      - {series: 'aspen_raft_failure_tolerance{job="aspen", instance="b"}', values: "-2x20"}
+      - {series: 'aspen_raft_intended_voters{job="aspen", instance="a"}', values: "3x20"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname="AspenFailureToleranceLow", alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+
+  - name: Two voters promise no tolerance
+    interval: 1m
+    input_series:
+      - {series: 'aspen_raft_role{job="aspen", instance="a", role="leader"}', values: "1x20"}
+      - {series: 'aspen_raft_role{job="aspen", instance="b", role="leader"}', values: "0x20"}
+      - {series: 'aspen_raft_failure_tolerance{job="aspen", instance="a"}', values: "0x20"}
+      - {series: 'aspen_raft_failure_tolerance{job="aspen", instance="b"}', values: "0x20"}
+      - {series: 'aspen_raft_intended_voters{job="aspen", instance="a"}', values: "2x20"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname="AspenFailureToleranceLow", alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+
   - name: Discovery finds no node
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
@@ -30,14 +30,21 @@ from aspen.cli.common import (
 from aspen.cli.durations import duration
 from aspen.cli.failures import Exit
 from aspen.cli.table import print_table
-from aspen.errors import AspenError, ClientOutcomeUnknown, ClientUnavailable, InputError
+from aspen.errors import (
+    AspenError,
+    ClientError,
+    ClientOutcomeUnknown,
+    ClientUnavailable,
+    InputError,
+    NotReady,
+)
 from aspen.operations.member_names import add_member_names
 
 if TYPE_CHECKING:
     from aspen.client import NodeClient, requests, responses
     from aspen.cluster.numbering import Numbering
     from aspen.cluster.offline import Survivor
-    from aspen.state.store.backup_format import Decoder
+    from aspen.state.store.backup_format import Decoder, Header
 
 app = Group(
     "Inspect the cluster and manage its members.\n\n"
@@ -295,6 +302,12 @@ def _show_status(nodes: Nodes, status: responses.ClusterStatus) -> None:
         fault_note = f", {disk_faults} unable to write to disk" if disk_faults else ""
         reachable = status["voters_heard"]
         print(f"{reachable} of {len(voters)} voters reachable{fault_note}: {quorum_summary}")
+    for member in members:
+        currency = member.get("currency", "current")
+        if currency != "current" and member["heard"] and not member["disk_fault"]:
+            nodes.note(
+                f"node {member['node_id']} is reachable, but not current: {currency.replace('_', ' ')}"
+            )
     if replacement := status.get("replacement"):
         print(replacement["says"])
     if old_data_dir := status.get("former_data"):
@@ -339,30 +352,72 @@ RevisionAbove = Annotated[
 def backup(
     nodes: Nodes,
     file: Annotated[str, argument("FILE|-", "The file to write, or - for standard output.")],
+    require_current: Annotated[
+        bool, option("--require-current", "Exit 4 without a backup if none of the nodes is current.")
+    ] = False,
 ) -> None:
     """Back up the state of the node at --addr to a file. The node keeps serving.
 
     The backup is a point-in-time snapshot. It is verified during the download and renamed to FILE only when
     it is complete. It contains secrets (TSIG keys, encrypted certificates), so the file is readable only by
     its owner.
+
+    Of several nodes, the command uses the first that is current. If none is, it warns, and marks the backup
+    as possibly lacking recent changes.
     """
-    from aspen.state.store.backup_format import Decoder
+    from aspen.client.calls import unknown_input
 
-    async def action(client: NodeClient) -> Decoder:
-        decoder = Decoder()
-        destination = open_output(file) if file == "-" else _write_atomically(file)
-        with destination as out, _backup_progress("backed up") as show_progress:
-            async for chunk in client.backup():
-                for _ in decoder.feed(chunk):
-                    pass  # Decoding verifies the chunk.
-                out.write(chunk)
-                show_progress(decoder)
-            decoder.finish()
-        return decoder
+    has_been_refused = False
 
-    decoder = nodes.call_async(action)
+    async def from_current_node(client: NodeClient) -> Decoder:
+        nonlocal has_been_refused
+        try:
+            return await _download_backup(client.backup(require_current=True), file)
+        except ClientError as error:
+            is_too_old = unknown_input(error) == "require_current"
+            has_been_refused |= is_too_old or error.code == NotReady.code
+            if not is_too_old:
+                raise
+            reason = f"the version at {client.base} can't tell whether it is current: upgrade it first"
+            raise ClientUnavailable(error.status, "unsupported", reason) from None
+
+    decoder = None
+    if require_current or len(nodes.addrs) > 1:
+        try:
+            decoder = nodes.call_async(from_current_node)
+        except ClientUnavailable:
+            if require_current or not has_been_refused:
+                raise
+    if decoder is None:
+        decoder = nodes.call_async(lambda client: _download_backup(client.backup(), file))
+    _warn_if_stalled(decoder.header)
     if file != "-":
         _show_backup(nodes, file, decoder)
+
+
+async def _download_backup(chunks: AsyncIterator[bytes], file: str) -> Decoder:
+    from aspen.state.store.backup_format import Decoder
+
+    decoder = Decoder()
+    destination = open_output(file) if file == "-" else _write_atomically(file)
+    with destination as out, _backup_progress("backed up") as show_progress:
+        async for chunk in chunks:
+            for _ in decoder.feed(chunk):
+                pass  # Decoding verifies the chunk.
+            out.write(chunk)
+            show_progress(decoder)
+        decoder.finish()
+    return decoder
+
+
+def _warn_if_stalled(header: Header | None) -> None:
+    if header is not None and header.stalled:
+        contact_ms = header.last_contact_at_ms
+        when = f"at {_format_time(contact_ms)}" if contact_ms else "before it started"
+        warn(
+            f"the backup may lack recent changes: node {header.node_id} wasn't current "
+            f"({header.stalled.replace('_', ' ')}), and last had working contact with a leader {when}"
+        )
 
 
 @app.command()
@@ -375,6 +430,7 @@ def verify(output: Output, file: Backup) -> None:
 
     with open(file, "rb") as source, _backup_progress("verified") as show_progress:
         decoder, level = offline.verify(source, show_progress)
+    _warn_if_stalled(decoder.header)
     _show_backup(output, str(file), decoder, level)
     if (problem := offline.level_problem(level)) is not None:
         warn(problem)
@@ -411,6 +467,7 @@ def restore(
             source, data_dir, node_id, data_dir / IDENTITY_FILE, addresses, show_progress, revision_above or 0
         )
     _warn_of_suspect_clock(restored.numbering, revision_above)
+    _warn_if_stalled(restored.header)
     document = {
         "data_dir": str(data_dir),
         "node_id": restored.node_id,
@@ -524,6 +581,10 @@ def _show_backup(output: Output, file: str, decoder: Decoder, level: int | None 
     }
     if level is not None:
         document["feature_level"] = level
+    if header.stalled:
+        document["stalled"] = header.stalled
+        contact_ms = header.last_contact_at_ms
+        document["last_contact_at"] = _format_time(contact_ms) if contact_ms else None
     if output.as_json:
         print_json(document)
         return

@@ -10,7 +10,7 @@ PASSED_CHECKS: Final = {
     "workers": "no UDP worker is unresponsive or has restarted recently",
     "membership": "this node is a member of a cluster",
     "leader": "this node is not waiting for an election",
-    "members": "no member is unreachable or has a disk fault",
+    "members": "all members are reachable and current",
     "replica": "this node is not lagging behind its Raft log",
     "state": "no member's data is known to have diverged",
     "disk": f"the disk responds, and is less than {DISK_WARN_PERCENT:g}% full",

@@ -63,6 +63,8 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """Whether the member's data differed from the majority's in the latest state hash check."""
     dashboard_https: str | msgspec.UnsetType = msgspec.UNSET
     """The URL of the member's dashboard on its HTTPS listener. Absent if it isn't served there."""
+    currency: str = "current"
+    """`current`, or why the member isn't: `behind`, `no_contact`, `disk_fault` or `removed`."""
     heard: Annotated[bool, DEPRECATED] = True
 
     def __post_init__(self) -> None:
@@ -107,7 +109,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     commit_index: int
     applied_index: int
     last_contact_ms: int
-    """Milliseconds since the last message from a leader: 0 on the leader, -1 if there was none."""
+    """Milliseconds since a leader could last update this node: 0 on the leader, -1 if none ever could."""
     version: str
     members: tuple[MemberStatus, ...]
     refusals: dict[str, int]
@@ -117,7 +119,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     voters_reachable: int = 0
     """The number of voters that are reachable from this node, including itself."""
     failure_tolerance: int = 0
-    """How many more voters can fail before writes stop. Voters with a disk fault count as failed.
+    """How many more voters can fail before writes stop. Voters that aren't current count as failed.
 
     A negative value means that the quorum is lost. For example, at -1, one voter must recover.
     """
@@ -488,7 +490,7 @@ def add_profile(router: Router, profile: Callable[[int | None, float], Awaitable
     router.add({operations.PROFILE: post})
 
 
-def add_backup(router: Router, open_stream: Callable[[], AsyncGenerator[bytes, None]]) -> None:
+def add_backup(router: Router, open_stream: Callable[[bool], AsyncGenerator[bytes, None]]) -> None:
     """Add the backup route. If the stream fails before its first chunk, the client gets an error response."""
 
     async def get(call: Call) -> web.StreamResponse:
@@ -496,7 +498,7 @@ def add_backup(router: Router, open_stream: Callable[[], AsyncGenerator[bytes, N
         headers = {"Content-Type": OCTETS, "Cache-Control": "no-store", **exchange.response_headers}
         if call.request.method == "HEAD":
             return web.Response(headers=headers)
-        chunks = open_stream()
+        chunks = open_stream(call.query.get("require_current", False))
         signal = StreamSignal()
         try:
             first_chunk = await anext(chunks)

@@ -53,17 +53,23 @@ class HttpLimits:
 class StreamSignal:
     """Notifies a streaming handler that the client or the server wants the response to end."""
 
-    __slots__ = ("_signal", "ended", "half_closed")
+    __slots__ = ("_signal", "ended", "half_closed", "stalled")
 
     def __init__(self) -> None:
         self.ended = False
         self.half_closed = False
+        self.stalled = ""
         self._signal: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def end(self) -> None:
         """Signal that the client has disconnected or the server is stopping."""
         self.ended = True
         self._notify()
+
+    def stall(self, reason: str) -> None:
+        """Signal that the response must end because the node isn't current."""
+        self.stalled = reason
+        self.end()
 
     def half_close(self) -> None:
         """Signal an EOF from the client.

@@ -7,6 +7,8 @@ source and no queue is needed. A client that reads nothing for `HttpLimits.send_
 An idle stream sends heartbeats, which detect dead connections and stop proxies from closing live ones. On
 shutdown, each stream ends at an event boundary. A client that reconnects resumes after the last event ID that
 it received (see `resume_point`). `Waker` wakes the sources when there are new events.
+
+While the node isn't current, `StallGuard` ends each stream after a last heartbeat with the reason.
 """
 
 from __future__ import annotations
@@ -25,13 +27,14 @@ from aspen.base.tasks import Pace
 from aspen.errors import AspenError, HttpError, InvariantViolation
 from aspen.http.server.connection import Exchange, get_exchange, streaming
 from aspen.http.server.errors import error_response
+from aspen.http.server.routing import Call
 from aspen.http.server.service import Request, StreamSignal
+from aspen.http.server.stall_guard import StallGuard
 from aspen.limits import HTTP_HALF_CLOSED_HEARTBEAT_MS, HTTP_STREAM_RETRY_MS, WATCHER_WAKE_BATCH
 from aspen.operations import EVENT_STREAM
 
 log = structlog.get_logger("aspen.http")
 
-_HEARTBEAT: Final = b":\n\n"
 _MAX_EVENT_ID_DIGITS: Final = 19
 _HEADERS: Final = {
     "Content-Type": EVENT_STREAM,
@@ -81,13 +84,15 @@ def resume_point(request: Request, requested_id: int | None) -> int | None:
 
 
 async def event_stream(
-    request: Request, batches: Batches, *, progress: Callable[[], ServerSentEvent | None] = lambda: None
+    call: Call, batches: Batches, stall_guard: StallGuard, progress: Callable[[str], ServerSentEvent]
 ) -> web.StreamResponse:
-    """Stream events until the source ends, the client disconnects or the server stops.
+    """Stream events until the source ends, the client disconnects, or the node stops or stalls.
 
-    `progress` is called for each heartbeat. It returns an event whose ID shows how far the client has caught
-    up, or None to send only a comment. Raises `HttpError` 503 if too many streams are open.
+    `progress` is called for each heartbeat, with the reason why the node isn't current, if any. It returns an
+    event whose ID shows how far the client has caught up. Raises `HttpError` 503 if too many streams are
+    open.
     """
+    request = call.request
     exchange = get_exchange(request)
     headers = {**_HEADERS, **exchange.response_headers}
     if request.method == "HEAD":
@@ -95,12 +100,18 @@ async def event_stream(
         return web.Response(headers=headers)
     signal = StreamSignal()
     try:
-        with streaming(request, signal):
+        with streaming(request, signal), stall_guard.waiting(call, signal.stall):
             response = web.StreamResponse(headers=headers)
             try:
                 await response.prepare(request)
                 await response.write(b"retry: %d\n\n" % HTTP_STREAM_RETRY_MS)
-                await _send_events_and_heartbeats(exchange, signal, response, batches, progress)
+                await _send_events_and_heartbeats(
+                    exchange,
+                    signal,
+                    response,
+                    batches,
+                    lambda: progress(signal.stalled or stall_guard.reason),
+                )
             except ConnectionError:
                 pass  # the client has disconnected
             except Exception:
@@ -116,21 +127,24 @@ async def _send_events_and_heartbeats(
     signal: StreamSignal,
     response: web.StreamResponse,
     batches: Batches,
-    progress: Callable[[], ServerSentEvent | None],
+    progress: Callable[[], ServerSentEvent],
 ) -> None:
     heartbeat_ms = exchange.service.limits.heartbeat_ms
     now = asyncio.get_running_loop().time
     write_lock = asyncio.Lock()
     sent_at = now()
+    unsent: Sequence[ServerSentEvent] = ()
 
     async def send() -> None:
-        nonlocal sent_at
+        nonlocal sent_at, unsent
         has_ended = False
         while not has_ended:
             batch = await _next_batch(batches)
             if batch is None:
                 return
+            unsent = batch
             async with write_lock:
+                unsent = ()
                 if batch:
                     await response.write(b"".join(map(encode_event, batch)))
                 sent_at = now()
@@ -152,11 +166,13 @@ async def _send_events_and_heartbeats(
                 sent_at = now()  # An event is being sent right now, so no heartbeat is needed.
             else:
                 async with write_lock:
-                    event = progress()
-                    await response.write(_HEARTBEAT if event is None else encode_event(event))
+                    await response.write(encode_event(progress()))
                 sent_at = now()
         async with write_lock:  # Let the event in progress finish.
-            sender.cancel()
+            was_running = sender.cancel()
+            if was_running and signal.stalled:
+                # The source's position is already past a batch that was waiting for the lock.
+                await response.write(b"".join(map(encode_event, (*unsent, progress()))))
     finally:
         sender.cancel()
         await asyncio.wait({sender})

@@ -22,6 +22,7 @@ from aspen.base.z32 import encode_key
 from aspen.errors import HttpError
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.sse import ServerSentEvent, Waker, event_stream, resume_point
+from aspen.http.server.stall_guard import StallGuard
 from aspen.limits import PKARR_WATCH_BATCH
 from aspen.operations import pkarr
 from aspen.pkarr.core.packet import parse_key
@@ -42,11 +43,13 @@ class PacketWatch:
         proposer: Proposer,
         applied_index: Callable[[], int],
         policy: PublishPolicy,
+        stall_guard: StallGuard,
     ) -> None:
         self._events = events
         self._proposer = proposer
         self._applied_index = applied_index
         self._policy = policy
+        self.stall_guard = stall_guard
         self._notified_index = 0
         """The watchers in `_idle_watchers` have received all changes up to this index."""
         self._idle_watchers: dict[bytes | None, set[asyncio.Event]] = {}
@@ -93,7 +96,7 @@ class PacketWatch:
         if self._events.page(start, 1) is None:  # Changes since `start` may have been deleted.
             raise _compacted_error(start)
         watcher = _Watcher(self, key, start)
-        return await event_stream(call.request, watcher.batches(), progress=watcher.progress)
+        return await event_stream(call, watcher.batches(), self.stall_guard, watcher.progress)
 
     def idle_position(self, key: bytes | None, wakeup: asyncio.Event) -> int:
         """Return the index up to which an idle watcher is up to date, or 0 if it has been woken."""
@@ -142,16 +145,18 @@ class _Watcher:
         self._next_index = start
         self._wakeup: asyncio.Event | None = None
 
-    def progress(self) -> ServerSentEvent:
+    def progress(self, stalled: str) -> ServerSentEvent:
         """Return a `progress` event with the index up to which this watcher is up to date."""
         if self._wakeup is not None:
             self._next_index = max(self._next_index, self._watch.idle_position(self._key, self._wakeup) + 1)
         index = self._next_index - 1
-        return ServerSentEvent({"index": index}, id=index, name="progress")
+        data = {"index": index, "stalled": stalled} if stalled else {"index": index}
+        return ServerSentEvent(data, id=index, name="progress")
 
     async def batches(self) -> AsyncGenerator[Sequence[ServerSentEvent], None]:
         watch = self._watch
-        yield (self.progress(),)  # Send the starting position before the first change.
+        # Send the starting position before the first change.
+        yield (self.progress(watch.stall_guard.reason),)
         while True:
             changes, complete_through, has_more = watch.read_page(self._next_index)
             self._next_index = complete_through + 1

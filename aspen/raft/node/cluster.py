@@ -143,6 +143,16 @@ class Consensus(ClusterMember):
     async def stop(self) -> None:
         await self.shell.stop()
 
+    def without_updates_ms(self) -> int:
+        """Like `since_contact_ms`, but count only contact that could bring this node new writes.
+
+        A follower with a disk fault still hears from the leader, but its data gets stale.
+        """
+        since_ms = self.since_contact_ms()
+        if since_ms < 0 or self.is_leader:
+            return since_ms
+        return max(since_ms, self.shell.disk_faults.own_fault_ms())
+
     # --- membership ---------------------------------------------------------------------------
 
     @property

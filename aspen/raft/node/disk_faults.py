@@ -87,12 +87,15 @@ class DiskFaults:
         self._send = send
         self._reported_ms: dict[int, int] = {}
         """The time at which each fault in `by_member` was last reported."""
+        self._healthy_at_ms = driver.now_ms()
 
     def tick(self) -> None:
         """Report this node's fault when it changes and while it lasts, and expire old reports."""
         own_id = self._driver.node_id
         now_ms = self._driver.now_ms()
-        fault = self._own_fault()
+        fault = self.own_fault()
+        if fault is None:
+            self._healthy_at_ms = now_ms
         is_repeat_due = now_ms - self._reported_ms.get(own_id, now_ms) >= limits.DISK_REPORT_MS
         if is_repeat_due or fault is not self.by_member.get(own_id):
             self._set_fault(own_id, fault)
@@ -114,7 +117,11 @@ class DiskFaults:
                 log.warning("member_disk_fault", node_id=report.sender, fault=fault.value)
         self._set_fault(report.sender, fault)
 
-    def _own_fault(self) -> DiskFault | None:
+    def own_fault_ms(self) -> int:
+        """Return how long this node's fault has lasted, or 0 if it has none."""
+        return self._driver.now_ms() - self._healthy_at_ms if self._driver.node_id in self.by_member else 0
+
+    def own_fault(self) -> DiskFault | None:
         if self._driver.disk.full is not None or self._snapshot_receiver.is_out_of_space:
             return DiskFault.FULL
         return DiskFault.STALLED if self._driver.disk.stalled else None

@@ -79,6 +79,10 @@ class Header(msgspec.Struct, frozen=True):
     """Chunks refer to a table by its index in this list."""
     pairs: dict[str, int]
     """The number of pairs by table."""
+    stalled: str = ""
+    """Why the node wasn't current, so that acknowledged writes may be missing. Otherwise empty."""
+    last_contact_at_ms: int = 0
+    """With `stalled`, the Unix time at which the node was last current. 0 means not since it started."""
 
     @property
     def pairs_total(self) -> int:

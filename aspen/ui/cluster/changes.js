@@ -62,11 +62,14 @@ export function addMember(signal) {
 /** Return true if the member is reachable and can write to its disk. */
 export const isOperational = (member) => member.reachable && !member.disk_fault;
 
+/** Return true if the member keeps up with the cluster, and so counts for the failure tolerance. */
+export const isCurrent = (member) => isOperational(member) && member.currency === "current";
+
 /** Return two table cells for these members: the number of voters, and the failure tolerance. */
 function voterSummary(members) {
   const voters = members.filter((member) => member.role === "voter");
   const unreachable = voters.filter((member) => !member.reachable).length;
-  const tolerance = voters.filter(isOperational).length - (Math.floor(voters.length / 2) + 1);
+  const tolerance = voters.filter(isCurrent).length - (Math.floor(voters.length / 2) + 1);
   const total = unreachable ? `${voters.length} (${unreachable} unreachable)` : `${voters.length}`;
   return [total, tolerance < 0 ? "no quorum" : tolerance];
 }

@@ -20,6 +20,7 @@ import { live, metricValue } from "../live.js";
 import { mayWrite } from "../rights.js";
 import {
   addMember,
+  isCurrent,
   isOperational,
   memberName,
   promote,
@@ -107,12 +108,14 @@ function memberLag({ node_id: nodeId }, status) {
   return metricValue(live.metrics, "aspen_raft_peer_lag_entries", isPeer) ?? "unknown";
 }
 
-const isHealthy = (member) => isOperational(member) && !member.diverged;
+const isHealthy = (member) => isCurrent(member) && !member.diverged;
+const isStalled = (member) => isOperational(member) && !isCurrent(member);
 
 function memberHealth(member, isLocal, status) {
   if (member.disk_fault) return ["bad", `disk ${member.disk_fault}`];
   if (!member.reachable) return ["bad", "unreachable"];
   if (member.diverged) return ["bad", "diverged"];
+  if (isStalled(member) && !isLocal) return ["warn", member.currency.replace("_", " ")];
   return isLocal ? localHealth(localChecks(live.health, status.members)) : ["well", "healthy"];
 }
 
@@ -133,10 +136,10 @@ function roleLabel({ isLeader, role }) {
   return role === "voter" ? "Voter" : "Learner";
 }
 
-function replicationLabel({ lag, reachable }) {
+function replicationLabel({ lag, reachable, currency }) {
   if (lag === "unknown") return lag;
   if (lag) return `${pluralize(lag, "entry", "entries")} behind`;
-  return lag === 0 && reachable && "up to date";
+  return lag === 0 && reachable && currency === "current" && "up to date";
 }
 
 function cells(member, signal) {
@@ -176,6 +179,9 @@ function clusterSummary(
     .map((member) => `The disk of ${memberName(member)} is ${member.disk_fault}.`);
   for (const member of members.filter(({ diverged }) => diverged))
     failures.push(`The data of ${memberName(member)} has diverged from the majority.`);
+  // Without a leader, no member is current, and the unreachable ones are the cause.
+  if (leader || !unreachable.length)
+    failures.push(...members.filter(isStalled).map((member) => `${memberName(member)} is not current.`));
   if (unreachable.length)
     failures.unshift(`${unreachable.join(", ")} ${unreachable.length === 1 ? "is" : "are"} unreachable.`);
   let headline =

@@ -37,7 +37,8 @@ export class Feed {
       error?.code === "compacted"
         ? "some changes were missed"
         : `disconnected: ${error?.summary ?? "interrupted"}`;
-    setText(this.state, { live: "live", connecting: "connecting…" }[state] ?? problem);
+    const labels = { live: "live", connecting: "connecting…", stalled: `waiting: ${error?.summary}` };
+    setText(this.state, labels[state] ?? problem);
     this.state.className = state === "live" ? "aside badge well" : "aside";
   }
 }

@@ -33,12 +33,12 @@ spec:
             - name: backup
               {{- include "aspen.image" . | nindent 14 }}
               workingDir: /var/backups/aspen
-              # Old backups are deleted only after a successful one.
+              # Old backups are deleted only after a successful one, of a node that is current.
               command:
                 - sh
                 - -ec
                 - |
-                  aspen cluster backup "aspen-$(date --utc +%Y%m%dT%H%M%SZ).backup"
+                  aspen cluster backup --require-current "aspen-$(date --utc +%Y%m%dT%H%M%SZ).backup"
                   find . -maxdepth 1 -name 'aspen-*Z.backup' -mtime "+$KEEP_DAYS" -print -delete
               env:
                 {{- include "aspen.adminTokenVariable" . | nindent 16 }}

@@ -1,0 +1,67 @@
+"""Ends watches and long polls while the node isn't current, so that their clients move to another node.
+
+The node can't know whether a client has another node. It therefore goes on accepting watches, because a
+client that is refused gives up after a while. It also holds each request for `STALLED_WAIT_MS`, which paces
+the clients that come straight back.
+
+A request with `consistency=stale` has asked for the local replica as it is, and is left alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+
+from aspen import limits
+from aspen.errors import NotReady
+from aspen.http.server.routing import Call
+from aspen.state.ports import Consistency
+
+
+class StallGuard:
+    def __init__(self) -> None:
+        self.reason = ""
+        """Why the node isn't current, or empty if it is."""
+        self._started_at: dict[Callable[[str], None], float] = {}
+        """When each waiting request began, by the function that ends it."""
+
+    def end_waits(self) -> None:
+        """If the node isn't current, end the requests that were held long enough. Call this periodically."""
+        if not self.reason:
+            return
+        cutoff = time.monotonic() - limits.STALLED_WAIT_MS / 1_000
+        for end, started_at in list(self._started_at.items()):
+            if started_at <= cutoff:
+                del self._started_at[end]
+                end(self.reason)
+
+    @contextmanager
+    def waiting(self, call: Call, end: Callable[[str], None]) -> Iterator[None]:
+        """If the node stalls during the block, call `end` once with the reason."""
+        if call.query.get("consistency") != Consistency.STALE:
+            self._started_at[end] = time.monotonic()
+        try:
+            yield
+        finally:
+            self._started_at.pop(end, None)
+
+    @asynccontextmanager
+    async def long_poll(self, call: Call) -> AsyncIterator[None]:
+        """If the node stalls, cancel the block and raise `NotReady`."""
+        stalled = ""
+
+        def end(reason: str) -> None:
+            nonlocal stalled
+            stalled = reason
+            timeout.reschedule(asyncio.get_running_loop().time())
+
+        try:
+            async with asyncio.timeout(None) as timeout:
+                with self.waiting(call, end):
+                    yield
+        except TimeoutError:
+            if not stalled:
+                raise
+            raise NotReady(stalled) from None

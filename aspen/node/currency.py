@@ -1,0 +1,192 @@
+"""Feeds `aspen.cluster.currency` with observations, and passes its result on to clients and other members.
+
+Each member judges itself, and announces the result on the Raft connection: when it changes, when a member
+connects, and periodically, because announcements expire. The frame is `CURRENCY_FRAME` and the value.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+import lmdb
+import structlog
+from prometheus_client.metrics_core import Metric
+
+from aspen import limits
+from aspen.cluster.currency import Currency, Observations, assess
+from aspen.errors import ProposalError, StorageError
+from aspen.net.endpoint import ALPN_RAFT
+from aspen.net.handshake import AuthenticatedPeer
+from aspen.node.base import NodeBase, Part
+from aspen.node.lag import NodeLag
+from aspen.node.network import CURRENCY_FRAME, Network
+from aspen.state.level import CURRENCY_LEVEL
+from aspen.telemetry.metrics import gauges
+
+log = structlog.get_logger("aspen.lag")
+
+
+class _Announcement(NamedTuple):
+    currency: Currency
+    incarnation: bytes
+    received_at_ms: int
+    is_estimate: bool = False
+    """True if this node has made it on behalf of a member that may be too old to send one."""
+
+
+class NodeCurrency(Part):
+    def __init__(self, node: NodeBase, network: Network, lag: NodeLag) -> None:
+        super().__init__(node)
+        self._consensus = node.consensus
+        self._network = network
+        self._channel = network.endpoint.channel(ALPN_RAFT)
+        self._lag = lag
+        self._currency: Currency | None = None
+        self._is_confirmed = False
+        self._announcements: dict[int, _Announcement] = {}
+        self.last_contact_at_ms = 0
+        """The Unix time of the last contact with a leader while this node was current, or 0."""
+        network.frame_handlers[CURRENCY_FRAME] = self._on_frame
+
+    async def start(self) -> None:
+        self._network.connection_listeners.append(self._on_connected)
+        self.run_in_background(self._keep_confirming(), "confirmation of currency")
+        self.run_in_background(self._keep_assessing(), "currency")
+        self.run_in_background(self._keep_announcing(), "announcements of currency")
+
+    def metrics(self) -> Iterator[Metric]:
+        own = self.own()
+        states = {currency.value: float(currency is own) for currency in Currency}
+        help_text = "1 for `current`, or for the reason why this node isn't; 0 for the others."
+        yield gauges("aspen_raft_currency", help_text, "state", states)
+
+    # --- this node ----------------------------------------------------------------------------
+
+    def own(self) -> Currency:
+        """Return whether this node is current, and act on a change."""
+        observations = self._observe()
+        currency = assess(observations)
+        self._is_confirmed = currency is Currency.CURRENT
+        if currency is not self._currency:
+            self._change_to(currency)
+        if currency is Currency.CURRENT:
+            self.last_contact_at_ms = self.node.clock.wall_ms() - (observations.silence_ms or 0)
+        return currency
+
+    async def confirm(self) -> Currency:
+        """Like `own`, but ask the leader now. `CURRENT` then means that no acknowledged write is missing."""
+        if self.own() is Currency.NO_CONTACT:
+            return Currency.NO_CONTACT
+        has_passed = await self._pass_barrier()
+        currency = self.own()
+        if currency is Currency.CURRENT and not has_passed:  # The stall has only just begun.
+            return Currency.BEHIND if self._consensus.leader_id else Currency.NO_CONTACT
+        return currency
+
+    async def _pass_barrier(self) -> bool:
+        # A leader's reply can make up only for missing contact and for a missing confirmation.
+        if assess(self._observe()._replace(silence_ms=0, is_confirmed=True)) is not Currency.CURRENT:
+            return False
+        try:
+            await self._consensus.read_barrier()
+        except ProposalError:
+            return False
+        self._is_confirmed = True
+        return self.own() is Currency.CURRENT
+
+    def _observe(self) -> Observations:
+        consensus = self._consensus
+        driver = consensus.driver
+        return Observations(
+            is_removed=consensus.removed,
+            has_disk_fault=consensus.shell.disk_faults.own_fault() is not None,
+            silence_ms=self._lag.silence_ms(),
+            election_timeout_ms=round(1_000 * driver.election_timeout_s),
+            is_lagging=self._lag.is_behind() or consensus.shell.snapshot_receiver.incoming is not None,
+            unapplied_entries=driver.raw.commit_index - driver.applied_index,
+            is_confirmed=self._is_confirmed,
+        )
+
+    def _change_to(self, currency: Currency) -> None:
+        if self._currency is Currency.CURRENT:
+            log.warning("node_not_current", reason=currency.value)
+        elif currency is Currency.CURRENT and self.last_contact_at_ms:
+            log.info("node_current_again")
+        self._currency = currency
+        self.node.stall_guard.reason = "" if currency is Currency.CURRENT else currency.describe()
+        self._announce()
+
+    async def _keep_confirming(self) -> None:
+        while True:
+            if not self._is_confirmed:
+                await self._pass_barrier()
+            await asyncio.sleep(limits.CURRENCY_POLL_MS / 1_000)
+
+    async def _keep_assessing(self) -> None:
+        while True:
+            self.own()
+            self.node.stall_guard.end_waits()
+            await asyncio.sleep(limits.CURRENCY_POLL_MS / 1_000)
+
+    # --- other members ------------------------------------------------------------------------
+
+    def of_members(self) -> dict[int, Currency]:
+        """Return the currency of each member by node ID, as far as this node knows it."""
+        self._refresh_announcements()
+        known = {node_id: announcement.currency for node_id, announcement in self._announcements.items()}
+        known |= dict.fromkeys(self._consensus.shell.disk_faults.by_member, Currency.DISK_FAULT)
+        known[self.node.node_id] = self.own()
+        members = self._consensus.roster.members
+        return {member.node_id: known.get(member.node_id, Currency.NO_CONTACT) for member in members}
+
+    def _refresh_announcements(self) -> None:
+        """Drop the announcements that have expired, and stand in for the members that may not send any."""
+        now_ms = self._consensus.driver.now_ms()
+        for node_id, announcement in list(self._announcements.items()):
+            if now_ms - announcement.received_at_ms > limits.NET_MEMBER_TIMEOUT_MS:
+                del self._announcements[node_id]
+        for node_id, incarnation in self._lag.connected_below(CURRENCY_LEVEL).items():
+            if node_id in self._announcements and not self._announcements[node_id].is_estimate:
+                continue
+            currency = Currency.BEHIND if self._lag.is_far_behind(node_id) else Currency.CURRENT
+            self._announcements[node_id] = _Announcement(currency, incarnation, now_ms, is_estimate=True)
+
+    async def _keep_announcing(self) -> None:
+        while True:
+            await asyncio.sleep(limits.CURRENCY_ANNOUNCE_MS / 1_000)
+            self._announce()
+            with suppress(StorageError, lmdb.Error):  # The store is switching to a new environment.
+                self._refresh_announcements()
+            if not self._consensus.removed:
+                # Raft doesn't restore a lost connection between two followers.
+                members = {member.node_id for member in self._consensus.roster.members}
+                self._network.transport.connect_to(sorted(members - self._announcements.keys()))
+
+    def on_members_changed(self) -> None:
+        self._announce()
+
+    def _on_connected(self, peer: AuthenticatedPeer) -> None:
+        announcement = self._announcements.get(peer.node_id)
+        if announcement is not None and announcement.incarnation != peer.incarnation:
+            del self._announcements[peer.node_id]  # The member has restarted.
+        self._announce(only=peer.endpoint_id)
+
+    def _announce(self, only: bytes | None = None) -> None:
+        if self._currency is None:
+            return
+        frame = CURRENCY_FRAME + self._currency.encode()
+        with suppress(StorageError, lmdb.Error):  # The store is switching. The next round makes up for it.
+            for endpoint_id in self._lag.connected_from(CURRENCY_LEVEL):
+                if only is None or only == endpoint_id:
+                    self._channel.send(endpoint_id, [frame])
+
+    def _on_frame(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
+        try:
+            currency = Currency(frame_untrusted.removeprefix(CURRENCY_FRAME).decode())
+        except ValueError:  # A newer version may have another reason for not being current.
+            currency = Currency.BEHIND
+        now_ms = self._consensus.driver.now_ms()
+        self._announcements[peer.node_id] = _Announcement(currency, peer.incarnation, now_ms)
