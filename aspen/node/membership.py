@@ -37,6 +37,7 @@ class Membership(Part):
         self._report = without_repeats(report)
         self._requested_promotion = False
         self._caught_up = False
+        self._had_leader = False
         self._own_addresses = OwnAddresses(node)
         config = node.config
         self._joined = read_joined(config.data_path)
@@ -83,7 +84,17 @@ class Membership(Part):
         self._own_addresses.check_soon()
         network = self._network
         network.transport.connect_to([member.node_id for member in self.node.consensus.roster.members])
-        # Close the connections that the new membership forbids. Removed nodes get a grace period.
+        self._recheck_connections()
+
+    def on_progress(self) -> None:
+        has_leader = bool(self._consensus.leader_id)
+        if has_leader and not self._had_leader:
+            self._recheck_connections()  # Without a leader, removed nodes were admitted.
+        self._had_leader = has_leader
+
+    def _recheck_connections(self) -> None:
+        """Close the connections that the membership forbids. Removed nodes get a grace period."""
+        network = self._network
         channel = network.endpoint.channel(ALPN_RAFT)
         channel.recheck(self._admit_with_grace)
         asyncio.get_running_loop().call_later(RAFT_REMOVED_GRACE_MS / 1000, channel.recheck, network.admit)

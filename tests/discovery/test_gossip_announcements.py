@@ -126,6 +126,7 @@ def test_only_unseen_messages_are_requested(gossiper):
 def test_rejected_announcement_is_not_forwarded(gossiper, changes, reason):
     gossiper.receive_announcement(**changes)
     assert gossiper.core.refused == {reason: 1}
+    assert list(gossiper.core.refused_at_ms) == [reason]
     assert not gossiper.core.known
     assert not gossiper.core.events()
     assert not gossiper.offers()

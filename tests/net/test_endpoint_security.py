@@ -64,6 +64,14 @@ async def test_recheck_disconnects_a_removed_peer(a, b):
     assert b.endpoint.connections() == []
 
 
+async def test_a_refusal_is_recent_for_a_minute(turn_clock, b, raw_client):
+    (await raw_client(b)).write(0, b"\xff" * 64)
+    await b.wait_for_refusal("malformed")
+    assert b.endpoint.recent_refusals() == ("malformed",)
+    turn_clock(61)
+    assert (b.endpoint.recent_refusals(), b.endpoint.refusals["malformed"]) == ((), 1)
+
+
 async def test_a_replayed_handshake_is_refused(b, raw_client):
     first, proof = (await (await raw_client(b)).authenticate()).handshake_messages
     replayer = await raw_client(b)

@@ -99,13 +99,18 @@ class Members:
         timeout_ms = timeout_to_ms(timeout)
         first_attempt_ms = min(timeout_ms, limits.CONTROL_PROGRESS_MS)
 
+        # Waiting helps a change of membership, but not a transfer to a member that is down.
+        is_futile = action == "transfer-leader" and any(
+            member["node_id"] == request.get("node_id") and not _is_reachable(member) for member in self.all
+        )
+
         async def request_change(client: NodeCalls) -> ClusterStatus:
             try:
                 try:
                     return await client.control(action, request, timeout_ms=first_attempt_ms)
                 except ClientError as error:
                     has_time_left = first_attempt_ms < timeout_ms
-                    is_retryable = error.code in ("failed", "timeout")
+                    is_retryable = error.code in ("failed", "timeout") and not is_futile
                     if not (has_time_left and is_retryable):
                         raise
                     # Drop the prefix "the membership is unchanged: " or "nothing was changed: ".

@@ -14,7 +14,7 @@ import shutil
 import signal
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -339,7 +339,7 @@ async def _run_until_stopped(
 
     # Import the rest of the node first, because `tune_garbage_collector` freezes only existing objects.
     from aspen.cli.node.garbage import collect_garbage_periodically, tune_garbage_collector
-    from aspen.cli.node.service import report_to_manager, wait_until_removed
+    from aspen.cli.node.service import exit_deadline, report_to_manager, wait_until_removed
     from aspen.cluster.rejoin import archive_data
     from aspen.node import bootstrap_node
     from aspen.node.bootstrap import log_report, should_rejoin
@@ -377,7 +377,11 @@ async def _run_until_stopped(
             task.cancel()
         remove_handlers()  # A second signal terminates the process immediately.
         log.info("node_stopping", by_itself=stopped_itself)
-        await _shut_down(node, manager, transfer_leadership=not stopped_itself)
+        # A large store may need long to close, so the wait is limited only if it is useless.
+        is_limited = was_removed or node.consensus.driver.disk.stalled
+        forced_code = Exit.NO_MEMBER if was_removed and not will_rejoin else Exit.FAILED
+        with exit_deadline(forced_code) if is_limited else nullcontext():
+            await _shut_down(node, manager, transfer_leadership=not stopped_itself)
     await asyncio.gather(closed, stopping, removed, return_exceptions=True)
     remove_pid(pid_file, os.getpid())
     log.info("node_stopped")

@@ -7,6 +7,10 @@ stalled (see `watchdog.py`). If they stop, the service manager restarts the node
 from __future__ import annotations
 
 import asyncio
+import os
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 import structlog
@@ -51,6 +55,26 @@ async def wait_until_removed(node: Node) -> None:
         if not consensus.is_removal_provisional and time_since_removal_ms >= limits.NODE_REMOVED_MS:
             return
         await asyncio.sleep(limits.SERVICE_STATUS_MS / 1000)
+
+
+@contextmanager
+def exit_deadline(code: int) -> Iterator[None]:
+    """End the process with `code` if the block takes longer than `SHUTDOWN_FORCED_MS`.
+
+    A stalled disk can block the event loop too, so the timer is a thread. To the store, this is like a crash,
+    which loses no acknowledged write.
+    """
+
+    def force_exit() -> None:
+        log.error("node_exit_forced", reason="the node has not stopped in time: check its disk")
+        os._exit(code)
+
+    timer = threading.Timer(limits.SHUTDOWN_FORCED_MS / 1_000, force_exit)
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 async def report_to_manager(manager: ServiceManager, node: Node) -> None:

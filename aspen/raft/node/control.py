@@ -195,6 +195,9 @@ class MembershipControl:
             return
         deadline = self.member.driver.now_ms() + timeout_ms
         while not await self._try_transfer_to(to, deadline):
+            # Check this only after an attempt, because the leader may reach a member that this node can't.
+            if to in self.unreachable_members():
+                raise ControlPlaneError.Timeout(f"node {to} did not take over: it is unreachable")
             await self.member.sleep_ms(CONTROL_BACKOFF_MIN_MS)
             if self.member.driver.now_ms() >= deadline:
                 leader_id = self.member.leader_id
