@@ -81,9 +81,11 @@ class Supervisor:
                 link.channel.send(messages.Drain())
             else:
                 link.close()
-        await _wait_for_all([link.drained for link in self._links], limits.SHUTDOWN_MS)
+        for link in list(self._links):
+            await link.drained.wait()
 
     async def close(self) -> None:
+        self._stopping.set()
         for link in self._links:
             link.channel.send(messages.Exit())
         await _wait_for_all([link.channel.closed for link in self._links], limits.TLS_CLOSE_MS)

@@ -1,8 +1,8 @@
 """The component model of a node: `Part`, and the shared state that every part receives, `NodeBase`.
 
-A *part* connects one subsystem, such as DNS, pkarr or TLS, to the node. It has a lifecycle (`start` and
-`close`) and can contribute HTTP routes, periodic leader tasks, metrics and health checks. `aspen.node.node`
-lists the parts in startup order.
+A *part* connects one subsystem, such as DNS, pkarr or TLS, to the node. It has a lifecycle (`start`, `drain`
+and `close`) and can contribute HTTP routes, periodic leader tasks, metrics and health checks.
+`aspen.node.node` lists the parts in startup order.
 
 A part's constructor only builds objects from the `NodeBase` and from other parts. It must not bind ports or
 start tasks. It also can't use the Raft driver, `consensus.driver`, which is created when the first part
@@ -18,13 +18,15 @@ from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any
 
+import structlog
 from prometheus_client.metrics_core import Metric
 
+from aspen import limits
 from aspen.audit.auditor import Auditor
 from aspen.audit.membership import MembershipAudit
 from aspen.base.backlog import Backlog
 from aspen.base.networks import Networks
-from aspen.base.tasks import start_task
+from aspen.base.tasks import start_task, wait_at_most
 from aspen.cluster.clock_file import load_clock
 from aspen.cluster.duties import LeaderTask, LeaderTaskRunner
 from aspen.cluster.early_start import EarlyStart, dns_settings
@@ -57,6 +59,8 @@ from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.variants.intermediaries import Intermediaries
 
+log = structlog.get_logger("aspen.node")
+
 
 class Part:
     """A component of a node. Subclasses override only the hooks that they need."""
@@ -68,6 +72,12 @@ class Part:
 
     async def start(self) -> None:
         """Start the part, after all earlier parts. Raises `ConfigError`, for example if a port is in use."""
+
+    async def drain(self) -> None:
+        """Stop taking requests, and wait until those in progress have been answered.
+
+        All parts drain at once, before any is closed. The wait is cancelled after `SHUTDOWN_MS`.
+        """
 
     async def close(self) -> None:
         """Stop the part, after all later parts. This is also called if `start` failed."""
@@ -133,10 +143,15 @@ class Parts:
     def close_soon(self) -> asyncio.Task[None]:
         """Start closing all parts, and return the task that does so. Repeated calls return the same task."""
         if self._closing is None:
-            self._closing = asyncio.create_task(self.resources.aclose())
-            # Closing `resources` calls each part's `close`, in reverse order.
+            self._closing = asyncio.create_task(self._drain_and_close())
             self._closing.add_done_callback(lambda _: self.closed.set())
         return self._closing
+
+    async def _drain_and_close(self) -> None:
+        async with self.resources:  # Leaving the block calls each part's `close`, in reverse order.
+            draining = asyncio.gather(*(part.drain() for part in self.started))
+            if not await wait_at_most(draining, limits.SHUTDOWN_MS):
+                log.warning("shutdown_grace_expired", grace_ms=limits.SHUTDOWN_MS)
 
 
 class NodeBase:

@@ -38,6 +38,7 @@ from aspen.net.endpoint import ALPN_GOSSIP, ALPN_RAFT, ConnectionStatus
 from aspen.net.handshake import AuthenticatedPeer
 from aspen.net.local_addresses import reachable_addresses
 from aspen.net.probe_key import probe_key
+from aspen.net.refusals import recent_codes
 from aspen.node.base import NodeBase, Part
 from aspen.node.http import Http
 from aspen.node.network import Network
@@ -87,6 +88,7 @@ class Discovery(Part):
                 admit=self._admit,
                 on_frame=self._on_gossip_frame,
                 on_unreachable=self._on_unreachable,
+                on_refused=network.on_gossip_refused,
             )
             network.endpoint.serve(service)
 
@@ -300,6 +302,7 @@ class Discovery(Part):
             endpoint_id=self._identity.z32,
             neighbours=len(core.peers),
             refused=dict(sorted(core.refused.items())),
+            recent_refusals=recent_codes(core.refused_at_ms, self._now_ms()),
             peers=tuple(
                 self._peer_status(peer_id, connections) for peer_id in ids if peer_id not in excluded
             ),

@@ -199,6 +199,10 @@ class NodeDns(Part):
         self._refresh()
         self.run_in_background(self._refresh_periodically(), "staleness")
 
+    async def drain(self) -> None:
+        assert self.udp.forwarded is not None  # `start` has set it.
+        await asyncio.gather(self.tcp.drain(), self.udp.forwarded.drain())
+
     def add_transport(self, name: str, answers: MessageAnswers) -> None:
         """Enable metrics, the slow log, the query log and forwarding for a transport."""
         if self._upstream is not None:

@@ -76,9 +76,14 @@ class FrontEnd(Part):
         )
         self._workers.start(count, self._ports(), setup)
 
+    async def drain(self) -> None:
+        """Drain the HTTP listeners together with the workers, if there are any, as they share the ports."""
+        self._server.stop_connections()
+        await self._workers.drain()  # Until then, the listeners take the requests that workers pass on.
+        await self._server.drain()
+
     async def _stop_workers(self) -> None:
         if self._workers.count:
-            await self._workers.drain()
             await self._server.close()  # Its last responses over TLS still need the workers.
             await self._workers.close()
 

@@ -21,6 +21,7 @@ from aspen.net.endpoint import ALPN_RAFT, Endpoint
 from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
 from aspen.node.base import NodeBase, Part
 from aspen.node.join import PROTOCOL_VERSION, bind_quic
+from aspen.raft.core.messages import Message, MessageType
 from aspen.raft.node.transport import RaftTransport
 from aspen.telemetry.metrics import counters, gauge, gauges
 
@@ -79,7 +80,7 @@ class Network(Part):
             self.endpoint.serve(raft_service),
             consensus.node_id,
             consensus.endpoint_id_for,
-            on_message=lambda message: consensus.shell.receive(message),
+            on_message=self._on_message,
             on_unreachable=lambda node_id: consensus.shell.on_unreachable(node_id),
             on_restarted=lambda node_id: consensus.shell.offers.restarted(node_id),
         )
@@ -120,6 +121,32 @@ class Network(Part):
                     handler(peer, frame_untrusted)
                     return
         self.transport.frame_received(peer, frame_untrusted)
+
+    def _on_message(self, message: Message) -> None:
+        consensus = self.node.consensus
+        if message.type is MessageType.PRE_VOTE and consensus.is_removed_candidate(message):
+            asyncio.get_running_loop().call_soon(self._refuse_as_removed, message.sender)
+        else:
+            consensus.shell.receive(message)
+
+    def _refuse_as_removed(self, node_id: int) -> None:
+        self.endpoint.channel(ALPN_RAFT).recheck(lambda peer: "removed" if peer.node_id == node_id else None)
+
+    def on_gossip_refused(self, endpoint_id: EndpointId, code: str) -> None:
+        """Follow up on a peer's claim that this node was removed, which may rest on an outdated membership.
+
+        A voter that wrongly believed it would stop campaigning, and could leave the cluster without a leader.
+        It therefore asks over a new Raft connection, as an older member checks only those.
+        """
+        consensus = self.node.consensus
+        if code != "removed" or consensus.removed or consensus.roster.by_endpoint(endpoint_id) is None:
+            return
+        if consensus.node_id in consensus.roster.conf_state.learners:
+            consensus.on_refused(endpoint_id, code)
+        elif not consensus.leader_id:
+            channel = self.endpoint.channel(ALPN_RAFT)
+            channel.hang_up(endpoint_id)
+            channel.dial(endpoint_id)
 
     def _on_connected(self, peer: AuthenticatedPeer) -> None:
         self.node.consensus.on_connected(peer.node_id, peer.endpoint_id)

@@ -155,6 +155,7 @@ class NodeStatus(Part):
             ),
             dns=dns_status,
             refusals=dict(sorted(self._network.endpoint.refusals.items())),
+            recent_refusals=self._network.endpoint.recent_refusals(),
             voters_reachable=reachability.voters_reachable,
             failure_tolerance=reachability.failure_tolerance,
             quorum_summary=reachability.quorum_summary,

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.e2e.forked import with_limits
+
 
 class Disks:
     """Injects faults into the writes and syncs of a node's Raft log."""
@@ -51,3 +53,17 @@ def disks(monkeypatch, nodes):
     injector = Disks(monkeypatch)
     yield injector
     injector.heal()
+
+
+def stall_disk_on(trigger: Path) -> None:
+    """Run in a node's process: make its syncs hang once a file exists, and shorten its waits to exit."""
+    with_limits(NODE_REMOVED_MS=200, SHUTDOWN_FORCED_MS=500, DISK_PROBE_MS=50)()
+    real_fdatasync = os.fdatasync
+
+    def fdatasync(descriptor: int) -> None:
+        if trigger.exists():
+            trigger.write_text("stalled")
+            threading.Event().wait()
+        real_fdatasync(descriptor)
+
+    os.fdatasync = fdatasync

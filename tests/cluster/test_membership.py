@@ -121,6 +121,7 @@ def test_rolled_back_member_is_removed_and_replaced(tmp_path, stranger):
         removed.wait_removed()
         assert "another member" in removed.log()
         wait_until(lambda: leader.status_field("refusals").get("removed"), "the refusal is counted")
+        assert "removed" in leader.status_field("recent_refusals")
         term = leader.status_field("term")
         removed.stop()
         removed.enter = short_removal_grace

@@ -128,6 +128,8 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     replacement: Replacement | None = None
     old_data_dir: str = ""
     """If this node was removed and has rejoined, the directory with its earlier data. Otherwise empty."""
+    recent_refusals: tuple[str, ...] = ()
+    """The reasons in `refusals` that have occurred within the last minute."""
     voters_heard: Annotated[int, DEPRECATED] = 0
     losses_borne: Annotated[int, DEPRECATED] = 0
     outlook: Annotated[str, DEPRECATED] = ""
@@ -422,6 +424,8 @@ class PeersStatus(msgspec.Struct, frozen=True):
     refused: dict[str, int]
     """Rejected announcements by reason."""
     peers: tuple[PeerStatus, ...]
+    recent_refusals: tuple[str, ...] = ()
+    """The reasons in `refused` that have occurred within the last minute."""
 
 
 class TicketResponse(msgspec.Struct, frozen=True):

@@ -209,6 +209,10 @@ class Listener:
             raise BindError(f"{scheme} can't listen on {host}:{port}", error) from None
         self.service.sweep()
 
+    async def drain(self) -> None:
+        (self.tls or self.acceptor).close()
+        await self.service.drain()
+
     async def close(self) -> None:
         """Stop accepting connections, give running requests time to finish, then close all connections."""
         (self.tls or self.acceptor).close()
@@ -536,6 +540,14 @@ class HttpServer:
     @property
     def tls(self) -> TlsListener | None:
         return self._listeners[-1].tls if self._listeners else None
+
+    def stop_connections(self) -> None:
+        for listener in self._listeners:
+            listener.service.stop_connections()
+
+    async def drain(self) -> None:
+        """Stop accepting connections, and wait for the running requests. The caller limits the wait."""
+        await asyncio.gather(*(listener.drain() for listener in self._listeners))
 
     async def close(self) -> None:
         await asyncio.gather(*(listener.close() for listener in self._listeners))

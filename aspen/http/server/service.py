@@ -18,6 +18,7 @@ from aiohttp import web
 
 from aspen import limits as defaults
 from aspen.base.networks import NO_ADDRESS, Networks
+from aspen.base.tasks import wait_at_most
 from aspen.http.server.response_budget import ResponseBudget
 from aspen.tcp.clients import Clients
 from aspen.tcp.pool import ConnectionPool, Evictable
@@ -170,6 +171,7 @@ class HttpService:
         self.tasks: set[asyncio.Future[Any]] = set()
         """The tasks of all running requests."""
         self._sweep_timer: asyncio.TimerHandle | None = None
+        self._is_stopping = False
         self._closing: dict[OpenConnection, asyncio.Future[None]] = {}
         """The connections that `close` is waiting for."""
 
@@ -201,14 +203,23 @@ class HttpService:
         """Select the connections of this listener. The pool may be shared with other listeners."""
         return [connection for connection in connections if connection.service is self]
 
-    async def close(self) -> None:
-        """Give running requests a limited time to finish, then close all connections."""
-        if self._sweep_timer is not None:
-            self._sweep_timer.cancel()
+    def stop_connections(self) -> None:
+        """Begin the grace period: each open connection closes once its running requests are answered."""
+        self._is_stopping = True
         for connection in self._own_connections(self.pool):
             connection.stop()
+
+    async def drain(self) -> None:
+        self.stop_connections()
         if self.tasks:
-            await asyncio.wait(self.tasks, timeout=defaults.SHUTDOWN_MS / 1_000)
+            await asyncio.wait(self.tasks)
+
+    async def close(self) -> None:
+        """Close all connections. Running requests first get a grace period, unless they have had one."""
+        if self._sweep_timer is not None:
+            self._sweep_timer.cancel()
+        if not self._is_stopping:
+            await wait_at_most(self.drain(), defaults.SHUTDOWN_MS)
         for task in self.tasks:
             task.cancel()
         await self._close_connections()

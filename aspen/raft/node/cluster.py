@@ -19,6 +19,7 @@ import structlog
 from aspen.errors import DuplicateNodeError
 from aspen.limits import ADDRESS_BOOK_PEERS, CONTROL_MS
 from aspen.raft.core.driver import member_config
+from aspen.raft.core.messages import Message
 from aspen.raft.core.ports import AppendJob, Clock, Transport
 from aspen.raft.core.rawnode import RawNode
 from aspen.raft.core.roster import NO_CLUSTER
@@ -215,6 +216,21 @@ class Consensus(ClusterMember):
         if bound_key is None and has_space:
             self._unlisted_peers[peer_node_id] = peer_endpoint_id  # The key is needed to send responses.
         return None
+
+    def is_removed_candidate(self, vote_request: Message) -> bool:
+        """Return True if the request proves that its sender is still removed, even if there is no leader.
+
+        To become a voter again, the sender would have had to receive the entry that added it back. It has
+        no such entry if its log ends within what this node has applied.
+        """
+        key = self.endpoint_id_for(vote_request.sender)
+        if key is None or not self.roster.has_removed(key):
+            return False
+        applied_term = self.log_storage.applied_term
+        applied_index = self.log_storage.applied_index
+        if applied_index != self.driver.applied_index:
+            return False  # The writer thread is ahead of the roster.
+        return (vote_request.log_term, vote_request.index) <= (applied_term, applied_index)
 
     def on_connected(self, peer_node_id: int, peer_endpoint_id: bytes) -> None:
         """Record that a member has connected with the given key."""

@@ -295,6 +295,23 @@ async def test_removed_node_detects_removal_and_goes_quiet(node_id, members):
     assert not members[3].consensus.roster.removed
 
 
+async def test_a_candidate_with_a_newer_log_may_have_been_added_again(members):
+    await members[1].control.remove(3)
+    consensus = members[1].consensus
+    consensus.known_peers[3] = members[3].consensus.endpoint_id
+    term = consensus.term
+    index = consensus.driver.applied_index
+
+    def is_removed(sender: int, log_term: int, index: int) -> bool:
+        request = Message(type=MessageType.PRE_VOTE, to=1, sender=sender, log_term=log_term, index=index)
+        return consensus.is_removed_candidate(request)
+
+    assert is_removed(3, term, index)
+    assert is_removed(3, term - 1, index + 9)  # Its last entries were never committed.
+    assert not is_removed(3, term, index + 1)
+    assert not is_removed(2, term, index)
+
+
 async def test_removed_node_rejoins_with_a_new_key(tmp_path, members):
     """The wiped node reuses its node ID. The old key remains locked out."""
     old = members[3]

@@ -46,6 +46,11 @@ def dot_address(node: NodeHandle) -> tuple[str, int]:
     return listener.acceptor.listening_socket.getsockname()
 
 
+def doq_address(node: NodeHandle) -> tuple[str, int]:
+    _dot, doq = _part(node.node, EncryptedDns)._servers
+    return doq._socket.getsockname()
+
+
 def is_in_node(conn: Connection) -> bool:
     """Return True if this process, which runs the node, has the server's socket of a connection."""
     client_address = conn.writer.get_extra_info("sockname")
