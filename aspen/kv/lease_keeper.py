@@ -194,13 +194,15 @@ class LeaseKeeper:
         while self._is_enabled() and self._leading() is None:
             request = FetchRequest(self._new_request_id(), self._member.term, self._fetched)
             # Unlike a renewal, this request has no fallback, so it waits as long as any other read.
-            records = await self._ask_leader(request, limits.RAFT_READ_MS)
+            records = await self._ask_leader(request, deadline_ms - self._monotonic_ms())
             if records is None:
                 if self._monotonic_ms() >= deadline_ms:
                     raise NoLeader("no leader reported the remaining time of the leases; try again")
                 await self._member.read_barrier()  # The leader is changing, so wait for the next one.
             elif len(records) < limits.LEASE_READ_BATCH:
                 return
+            else:
+                deadline_ms = self._monotonic_ms() + limits.RAFT_READ_MS  # Each page is a read of its own.
 
     def remaining_ms(self, lease: KvLease) -> int:
         """Estimate the time until a lease expires. The leader decides that with a different clock."""

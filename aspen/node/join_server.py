@@ -35,6 +35,7 @@ from aspen.net.streams import FrameStream
 from aspen.node.base import NodeBase, Part
 from aspen.node.network import Network
 from aspen.raft.core.roster import Roster
+from aspen.state.commands import encode_command
 from aspen.telemetry.metrics import counters
 
 log = structlog.get_logger("aspen.join")
@@ -256,7 +257,8 @@ class JoinServer(Part):
         learner automatically even if it dies before then (see `aspen.cluster.replacement`).
         """
         if request.wants_vote:
-            await self.node.cluster_proposer.propose(PROCESSES.put(node_id, Process(wants_vote=True)))
+            command = PROCESSES.put(node_id, Process(wants_vote=True))
+            await self._consensus.propose(encode_command(command), repeat_if_lost=True)
 
     def _build_admission(self, node_id: int, by_ticket: bool) -> join.Admitted:
         roster = self._consensus.roster

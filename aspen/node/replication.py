@@ -18,7 +18,14 @@ from aspen.node.network import Network
 from aspen.operations.member_names import add_member_names
 from aspen.raft.core.roster import Roster
 from aspen.raft.node.shell import Listeners
-from aspen.state.level import BOUND_PROPOSALS_LEVEL, DASHBOARDS, LEVEL, check_level
+from aspen.state.level import (
+    BOUND_PROPOSALS_LEVEL,
+    DASHBOARDS,
+    LEVEL,
+    check_level,
+    cluster_level,
+    member_level,
+)
 from aspen.telemetry.metrics import gauge, gauges
 from aspen.telemetry.slow_log import SlowLog
 
@@ -44,6 +51,7 @@ class Replication(Part):
         self.divergence = Divergence(node.hashes, node.cluster_proposer)
         node.hashes.on_update = self.divergence.compare
         node.consensus.connected_keys = self._connected_keys
+        self._settings_generation = node.settings_generation
         self._roster: Roster | None = None
         self._notified_state: tuple[object, ...] = ()
         """The Raft state of which the parts were last notified."""
@@ -71,10 +79,23 @@ class Replication(Part):
             )
 
     def on_progress(self) -> None:
-        level_gate = self.node.cluster_proposer.level_gate
-        self.node.consensus.driver.binds_proposals = level_gate.has(BOUND_PROPOSALS_LEVEL)
+        if self._settings_generation != self.node.settings_generation:
+            self._update_binding()
+
+    def _update_binding(self) -> None:
+        """Bind proposals to their term if every member that can lead respects that.
+
+        The cluster's level doesn't prove it. An older version can join by replaying the log, and runs until
+        it meets a command that it doesn't know.
+        """
+        self._settings_generation = self.node.settings_generation
+        settings = self.node.settings
+        driver = self.node.consensus.driver
+        levels = [member_level(settings, voter) for voter in driver.raw.raft.configuration.all_voters]
+        driver.binds_proposals = min([cluster_level(settings), *levels]) >= BOUND_PROPOSALS_LEVEL
 
     def on_members_changed(self) -> None:
+        self._update_binding()
         self.divergence.on_members_changed()
 
     def leader_tasks(self) -> Iterator[LeaderTask]:

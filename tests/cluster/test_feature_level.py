@@ -7,8 +7,9 @@ import pytest
 
 from aspen.errors import ProposalError, StorageError
 from aspen.state.kv.commands import KvSet
-from aspen.state.level import LEVEL, LEVELS, cluster_level, member_level
+from aspen.state.level import BOUND_PROPOSALS_LEVEL, LEVEL, LEVELS, MEMBER_LEVELS, cluster_level, member_level
 from tests.support.driver.in_process import put
+from tests.support.real_node import real_node
 
 
 async def test_cluster_level_is_the_minimum_of_its_members(members):
@@ -77,3 +78,10 @@ async def test_members_announce_themselves_until_removed(members, leader):
     await leader.control.remove(2)
     await leader.announce(LEVEL)
     assert {name.rpartition("/")[2] for name in leader.settings.under("")} == {"1"}
+
+
+async def test_proposals_are_not_bound_while_a_voter_is_older_than_the_cluster(tmp_path):
+    async with real_node(tmp_path) as node:
+        assert node.consensus.driver.binds_proposals
+        await node.proposer.propose(MEMBER_LEVELS.put(node.node_id, BOUND_PROPOSALS_LEVEL - 1))
+        assert not node.consensus.driver.binds_proposals

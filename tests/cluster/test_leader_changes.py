@@ -33,7 +33,7 @@ ZONE_FILE = b"$TTL 300\n@ SOA ns1 hostmaster 1 7200 900 1209600 300\n@ NS ns1\nn
 PLAIN_ZONE = "plain.test"
 SIGNED_ZONES = ["one.test", "two.test", "three.test"]
 """One for each member, because edits of a signed zone through different nodes compete for its serial."""
-LEASE = {"ttl_ms": 3_600_000}
+TTL_MS = 3_600_000
 PATIENCE_S = 30
 
 
@@ -48,15 +48,28 @@ class Writes:
         for zone in SIGNED_ZONES:
             self._nodes[0].cli_json("zone", "secure", zone)
         self.send(0, "PATCH", f"/v1/zones/{PLAIN_ZONE}", {"settings": {"update_acl": ["127.0.0.1/32"]}})
-        self._lease = self.send(0, "POST", "/v1/leases", LEASE).json["lease"]
-        self.all = [self.packet, self.record, self.signed_record, self.update, self.grant, self.renewal]
+        self._lease = self.grant(0, 0).json["lease"]
+        self.all = [
+            self.packet,
+            self.traced_packet,
+            self.record,
+            self.signed_record,
+            self.update,
+            self.grant,
+            self.renewal,
+        ]
 
-    def send(self, member, method, path, body=None):
-        return succeeded(self._nodes[member].request(method, path, body, timeout_s=PATIENCE_S))
+    def send(self, member, method, path, body=None, headers=None):
+        return succeeded(self._nodes[member].request(method, path, body, headers, PATIENCE_S))
 
     def packet(self, member, number):
         packet = self.packets[number] = sign(f"number={number}")
         self.send(member, "PUT", packet.path, packet.payload)
+
+    def traced_packet(self, member, number):
+        """A PUT with a request ID and a condition has a log entry of its own."""
+        packet = self.packets[number] = sign(f"number={number}")
+        self.send(member, "PUT", packet.path, packet.payload, {"X-Request-Id": "test", "If-None-Match": "*"})
 
     def record(self, member, number, zone=PLAIN_ZONE):
         change = {"op": "set", "name": f"host{number}", "type": "A", "data": ["192.0.2.7"]}
@@ -74,8 +87,8 @@ class Writes:
         if response.rcode() != dns.rcode.NOERROR:
             raise Failed(response.to_text())
 
-    def grant(self, member, _number):
-        self.send(member, "POST", "/v1/leases", LEASE)
+    def grant(self, member, number):
+        return self.send(member, "POST", "/v1/leases", {"ttl_ms": TTL_MS + number})
 
     def renewal(self, member, _number):
         self.send(member, "POST", f"/v1/leases/{self._lease}", b"")
@@ -97,6 +110,14 @@ def change_leaders(cluster: Cluster, writes: Writes, changes: LeaderChanges, see
     return remaining[0]
 
 
+async def all_leases(address: str) -> list:
+    leases = []
+    async with Client([address]) as client:
+        while page := (await client.leases(after=leases[-1].lease if leases else 0)).leases:
+            leases += page
+    return leases
+
+
 def key_attempts(history: KvHistoryRecorder) -> list[Attempt]:
     """Leave out the reads that only a leader serves."""
     return [
@@ -107,17 +128,15 @@ def key_attempts(history: KvHistoryRecorder) -> list[Attempt]:
 
 
 def is_outlasted(failure: Attempt, writes: list[Attempt]) -> bool:
-    """Return True if a request used up its time limit while its node could complete no later write either.
+    """Return True if a request used up its time limit while no member could complete a write.
 
     The first and the last quarter don't count: the old leader may still work, or the new one just begin to.
     """
     limit_s = RAFT_PROPOSE_MS / 1_000
     since_s = failure.ended_s - 0.75 * limit_s
     until_s = failure.ended_s - 0.25 * limit_s
-    return failure.ended_s - failure.began_s >= limit_s and not any(
-        each.member == failure.member and not each.error and since_s < each.began_s < each.ended_s < until_s
-        for each in writes
-    )
+    had_leader = any(not each.error and since_s < each.began_s < each.ended_s < until_s for each in writes)
+    return failure.ended_s - failure.began_s >= limit_s and not had_leader
 
 
 @pytest.mark.timeout(900)
@@ -153,5 +172,8 @@ async def test_no_request_fails_at_a_surviving_node(tmp_path):
         hosts = set(map(int, re.findall(rb"^host(\d+)", exports, re.MULTILINE)))
         assert hosts >= acknowledged("record", "signed_record", "update")
         node = cluster.nodes[remaining]
-        assert all(node.stored(writes.packets[number]) for number in acknowledged("packet"))
-        assert len(node.tables()["leases"]) > len(acknowledged("grant"))
+        assert all(node.stored(writes.packets[number]) for number in acknowledged("packet", "traced_packet"))
+        # A grant that is applied twice makes two leases with the same TTL.
+        granted = Counter(lease.ttl_ms - TTL_MS for lease in await all_leases(node.addr))
+        assert granted.keys() >= acknowledged("grant")
+        assert set(granted.values()) == {1}

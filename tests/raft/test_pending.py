@@ -206,7 +206,7 @@ async def test_abandoned_write_is_not_proposed(proposals, monkeypatch):
     writes = [command for command in batch if command in (b"first", b"second")]
     assert writes == [b"second", b"first", b"first", b"second"]
     assert len(batch) == 8
-    with pytest.raises(NoLeader, match="not proposed"):
+    with pytest.raises(NoLeader, match="nothing was written"):
         futures[0].result()
 
 

@@ -13,9 +13,9 @@ entry of a later term without having seen them, they will never be committed, an
 again (`PendingProposals.term_applied`). The same holds for what a deposed leader has appended itself. This
 needs no table of duplicates, and costs nothing while the leader stays.
 
-A proposal that is dropped *within* its term would still leave the node guessing, so the leader never drops
-one silently. While it hands over leadership, it holds proposals, in case it remains the leader after all. If
-it has no room for one, it responds with PROP_REJECTED.
+A proposal that is dropped *within* its term would still leave the node guessing. So while a leader hands over
+leadership, it holds proposals, in case it remains the leader after all. If it has no room for one, it
+responds with PROP_REJECTED.
 """
 
 from __future__ import annotations

@@ -123,7 +123,7 @@ class PendingProposals:
             return batch
         left_out = {*abandoned, *(self._pending[request_id].trace_marker_id for request_id in abandoned)}
         for request_id in abandoned:
-            self._fail(request_id, NoLeader("the client disconnected; the write was not proposed"))
+            self._fail(request_id, NoLeader("the client disconnected; nothing was written"))
         return [pair for pair in batch if pair[0] not in left_out]
 
     def _is_abandoned(self, request_id: bytes, cutoff_s: float) -> bool:

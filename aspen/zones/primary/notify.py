@@ -35,8 +35,10 @@ from aspen.dns.wire.notification import NotifyTarget, notify_message, parse_targ
 from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError
 from aspen.dns.zones.zone import NotifyingZone
 from aspen.errors import ConfigError, DnsWireError
+from aspen.state.audit.actor import acting_as
+from aspen.state.audit.commands import Actor
 from aspen.state.ports import Proposer
-from aspen.state.zones.commands import ZoneSecondaryStatus
+from aspen.state.zones.commands import ChangeChannel, ZoneSecondaryStatus
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.secondary_access import SecondaryAccess
 from aspen.zones.backlog import WHOLE_TASK, zone_backlog
@@ -258,4 +260,5 @@ class NotifyRecorder:
         self._last_stored_at_s[apex] = time.monotonic()
         zone = self._zones.info(apex)
         if zone is not None:
-            await propose_zone(self._proposer, ZoneSecondaryStatus(apex, zone.zone_id, notified=True))
+            with acting_as(Actor("primary", ChangeChannel.TRANSFER.value)):
+                await propose_zone(self._proposer, ZoneSecondaryStatus(apex, zone.zone_id, notified=True))
