@@ -57,7 +57,7 @@ services:
       - sh
       - -ec
       - |
-        aspen cluster backup "aspen-$$(date --utc +%Y%m%dT%H%M%SZ).backup"
+        aspen cluster backup --require-current "aspen-$$(date --utc +%Y%m%dT%H%M%SZ).backup"
         find . -maxdepth 1 -name 'aspen-*Z.backup' -mtime "+$$KEEP_DAYS" -print -delete
 
 secrets:

@@ -265,6 +265,8 @@ def test_rejections_that_have_ended_are_no_problem(doctor, fake_node):
         ("members", "node 1 has a full disk", "free space on that member's disk"),
         ("disk", "the disk is stalled", "check the device"),
         ("signatures", "this node can't decrypt the DNSSEC keys of a.", ".*ASPEN_CLUSTER_SECRET_ACCEPTED"),
+        ("members", "node 2 has not caught up with the cluster", "stop no other voter"),
+        ("members", "fewer voters than `auto_cluster`", "start a node"),
     ],
 )
 def test_advice_fits_the_cause(doctor, fake_node, name, reason, hint):

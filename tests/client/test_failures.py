@@ -356,6 +356,24 @@ async def test_client_fails_over_from_an_unresponsive_node(nodes, empty_node):
             assert (await anext(batch async for batch in watch if batch.changes)).changes[0].key == b"k"
 
 
+async def test_long_poll_gets_its_whole_wait_and_resumes_with_the_rest(turn_clock, monkeypatch):
+    attempts = []
+
+    async def exchange(_node, _method, _path, query, _body, _headers, timeout_ms):
+        attempts.append((int(query["wait_ms"]), timeout_ms))
+        if len(attempts) == 1:
+            turn_clock(40)
+            return 503, b'{"error": "not_ready"}', ""
+        return 200, b"{}", ""
+
+    monkeypatch.setattr(NodeClient, "exchange", exchange)
+    async with Client(["127.0.0.1:1", "127.0.0.1:2"]) as client:
+        await client.call("GET", "/v1/services/web", {"wait_ms": "300000"}, timeout_ms=400_000)
+    (first_wait_ms, first_timeout_ms), (second_wait_ms, second_timeout_ms) = attempts
+    assert 300_000 == first_wait_ms < first_timeout_ms <= 350_000
+    assert 0 < second_wait_ms <= 260_000 < second_timeout_ms
+
+
 async def test_watches_fail_over_when_a_request_times_out(empty_node):
     addrs = [empty_node.url] * 2
     async with Client(addrs) as client, aclosing(client.kv_watch()) as watch:

@@ -30,7 +30,7 @@ from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
-SETTINGS = {"dns": {"workers": 0}, "log_keep_entries": 1}
+SETTINGS = {"dns": {"workers": 0}}
 VALUES = ["first", "second", "last"]
 LONG_MS = 300_000
 """No wait ends by itself, and no lease renewal moves a client to another node."""
@@ -148,9 +148,8 @@ async def slow_snapshot(scene: Scene) -> None:
     scene.patch.setattr(receiver, "_open_stream", open_slowly)
     with pytest.MonkeyPatch.context() as patch:
         drop_frames(patch, scene.leader, scene.victim, MessageType.APP)
-        for _ in range(5):
-            await scene.at_leader.send("PUT", "/v1/kv/filler", b"")
-        await scene.leader.compact()
+        while await scene.leader.compact() <= scene.victim.consensus.last_index + 1:
+            await asyncio.gather(*(scene.at_leader.send("PUT", "/v1/kv/filler", b"") for _ in range(50)))
     await eventually(lambda: receiver.incoming, "the victim fetches a snapshot")
 
 

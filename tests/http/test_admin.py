@@ -38,6 +38,7 @@ async def test_a_loopback_listener_serves_admin_routes(empty_node):
         "reachable": True,
         "disk_fault": "",
         "diverged": False,
+        "currency": "current",
         "dashboard": "",
         "name": ANY,
         "version": ANY,

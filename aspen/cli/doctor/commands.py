@@ -411,6 +411,11 @@ def _health_hint(name: str, reason: str, health: responses.HealthResponse) -> st
     if name == "members" and ("full disk" in reason or "stalled disk" in reason):
         hint = "free space on that member's disk, or repair it; the member then recovers by itself"
         return f"{hint}. For one that is unreachable, {usual_hint}" if "unreachable" in reason else hint
+    if name == "members" and "unreachable" not in reason:
+        if "`auto_cluster`" in reason:
+            return "start a node with an empty data directory, and check its log if it doesn't join"
+        if "has not caught up" in reason or "has no contact" in reason:
+            return "stop no other voter until the member is current; `aspen health` on it shows the cause"
     unhealthy = {check["name"] for check in health["checks"] if check["status"] == "unhealthy"}
     if name == "replica" and "disk" in unhealthy:
         return "fix the problem under `disk` first; the node then catches up by itself"

@@ -11,7 +11,7 @@ PASSED_CHECKS: Final = {
     "membership": "this node is a member of a cluster",
     "leader": "this node is not waiting for an election",
     "members": "all members are reachable and current",
-    "replica": "this node is not lagging behind its Raft log",
+    "replica": "this node is current",
     "state": "no member's data is known to have diverged",
     "disk": f"the disk responds, and is less than {DISK_WARN_PERCENT:g}% full",
     "map": f"the store fills less than {DISK_WARN_PERCENT:g}% of its memory map",
