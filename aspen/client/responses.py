@@ -484,6 +484,7 @@ class MemberStatus(TypedDict):
     disk_fault: str
     diverged: bool
     dashboard_https: NotRequired[str]
+    currency: str
     heard: bool
 
 
@@ -520,6 +521,7 @@ class ClusterStatus(TypedDict):
     quorum_summary: str
     replacement: Replacement | None
     old_data_dir: str
+    recent_refusals: list[str]
     voters_heard: int
     losses_borne: int
     outlook: str
@@ -585,6 +587,7 @@ class PeersStatus(TypedDict):
     neighbours: int
     refused: dict[str, int]
     peers: list[PeerStatus]
+    recent_refusals: list[str]
 
 
 class TicketResponse(TypedDict):

@@ -200,9 +200,12 @@ class SyncClient:
     ) -> Generator[Changes]:
         """Yield every change under `prefix`, or to a single `key`, exactly once and in order.
 
-        The watch starts at revision `start`, or now if that is None. If a node fails or stops responding, the
-        watch resumes on another node. Raises `ClientCompacted` if the nodes don't have the revision to resume
-        from. Raises `ClientUnavailable` if no node responds within the client's `timeout_ms`.
+        The watch starts at revision `start`, or now if that is None. If a node fails, stops responding or is
+        no longer current, the watch resumes on another node. If no node is current, it logs one warning and
+        keeps waiting.
+
+        Raises `ClientCompacted` if the nodes don't have the revision to resume from. Raises
+        `ClientUnavailable` if no node responds within the client's `timeout_ms`.
         """
     def lease_get(self, lease: int, consistency: str = "consistent") -> LeaseInfo:
         """Return information about a lease. Raises `ClientNotFound` if it doesn't exist."""
