@@ -101,7 +101,7 @@ class Members:
 
         # Waiting helps a change of membership, but not a transfer to a member that is down.
         is_futile = action == "transfer-leader" and any(
-            member["node_id"] == request.get("node_id") and not _is_reachable(member) for member in self.all
+            member["node_id"] == dict(request)["node_id"] and not _is_reachable(member) for member in self.all
         )
 
         async def request_change(client: NodeCalls) -> ClusterStatus:

@@ -19,6 +19,7 @@ import structlog
 from aspen.errors import DuplicateNodeError
 from aspen.limits import ADDRESS_BOOK_PEERS, CONTROL_MS
 from aspen.raft.core.driver import member_config
+from aspen.raft.core.log import LogCompacted
 from aspen.raft.core.messages import Message
 from aspen.raft.core.ports import AppendJob, Clock, Transport
 from aspen.raft.core.rawnode import RawNode
@@ -226,10 +227,11 @@ class Consensus(ClusterMember):
         key = self.endpoint_id_for(vote_request.sender)
         if key is None or not self.roster.has_removed(key):
             return False
-        applied_term = self.log_storage.applied_term
-        applied_index = self.log_storage.applied_index
-        if applied_index != self.driver.applied_index:
-            return False  # The writer thread is ahead of the roster.
+        applied_index = self.driver.applied_index
+        try:
+            applied_term = self.driver.raw.raft.log.term(applied_index)
+        except LogCompacted:
+            return False  # A snapshot is being installed, so the roster is outdated.
         return (vote_request.log_term, vote_request.index) <= (applied_term, applied_index)
 
     def on_connected(self, peer_node_id: int, peer_endpoint_id: bytes) -> None:
