@@ -677,4 +677,9 @@ class ClientUnavailable(ClientError):
 
 
 class ClientOutcomeUnknown(ClientError):
-    """A write was sent, but it is unknown whether it was applied."""
+    """A write was sent, but it is unknown whether it was applied.
+
+    `idempotency_key` is set if the block of `idempotent_writes` can safely be run again with that key.
+    """
+
+    idempotency_key: str | None = None

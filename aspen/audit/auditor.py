@@ -24,7 +24,7 @@ from aspen.zones.signing.incremental import Encryptor
 AUDITED_TYPES: Final = frozenset(get_args(zones.ZoneCommand | SettingCommand))
 """The command types that `Auditor.wrap` accepts."""
 
-_Housekeeping = (
+Housekeeping = (
     zones.ZoneStage
     | zones.ZoneChunk
     | zones.ZoneAbandon
@@ -94,7 +94,7 @@ class Auditor:
     async def _wrap_zone_command(self, command: zones.ZoneCommand) -> Command:
         change = unwrap(command)
         inner = change.command
-        if isinstance(inner, _Housekeeping) or _confirms_serial(command):
+        if isinstance(inner, Housekeeping) or _confirms_serial(command):
             return command
         actor = _actor_of(change)
         if not await self.may_record(actor):

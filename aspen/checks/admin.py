@@ -26,6 +26,7 @@ from aspen.operations.checks import (
     CheckSummary,
     CheckWritten,
 )
+from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.kv.commands import KvDelete
 from aspen.state.ports import Consistency, Proposer, propose_kv, propose_setting
 
@@ -93,6 +94,8 @@ class CheckAdmin:
 
     async def remove(self, service: str, *, dry_run: bool) -> CheckRemoved:
         registry.check_label("service", service)
+        if has_taken_effect():  # An earlier attempt has removed the check, and with it the list of addresses.
+            return CheckRemoved(service, (), dry_run)
         await self.proposer.barrier(Consistency.CONSISTENT)
         check = self._require_check(service)
         if not dry_run:

@@ -18,7 +18,9 @@ from __future__ import annotations
 import inspect
 import math
 import sys
+from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -68,6 +70,10 @@ def argument(usage: str, help: str, **settings: Any) -> Any:
 
 class Options:
     """Base class for a set of shared options. A subclass declares them as parameters of its constructor."""
+
+    def scope(self) -> AbstractContextManager[object]:
+        """Return the context in which the command runs."""
+        return nullcontext()
 
 
 class Group(typer.Typer):
@@ -166,16 +172,17 @@ def _with_options(function: Callable[..., object]) -> Callable[..., None]:
         else:
             own_parameters.append(parameter)
 
-    old_options = _old_options(signature.parameters)
+    old_options = _old_options(ChainMap(dict(signature.parameters), *map(dict, shared_options.values())))
 
     def command(**values: Any) -> None:
-        with report_errors(as_json=values.get("as_json", False)):
+        with report_errors(as_json=values.get("as_json", False)), ExitStack() as scopes:
             for old_option in old_options:
                 _merge_old_option(values, old_option.name)
             instances = {}
             for name, options in shared_options.items():
                 options_class = signature.parameters[name].annotation
                 instances[name] = options_class(**{key: values.pop(key) for key in options})
+                scopes.enter_context(instances[name].scope())
             result = function(**instances, **values)
             if inspect.isawaitable(result):
                 from aspen.client.plain import finish

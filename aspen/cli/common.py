@@ -1,8 +1,11 @@
 """Options, node access and output helpers shared by all commands.
 
-A command that contacts a node has a `Nodes` parameter, which adds --json, --addr and --token. Other commands
-have an `Output` parameter, which adds only --json. Results go to standard output, as text or as one JSON
-document. A command fails by raising an `AspenError` (see `failures.py`).
+A command that contacts a node has a `Nodes` parameter, which adds --json, --addr and --token. One that writes
+has `WritingNodes`, which also adds --idempotency-key. Other commands have an `Output` parameter, which adds
+only --json.
+
+Results go to standard output, as text or as one JSON document. A command fails by raising an `AspenError`
+(see `failures.py`).
 
 Heavy modules such as aiohttp and rich are imported where they are used, to keep `--help` fast.
 """
@@ -25,7 +28,7 @@ from aspen.cli.command import Options, option
 from aspen.cli.failures import report_errors
 from aspen.cli.table import print_table as print_table
 from aspen.cli.table import printable as printable
-from aspen.errors import AspenError, ClientUnavailable, InputError
+from aspen.errors import AspenError, ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
 
 if TYPE_CHECKING:
     from aspen.client import NodeClient
@@ -51,6 +54,10 @@ Addrs = Annotated[
 Token = Annotated[
     str | None,
     option("--token", "Bearer token for the admin API.", envvar="ASPEN_ADMIN_TOKEN", show_envvar=True),
+]
+IdempotencyKey = Annotated[
+    str | None,
+    option("ID", "Apply the write only once, even if it is retried with this ID within ten minutes."),
 ]
 WithComments = Annotated[
     bool, option("--comments", "In a pipe, print the lines that start with ; to standard output too.")
@@ -200,10 +207,84 @@ class Nodes(Output):
                     if client.has_written:  # Rerunning the action could apply its write twice.
                         raise
                     failures.append(error)
-        if len(failures) == 1:
-            raise failures[0]
-        reasons = "; ".join(str(failure) for failure in failures)
-        raise ClientUnavailable(failures[-1].status, failures[-1].code, reasons)
+        raise _all_unavailable(failures)
+
+
+class FailoverNodes(Nodes):
+    """Like `Nodes`, but each write gets an idempotency key, with which it is repeated on the next node.
+
+    This class is for commands whose writes depend on what they find, and that are safe to run again as a
+    whole. A second run would make other requests, so it couldn't use the same keys.
+    """
+
+    idempotency_key: str | None = None
+    accepts_key = False
+
+    @contextmanager
+    def scope(self) -> Iterator[None]:
+        from aspen.client.idempotency import idempotent_writes
+        from aspen.operations.idempotency import ALREADY_APPLIED
+
+        try:
+            with idempotent_writes(self.idempotency_key):
+                yield
+        except ClientOutcomeUnknown as error:
+            if not self.accepts_key:
+                error.idempotency_key = None
+            raise
+        except ClientError as error:
+            if error.code != ALREADY_APPLIED or not self.accepts_key:
+                raise
+            self.show({ALREADY_APPLIED: True}, error)
+
+    async def _with_failover(
+        self,
+        open_client: Callable[[str], AbstractAsyncContextManager[C]],
+        action: Callable[[C], Awaitable[T]],
+    ) -> T:
+        """Also rerun the action if its first write has a key and an unknown outcome."""
+        from aspen.client.idempotency import current_keys
+
+        keys = current_keys()
+        assert keys is not None  # The command runs inside `scope`.
+        answered = keys.answered
+        failures: list[ClientError] = []
+        for addr in self.addrs:
+            async with open_client(addr) as client:
+                try:
+                    return await action(client)
+                except ClientError as error:
+                    has_key = isinstance(error, ClientOutcomeUnknown) and error.idempotency_key is not None
+                    is_unsent = isinstance(error, ClientUnavailable) and not client.has_written
+                    if keys.answered != answered or not (has_key or is_unsent or keys.unresolved):
+                        raise
+                    keys.rewind(error)
+                    failures.append(error)
+            self.addrs = [*self.addrs[1:], addr]  # Later requests shouldn't wait for this node again.
+        raise keys.unresolved or _all_unavailable(failures)
+
+
+class WritingNodes(FailoverNodes):
+    """Like `FailoverNodes`, with --idempotency-key added."""
+
+    accepts_key = True
+
+    def __init__(
+        self,
+        idempotency_key: IdempotencyKey = None,
+        as_json: Json = False,
+        addr: Addrs = None,
+        token: Token = None,
+    ) -> None:
+        super().__init__(as_json, addr, token)
+        self.idempotency_key = idempotency_key
+
+
+def _all_unavailable(failures: Sequence[ClientError]) -> ClientError:
+    if len(failures) == 1:
+        return failures[0]
+    reasons = "; ".join(str(failure) for failure in failures)
+    return ClientUnavailable(failures[-1].status, failures[-1].code, reasons)
 
 
 # --- input and output ----------------------------------------------------------------------------

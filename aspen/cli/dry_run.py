@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, cast
 
 from aspen.cli.command import option
-from aspen.cli.common import Addrs, Json, Nodes, Token, printable
+from aspen.cli.common import Addrs, IdempotencyKey, Json, Token, WritingNodes, printable
 from aspen.cli.findings import finding_as_warning, print_warnings
 
 if TYPE_CHECKING:
@@ -19,17 +19,22 @@ if TYPE_CHECKING:
 DryRun = Annotated[bool, option("--dry-run", "Show the changes without applying them.")]
 
 
-class DryRunNodes(Nodes):
-    """Like `Nodes`, with --dry-run added.
+class DryRunNodes(WritingNodes):
+    """Like `WritingNodes`, with --dry-run added.
 
     In a dry run, the client stores the node's response in `diff`. Besides the changes, the response contains
     `answer`, which the real request would have returned, and `check`, the lint warnings for the changed zone.
     """
 
     def __init__(
-        self, dry_run: DryRun = False, as_json: Json = False, addr: Addrs = None, token: Token = None
+        self,
+        dry_run: DryRun = False,
+        idempotency_key: IdempotencyKey = None,
+        as_json: Json = False,
+        addr: Addrs = None,
+        token: Token = None,
     ) -> None:
-        super().__init__(as_json, addr, token)
+        super().__init__(idempotency_key, as_json, addr, token)
         self.dry_run = dry_run
         self._found: dict[str, Any] = {}
 

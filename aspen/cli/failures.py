@@ -94,6 +94,8 @@ def _exit_with_error(error: AspenError, as_json: bool) -> NoReturn:
         document: dict[str, Any] = {"error": code, "reason": str(error)}
         if isinstance(error, ClientCompareFailed):
             document["current"] = error.current
+        if isinstance(error, ClientOutcomeUnknown) and error.idempotency_key is not None:
+            document["idempotency_key"] = error.idempotency_key
         if problems:
             document["problems"] = problems
         lines = [json.dumps(document)]
@@ -150,10 +152,17 @@ def _hint(error: AspenError) -> str:
             return "Pass the node's admin token in --token or ASPEN_ADMIN_TOKEN."
         case ClientCompareFailed():
             return _describe_current(error.current)
+        case ClientOutcomeUnknown(idempotency_key=str(key)):
+            import shlex
+
+            return (
+                "The write may have been applied, or may still be applied. To apply it exactly once, repeat "
+                f"the command within five minutes with --idempotency-key {shlex.quote(key)}"
+            )
         case ClientOutcomeUnknown():
             return (
-                "The write may have been applied, or may still be applied. Read the value first, and make "
-                "any retry conditional on it."
+                "The write may have been applied, or may still be applied, even if a read doesn't show it "
+                "yet. Repeat the command only if applying it twice does no harm."
             )
     return ""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Annotated
 
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Nodes, warn
+from aspen.cli.common import Nodes, WritingNodes, warn
 from aspen.cli.names import zone_argument
 from aspen.errors import InputError
 
@@ -30,7 +30,7 @@ Domain = Annotated[
 
 @app.command(name="set")
 def set_forward(
-    nodes: Nodes,
+    nodes: WritingNodes,
     suffix: Domain,
     servers: Annotated[
         list[str], option("--to ADDRESS", "A server, as ADDRESS[:PORT]. Repeatable, in order of preference.")
@@ -64,7 +64,7 @@ def list_forwards(nodes: Nodes) -> None:
 
 @app.command()
 def delete(
-    nodes: Nodes,
+    nodes: WritingNodes,
     suffix: Domain,
     views: Annotated[
         list[str] | None,

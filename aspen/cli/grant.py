@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Annotated
 
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Nodes, warn
+from aspen.cli.common import Nodes, WritingNodes, warn
 from aspen.cli.names import resource_argument
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ _COLUMNS = ("subject", "reads", "writes", "admin")
 
 @app.command("set", example="aspen grant set group:web --write zone:example.com --read cluster")
 def set_grant(
-    nodes: Nodes,
+    nodes: WritingNodes,
     subject: Subject,
     read: Annotated[
         list[str] | None,
@@ -51,7 +51,7 @@ def list_grants(nodes: Nodes) -> None:
 
 
 @app.command()
-def revoke(nodes: Nodes, subject: Subject) -> None:
+def revoke(nodes: WritingNodes, subject: Subject) -> None:
     """Revoke the grant of a user or group. Exits 3 if it has none."""
     revoked = nodes.call(lambda client: client.grant_delete(subject))
     nodes.show(revoked, f"revoked the grant of {subject}")

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from aspen.cli import service_checks
 from aspen.cli.command import Command, Group, argument, option
-from aspen.cli.common import Consistency, Nodes, print_table, warn
+from aspen.cli.common import Consistency, Nodes, WritingNodes, print_table, warn
 from aspen.cli.durations import duration
 from aspen.cli.service_checks import Name
 from aspen.errors import ClientNotFound, ClientUnavailable, InputError
@@ -155,7 +155,7 @@ async def remove(nodes: Nodes, service: Name, instance_id: InstanceId) -> None:
 
 
 @app.command()
-async def drain(nodes: Nodes, service: Name, id_or_address: InstanceOrAddress) -> None:
+async def drain(nodes: WritingNodes, service: Name, id_or_address: InstanceOrAddress) -> None:
     """Take an instance out of DNS until `undrain`, even across restarts. Exits 3 if it does not exist."""
     instance_id = _instance_id(id_or_address)
     revision = await _services(nodes.kv).drain(service, instance_id)
@@ -163,7 +163,7 @@ async def drain(nodes: Nodes, service: Name, id_or_address: InstanceOrAddress) -
 
 
 @app.command()
-async def undrain(nodes: Nodes, service: Name, id_or_address: InstanceOrAddress) -> None:
+async def undrain(nodes: WritingNodes, service: Name, id_or_address: InstanceOrAddress) -> None:
     """Return a drained instance to DNS once its check passes. Exits 3 if it is not drained."""
     instance_id = _instance_id(id_or_address)
     revision = await _services(nodes.kv).undrain(service, instance_id)

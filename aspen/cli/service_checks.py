@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple
 
 from aspen import limits
 from aspen.cli.command import argument, option
-from aspen.cli.common import Nodes, Output, print_table, printable, progress, warn
+from aspen.cli.common import FailoverNodes, Output, print_table, printable, progress, warn
 from aspen.cli.dry_run import DryRun
 from aspen.cli.durations import duration
 from aspen.cli.names import owner_argument, with_view
@@ -48,7 +48,7 @@ class _NewAlias(NamedTuple):
 
 
 def check(
-    nodes: Nodes,
+    nodes: FailoverNodes,
     service: Name,
     probe: Annotated[
         str,
@@ -345,7 +345,7 @@ def _list_addresses(addresses: Sequence[str]) -> str:
 
 
 async def uncheck(
-    nodes: Nodes,
+    nodes: FailoverNodes,
     service: Name,
     keep_alias: Annotated[
         bool, option("--keep-alias", "Leave ALIAS records as they are. Their names lose the addresses.")

@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING, Annotated
 
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Nodes
+from aspen.cli.common import Nodes, WritingNodes
 from aspen.cli.durations import days_to_seconds, duration
 from aspen.cli.names import resource_argument, rule_argument
 
@@ -72,7 +72,7 @@ def list_tokens(nodes: Nodes) -> None:
 
 
 @app.command()
-def revoke(nodes: Nodes, name: Name) -> None:
+def revoke(nodes: WritingNodes, name: Name) -> None:
     """Revoke a token and close its open requests, such as watches. Exits 3 if it does not exist."""
     revoked = nodes.call(lambda client: client.token_delete(name))
     nodes.show(revoked, f"revoked {name}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Annotated
 
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Nodes, print_table, warn
+from aspen.cli.common import Nodes, WritingNodes, print_table, warn
 from aspen.cli.names import view_argument, with_view
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ Name = Annotated[str, argument("VIEW", "Name of the view, such as internal.", pa
 
 @app.command(name="set")
 def set_view(
-    nodes: Nodes,
+    nodes: WritingNodes,
     name: Name,
     networks: Annotated[
         list[str] | None,
@@ -77,7 +77,7 @@ def show(nodes: Nodes, name: Name) -> None:
 
 
 @app.command()
-def delete(nodes: Nodes, name: Name) -> None:
+def delete(nodes: WritingNodes, name: Name) -> None:
     """Delete a view. Delete its variants first, with `aspen zone delete`. Exits 3 if it does not exist."""
     result = nodes.call_zones(lambda zones: zones.delete_view(name))
     nodes.show(result, f"deleted view {result['name']}")

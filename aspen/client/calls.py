@@ -21,6 +21,7 @@ from aspen import errors
 from aspen.base.aliases import renamed_keyword
 from aspen.base.files import DECODE_ERRORS
 from aspen.base.text import keys_to_bytes, pairs_to_bytes, to_bytes, to_optional_bytes
+from aspen.client.idempotency import Send, current_keys
 from aspen.limits import (
     AUDIT_PAGE_DEFAULT,
     AUDIT_PAGE_MAX,
@@ -29,7 +30,20 @@ from aspen.limits import (
     KV_SCAN_DEFAULT,
     PROFILE_FETCH_TIMEOUT_MS,
 )
-from aspen.operations import Operation, admin, bulk, folders, grants, kv, kv_types, pkarr, reverse, zones
+from aspen.operations import (
+    Idempotency,
+    Operation,
+    admin,
+    bulk,
+    folders,
+    grants,
+    idempotency,
+    kv,
+    kv_types,
+    pkarr,
+    reverse,
+    zones,
+)
 from aspen.operations import audit as audit_log
 from aspen.operations.folders import FolderChanged, FolderPreview
 
@@ -197,7 +211,7 @@ def unknown_input(error: errors.ClientError) -> str | None:
     return match[1] if match else None
 
 
-async def require_route(client: NodeCalls, operation: Operation, feature: str, code: str) -> None:
+async def require_route(client: KvCalls, operation: Operation, feature: str, code: str) -> None:
     """Raise `ClientError` with `code` unless the node's OpenAPI document lists the operation's path.
 
     This costs a request. It is for features that an older node would reject without a useful reason, or by
@@ -206,7 +220,11 @@ async def require_route(client: NodeCalls, operation: Operation, feature: str, c
     with suppress(errors.ClientNotFound):
         if operation.path.encode() in (await client.call("GET", "/openapi.json")).body:
             return
-    raise _too_old_error(client.base, feature, code)
+    raise _too_old_error(_address_of(client), feature, code)
+
+
+def _address_of(client: KvCalls) -> object:
+    return client.base if isinstance(client, NodeCalls) else "one of the addresses"
 
 
 def _too_old_error(base: object, missing: str, code: str, status: int = 0) -> errors.ClientError:
@@ -222,7 +240,7 @@ def explaining_old_node(client: KvCalls, operation: Operation) -> Iterator[None]
     try:
         yield
     except errors.ClientError as error:
-        base = client.base if isinstance(client, NodeCalls) else "one of the addresses"
+        base = _address_of(client)
         if operation is zones.CHANGE and unknown_input(error) == "ptr":
             reason = f"the version at {base} can't change PTR records along with addresses"
             raise errors.ClientError(0, "no_ptr", reason) from None
@@ -231,6 +249,49 @@ def explaining_old_node(client: KvCalls, operation: Operation) -> Iterator[None]
             raise
         code = _TOO_OLD_CODES.get(operation.route, "unsupported")
         raise _too_old_error(base, f"`{operation.route}`", code, error.status) from None
+
+
+async def _honors_key(client: KvCalls, operation: Operation) -> bool:
+    """Return True if every member of the cluster honors an idempotency key for this operation."""
+    if operation.idempotency is Idempotency.KV:
+        return True
+    if not isinstance(operation.idempotency, Idempotency):
+        return False
+    if not client._honors_keys:
+        try:
+            support = await client.perform(idempotency.SUPPORT, idempotency.IdempotencySupport)
+        except errors.ClientError as error:
+            if error.status in (0, 401) or error.status >= 500:  # The write would fail in the same way.
+                raise
+            return False  # The node is too old for the question, or a proxy doesn't pass it on.
+        client._honors_keys = support.enabled
+    return client._honors_keys
+
+
+# --- idempotency keys -------------------------------------------------------------------------
+
+
+async def _headers_for_key(client: KvCalls, operation: Operation, key: str) -> dict[str, str]:
+    if await _honors_key(client, operation):
+        return {idempotency.KEY.name: to_bytes(key, "an idempotency key").decode()}
+    log.warning("the idempotency key has no effect on %s", operation.route)
+    return {}
+
+
+async def send_idempotently(client: KvCalls, operation: Operation, send: Send[T]) -> T:
+    """Send an operation. Inside `idempotent_writes`, it gets a key if it can use one."""
+    keys = current_keys()
+    is_renewal = operation in (kv.KEEP_ALIVE, kv.KEEP_ALIVE_BATCH)  # A key would make it write to disk.
+    if keys is None or is_renewal or not isinstance(operation.idempotency, Idempotency):
+        return await send({})
+    if not keys.key.strip() and operation.idempotency is not Idempotency.KV:  # The node would ignore it.
+        raise errors.ConfigError("the idempotency key is empty")
+    if keys.unresolved is not None or await _honors_key(client, operation):
+        return await keys.send(send)
+    if keys.is_automatic:
+        return await keys.send_without_key(send)
+    reason = "the cluster doesn't confirm that it honors an idempotency key here: upgrade all members first"
+    raise errors.ClientUnavailable(0, errors.LevelTooLow.code, reason)
 
 
 # --- encoding and decoding --------------------------------------------------------------------
@@ -368,6 +429,9 @@ class KvCalls:
     same `idempotency_key` is applied only once.
     """
 
+    _honors_keys = False
+    """True once the cluster is known to honor idempotency keys outside the key-value store."""
+
     async def call(
         self,
         method: str,
@@ -406,19 +470,25 @@ class KvCalls:
         # `body.kind` is the JSON type of the body. For a raw body, it is a mapping of media types instead.
         if operation.body is not None and not isinstance(operation.body.kind, Mapping):
             body = msgspec.json.encode(body)
-        if idempotency_key is not None:
-            header_value = to_bytes(idempotency_key, "an idempotency key").decode()
-            headers = {**(headers or {}), kv.IDEMPOTENCY_KEY.name: header_value}
-        with explaining_old_node(self, operation):
-            response = await self.call(
+
+        async def send(key_headers: Mapping[str, str]) -> HttpResponse:
+            return await self.call(
                 operation.method,
                 build_path(operation, *names),
                 build_query(operation, **query),
                 body=body,
-                headers=headers,
+                headers={**(headers or {}), **key_headers} if key_headers else headers,
                 repeat=operation.repeatable,
                 timeout_ms=timeout_ms,
             )
+
+        with explaining_old_node(self, operation):
+            if idempotency_key is not None:
+                response = await send(await _headers_for_key(self, operation, idempotency_key))
+            elif current_keys() is None or query.get("dry_run"):
+                response = await send({})
+            else:
+                response = await send_idempotently(self, operation, send)
         return response.read(kind)
 
     def kv_watch(

@@ -20,8 +20,10 @@ from typing import Final
 
 from aspen import limits
 from aspen.client.calls import HttpResponse, KvCalls, NodeCalls, Query
+from aspen.client.idempotency import hides_outcome, may_still_repeat, refuses_automatic_key
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
-from aspen.operations import kv
+from aspen.operations import admin, kv
+from aspen.operations.idempotency import AUTOMATIC
 
 _PATHS_WITH_MIN_REVISION: Final = (kv.SCAN.path, kv.LEASES.path)
 _MAX_COUNTED_FAILURES: Final = 3
@@ -64,7 +66,11 @@ class ClusterCalls(KvCalls):
         timeout_ms: int | None = None,
     ) -> HttpResponse:
         # `repeat` means that the caller considers it safe to execute the request twice.
-        may_repeat = repeat or method == "GET" or kv.IDEMPOTENCY_KEY.name in (headers or {})
+        is_harmless = repeat or method == "GET"
+        headers = dict(headers or {})
+        may_repeat = is_harmless or kv.IDEMPOTENCY_KEY.name in headers
+        has_automatic_key = AUTOMATIC in headers
+        started_s = time.monotonic()
         is_monotonic_read = self._monotonic and method == "GET" and path.startswith(_PATHS_WITH_MIN_REVISION)
         deadline = time.monotonic() + (self._timeout_s if timeout_ms is None else timeout_ms / 1_000)
         backoff_ms = limits.CLIENT_RETRY_MIN_MS
@@ -97,11 +103,18 @@ class ClusterCalls(KvCalls):
                     raise
                 last_error: ClientError = error
                 unknown_outcome_error = error
+                headers.pop(AUTOMATIC, None)  # The write can no longer do without its key.
             except ClientUnavailable as error:
+                if refuses_automatic_key(error, headers):
+                    raise
                 self._fail_over(index, is_unreachable=error.status == 0)
                 last_error = error
                 if error.code == "future_revision" and "min_revision" in parameters:
                     is_revision_missing = True
+            except ClientError as error:
+                if has_automatic_key and unknown_outcome_error is not None and hides_outcome(error):
+                    raise unknown_outcome_error from error
+                raise
             except BaseException as error:
                 is_cancelled = not isinstance(error, Exception)
                 if is_cancelled:
@@ -133,6 +146,8 @@ class ClusterCalls(KvCalls):
             if time.monotonic() + pause_s >= deadline:
                 # If an earlier attempt had an unknown outcome, report that. The write may still take effect.
                 raise unknown_outcome_error or last_error
+            if unknown_outcome_error is not None and not (is_harmless or may_still_repeat(started_s)):
+                raise unknown_outcome_error
             await self.pause(pause_s)
             wait_ms = max(int((wait_ends_at - time.monotonic()) * 1_000), 0)
 
@@ -148,6 +163,14 @@ class ClusterCalls(KvCalls):
             # Prefer the node with the fewest failures. Simply taking the next node could mean switching to a
             # dead node every time a slow node times out.
             self._current = min(other_indexes, key=lambda other: self._failures[other])
+
+
+async def responsive_node(client: NodeCalls | ClusterCalls) -> NodeCalls:
+    """Return the node for a request that can't fail over, such as a stream."""
+    if not isinstance(client, ClusterCalls):
+        return client
+    await client.call("GET", admin.HEALTHZ.path)
+    return client._nodes[client._current]
 
 
 def _requested_wait_ms(query: Query | None) -> int:

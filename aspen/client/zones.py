@@ -8,6 +8,7 @@ from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
     AsyncIterator,
+    Awaitable,
     Callable,
     Iterable,
     Mapping,
@@ -19,14 +20,17 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, cast
 import msgspec
 
 from aspen.client.calls import (
+    HttpResponse,
     Json,
     NodeCalls,
     build_path,
     build_query,
     explaining_old_node,
     require_route,
+    send_idempotently,
     unknown_input,
 )
+from aspen.client.failover import ClusterCalls, responsive_node
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown
 from aspen.limits import (
     CLIENT_IDLE_TIMEOUT_MS,
@@ -55,7 +59,10 @@ class ViewAnswer(NamedTuple):
 
 
 class NodeZones:
-    """Manages zones and their records through an open `NodeClient`.
+    """Manages zones and their records through an open `NodeClient` or `Client`.
+
+    With a `Client`, requests fail over between nodes. An import, a copy, a transfer or an export stays on the
+    node where it began.
 
     Arguments and results are the JSON objects of the HTTP API, as plain dictionaries. The `TypedDict`s in
     `aspen.client.requests` and `aspen.client.responses` describe them. An older node omits newer fields.
@@ -67,7 +74,7 @@ class NodeZones:
     the zone's variant for the view `internal`. A node that is too old for views causes the code `no_views`.
     """
 
-    def __init__(self, client: NodeCalls) -> None:
+    def __init__(self, client: NodeCalls | ClusterCalls) -> None:
         self._client = client
         self._has_views = False
         """True once the node is known to support views."""
@@ -415,28 +422,39 @@ class NodeZones:
         body: bytes | AsyncIterable[bytes] | None,
         bytes_sent: Callable[[], int],
     ) -> Any:
-        """Send a long-running request, and wait for the response as long as the import makes progress."""
-        import asyncio  # This import is slow, and the other methods don't need it.
-
+        """Send a long-running request."""
         if _is_variant(zone):  # Ask first, because an older node might reject the name in mid-upload.
             await self._require_views()
+        node = await responsive_node(self._client)
         path = build_path(operation, zone)
-        request = asyncio.ensure_future(
-            self._client.request(operation.method, path, query, body=body, timeout_ms=0)  # no timeout
-        )
+
+        async def send(headers: Mapping[str, str]) -> HttpResponse:
+            request = node.request(operation.method, path, query, body=body, headers=headers, timeout_ms=0)
+            return await self._wait_for_import(node, zone, request, bytes_sent)
+
+        with explaining_old_node(node, operation):
+            response = await send_idempotently(node, operation, send)
+        return response.read(dict[str, Any])
+
+    async def _wait_for_import(
+        self, node: NodeCalls, zone: str, response: Awaitable[HttpResponse], bytes_sent: Callable[[], int]
+    ) -> HttpResponse:
+        """Wait for a response that has no timeout, as long as the import makes progress."""
+        import asyncio  # This import is slow, and the other methods don't need it.
+
+        request = asyncio.ensure_future(response)
         previous_progress: tuple[int, list[responses.ImportProgress]] | None = None
         try:
             while True:
                 done, _ = await asyncio.wait({request}, timeout=CLIENT_IDLE_TIMEOUT_MS / 1_000)
                 if done:
-                    with explaining_old_node(self._client, operation):
-                        return request.result().read(dict[str, Any])
+                    return request.result()
                 try:
                     progress = (bytes_sent(), await self._running_imports(zone))
                 except ClientError:
                     progress = (bytes_sent(), [])
                 if progress == previous_progress:
-                    reason = f"{self._client.base} makes no progress with the import"
+                    reason = f"{node.base} makes no progress with the import"
                     raise ClientOutcomeUnknown(0, "outcome_unknown", reason)
                 previous_progress = progress
         finally:
@@ -468,7 +486,8 @@ class NodeZones:
         query = build_query(zones.EXPORT, consistency=consistency)
         if differences:
             query |= build_query(zones.EXPORT, differences=True)
-        async with aclosing(self._client.parts(build_path(zones.EXPORT, zone), query)) as chunks:
+        node = await responsive_node(self._client)
+        async with aclosing(node.parts(build_path(zones.EXPORT, zone), query)) as chunks:
             async for chunk in chunks:
                 yield chunk
 

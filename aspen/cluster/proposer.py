@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import cast
 
 import structlog
 
 from aspen import limits
-from aspen.audit.auditor import AUDITED_TYPES, Auditor
+from aspen.audit.auditor import AUDITED_TYPES, Auditor, Housekeeping
 from aspen.base.internal_errors import log_internal_error
 from aspen.cluster.level_gate import LevelGate
 from aspen.errors import CommandError, NotLeader, invariant
@@ -15,10 +16,15 @@ from aspen.raft.core.admission import read_marker
 from aspen.raft.node.cluster import Consensus
 from aspen.state.audit.actor import is_requested
 from aspen.state.commands import Command, Result, encode_command, validate_command
+from aspen.state.idempotency.attempt import current_attempt, skip_applied_change
+from aspen.state.idempotency.commands import Step
+from aspen.state.kv.commands import KvPlainCommand
 from aspen.state.level import required_level
 from aspen.state.ports import Consistency, Freshness, require_data
-from aspen.state.settings import LmdbSettings
+from aspen.state.settings import LmdbSettings, SettingCommand, SettingResult
 from aspen.state.zone_cost import check_zone_cost
+from aspen.state.zones.change import unwrap
+from aspen.state.zones.commands import ZoneCommand
 from aspen.telemetry.tracing import Trace
 
 log = structlog.get_logger("aspen.http")
@@ -41,13 +47,22 @@ class ClusterProposer:
         self.level_gate = LevelGate(self.settings)
 
     async def propose(self, command: Command) -> Result:
+        attempt = current_attempt()
+        if attempt is not None and not _is_step(command):
+            attempt = None
+        if attempt is not None and (earlier := skip_applied_change()) is not None:
+            return SettingResult(changed=True) if isinstance(command, SettingCommand) else earlier
         await self.check(command)
         if type(command) in AUDITED_TYPES and self.auditor is not None:
             command = await self.auditor.wrap(command)
+        if attempt is not None:
+            command = attempt.wrap(cast("Step", command))
         result = await self.consensus.propose(encode_command(command), repeat_if_lost=is_requested())
         if isinstance(result, bytes):  # The leader rejected the command, and logged this marker in its place.
             raise _rejection_error(result)
         invariant(isinstance(result, Result), "the state machine returned an unknown result")
+        if attempt is not None:
+            attempt.observe(result)
         typed_result: Result = result
         return typed_result
 
@@ -114,6 +129,13 @@ class _CallbackWaiter:
     # `then` receives errors in the same way as results. A callback is never done or cancelled.
     set_exception = set_result
     cancelled = done
+
+
+def _is_step(command: Command) -> bool:
+    """Return True if a request's idempotency key covers a command. Each attempt has its own uploads."""
+    if isinstance(command, ZoneCommand):
+        return not isinstance(unwrap(command).command, Housekeeping)
+    return isinstance(command, SettingCommand | KvPlainCommand)
 
 
 def _rejection_error(marker: bytes) -> CommandError:

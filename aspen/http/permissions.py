@@ -167,6 +167,7 @@ class ScopedCaller(Caller):
     def __init__(self, name: str, rights: TokenPermissions, is_valid: Callable[[], bool]) -> None:
         super().__init__(name, is_valid)
         self.rights = rights
+        self.is_read_only = not (rights.write or rights.edit)
         self._readable = frozenset(rights.write + rights.edit + rights.read)
         self._writable = frozenset(each for each in rights.write if not each.startswith(_ZONE_ONLY))
         """The resources that the caller may change as a whole."""

@@ -70,3 +70,7 @@ assert RAFT_PROPOSE_MS < CLIENT_REQUEST_MS
 # A write that has just begun must get its response before a stopping node closes the connection.
 assert RAFT_PROPOSE_MS < SHUTDOWN_MS
 assert SHUTDOWN_LEADER_TRANSFER_MS + SHUTDOWN_MS + 2 * TLS_CLOSE_MS + DNS_WORKER_STOP_MS < SHUTDOWN_FORCED_MS
+assert AUTOMATIC_IDEMPOTENCY_KEYS <= KV_REQUESTS // 2
+assert CLIENT_REPEAT_MS <= KV_REQUEST_MS // 2
+# A refusal has three texts, and JSON needs up to six bytes for a character.
+assert 3 * 6 * STORED_REFUSAL_CHARS + 100 <= KV_REQUEST_RESULT_BYTES

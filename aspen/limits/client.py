@@ -148,3 +148,6 @@ WATCH_COMMAND_GRACE_MS: Final = 2_000
 JOB_RESUME_DELAY_MS: Final = 100
 
 assert LOCK_TERMINATE_FRACTION < LOCK_KILL_FRACTION < 1
+
+# A client repeats a write only for this long after the first attempt, so that its key is still remembered.
+CLIENT_REPEAT_MS: Final = 300_000

@@ -161,3 +161,9 @@ assert HTTP_HEARTBEAT_MS < HTTP_SEND_MS
 # One client alone can't exhaust the budget, and a full budget doesn't get HTTP/2 streams reset.
 assert RESPONSE_PAGE_BYTES < RESPONSE_BUDGET_MIN_BYTES * (1 - RESPONSE_BUDGET_CLIENT_SHARE)
 assert RESPONSE_BUDGET_MAX_BYTES + RESPONSE_PAGE_BYTES < HTTP2_UNSENT_BYTES
+
+# Automatic idempotency keys are refused once the table has this many keys, which leaves the rest for others.
+AUTOMATIC_IDEMPOTENCY_KEYS: Final = 50_000
+
+# If a refusal is too large to store under its idempotency key, its texts are cut to this length.
+STORED_REFUSAL_CHARS: Final = 200

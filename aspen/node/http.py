@@ -12,6 +12,7 @@ from aspen.errors import ConfigError
 from aspen.front_end.supervisor import Supervisor
 from aspen.http.admin.ui import add_dashboard
 from aspen.http.grants import Grants
+from aspen.http.idempotency import IdempotentRequests
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.service import HttpLimits
 from aspen.http.server.sso import SsoHeaders
@@ -72,6 +73,8 @@ class Http(Part):
             slow=SlowLog(config.slow_operation_ms),
             proxies=node.proxies,
         )
+        self._idempotent_requests = IdempotentRequests(node.proposer, node.store, node.clock.wall_ms)
+        self.server.router.answer_once = self._idempotent_requests.answer
         self.certificates = tls.certificates
         self.workers = Supervisor(self.server, tls.certificates, node.proxies)
         """The front-end workers, which the part `FrontEnd` starts and stops."""
@@ -94,6 +97,7 @@ class Http(Part):
     def routes(self, http: HttpServer) -> None:
         self._tokens.add_routes(http.router)
         self._grants.add_routes(http.router)
+        self._idempotent_requests.add_routes(http.router)
         add_dashboard(http.router)
 
     def metrics(self) -> Iterator[Metric]:

@@ -81,6 +81,28 @@ class Permission(Enum):
     """Access to the cluster's status and metrics."""
 
 
+class Idempotency(Enum):
+    """How a write honors `Idempotency-Key` (see `http/idempotency.py`)."""
+
+    KV = auto()
+    """It is one command of the key-value store. Every released version honors the key."""
+    ONE_CHANGE = auto()
+    """Its first command is the change, which is made only once. Any later ones must be safe to repeat."""
+    SEVERAL_CHANGES = auto()
+    """It is safe to run again, which completes an interrupted attempt. A finished one isn't run again."""
+
+
+class Exempt(Enum):
+    """Why an operation other than a GET has no use for `Idempotency-Key`."""
+
+    NO_CHANGE = "the request changes no stored data"
+    TOKEN = "a token's secret isn't stored, so a repeat couldn't return it"  # noqa: S105
+    CLUSTER = "the request acts on the members, whose status shows the outcome"
+    PACKET = "packets are ordered by their timestamps"
+    REGISTRATION = "a registration is kept up by repeating it, and only its owner's counts"
+    DYNDNS = "dyndns2 clients send their current address again instead"
+
+
 class Parameter(msgspec.Struct, frozen=True):
     """A query parameter or a request header.
 
@@ -134,6 +156,8 @@ class Body(msgspec.Struct, frozen=True):
     """The error code for a body that exceeds the size limit."""
     invalid: str = ""
     """If set, this message replaces the JSON decoder's error message, which could quote a secret."""
+    stream_idle_ms: int = 0
+    """If set, the handler gets the body in `Call.upload`, and each chunk must arrive within this time."""
 
 
 class Operation(msgspec.Struct, frozen=True, eq=False):
@@ -166,6 +190,10 @@ class Operation(msgspec.Struct, frozen=True, eq=False):
     """True if the handler parses the query string itself, so `parameters` only document it."""
     repeatable: bool = False
     """True if the write is idempotent, so a client that gets no response may retry it on another node."""
+    idempotency: Idempotency | Exempt | None = None
+    """Every operation other than a GET must declare this."""
+    returns_secret: bool = False
+    """True if the response may contain a secret, and so must not be stored under an idempotency key."""
     monitored: bool = False
     """True if the local user `prometheus` may call the operation without a token."""
     response_bytes: int = 0

@@ -6,7 +6,18 @@ from functools import partial
 from typing import Final
 
 from aspen import limits
-from aspen.operations import BINARY, OCTETS, TEXT, Body, Operation, Parameter, PathParameter, Permission
+from aspen.operations import (
+    BINARY,
+    OCTETS,
+    TEXT,
+    Body,
+    Exempt,
+    Idempotency,
+    Operation,
+    Parameter,
+    PathParameter,
+    Permission,
+)
 
 _TYPES: Final = "aspen.http.admin.cluster:"  # The prefix of `module:name` references to server-side types.
 _REJECTED: Final = {409: "The cluster rejected the request; `reason` explains why."}
@@ -31,6 +42,7 @@ def _action(
         "The operation has completed.",
         answer=_TYPES + response,
         errors=errors,
+        idempotency=Exempt.CLUSTER,
         body=Body(_TYPES + body, max_bytes=limits.HTTP_CONTROL_BYTES),
     )
 
@@ -54,6 +66,7 @@ ROTATE: Final = _cluster(
     answer=_TYPES + "Rotated",
     errors=_REJECTED,
     body=Body(_TYPES + "_RotateRequest", max_bytes=limits.HTTP_CONTROL_BYTES),
+    idempotency=Exempt.CLUSTER,
 )
 STATUS: Final = _cluster(
     "GET /v1/cluster/status",
@@ -110,6 +123,7 @@ PROFILE: Final = _cluster(
     body=Body(_TYPES + "ProfileRequest", max_bytes=limits.HTTP_CONTROL_BYTES),
     description="The request can name another member to profile. It fails with 503 `unavailable` if that "
     "member doesn't respond, and with 503 `overloaded` if the node is already being profiled.",
+    idempotency=Exempt.NO_CHANGE,
 )
 BACKUP: Final = _cluster(
     "GET /v1/cluster/backup",
@@ -201,6 +215,7 @@ CREATE_TOKEN: Final = _token(
     errors={409: "A token with this name already exists, or the limit on tokens has been reached."},
     body=Body(_ACCESS_TYPES + "NewToken", max_bytes=limits.HTTP_CONTROL_BYTES, required=True),
     status=201,
+    idempotency=Exempt.TOKEN,
 )
 REVOKE_TOKEN: Final = _token(
     "DELETE /v1/tokens/{name}",
@@ -208,6 +223,7 @@ REVOKE_TOKEN: Final = _token(
     "The token was revoked.",
     answer=_ACCESS_TYPES + "TokenRevoked",
     errors={404: "No token has this name."},
+    idempotency=Idempotency.ONE_CHANGE,
 )
 SEARCH: Final = Operation(
     "GET /v1/search",

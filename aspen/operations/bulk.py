@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from aspen import limits
-from aspen.operations import TEXT, Body, Operation, Parameter, Permission, zones
+from aspen.operations import TEXT, Body, Idempotency, Operation, Parameter, Permission, zones
 
 _ROUTES: Final = "aspen.zones.routes.bulk:"
 _REPLACEMENT: Final = "aspen.zones.bulk.address_replacement:"
@@ -33,6 +33,7 @@ PASTE: Final = Operation(
     description="The text has the syntax of a zone file. Up to the first `$ORIGIN`, names and TXT data are "
     "read as on the command line. SOA and DNSSEC records are skipped.",
     tag="zones",
+    idempotency=Idempotency.ONE_CHANGE,
 )
 COPY: Final = Operation(
     "POST /v1/zones/{zone}/copy",
@@ -53,6 +54,7 @@ COPY: Final = Operation(
     description="The copy is an unsigned primary zone. Records that point to a name of the source point to "
     "that name's copy, except for the zone's own NS and SOA records.",
     tag="zones",
+    idempotency=Idempotency.ONE_CHANGE,
 )
 REPLACE_ADDRESS: Final = Operation(
     "POST /v1/replace-address",
@@ -69,6 +71,7 @@ REPLACE_ADDRESS: Final = Operation(
     description="Each zone changes atomically, but independently of the others. Zones that the caller may "
     "not read aren't searched, and those that it may not change are reported as `skipped`.",
     tag="zones",
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )
 
 DRY_RUNS: Final = {

@@ -8,7 +8,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 
 from aspen import limits
-from aspen.operations import CONSISTENCY, Body, Operation, Parameter, PathParameter
+from aspen.operations import CONSISTENCY, Body, Idempotency, Operation, Parameter, PathParameter
 
 AddressState = Literal["pending", "passing", "failing"]
 Verdict = Literal["passing", "failing", "abstaining", "unknown"]
@@ -202,6 +202,7 @@ PUT: Final = _check(
     body=Body(CheckConfig, max_bytes=limits.CHECK_CONFIG_BYTES),
     in_path=(_SERVICE,),
     repeatable=True,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 REMOVE: Final = _check(
     "DELETE /v1/checks/{service}",
@@ -211,4 +212,5 @@ REMOVE: Final = _check(
     errors=_NOT_CHECKED,
     parameters=(_DRY_RUN,),
     in_path=(_SERVICE,),
+    idempotency=Idempotency.ONE_CHANGE,
 )

@@ -12,7 +12,7 @@ import msgspec
 
 from aspen import limits
 from aspen.base.text import bytes_to_json
-from aspen.operations import CONSISTENCY, TEXT, Body, Operation, Parameter, Permission
+from aspen.operations import CONSISTENCY, TEXT, Body, Idempotency, Operation, Parameter, Permission
 from aspen.operations.kv_types import KvEntry
 
 JSON_LINES: Final = "application/jsonl"
@@ -138,6 +138,7 @@ COPY: Final = _folder(
     answer=FolderChanged,
     body=Body(FolderCopy, max_bytes=limits.HTTP_CONTROL_BYTES),
     description=_CONTINUATION,
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )
 DELETE: Final = _folder(
     "POST /v1/folders/delete",
@@ -146,4 +147,5 @@ DELETE: Final = _folder(
     answer=FolderChanged,
     body=Body(FolderDelete, max_bytes=limits.HTTP_CONTROL_BYTES),
     description=_CONTINUATION,
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )

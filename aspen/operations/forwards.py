@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final
 
 from aspen import limits
-from aspen.operations import CONSISTENCY, Body, Operation, Parameter, Permission
+from aspen.operations import CONSISTENCY, Body, Idempotency, Operation, Parameter, Permission
 
 _TYPES: Final = "aspen.zones.forwarding.routes:"
 
@@ -29,6 +29,7 @@ SET_FORWARD: Final = _forwards(
     errors={409: "Other clients keep changing the rules."},
     body=Body(_TYPES + "ForwardInput"),
     repeatable=True,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 DELETE_FORWARD: Final = _forwards(
     "DELETE /v1/forwards",
@@ -40,4 +41,5 @@ DELETE_FORWARD: Final = _forwards(
         Parameter("suffix", "The rule's domain.", required=True),
         Parameter("view", "The rule's view, or empty for all clients. Optional if the domain has one rule."),
     ),
+    idempotency=Idempotency.ONE_CHANGE,
 )

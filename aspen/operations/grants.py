@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final
 
 from aspen import limits
-from aspen.operations import Body, Operation, PathParameter
+from aspen.operations import Body, Idempotency, Operation, PathParameter
 
 _TYPES: Final = "aspen.http.grants:"
 _SUBJECT: Final = PathParameter(
@@ -32,6 +32,7 @@ SET_GRANT: Final = _grant(
     answer=_TYPES + "Grant",
     errors={409: "The limit on grants has been reached."},
     body=Body(_TYPES + "GrantedAccess", max_bytes=limits.HTTP_CONTROL_BYTES, required=True),
+    idempotency=Idempotency.ONE_CHANGE,
 )
 REVOKE_GRANT: Final = _grant(
     "DELETE /v1/grants/{subject}",
@@ -39,4 +40,5 @@ REVOKE_GRANT: Final = _grant(
     "The grant was revoked.",
     answer=_TYPES + "GrantRevoked",
     errors={404: "This subject has no grant."},
+    idempotency=Idempotency.ONE_CHANGE,
 )

@@ -18,18 +18,18 @@ from aspen.operations import (
     SIZED_BY_HANDLER,
     TEXT,
     Body,
+    Idempotency,
     Operation,
     Parameter,
     PathParameter,
     Permission,
+    idempotency,
     kv_types,
 )
 
 _RESPONSES: Final = "aspen.kv.responses:"
 _REVISION: Final = {"Aspen-Revision": "The revision of the key-value store."}
-_WRITE_HEADERS: Final = _REVISION | {
-    "Aspen-Replayed": "`true` if this is the stored response to an earlier request with this idempotency key."
-}
+_WRITE_HEADERS: Final = _REVISION | idempotency.REPLAYED_HEADERS
 
 _KEY: Final = PathParameter(
     "key",
@@ -43,10 +43,8 @@ _LEASE: Final = PathParameter(
     schema={"type": "integer", "minimum": 1, "maximum": 10**18},
     reader="aspen.kv.requests:parse_lease_id",
 )
-IDEMPOTENCY_KEY: Final = Parameter(
-    "Idempotency-Key",
-    "Makes the request safe to retry. Requests with the same key within ten minutes are applied only once.",
-    where="header",
+IDEMPOTENCY_KEY: Final = msgspec.structs.replace(
+    idempotency.KEY,
     schema={"type": "string", "minLength": 1, "maxLength": 128, "pattern": "^[!-~]+$"},
 )
 _READ_PARAMETERS: Final = (
@@ -85,7 +83,9 @@ _NOT_REACHED: Final = {409: "`future_revision`: this node has not reached `min_r
 _NO_LEASE: Final = {404: "`lease_not_found`: the lease has expired, was revoked, or never existed."}
 
 _read: Final = partial(Operation, tag="kv", right=Permission.ANY_KEYS)
-_write: Final = partial(_read, headers=_WRITE_HEADERS, parameters=(IDEMPOTENCY_KEY,))
+_write: Final = partial(
+    _read, headers=_WRITE_HEADERS, parameters=(IDEMPOTENCY_KEY,), idempotency=Idempotency.KV
+)
 _write_key: Final = partial(_write, in_path=(_KEY,), right=Permission.KEY)
 
 GET: Final = _read(

@@ -15,6 +15,8 @@ from aspen.operations import (
     READ_BY_HANDLER,
     TEXT,
     Body,
+    Exempt,
+    Idempotency,
     Operation,
     Parameter,
     PathParameter,
@@ -88,6 +90,7 @@ PUT: Final = _public(
     ignores_unknown=True,
     description="The response is sent once a quorum has the packet on disk. A packet without records "
     "unpublishes the key.",
+    idempotency=Exempt.PACKET,
 )
 GET: Final = _public(
     "GET /pkarr/{key}",
@@ -169,6 +172,7 @@ DELETE: Final = _packet(
     "The packet was deleted from the cluster. It can't be published again, and neither can older packets.",
     errors={404: "No packet exists for this key."},
     status=204,
+    idempotency=Exempt.PACKET,
 )
 
 
@@ -190,6 +194,7 @@ def _key_list(name: str, effect: str) -> tuple[Operation, Operation, Operation]:
             f"Add a key to the list of {name} keys",
             f"The key was added. {effect}",
             body=reason,
+            idempotency=Idempotency.ONE_CHANGE,
             status=204,
         ),
         _packet(
@@ -197,6 +202,7 @@ def _key_list(name: str, effect: str) -> tuple[Operation, Operation, Operation]:
             f"Remove a key from the list of {name} keys",
             "The key was removed.",
             errors={404: "The key is not on the list."},
+            idempotency=Idempotency.ONE_CHANGE,
             status=204,
         ),
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from aspen.operations import CONSISTENCY, Body, Operation, Parameter, Permission
+from aspen.operations import CONSISTENCY, Body, Exempt, Idempotency, Operation, Parameter, Permission
 
 _REVERSE: Final = "aspen.zones.bulk.reverse_zones:"
 _PARSE: Final = "aspen.zones.routes.parse:"
@@ -34,6 +34,7 @@ CREATE_REVERSE_ZONES: Final = Operation(
     "four. Zones that already exist are left unchanged, so the request can be repeated after a failure.",
     tag="zones",
     repeatable=True,
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )
 PARSE: Final = Operation(
     "POST /v1/parse",
@@ -48,4 +49,5 @@ PARSE: Final = Operation(
     "names, and names without a trailing dot. Reading records needs read access to their zone.",
     tag="zones",
     repeatable=True,
+    idempotency=Exempt.NO_CHANGE,
 )

@@ -10,6 +10,8 @@ from aspen.operations import (
     CONSISTENCY,
     SIZED_BY_HANDLER,
     Body,
+    Exempt,
+    Idempotency,
     Operation,
     Parameter,
     PathParameter,
@@ -112,6 +114,7 @@ REGISTER: Final = _service(
     body=Body(ServiceBody),
     in_path=(_INSTANCE,),
     repeatable=True,
+    idempotency=Exempt.REGISTRATION,
 )
 DRAIN: Final = _service(
     "PATCH /v1/services/{instance}",
@@ -121,6 +124,7 @@ DRAIN: Final = _service(
     errors={404: "The instance to drain doesn't exist, or the instance to restore is not drained."},
     body=Body(DrainBody, max_bytes=limits.HTTP_CONTROL_BYTES),
     in_path=(_INSTANCE,),
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )
 REMOVE: Final = _service(
     "DELETE /v1/services/{instance}",
@@ -138,4 +142,5 @@ REMOVE: Final = _service(
     ),
     in_path=(_INSTANCE,),
     repeatable=True,
+    idempotency=Exempt.REGISTRATION,
 )

@@ -6,7 +6,15 @@ from functools import partial
 from typing import Final
 
 from aspen import limits
-from aspen.operations import CONSISTENCY, Body, Operation, Parameter, PathParameter, Permission
+from aspen.operations import (
+    CONSISTENCY,
+    Body,
+    Idempotency,
+    Operation,
+    Parameter,
+    PathParameter,
+    Permission,
+)
 
 _TYPES: Final = "aspen.zones.routes.views:"
 _NAME: Final = PathParameter(
@@ -43,6 +51,7 @@ SET_VIEW: Final = _view(
     errors=_CONFLICT,
     body=Body(_TYPES + "ViewInput"),
     repeatable=True,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 CHANGE_VIEW: Final = _view(
     "PATCH /v1/views/{view}",
@@ -53,6 +62,7 @@ CHANGE_VIEW: Final = _view(
     errors=_CONFLICT,
     body=Body(_TYPES + "ViewInput"),
     repeatable=True,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 DELETE_VIEW: Final = _view(
     "DELETE /v1/views/{view}",
@@ -60,6 +70,7 @@ DELETE_VIEW: Final = _view(
     "The view was deleted.",
     answer=_TYPES + "ViewDeleted",
     errors=_NO_VIEW | {409: "A zone has a variant for the view."},
+    idempotency=Idempotency.ONE_CHANGE,
 )
 QUERY_AS: Final = _views(
     "GET /v1/query-as",

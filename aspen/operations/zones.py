@@ -10,9 +10,10 @@ from msgspec.structs import replace
 from aspen import limits
 from aspen.operations import (
     CONSISTENCY,
-    READ_BY_HANDLER,
     TEXT,
     Body,
+    Exempt,
+    Idempotency,
     Operation,
     Parameter,
     PathParameter,
@@ -86,6 +87,7 @@ CREATE: Final = _zones(
     errors={409: "The zone already exists.", **_RULES},
     body=Body(_ROUTES + "NewZone"),
     status=201,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 SHOW: Final = _zone_or_variant(
     "GET /v1/zones/{zone}",
@@ -102,6 +104,7 @@ CONFIGURE: Final = _zone(
     answer=_TYPES + "ZoneDetails",
     errors={**_NO_ZONE, 422: "A setting is invalid."},
     body=Body(_TYPES + "SettingsChange"),
+    idempotency=Idempotency.ONE_CHANGE,
 )
 DELETE: Final = _zone_or_variant(
     "DELETE /v1/zones/{zone}",
@@ -109,6 +112,7 @@ DELETE: Final = _zone_or_variant(
     "The zone was deleted.",
     answer=_TYPES + "ZoneDeleted",
     errors=_NO_ZONE,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 RECORDS: Final = _zone_or_variant(
     "GET /v1/zones/{zone}/records",
@@ -167,6 +171,7 @@ CHANGE: Final = _zone_or_variant(
     "RRset's `comments`. A request that changes nothing that is served doesn't raise the serial. "
     "In a variant, `reset` makes a name or one of its types follow the zone again. "
     'With `"ptr": true`, the PTR records of the addresses are changed too, and the response reports on each.',
+    idempotency=Idempotency.ONE_CHANGE,
 )
 IMPORTS: Final = _zone_or_variant(
     "GET /v1/zones/{zone}/import",
@@ -207,9 +212,15 @@ IMPORT: Final = _zone_or_variant(
         ),
         PUBLISH,
     ),
-    body=Body({ZONE_FILE_MEDIA_TYPE: TEXT}, max_bytes=READ_BY_HANDLER, required=False),
+    body=Body(
+        {ZONE_FILE_MEDIA_TYPE: TEXT},
+        max_bytes=limits.ZONE_IMPORT_BYTES,
+        required=False,
+        stream_idle_ms=limits.ZONE_IMPORT_IDLE_MS,
+    ),
     description="The body is streamed. The import is atomic: no record is visible until all are stored. "
     "For a variant, a file with an SOA record is the whole view, and any other file lists the differences.",
+    idempotency=Idempotency.ONE_CHANGE,
 )
 MAKE_SECONDARY: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/primaries",
@@ -222,6 +233,7 @@ MAKE_SECONDARY: Final = _cluster_wide_zone(
         424: "The zone couldn't be transferred from any primary; `reason` explains why.",
     },
     body=Body(_TYPES + "Primaries"),
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )
 PROMOTE_SECONDARY: Final = _cluster_wide_zone(
     "DELETE /v1/zones/{zone}/primaries",
@@ -229,6 +241,7 @@ PROMOTE_SECONDARY: Final = _cluster_wide_zone(
     "The updated zone.",
     answer=_TYPES + "ZoneDetails",
     errors={**_NO_ZONE, 422: "The zone is not a secondary zone."},
+    idempotency=Idempotency.ONE_CHANGE,
 )
 RETRANSFER: Final = _zone(
     "POST /v1/zones/{zone}/retransfer",
@@ -241,6 +254,7 @@ RETRANSFER: Final = _zone(
         422: "The zone is not a secondary zone, or records violate zone rules.",
         424: "The zone couldn't be transferred from any primary; `reason` explains why.",
     },
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )
 CONSUME_CATALOG: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/consumer",
@@ -252,6 +266,7 @@ CONSUME_CATALOG: Final = _cluster_wide_zone(
         424: "The zone couldn't be transferred from any primary; `reason` explains why.",
     },
     body=Body(_TYPES + "CatalogPrimaries"),
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )
 STOP_CONSUMING: Final = _cluster_wide_zone(
     "DELETE /v1/zones/{zone}/consumer",
@@ -259,6 +274,7 @@ STOP_CONSUMING: Final = _cluster_wide_zone(
     "The catalog zone. It and its members remain as secondary zones.",
     answer=_TYPES + "ZoneDetails",
     errors={**_NO_ZONE, 422: "The zone is not a consumed catalog."},
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )
 CONFIRM_REMOVALS: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/consumer/removals",
@@ -266,6 +282,7 @@ CONFIRM_REMOVALS: Final = _cluster_wide_zone(
     "The catalog zone. The held zones are deleted in the background.",
     answer=_TYPES + "ZoneDetails",
     errors={**_NO_ZONE, 422: "The zone is not a consumed catalog, or no removals are held."},
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )
 CATALOG: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/catalog",
@@ -275,6 +292,7 @@ CATALOG: Final = _cluster_wide_zone(
     errors={409: "A catalog zone, or a zone with this name, already exists.", 422: "A setting is invalid."},
     body=Body(_TYPES + "SettingsChange", required=False, empty=b'{"settings": {}}'),
     status=201,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 EXPORT: Final = _zone_or_variant(
     "GET /v1/zones/{zone}/export",
@@ -336,7 +354,8 @@ UNDO: Final = _zone_or_variant(
         422: "The zone is read-only, or the restored records would violate a zone rule.",
     },
     body=Body(_HISTORY + "Undo"),
-    response_bytes=limits.RESPONSE_PAGE_BYTES,  # It decodes the same entries as a read of the history.
+    response_bytes=limits.RESPONSE_PAGE_BYTES,
+    idempotency=Idempotency.ONE_CHANGE,  # It decodes the same entries as a read of the history.
 )
 DNSSEC: Final = _zone(
     "GET /v1/zones/{zone}/dnssec",
@@ -359,6 +378,7 @@ SECURE: Final = _zone(
     "have cached its records, so the DS record can be submitted without the usual wait. `ds-seen` confirms "
     "that the parent zone publishes the DS record. `key-seen` confirms that the zone's other DNS providers "
     "publish the new key.",
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )
 UNSECURE: Final = _zone(
     "DELETE /v1/zones/{zone}/dnssec",
@@ -374,6 +394,7 @@ UNSECURE: Final = _zone(
             default=False,
         ),
     ),
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )
 SIGNING_KEYS: Final = _zone(
     "GET /v1/zones/{zone}/dnssec/keys",
@@ -390,6 +411,7 @@ IMPORT_KEYS: Final = _zone(
     answer="aspen.zones.dnssec.admin:ImportedKeys",
     errors={**_NO_ZONE, 422: "The keys are not valid zone keys, or the zone is already signed."},
     body=Body(_TYPES + "KeyImport"),
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )
 _DEFAULTS: Final = "aspen.zones.routes.defaults:Defaults"
 DEFAULTS: Final = _zones(
@@ -407,6 +429,7 @@ SET_DEFAULTS: Final = _zones(
     answer=_DEFAULTS,
     body=Body(_DEFAULTS),
     repeatable=True,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 
 _CHECK_RESULT: Final = Parameter(
@@ -430,6 +453,7 @@ def dry_run_of(operation: Operation) -> Operation:
         status=200,
         response_bytes=operation.response_bytes or limits.RESPONSE_LISTING_BYTES,
         description="",
+        idempotency=Exempt.NO_CHANGE,
         parameters=(_CHECK_RESULT,) if operation is CHANGE else operation.parameters,
     )
 
@@ -456,6 +480,7 @@ ADD_TSIG_KEY: Final = _tsig(
     "Add a TSIG key",
     "The key was stored.",
     answer=_KEY_TYPES + "KeyAdded",
+    returns_secret=True,
     errors={409: "A key with this name already exists."},
     parameters=(Parameter("replace", "Replace the key if it already exists.", bool, default=False),),
     body=Body(
@@ -465,6 +490,7 @@ ADD_TSIG_KEY: Final = _tsig(
     ),
     in_path=(_NAME,),
     status=201,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 VERIFY_TSIG_KEY: Final = _tsig(
     "POST /v1/tsig-keys/{name}/verify",
@@ -479,6 +505,7 @@ VERIFY_TSIG_KEY: Final = _tsig(
     ),
     in_path=(_NAME,),
     repeatable=True,
+    idempotency=Exempt.NO_CHANGE,
 )
 REMOVE_TSIG_KEY: Final = _tsig(
     "DELETE /v1/tsig-keys/{name}",
@@ -487,4 +514,5 @@ REMOVE_TSIG_KEY: Final = _tsig(
     answer=_KEY_TYPES + "KeyRemoved",
     errors={404: "No key has this name."},
     in_path=(_NAME,),
+    idempotency=Idempotency.ONE_CHANGE,
 )

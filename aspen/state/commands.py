@@ -15,6 +15,7 @@ type never change (see `aspen.state.level`). The tags are allocated as follows:
 | leases | 71 to 73 |
 | zone history | 80 to 89 |
 | audit log | 90 to 92 |
+| idempotency keys | 93, 94 |
 """
 
 from __future__ import annotations
@@ -26,14 +27,18 @@ import msgspec
 
 from aspen.base.files import DECODE_ERRORS
 from aspen.errors import CommandError, StorageError
+from aspen.limits.format import KV_REQUEST_RESULT_BYTES
 from aspen.state.audit.commands import AuditCommand, AuditResult, validate_audit_command
+from aspen.state.idempotency.commands import Idempotent, RequestResult, StoredResponse
 from aspen.state.kv.commands import KvCommand, KvCommandResult, validate_kv_command
+from aspen.state.kv.requests import REQUEST_DIGEST_BYTES
 from aspen.state.packets.commands import PacketCommand, PacketCommandResult, validate_packet_command
 from aspen.state.settings import SettingCommand, SettingResult, validate_setting_command
 from aspen.state.zones.commands import ZoneCommand, ZoneResult
 from aspen.state.zones.validation import validate_zone_command
 
 DIGEST_BYTES: Final = 32
+_INT32: Final = range(-(2**31), 2**31)
 
 
 class Checkpoint(msgspec.Struct, frozen=True, tag=64, array_like=True, forbid_unknown_fields=True):
@@ -55,7 +60,14 @@ class ClockRewind(msgspec.Struct, frozen=True, tag=66, array_like=True, forbid_u
 
 CheckpointCommand = Checkpoint | CheckpointReport
 Command = (
-    PacketCommand | KvCommand | SettingCommand | ZoneCommand | CheckpointCommand | ClockRewind | AuditCommand
+    PacketCommand
+    | KvCommand
+    | SettingCommand
+    | ZoneCommand
+    | CheckpointCommand
+    | ClockRewind
+    | AuditCommand
+    | Idempotent
 )
 
 
@@ -83,6 +95,7 @@ Result = (
     | CheckpointResult
     | ClockRewindResult
     | AuditResult
+    | RequestResult
     | Rejected
 )
 
@@ -129,6 +142,17 @@ def _validate_checkpoint_command(command: CheckpointCommand) -> None:
         raise CommandError(f"a state hash must be {DIGEST_BYTES} bytes")
 
 
+def _validate_idempotent(command: Idempotent) -> None:
+    if not len(command.key_hash) == len(command.digest) == REQUEST_DIGEST_BYTES:
+        raise CommandError(f"the hashes of a request must be {REQUEST_DIGEST_BYTES} bytes")
+    if (command.planned_count or 0) not in _INT32 or command.extra_count not in _INT32:
+        raise CommandError("a number of records must be a signed 32-bit integer")
+    if not isinstance(command.step, StoredResponse):
+        validate_command(command.step)
+    elif len(command.step.body or b"") > KV_REQUEST_RESULT_BYTES:
+        raise CommandError(f"a stored response must be at most {KV_REQUEST_RESULT_BYTES} bytes")
+
+
 _VALIDATORS: Final[dict[type, Callable[[Any], None]]] = {
     command_type: validate
     for command_types, validate in (
@@ -137,6 +161,7 @@ _VALIDATORS: Final[dict[type, Callable[[Any], None]]] = {
         (SettingCommand, validate_setting_command),
         (ZoneCommand, validate_zone_command),
         (AuditCommand, validate_audit_command),
+        (Idempotent, _validate_idempotent),
         (CheckpointCommand, _validate_checkpoint_command),
         (ClockRewind, lambda _command: None),  # The command has no fields to validate.
     )

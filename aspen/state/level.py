@@ -23,6 +23,7 @@ from aspen.dns.zones.zone import SETTING_LEVELS, ZoneSettings
 from aspen.errors import LevelTooLow, StorageError, with_advice
 from aspen.state.audit.commands import Audited, AuditMembership, AuditTrim
 from aspen.state.commands import ClockRewind, Command
+from aspen.state.idempotency.commands import Idempotent
 from aspen.state.kv.commands import LeaseCheckpoint
 from aspen.state.packets.commands import PacketReplace, PacketsEvict, PacketsFrom, PacketsPut
 from aspen.state.setting_kinds import DECIMAL, TEXT, Setting, SettingKind, json_codec
@@ -64,6 +65,7 @@ LEVELS: Final[dict[type[Command], int]] = {
     SettingsSwap: 7,
     zones.ZoneNsec3Chunk: 8,
     zones.ZoneRestrictedMember: 8,
+    Idempotent: 9,
 }
 """The feature level of each command type above the first level."""
 KEYED_ACL_LEVEL: Final = 6

@@ -20,7 +20,7 @@ import msgspec
 from aspen.limits.format import CLOCK_REWIND_BATCH
 from aspen.state.apply import ApplyContext
 from aspen.state.commands import ClockRewindResult
-from aspen.state.kv.apply import clamp_request_times
+from aspen.state.kv.requests import RequestTable
 from aspen.state.packets.table import clamp_packet_times
 from aspen.state.store.environment import TableStore
 from aspen.state.zones.tables import ZoneTables
@@ -35,7 +35,9 @@ def apply_clock_rewind(context: ApplyContext) -> ClockRewindResult:
     """Clamp a batch of timestamps to `context.time_ms`, which the state machine has already rewound."""
     _clamp_zone_times(context)
     clamped_packets = clamp_packet_times(context, CLOCK_REWIND_BATCH)
-    clamped_requests = clamp_request_times(context, CLOCK_REWIND_BATCH)
+    clamped_requests = RequestTable(context.store, context.txn, context.time_ms).clamp_times(
+        CLOCK_REWIND_BATCH
+    )
     more = clamped_packets == CLOCK_REWIND_BATCH or clamped_requests == CLOCK_REWIND_BATCH
     table = context.store.tables["machine"]
     if more:

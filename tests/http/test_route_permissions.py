@@ -15,7 +15,10 @@ PUBLIC = [
     r"(GET|PUT) (/pkarr)?/{key}",
     r"GET /v1/packets/watch",
 ]
-FOR_ANY_TOKEN = [r"GET /v1/(audit|search|tokens/{name})", r"POST /v1/(parse|(dry-run/)?replace-address)"]
+FOR_ANY_TOKEN = [
+    r"GET /v1/(audit|idempotency|search|tokens/{name})",
+    r"POST /v1/(parse|(dry-run/)?replace-address)",
+]
 """Their handlers check each item, which the tests of those features cover."""
 ROUTES_BY_RESOURCE = {
     "keys:": [r"\w+ /v1/(kv|txn|watch|folders|leases|services|prometheus/services)\b.*"],

@@ -12,7 +12,17 @@ from typing import IO, TYPE_CHECKING, Annotated, Any, Final
 
 from aspen import limits
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Consistency, JsonList, Nodes, open_output, print_json, progress, warn
+from aspen.cli.common import (
+    Consistency,
+    FailoverNodes,
+    JsonList,
+    Nodes,
+    WritingNodes,
+    open_output,
+    print_json,
+    progress,
+    warn,
+)
 from aspen.cli.durations import duration
 from aspen.cli.failures import Exit
 from aspen.cli.kv.arguments import (
@@ -67,10 +77,6 @@ app = Group(
 
 Key = Annotated[str, argument("KEY", "The key, up to 500 bytes.")]
 Value = Annotated[str, argument("VALUE|-", "The value, up to 1 MiB, or - for standard input.")]
-IdempotencyKey = Annotated[
-    str | None,
-    option("ID", "Apply the write only once, even if it is retried with this ID within ten minutes."),
-]
 IfRevision = Annotated[
     int | None,
     option(
@@ -117,7 +123,7 @@ async def get(
 
 @app.command(cls=PutCommand)
 async def put(
-    nodes: Nodes,
+    nodes: WritingNodes,
     key: Key,
     value: Value,
     lease: Annotated[
@@ -132,7 +138,6 @@ async def put(
         ),
     ] = 0,
     if_revision: IfRevision = None,
-    idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Set KEY to VALUE. Returns once a quorum has written it to disk."""
     data = input_bytes(value)
@@ -143,50 +148,44 @@ async def put(
         lease=lease,
         ttl_ms=ttl_ms,
         if_mod_revision=if_revision,
-        idempotency_key=idempotency_key,
     )
     _show_write(nodes, key, f"stored at revision {written.revision}", revision=written.revision)
 
 
 @app.command()
 async def cas(
-    nodes: Nodes,
+    nodes: WritingNodes,
     key: Key,
     expected: Annotated[str, argument("EXPECTED", "The value that the key must currently have.")],
     value: Value,
-    idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Compare and swap: set KEY to VALUE if its current value is EXPECTED. Exits 6 otherwise.
 
     For a key that must not exist yet, use `put --if-revision 0`.
     """
     data = input_bytes(value)
-    written = await nodes.kv.kv_put(
-        os.fsencode(key), data, if_value=os.fsencode(expected), idempotency_key=idempotency_key
-    )
+    written = await nodes.kv.kv_put(os.fsencode(key), data, if_value=os.fsencode(expected))
     _show_write(nodes, key, f"swapped at revision {written.revision}", revision=written.revision)
 
 
 @app.command()
 async def incr(
-    nodes: Nodes,
+    nodes: WritingNodes,
     key: Key,
     delta: Annotated[int, argument("DELTA", "Amount to add. Put -- before a negative number: -- -1.")] = 1,
-    idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Increment the integer stored at KEY and print the result. A missing key counts as 0."""
-    result = await nodes.kv.kv_increment(os.fsencode(key), delta, idempotency_key=idempotency_key)
+    result = await nodes.kv.kv_increment(os.fsencode(key), delta)
     _show_write(nodes, key, str(result.value), value=result.value, revision=result.revision)
 
 
 @app.command(cls=DeleteCommand)
 async def delete(
-    nodes: Nodes,
+    nodes: WritingNodes,
     key: Annotated[str, argument("KEY", "The key, or with --prefix the key prefix.")],
     prefix: Annotated[bool, option("--prefix", "Delete all keys that start with KEY.")] = False,
     if_revision: IfRevision = None,
     all_keys: Annotated[bool, option("--all", "Allow an empty prefix, which deletes all keys.")] = False,
-    idempotency_key: IdempotencyKey = None,
     dry_run: Annotated[
         bool, option("--dry-run", "With --prefix, list the keys without deleting them.")
     ] = False,
@@ -195,7 +194,7 @@ async def delete(
     key_bytes = os.fsencode(key)
     if prefix and not key_bytes and not all_keys:
         raise InputError("an empty prefix matches every key: add --all to delete all keys")
-    if prefix and idempotency_key is not None:
+    if prefix and nodes.idempotency_key is not None:
         raise InputError("--idempotency-key can't be used with --prefix, which may take several writes")
     if prefix and if_revision is not None:
         raise InputError("--if-revision can't be used with --prefix, because each key has its own revision")
@@ -205,11 +204,10 @@ async def delete(
         show_preview(nodes, await nodes.kv.kv_preview_folder(key_bytes), "delete")
         return
     if prefix:
+        nodes.accepts_key = False
         written = await nodes.kv.kv_delete_prefix(key_bytes)
     else:
-        written = await nodes.kv.kv_delete(
-            key_bytes, if_mod_revision=if_revision, idempotency_key=idempotency_key
-        )
+        written = await nodes.kv.kv_delete(key_bytes, if_mod_revision=if_revision)
     summary = f"deleted {written.changed} keys by revision" if prefix else "deleted at revision"
     _show_write(
         nodes, key, f"{summary} {written.revision}", revision=written.revision, deleted=written.changed
@@ -218,7 +216,7 @@ async def delete(
 
 @app.command(example="aspen kv copy app/staging/ app/production/ --dry-run")
 async def copy(
-    nodes: Nodes,
+    nodes: FailoverNodes,
     prefix: Annotated[str, argument("PREFIX", "Copy all keys that start with this prefix.")],
     to: Annotated[str, argument("NEW_PREFIX", "The prefix that replaces it in the copies.")],
     overwrite: Annotated[
@@ -350,11 +348,10 @@ File = Annotated[str, argument("FILE|-", "A JSON Lines file, or - for standard i
 
 @app.command()
 async def txn(
-    nodes: Nodes,
+    nodes: WritingNodes,
     file: Annotated[
         str, argument("FILE|-", "A JSON file with the transaction, or - for standard input.")
     ] = "-",
-    idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Run an atomic if/then/else transaction. Exits 6 if a comparison fails.
 
@@ -369,7 +366,7 @@ async def txn(
     {"key": "a", "is": ">", "version": 3}. To test for existence, write {"key": "a", "exists": false}.
     """
     compare, success, failure = _read_txn(file)
-    result = await nodes.kv.kv_txn(compare, success, failure, idempotency_key=idempotency_key)
+    result = await nodes.kv.kv_txn(compare, success, failure)
     results: list[dict[str, Any]] = []
     lines = [f"{'succeeded' if result.succeeded else 'failed'} at revision {result.revision}"]
     for outcome in result.results:
@@ -547,7 +544,7 @@ def lock(
 
 
 @app.command("import")
-def import_(nodes: Nodes, file: File) -> None:
+def import_(nodes: WritingNodes, file: File) -> None:
     """Import keys from a JSON Lines file.
 
     Keys are written in atomic batches, so a failed import may be partly applied. It is safe to run it again.
@@ -631,14 +628,13 @@ LeaseId = Annotated[int, argument("LEASE", "The lease ID.", min=1)]
 
 @lease_app.command()
 async def grant(
-    nodes: Nodes,
+    nodes: WritingNodes,
     ttl: Annotated[
         float, argument("DURATION", "The TTL of the lease.", parser=duration(minimum=1, maximum=_MAX_TTL_S))
     ],
-    idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Create a lease and print its ID."""
-    granted = await nodes.kv.lease_grant(round(ttl * 1_000), idempotency_key=idempotency_key)
+    granted = await nodes.kv.lease_grant(round(ttl * 1_000))
     nodes.show({"lease": granted.lease, "ttl_ms": granted.ttl_ms}, granted.lease)
 
 
@@ -666,7 +662,7 @@ async def keep_alive(
 
 
 @lease_app.command()
-async def revoke(nodes: Nodes, lease: LeaseId) -> None:
+async def revoke(nodes: WritingNodes, lease: LeaseId) -> None:
     """Revoke a lease and delete its keys."""
     written = await nodes.kv.lease_revoke(lease)
     document = {"lease": lease, "deleted": written.changed, "revision": written.revision}

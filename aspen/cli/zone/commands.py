@@ -16,6 +16,7 @@ from aspen.cli.common import (
     Nodes,
     Output,
     WithComments,
+    WritingNodes,
     open_output,
     print_json,
     print_table,
@@ -179,7 +180,7 @@ def _split_names(values: list[str]) -> list[str]:
 
 
 @app.command()
-def catalog(settings: ZoneSettings, nodes: Nodes, name: Name) -> None:
+def catalog(settings: ZoneSettings, nodes: WritingNodes, name: Name) -> None:
     """Create a catalog zone (RFC 9432), which lets secondaries discover the zones automatically.
 
     The catalog lists all enabled zones. Zones without their own transfer and NOTIFY settings inherit those of
@@ -191,7 +192,7 @@ def catalog(settings: ZoneSettings, nodes: Nodes, name: Name) -> None:
 
 @app.command()
 def defaults(
-    nodes: Nodes,
+    nodes: WritingNodes,
     nameserver: Annotated[
         list[str] | None, option("--ns NAME", "Fully qualified nameserver. Repeatable. '' clears the list.")
     ] = None,

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Nodes, print_json, print_table
+from aspen.cli.common import Nodes, WritingNodes, print_json, print_table
 from aspen.cli.durations import days_to_seconds, duration
 from aspen.cli.failures import Exit
 from aspen.cli.zone.options import Name
@@ -26,7 +26,7 @@ _BIND_FILE_NAME: Final = re.compile(r"K(.*\.)\+\d{3}\+\d{5}\.private")
 
 
 def secure(
-    nodes: Nodes,
+    nodes: WritingNodes,
     name: Name,
     algorithm: Annotated[
         Literal["ecdsap256sha256", "ed25519"] | None, option(help="Signing algorithm. [ecdsap256sha256]")
@@ -89,7 +89,7 @@ def secure(
 
 
 def rollover(
-    nodes: Nodes,
+    nodes: WritingNodes,
     name: Name,
     role: Annotated[
         Literal["ksk", "zsk", "csk"], argument("ksk|zsk|csk", "The key to roll over. csk means all keys.")
@@ -99,7 +99,7 @@ def rollover(
     _show_status(nodes, nodes.call_zones(lambda zones: zones.roll_over(name, role)))
 
 
-def ds_seen(nodes: Nodes, name: Name) -> None:
+def ds_seen(nodes: WritingNodes, name: Name) -> None:
     """Confirm that the parent zone publishes the current DS record and no old one.
 
     `aspen zone ds` prints the current DS record.
@@ -107,7 +107,7 @@ def ds_seen(nodes: Nodes, name: Name) -> None:
     _show_status(nodes, nodes.call_zones(lambda zones: zones.ds_seen(name)))
 
 
-def key_seen(nodes: Nodes, name: Name) -> None:
+def key_seen(nodes: WritingNodes, name: Name) -> None:
     """Confirm that the zone's other DNS providers publish its new key.
 
     `aspen zone dnssec-key list` prints the keys.
@@ -144,7 +144,7 @@ def ds(nodes: Nodes, name: Name) -> None:
 
 
 def unsecure(
-    nodes: Nodes,
+    nodes: WritingNodes,
     name: Name,
     force: Annotated[
         bool, option("--force", "Stop signing now. Safe only if the DS is gone and its TTL has expired.")
@@ -185,7 +185,7 @@ key_app = Group("List, import and export DNSSEC signing keys.")
 
 @key_app.command("import")
 def import_keys(
-    nodes: Nodes,
+    nodes: WritingNodes,
     name: Name,
     files: Annotated[
         list[Path], argument("FILE", "A K….private file from BIND or PowerDNS, or a PEM file from Knot.")

@@ -8,7 +8,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Annotated
 
 from aspen.cli.command import option
-from aspen.cli.common import Nodes
+from aspen.cli.common import WritingNodes
 from aspen.cli.dry_run import DryRunNodes
 from aspen.cli.zone.importing import reporting_rejection, with_progress
 from aspen.cli.zone.options import Name, OnlyInViews
@@ -60,7 +60,7 @@ def secondary(
         print(f"warning: the last refresh failed, and is being retried: {error}", file=sys.stderr)
 
 
-def promote(nodes: Nodes, name: Name) -> None:
+def promote(nodes: WritingNodes, name: Name) -> None:
     """Turn a secondary zone into a primary zone, keeping its current records."""
     result = nodes.call_zones(lambda zones: zones.promote(name))
     nodes.show(result, f"{result['name']} is now a primary zone, serial {result['serial']}")
@@ -79,7 +79,7 @@ def retransfer(nodes: DryRunNodes, name: Name) -> None:
 
 
 def consume(
-    nodes: Nodes,
+    nodes: WritingNodes,
     name: Name,
     primary: Annotated[list[str] | None, option("ADDRESS", _PRIMARY_HELP)] = None,
     confirm_removals: Annotated[

@@ -12,7 +12,7 @@ import sys
 from typing import Annotated, Final, Literal
 
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Nodes, read_stdin
+from aspen.cli.common import Nodes, WritingNodes, read_stdin
 from aspen.cli.names import rule_argument
 from aspen.errors import ConfigError, InputError
 from aspen.limits import TSIG_FILE_BYTES
@@ -33,7 +33,7 @@ Name = Annotated[str, argument("NAME", "Name of the key, in domain name syntax."
 
 @app.command()
 def add(
-    nodes: Nodes,
+    nodes: WritingNodes,
     name: Name,
     algorithm: Annotated[
         Algorithm,
@@ -105,7 +105,7 @@ def list_keys(nodes: Nodes) -> None:
 
 
 @app.command()
-def remove(nodes: Nodes, name: Name) -> None:
+def remove(nodes: WritingNodes, name: Name) -> None:
     """Remove a TSIG key. Messages signed with it are then rejected. Exits 3 if it does not exist."""
     removed = nodes.call(lambda client: client.tsig_key_delete(name))
     key_name = removed["name"].removesuffix(".") + "."  # The node echoes the name as it was typed.

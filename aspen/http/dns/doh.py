@@ -35,7 +35,16 @@ from aspen.http.server.request import Query, bad_query, freshness_headers, read_
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.service import Request
 from aspen.limits import DNS_TCP_MESSAGE_BYTES, DOH_MAX_AGE_S
-from aspen.operations import BINARY, JSON, READ_BY_HANDLER, Body, Operation, Parameter, Permission
+from aspen.operations import (
+    BINARY,
+    JSON,
+    READ_BY_HANDLER,
+    Body,
+    Exempt,
+    Operation,
+    Parameter,
+    Permission,
+)
 from aspen.operations.views import QUERY_AS
 from aspen.state.ports import Proposer
 
@@ -93,6 +102,7 @@ _POST: Final = _doh_operation(
     errors=_NOT_ACCEPTABLE | {413: "The body exceeds 65,535 bytes.", 415: f"The body is not {DNS_MESSAGE}."},
     parameters=tuple(Parameter(parameter.name, "Ignored.") for parameter in _JSON_API_PARAMETERS),
     body=Body({DNS_MESSAGE: BINARY}, max_bytes=READ_BY_HANDLER),
+    idempotency=Exempt.NO_CHANGE,
 )
 _RESOLVE: Final = _doh_operation(
     "GET /resolve",

@@ -15,7 +15,17 @@ import msgspec
 from msgspec.structs import fields
 
 from aspen.http.server.routing import resolve_declared
-from aspen.operations import API_KEY, JSON, NUMBER_MAX, TEXT, Operation, Parameter, Permission
+from aspen.operations import (
+    API_KEY,
+    JSON,
+    NUMBER_MAX,
+    TEXT,
+    Idempotency,
+    Operation,
+    Parameter,
+    Permission,
+    idempotency,
+)
 
 _COMPONENTS: Final = "#/components/schemas/{name}"
 _FLAG_SCHEMA: Final = {"anyOf": [{"type": "boolean"}, {"type": "string", "enum": ["true", "false"]}]}
@@ -102,7 +112,19 @@ def _path_item(operation: Operation) -> dict[str, Any]:
     return item
 
 
+def _with_idempotency_key(operation: Operation) -> Operation:
+    conflicts = f"{operation.errors.get(409, '')} With a key: `request_reused` or `already_applied`."
+    return msgspec.structs.replace(
+        operation,
+        parameters=(*operation.parameters, idempotency.KEY),
+        headers={**operation.headers, **idempotency.REPLAYED_HEADERS},
+        errors={**operation.errors, 409: conflicts.strip()},
+    )
+
+
 def _operation_spec(operation: Operation) -> dict[str, Any]:
+    if operation.idempotency in (Idempotency.ONE_CHANGE, Idempotency.SEVERAL_CHANGES):
+        operation = _with_idempotency_key(operation)
     errors = dict(_COMMON_ERRORS)
     if operation.body is not None:
         errors |= _BODY_ERRORS

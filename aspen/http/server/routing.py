@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import operator
 import re
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
 from pkgutil import resolve_name
 from typing import Any, Final, TypeVar
 
@@ -26,6 +27,7 @@ from aspen.http.server.put_fast_path import FastPut
 from aspen.http.server.request import (
     Query,
     freshness_headers,
+    iter_body,
     parameter_parser,
     parse_query_string,
     read_body,
@@ -33,7 +35,15 @@ from aspen.http.server.request import (
 from aspen.http.server.service import Request
 from aspen.http.server.sso import User
 from aspen.limits import RESPONSE_SMALL_BYTES
-from aspen.operations import CONSISTENCY, READ_BY_HANDLER, SIZED_BY_HANDLER, Body, Operation, Permission
+from aspen.operations import (
+    CONSISTENCY,
+    READ_BY_HANDLER,
+    SIZED_BY_HANDLER,
+    Body,
+    Operation,
+    Permission,
+    idempotency,
+)
 from aspen.state.audit.actor import acting_as
 from aspen.state.audit.commands import Actor
 from aspen.state.ports import Consistency, Proposer, require_data
@@ -50,6 +60,9 @@ _KEY_PERMISSIONS: Final = frozenset(
 Handler = Callable[..., Awaitable[object]]
 """A route handler. It is called with the `Call`, the path parameters and the request body, and returns a
 response object, a value to encode as JSON, or None for an empty response."""
+Respond = Callable[[], Awaitable[web.StreamResponse]]
+AnswerOnce = Callable[["Call", bytes, Respond], Awaitable[web.StreamResponse]]
+"""Answers a write that has an idempotency key, given its raw body and a function that runs its handler."""
 FastPutCallback = Callable[[Exception | None], None]
 """Completes a fast-path PUT: with 204 if given None, otherwise with the error."""
 
@@ -62,6 +75,7 @@ class Caller:
     """
 
     is_scoped = False
+    is_read_only = False
 
     def __init__(self, name: str, is_valid: Callable[[], bool] | None = None) -> None:
         self.name = name
@@ -106,7 +120,7 @@ class Caller:
 class Call:
     """A parsed and authenticated request, as passed to a handler."""
 
-    __slots__ = ("_presence", "caller", "headers", "query", "request", "route")
+    __slots__ = ("_presence", "caller", "headers", "query", "request", "route", "upload")
 
     def __init__(self, route: Route, request: Request, query: Query, caller: Caller) -> None:
         self.route = route
@@ -115,6 +129,8 @@ class Call:
         self.caller = caller
         self.headers = {"Cache-Control": "no-store"}
         """Response headers, used if the handler returns a value to encode as JSON."""
+        self.upload: AsyncIterator[bytes] | None = None
+        """The chunks of the request body, if the operation streams it."""
         self._presence: Presence | None = None
 
     async def wait_for_consistency(self, proposer: Proposer, response_bytes: int | None = None) -> None:
@@ -202,8 +218,9 @@ def _attributed(operation: Operation, handler: Handler) -> Handler:
 class Route:
     """An operation and its handler, with precomputed parsers for the parameters and the body."""
 
-    def __init__(self, operation: Operation, handler: Handler) -> None:
+    def __init__(self, operation: Operation, handler: Handler, answer_once: AnswerOnce | None) -> None:
         self.operation = operation
+        self._answer_once = None if operation.idempotency is None else answer_once
         self.answer_type = resolve_declared(operation.answer)
         self._handler = _attributed(operation, handler)
         declares_size = operation.response_bytes not in (0, SIZED_BY_HANDLER)
@@ -244,12 +261,23 @@ class Route:
     ) -> web.StreamResponse:
         call = Call(self, request, self.query(request), caller)
         arguments = self.path_values(path_parameters)
-        if (body := self._body) is not None:
+        body = self._body
+        body_untrusted = b""
+        if body is not None and body.stream_idle_ms:
+            call.upload = iter_body(request, body.max_bytes, body.stream_idle_ms)
+        elif body is not None:
             body_untrusted = await read_body(request, body.max_bytes, code=body.too_large)
             arguments.append(self._decode_body(body, body_untrusted))
         if self._reserves_on_arrival:
             await call.reserve_memory(self.operation.response_bytes)
-        result = await self._handler(call, *arguments)
+        if self._answer_once is not None and idempotency.KEY.name in request.headers:
+            return await self._answer_once(call, body_untrusted, partial(self._respond, call, arguments))
+        return self._to_response(call, await self._handler(call, *arguments))
+
+    async def _respond(self, call: Call, arguments: Sequence[object]) -> web.StreamResponse:
+        return self._to_response(call, await self._handler(call, *arguments))
+
+    def _to_response(self, call: Call, result: object) -> web.StreamResponse:
         # `isinstance` is slow for aiohttp's response classes, so test for the most common type first.
         if type(result) is web.Response or isinstance(result, web.StreamResponse):
             return result
@@ -290,6 +318,8 @@ class Router:
         self.handlers: dict[Operation, Handler] = {}
         self.try_fast_put: Callable[[FastPut, str, Trace, FastPutCallback], bool] | None = None
         """The PUT fast path. It is given the request and the peer address, and returns True to accept it."""
+        self.answer_once: AnswerOnce | None = None
+        """Set this before adding routes that write."""
         self.no_route_error: Callable[[], HttpError] = lambda: HttpError(404, "not_found", "no such route")
         """Returns the error for a path that no route matches."""
         self._routes: dict[Operation, Route] = {}
@@ -299,7 +329,9 @@ class Router:
 
     def add(self, handlers: Mapping[Operation, Handler]) -> None:
         self.handlers |= handlers
-        self._add_routes(Route(operation, handler) for operation, handler in handlers.items())
+        self._add_routes(
+            Route(operation, handler, self.answer_once) for operation, handler in handlers.items()
+        )
 
     def _add_routes(self, routes: Iterable[Route]) -> None:
         for route in routes:

@@ -5,13 +5,7 @@ has a create revision, a mod revision and a version. See `aspen.state.kv.revisio
 `aspen.state.kv.leases` for the lease commands.
 
 A command that repeats the idempotency key of an earlier command isn't applied. The earlier result is returned
-instead. Two tables support this:
-
-- `requests` maps each idempotency key to the time, the hash and the result of its command.
-- `requests_by_time` is an index for expiry. Its keys are a time followed by an idempotency key.
-
-Results are retained for ten minutes, measured by the timestamps in the log. When the table is full, new
-requests are rejected, because evicting a result early could let a write be applied twice.
+instead (see `aspen.state.kv.requests`).
 
 When a command with an idempotency key fails, its error message (`KvRefused.reason`) is stored as part of the
 result. All members must store the same bytes, so these messages must never be reworded. The exceptions are
@@ -20,9 +14,7 @@ the two messages that reject the idempotency key itself, which are never stored.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Callable
-from itertools import islice
 from operator import eq, gt, lt, ne
 from typing import Any, Final
 
@@ -34,8 +26,13 @@ from aspen.limits import format
 from aspen.state.apply import ApplyContext
 from aspen.state.kv import commands as kv
 from aspen.state.kv import leases
-from aspen.state.kv.revisions import HEADER, U64, KvWriter, decode_entry, refused
-from aspen.state.store.environment import pairs_under
+from aspen.state.kv.requests import (
+    KEY_USED_FOR_OTHER_REQUEST,
+    REQUEST_DIGEST_BYTES,
+    TOO_MANY_IDEMPOTENCY_KEYS,
+    RequestTable,
+)
+from aspen.state.kv.revisions import HEADER, KvWriter, decode_entry, refused
 
 _INT64: Final = range(-(2**63), 2**63)
 _HEADER_FIELDS: Final = (
@@ -54,10 +51,6 @@ _COMPARISONS: Final[dict[kv.Comparison, Callable[[Any, Any], bool]]] = {
 }
 _MAX_INTEGER_CHARS: Final = 20
 """The length of the longest decimal 64-bit integer, including its sign."""
-_KEY_USED_FOR_OTHER_REQUEST: Final = "the idempotency key was already used for a different request"
-_TOO_MANY_IDEMPOTENCY_KEYS: Final = (
-    f"the limit of {format.KV_REQUESTS} idempotency keys has been reached; try again later"
-)
 _READS_TOO_LARGE: Final = f"the transaction would get more than {format.KV_SCAN_BYTES} bytes"
 
 
@@ -194,30 +187,21 @@ def _evaluate(compare: kv.Compare, stored: bytes | None) -> bool:
 
 # --- idempotency keys ---------------------------------------------------------------------------
 
-_DIGEST_BYTES: Final = 16
-_TIME_AND_DIGEST: Final = struct.Struct(f">Q{_DIGEST_BYTES}s")
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _RESULT_DECODER: Final[msgspec.msgpack.Decoder[kv.KvPlainResult]] = msgspec.msgpack.Decoder(kv.KvPlainResult)
 
 
 def apply_once(context: ApplyContext, once: kv.KvOnce) -> kv.KvPlainResult | kv.KvReplayed:
     """Apply the wrapped command, or replay its stored result if the idempotency key was already used."""
-    store = context.store
-    txn = context.txn
-    table = store.tables["requests"]
-    _collect_expired_requests(context)
-    digest = blake3.blake3(_ENCODER.encode(once.command)).digest(_DIGEST_BYTES)
-    record = txn.get(once.request_id, db=table)
-    if record is not None:
-        recorded_at_ms, recorded_digest = _TIME_AND_DIGEST.unpack_from(record)
-        if recorded_at_ms + format.KV_REQUEST_MS > context.time_ms:
-            if recorded_digest != digest:
-                return refused(context, "request_reused", _KEY_USED_FOR_OTHER_REQUEST)
-            return kv.KvReplayed(_RESULT_DECODER.decode(record[_TIME_AND_DIGEST.size :]))
-        # The record has expired but hasn't been collected yet.
-        _remove_request(context, U64.pack(recorded_at_ms) + once.request_id)
-    elif txn.stat(table)["entries"] >= format.KV_REQUESTS:
-        return refused(context, "too_many", _TOO_MANY_IDEMPOTENCY_KEYS)
+    table = RequestTable(context.store, context.txn, context.time_ms)
+    table.collect_expired()
+    digest = blake3.blake3(_ENCODER.encode(once.command)).digest(REQUEST_DIGEST_BYTES)
+    if (stored := table.get(once.request_id)) is not None:
+        if stored.digest != digest:
+            return refused(context, "request_reused", KEY_USED_FOR_OTHER_REQUEST)
+        return kv.KvReplayed(_RESULT_DECODER.decode(stored.outcome))
+    if not table.has_room_for(once.request_id):
+        return refused(context, "too_many", TOO_MANY_IDEMPOTENCY_KEYS)
     result: kv.KvPlainResult = HANDLERS[type(once.command)](context, once.command)
     encoded = _ENCODER.encode(result)
     if len(encoded) > format.KV_REQUEST_RESULT_BYTES:
@@ -225,42 +209,8 @@ def apply_once(context: ApplyContext, once: kv.KvOnce) -> kv.KvPlainResult | kv.
         # The message becomes part of the replicated state, so don't reword it.
         reason = "the request was carried out before, but its answer was too long to be remembered"
         encoded = _ENCODER.encode(refused(context, "result_too_large", reason))
-    txn.put(once.request_id, _TIME_AND_DIGEST.pack(context.time_ms, digest) + encoded, db=table)
-    txn.put(U64.pack(context.time_ms) + once.request_id, b"", db=store.tables["requests_by_time"])
+    table.put(once.request_id, digest, encoded)
     return result
-
-
-def _collect_expired_requests(context: ApplyContext) -> None:
-    """Remove a few expired idempotency keys. This runs with every command that has such a key."""
-    cursor = context.txn.cursor(db=context.store.tables["requests_by_time"])
-    for _ in range(format.KV_REQUESTS_COLLECT):
-        if not cursor.first():
-            return
-        time_key = cursor.key()
-        if U64.unpack_from(time_key)[0] + format.KV_REQUEST_MS > context.time_ms:
-            return
-        _remove_request(context, time_key)
-
-
-def clamp_request_times(context: ApplyContext, limit: int) -> int:
-    """Move up to `limit` idempotency keys from a future time to the current time. Return the number moved."""
-    txn = context.txn
-    requests = context.store.tables["requests"]
-    by_time = context.store.tables["requests_by_time"]
-    now = U64.pack(context.time_ms)
-    future_entries = list(islice(pairs_under(txn, by_time, start=U64.pack(context.time_ms + 1)), limit))
-    for time_key, _ in future_entries:
-        request_id = time_key[U64.size :]
-        digest_and_result = txn.get(request_id, db=requests)[U64.size :]
-        txn.delete(time_key, db=by_time)
-        txn.put(request_id, now + digest_and_result, db=requests)
-        txn.put(now + request_id, b"", db=by_time)
-    return len(future_entries)
-
-
-def _remove_request(context: ApplyContext, time_key: bytes) -> None:
-    context.txn.delete(time_key, db=context.store.tables["requests_by_time"])
-    context.txn.delete(time_key[U64.size :], db=context.store.tables["requests"])
 
 
 HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], Any]]] = {

@@ -25,6 +25,7 @@ import msgspec
 
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import CommandTooLarge, LevelTooLow, ZoneError
+from aspen.state.idempotency.attempt import current_attempt, skip_applied_change
 from aspen.state.ports import Proposer
 from aspen.state.zones.apply import Refused
 from aspen.state.zones.commands import Author, ZoneEdit, ZoneResult, ZoneStatus, ZoneUpdate
@@ -91,6 +92,8 @@ class ZoneChanges:
         self, name: ZoneName, build: Build, author: Author | None, *, moves_delegations: bool = True
     ) -> tuple[ZoneResult, str]:
         """Return the result, and the user's text of the record that was rejected, if any."""
+        if (earlier := skip_applied_change()) is not None:
+            return earlier, ""
         source = ""
         before: ZoneBefore | None = None
 
@@ -125,6 +128,9 @@ class ZoneChanges:
         # The state machine counts only records. To a user, an ALIAS and a comment are changes too.
         annotations = () if draft.annotations is None else draft.annotations.records
         other_count = len(draft.aliases) + len(annotations) if draft.is_edit else 0
+        if (attempt := current_attempt()) is not None:
+            attempt.planned_count = None
+            attempt.extra_count = other_count - draft.derived_count
         result = await (self._variants.submit(draft) if draft.name.view else self._submit_to_zone(draft))
         check_alias_result(result)
         record_count = max(0, result.changed - draft.derived_count)

@@ -28,6 +28,7 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import ProposalError, SigningKeyUnusable, ZoneError
 from aspen.limits import DNSSEC_SCAN_NAMES
+from aspen.state.idempotency.attempt import part_of
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.setting_kinds import SettingKind, json_codec
 from aspen.state.zones.commands import (
@@ -106,7 +107,8 @@ class Delegations:
         if not isinstance(draft.command, _WHOLE_ZONE_COMMANDS):
             return None
         if isinstance(draft.command, ZoneReconfigure):
-            await self._withdraw_before_widening(draft.command)
+            with part_of(None):  # This only prepares the requested change.
+                await self._withdraw_before_widening(draft.command)
         child = self._zones.get(draft.apex)
         if child is None:
             return ZoneBefore(draft.name, None)
@@ -135,7 +137,8 @@ class Delegations:
     async def follow(self, before: ZoneBefore) -> None:
         """Update the delegations after a change. It has been committed, so a failure is only logged."""
         try:
-            _log_rejections(await self._follow(before))
+            with part_of(None):  # A repeat of the request must not cut this short.
+                _log_rejections(await self._follow(before))
         except (ProposalError, ZoneError) as error:
             log.error("zones_not_delegated", reason=str(error))
 

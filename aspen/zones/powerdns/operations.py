@@ -8,7 +8,17 @@ from typing import Final
 from msgspec.structs import replace
 
 from aspen import limits
-from aspen.operations import JSON, TEXT, Body, Operation, Parameter, PathParameter, Permission
+from aspen.operations import (
+    JSON,
+    TEXT,
+    Body,
+    Exempt,
+    Idempotency,
+    Operation,
+    Parameter,
+    PathParameter,
+    Permission,
+)
 from aspen.zones.powerdns.representations import SERVER_PATH
 from aspen.zones.powerdns.requests import (
     PowerDnsChanges,
@@ -122,6 +132,7 @@ CREATE: Final = _operation(
     parameters=(_WITH_RRSETS,),
     body=_ZONE_BODY,
     status=201,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 SHOW: Final = _zone_operation(
     f"GET {_ZONE}",
@@ -142,19 +153,43 @@ CHANGE: Final = _zone_operation(
     "The changes are stored on a quorum.",
     body=Body({JSON: PowerDnsChanges}, limits.POWERDNS_BODY_BYTES),
     status=204,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 CONFIGURE: Final = _zone_operation(
-    f"PUT {_ZONE}", "Update a zone", "The zone was updated.", body=_ZONE_BODY, status=204
+    f"PUT {_ZONE}",
+    "Update a zone",
+    "The zone was updated.",
+    body=_ZONE_BODY,
+    status=204,
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )
-DELETE: Final = _zone_operation(f"DELETE {_ZONE}", "Delete a zone", "The zone was deleted.", status=204)
+DELETE: Final = _zone_operation(
+    f"DELETE {_ZONE}",
+    "Delete a zone",
+    "The zone was deleted.",
+    status=204,
+    idempotency=Idempotency.ONE_CHANGE,
+)
 NOTIFY: Final = _zone_operation(
-    f"PUT {_ZONE}/notify", "Send NOTIFY to the secondaries", "NOTIFY is being sent.", _OBJECT
+    f"PUT {_ZONE}/notify",
+    "Send NOTIFY to the secondaries",
+    "NOTIFY is being sent.",
+    _OBJECT,
+    idempotency=Exempt.NO_CHANGE,
 )
 RECTIFY: Final = _zone_operation(
-    f"PUT {_ZONE}/rectify", "Rectify a zone", "Does nothing, because zones are always rectified.", _OBJECT
+    f"PUT {_ZONE}/rectify",
+    "Rectify a zone",
+    "Does nothing, because zones are always rectified.",
+    _OBJECT,
+    idempotency=Exempt.NO_CHANGE,
 )
 RETRIEVE: Final = _zone_operation(
-    f"PUT {_ZONE}/axfr-retrieve", "Transfer a secondary zone", "The zone was transferred.", _OBJECT
+    f"PUT {_ZONE}/axfr-retrieve",
+    "Transfer a secondary zone",
+    "The zone was transferred.",
+    _OBJECT,
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )
 EXPORT: Final = _zone_operation(
     f"GET {_ZONE}/export",
@@ -167,17 +202,29 @@ KEYS: Final = _zone_operation(
     f"GET {_ZONE}/cryptokeys", "List a zone's signing keys", "The public keys.", _LIST
 )
 ADD_KEY: Final = _zone_operation(
-    f"POST {_ZONE}/cryptokeys", "Sign a zone", "The zone's new key.", _OBJECT, body=_KEY_BODY, status=201
+    f"POST {_ZONE}/cryptokeys",
+    "Sign a zone",
+    "The zone's new key.",
+    _OBJECT,
+    body=_KEY_BODY,
+    status=201,
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )
 KEY: Final = _key_operation(f"GET {_KEY}", "Get a signing key", "The public key.", _OBJECT)
 CONFIRM_KEY: Final = _key_operation(
-    f"PUT {_KEY}", "Confirm a key's state", "The key already has this state.", body=_KEY_BODY, status=204
+    f"PUT {_KEY}",
+    "Confirm a key's state",
+    "The key already has this state.",
+    body=_KEY_BODY,
+    status=204,
+    idempotency=Exempt.NO_CHANGE,
 )
 DELETE_KEY: Final = _key_operation(
     f"DELETE {_KEY}",
     "Stop signing a zone",
     "The zone becomes unsigned once its parent has no DS.",
     status=204,
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )
 LIST_METADATA: Final = _zone_operation(
     f"GET {_METADATA}", "List a zone's metadata", "All kinds that have values.", _LIST
@@ -189,15 +236,25 @@ ADD_METADATA: Final = _zone_operation(
     _OBJECT,
     body=_METADATA_BODY,
     status=201,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 METADATA: Final = _metadata_operation(
     f"GET {_METADATA}/{{kind}}", "Get one kind of metadata", "Its values.", _OBJECT
 )
 REPLACE_METADATA: Final = _metadata_operation(
-    f"PUT {_METADATA}/{{kind}}", "Replace one kind of metadata", "Its values.", _OBJECT, body=_METADATA_BODY
+    f"PUT {_METADATA}/{{kind}}",
+    "Replace one kind of metadata",
+    "Its values.",
+    _OBJECT,
+    body=_METADATA_BODY,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 DELETE_METADATA: Final = _metadata_operation(
-    f"DELETE {_METADATA}/{{kind}}", "Delete one kind of metadata", "The kind has no values.", status=204
+    f"DELETE {_METADATA}/{{kind}}",
+    "Delete one kind of metadata",
+    "The kind has no values.",
+    status=204,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 TSIG_KEYS: Final = _operation(
     f"GET {_TSIG_KEYS}", "List TSIG keys", "The keys, without their secrets.", _LIST
@@ -209,7 +266,9 @@ ADD_TSIG_KEY: Final = _operation(
     _OBJECT,
     errors={409: "A key with this name already exists.", **_INVALID_REQUEST},
     body=_TSIG_KEY_BODY,
+    returns_secret=True,
     status=201,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 TSIG_KEY: Final = _tsig_key_operation(
     f"GET {_TSIG_KEYS}/{{name}}", "Get a TSIG key", "The key with its secret.", _OBJECT
@@ -221,9 +280,15 @@ CHANGE_TSIG_KEY: Final = _tsig_key_operation(
     _OBJECT,
     errors={404: "There is no such key.", 409: "A key with the new name already exists.", **_INVALID_REQUEST},
     body=_TSIG_KEY_BODY,
+    returns_secret=True,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 DELETE_TSIG_KEY: Final = _tsig_key_operation(
-    f"DELETE {_TSIG_KEYS}/{{name}}", "Delete a TSIG key", "The key was deleted.", status=204
+    f"DELETE {_TSIG_KEYS}/{{name}}",
+    "Delete a TSIG key",
+    "The key was deleted.",
+    status=204,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 VIEWS: Final = _operation(f"GET {_VIEWS}", "List views", "The names of the views.", _OBJECT)
 VIEW: Final = _view_operation(f"GET {_VIEWS}/{{view}}", "List a view's variants", "Their names.", _OBJECT)
@@ -233,9 +298,14 @@ ADD_TO_VIEW: Final = _view_operation(
     "The view and the variant exist.",
     body=Body({JSON: PowerDnsViewMember}, limits.HTTP_CONTROL_BYTES),
     status=204,
+    idempotency=Idempotency.SEVERAL_CHANGES,
 )
 DELETE_VIEW: Final = _view_operation(
-    f"DELETE {_VIEWS}/{{view}}", "Delete a view that has no variants", "The view was deleted.", status=204
+    f"DELETE {_VIEWS}/{{view}}",
+    "Delete a view that has no variants",
+    "The view was deleted.",
+    status=204,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 REMOVE_FROM_VIEW: Final = _view_operation(
     f"DELETE {_VIEWS}/{{view}}/{{zone}}",
@@ -243,6 +313,7 @@ REMOVE_FROM_VIEW: Final = _view_operation(
     "The variant was deleted.",
     in_path=(_VIEW_NAME, _ZONE_ID),
     status=204,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 NETWORKS: Final = _operation(f"GET {_NETWORKS}", "List networks", "Each network with its view.", _OBJECT)
 NETWORK: Final = _network_operation(f"GET {_NETWORK}", "Get a network", "The network's view.", _OBJECT)
@@ -252,6 +323,7 @@ SET_NETWORK: Final = _network_operation(
     "The network has this view, or none if the name is empty.",
     body=Body({JSON: PowerDnsNetwork}, limits.HTTP_CONTROL_BYTES),
     status=204,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 
 

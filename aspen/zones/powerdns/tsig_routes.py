@@ -14,6 +14,7 @@ from aspen.dns.zones.tsig_keys import find_algorithm, make_key
 from aspen.errors import HttpError, InputError
 from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
+from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.zones.tsig_keys import TsigKeys, delete_key, put_key
 from aspen.zones.powerdns import operations
@@ -55,6 +56,8 @@ class TsigRoutes:
             raise InputError("a new key needs `name` and `algorithm`")
         secret = requested.key or secrets.token_bytes(find_algorithm(requested.algorithm).mac_bytes)
         key = make_key(requested.name, requested.algorithm, secret)
+        if has_taken_effect():  # An earlier attempt may have generated another secret.
+            return await self.show(name_to_text(key.name))
         await self._store(key, is_new=True)
         return tsig_key(key, with_secret=True)
 

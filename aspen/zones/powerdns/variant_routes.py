@@ -20,6 +20,7 @@ from aspen.errors import InputError, ZoneError
 from aspen.http.ignored import IgnoredInputLog
 from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.routing import Call
+from aspen.state.idempotency.attempt import has_taken_effect, part_of
 from aspen.state.zones.tables import is_newer
 from aspen.state.zones.variant_reader import in_view
 from aspen.zones.aliases.reader import Aliases
@@ -61,6 +62,8 @@ class VariantRoutes:
     async def create(self, call: Call, name: ZoneName, new: PowerDnsZone) -> None:
         """Create a variant. If the request has no records, it inherits all of the zone's."""
         call.caller.require_access(zone_resource(name.apex, name.view), write=True)
+        if has_taken_effect():
+            return
         if self.exists(name):
             raise ZoneError.Exists(f"there is a variant {name} already")
         self._require_zone(name)
@@ -68,7 +71,8 @@ class VariantRoutes:
         self._check_shared_fields(
             name, replace(new, dnssec=new.dnssec or None, nsec3param=new.nsec3param or None)
         )
-        await self._create_view(call, name.view)
+        with part_of(None):  # This only prepares the requested change.
+            await self._create_view(call, name.view)
         await self._import(call, name, new)
 
     async def create_empty(self, call: Call, name: ZoneName) -> None:

@@ -21,6 +21,7 @@ from aspen.http.ignored import IgnoredInputLog
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
+from aspen.state.idempotency.attempt import has_taken_effect, skip_applied_change
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.editor import ZoneEditor
@@ -87,7 +88,7 @@ class ZoneRoutes:
             raise InputError("a new zone needs `name` and `kind`")
         apex = apex_from_text(new.name)
         await call.wait_for_consistency(self._proposer)
-        if self._zones.has(apex):
+        if self._zones.has(apex) and not has_taken_effect():
             raise ZoneError.Exists(f"there is a zone {name_to_text(apex)} already")
         new = await self._usable_fields(call, apex, new, ignored, is_secondary=bool(new.is_secondary))
         settings = validate_zone_settings(zone_settings.requested_settings(ZoneSettings(), new))
@@ -119,7 +120,8 @@ class ZoneRoutes:
 
         requested_serial = new.serial or _FIRST_SERIAL
         serial = serials.newest_serial(requested_serial, bounds_for(requested_serial))
-        await self._import_records(call, apex, new, settings, serial)
+        if skip_applied_change() is None:
+            await self._import_records(call, apex, new, settings, serial)
         imported_serial = self._zones.existing(apex).serial
         if imported_serial != serial:  # The request had its own SOA record.
             bounds = [serial] if new.serial else bounds_for(imported_serial)
@@ -134,7 +136,8 @@ class ZoneRoutes:
             await self._secondary_zones.make_secondary(apex, primaries, request_author(call))
             await self._editor.reconfigure(apex, lambda _: settings)
             return
-        await self._secondary_zones.add_pending(apex, primaries, settings, request_author(call))
+        if skip_applied_change() is None:
+            await self._secondary_zones.add_pending(apex, primaries, settings, request_author(call))
         # If the primary responds promptly, the response can already include the records.
         for _ in range(limits.POWERDNS_TRANSFER_WAIT_MS // limits.POWERDNS_TRANSFER_CHECK_MS):
             with self._zones.existing(apex) as zone:

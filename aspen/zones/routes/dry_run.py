@@ -33,6 +33,7 @@ from aspen.http.server.routing import Call, Router
 from aspen.operations import Operation, bulk
 from aspen.operations import zones as operations
 from aspen.state.commands import Command, Result, encode_command
+from aspen.state.idempotency.attempt import part_of
 from aspen.state.machine import Machine
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.store.environment import TableStore
@@ -128,7 +129,8 @@ async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Cal
     proposer, routes, aliases = begin()
     try:
         await proposer.barrier(Consistency.CONSISTENT)
-        report = DryRun(await routes.handlers[operation](call, *args))
+        with part_of(None):  # A real request may make a dry run to get its warnings.
+            report = DryRun(await routes.handlers[operation](call, *args))
         changes = args[1].changes if operation is operations.CHANGE else ()
         names = [owner_from_text(change.name, apex) for change in changes]
         if operation is not operations.CONFIGURE:  # It changes no records.

@@ -35,7 +35,7 @@ from aspen.http.server.errors import DYNDNS_PATH, REASON_HEADER
 from aspen.http.server.forwarded import ClientAddressResolver
 from aspen.http.server.request import split_request_target
 from aspen.http.server.routing import Call, Caller
-from aspen.operations import TEXT, Body, Operation, Permission
+from aspen.operations import TEXT, Body, Exempt, Operation, Permission
 from aspen.state.audit.actor import acting_as
 from aspen.state.audit.commands import Actor
 from aspen.state.ports import Consistency
@@ -74,6 +74,7 @@ UPDATE: Final = Operation(
     description="Requires `Authorization: Basic` with a limited token as the password. HEAD is rejected.",
     tag="zones",
     handler_reads_query=True,
+    idempotency=Exempt.DYNDNS,
 )
 UPDATE_BY_POST: Final = msgspec.structs.replace(
     UPDATE,

@@ -22,8 +22,10 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import ABSENT, hidden_type
 from aspen.errors import InputError, ZoneError
+from aspen.http.idempotency import already_applied
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Call
+from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.level import LEVELS
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import ChangeChannel, ZoneAttributed
@@ -127,6 +129,8 @@ class HistoryRoutes:
     async def undo(self, call: Call, name: ZoneName, body: Undo) -> Undone:
         if body.serial is not None and body.number is not None:
             raise InputError("select a change either by its serial or by its number")
+        if has_taken_effect():  # The latest change is no longer the one that was undone.
+            raise already_applied()
         await self._proposer.barrier(Consistency.CONSISTENT)
         await self._proposer.require_level(LEVELS[ZoneAttributed], "supports zone history")
         with ZoneHistory(self._zones.store, *name) as history:

@@ -27,11 +27,12 @@ from aspen.errors import HttpError, ZoneError
 from aspen.http.audit_notes import record_note
 from aspen.http.permissions import ALL_ZONES, closest_known_zone, zone_resource
 from aspen.http.server.connection import get_exchange
-from aspen.http.server.request import bad_query, freshness_headers, iter_body
+from aspen.http.server.request import bad_query, freshness_headers
 from aspen.http.server.routing import Call, Caller, Handler, Router
 from aspen.operations import Operation, Permission, bulk
 from aspen.operations import zones as operations
 from aspen.state.audit.commands import DNSSEC, Note
+from aspen.state.idempotency.attempt import has_taken_effect, skip_applied_change
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.reader import LmdbZone, LmdbZones, SecondaryZone, ZoneSummary
 from aspen.state.zones.tables import ZoneCounters
@@ -259,11 +260,14 @@ class ZoneRoutes:
     async def import_zone(self, call: Call, name: ZoneName) -> types.ZoneImported:
         query = call.query
         options = _import_options(call)
+        if (earlier := skip_applied_change()) is not None:
+            return types.ZoneImported(str(name), earlier.serial, earlier.changed)
         admin = self._admin_for(call)
         if "from" in query:
             async with self._transfers.transfer(name.apex, parse_primary(query["from"])) as transfer:
                 return _import_response(name, await admin.transfer(name, transfer.batches(), options))
-        chunks = iter_body(call.request, limits.ZONE_IMPORT_BYTES, limits.ZONE_IMPORT_IDLE_MS)
+        chunks = call.upload
+        assert chunks is not None  # for the type checker
         try:
             result = await admin.import_zone(
                 name, chunks, options, disabled=query["disabled"], publish=query["publish"]
@@ -280,6 +284,8 @@ class ZoneRoutes:
             raise bad_query("the parameter source is required")
         source = zone_name_from_text(call.query["source"])
         call.caller.require_access(zone_resource(*source), write=False)
+        if (earlier := skip_applied_change()) is not None:
+            return types.ZoneImported(name_to_text(apex), earlier.serial, earlier.changed)
         result = await self._admin_for(call).copy(source, apex, keep_targets=call.query["keep_targets"])
         return _import_response(ZoneName(apex), result)
 
@@ -290,7 +296,8 @@ class ZoneRoutes:
         return self._zone_response(call, apex, findings)
 
     async def promote(self, call: Call, apex: bytes) -> ZoneDetails:
-        await self._secondary_zones.promote(apex)
+        if skip_applied_change() is None:
+            await self._secondary_zones.promote(apex)
         return self._zone_response(call, apex)
 
     async def retransfer(self, call: Call, apex: bytes) -> ZoneDetails:
@@ -367,6 +374,8 @@ class ZoneRoutes:
         return await self._dnssec_admin.status(apex)
 
     async def secure(self, call: Call, apex: bytes, body: types.SigningStep) -> SigningStatus:
+        if body.step != "secure" and has_taken_effect():  # Only signing can be left half done.
+            return await self._dnssec_admin.status(apex)
         if body.step == "rollover":
             return await self._dnssec_admin.roll_over(apex, Role[body.role.upper()])
         if body.step in ("check-parent", "look"):

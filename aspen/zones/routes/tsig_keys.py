@@ -1,7 +1,7 @@
 """The `/v1/tsig-keys` routes, which list, set, verify and remove TSIG keys (RFC 8945).
 
-Here, secrets are write-only, with one exception: a secret that the node generates is returned once, in the
-response to the PUT. No listing, log line or error ever contains a secret.
+Here, secrets are write-only, with one exception: a secret that the node generates is returned in the
+response to the PUT, and to its repeats. No listing, log line or error ever contains a secret.
 """
 
 from __future__ import annotations
@@ -15,10 +15,12 @@ from aspen.base.aliases import schema_name
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.tsig_keys import SHORT_SECRET_WARNING, find_algorithm, make_key
 from aspen.errors import HttpError
+from aspen.http.idempotency import already_applied
 from aspen.http.server.request import unquote
 from aspen.http.server.routing import Call, Router
 from aspen.limits import TSIG_SECRET_MIN_BYTES
 from aspen.operations import zones
+from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.ports import Consistency, Proposer, propose_setting
 from aspen.state.zones.tsig_keys import TsigKeys, delete_key, put_key
 from aspen.zones.variants.views import require_key_unused
@@ -87,6 +89,11 @@ def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
             secret = secrets.token_bytes(find_algorithm(body.algorithm).mac_bytes)
         key = make_key(name, body.algorithm, secret, body.only, allow_short_secret=body.allow_short_secret)
         name = name_to_text(key.name)
+        if has_taken_effect() and body.secret is None:  # An earlier attempt has generated the secret.
+            stored = keys.get(key.name)
+            if stored is None:
+                raise already_applied()
+            return KeyAdded(name, stored.algorithm.text, stored.secret)
         command = put_key(key, only_if_absent=not call.query["replace"])
         if not await propose_setting(proposer, command):
             raise HttpError(409, "key_exists", "a key with this name already exists")

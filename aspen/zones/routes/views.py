@@ -23,6 +23,7 @@ from aspen.http.dns.doh import build_query_from_parameters, decode_dns_parameter
 from aspen.http.server.request import Query, bad_query
 from aspen.http.server.routing import Call, Router
 from aspen.operations import views
+from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.ports import Proposer
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tsig_keys import TsigKeys
@@ -116,6 +117,8 @@ class ViewRoutes:
         return ViewStored(**details, created=change.created, warnings=change.warnings)
 
     async def delete(self, call: Call, name: str) -> ViewDeleted:
+        if has_taken_effect():
+            return ViewDeleted(name, ())
         return ViewDeleted(name, await self._reviewed.delete(name, reader_for(call.caller)))
 
     def _details(self, name: str, definition: ViewDefinition) -> ViewDetails:

@@ -26,6 +26,7 @@ from aspen.errors import CommandError, CommandTooLarge, Overloaded, ZoneError
 from aspen.state.audit.actor import acting_as, current_actor
 from aspen.state.audit.commands import Actor
 from aspen.state.commands import validate_command
+from aspen.state.idempotency.attempt import Attempt, current_attempt, expect_changed_records, part_of
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.settings import LmdbSettings
 from aspen.state.zone_cost import check_zone_cost
@@ -67,6 +68,7 @@ class _QueuedChange(NamedTuple):
     command: ZoneUpdate | ZoneEdit
     change: ZoneChange
     actor: Actor
+    attempt: Attempt | None
     result: asyncio.Future[ZoneResult]
 
 
@@ -203,7 +205,9 @@ class SigningStage:
             self._tasks.start(self._drain_queue(apex, queue), "changes of a signed zone")
         elif len(queue) >= limits.DNSSEC_QUEUED_CHANGES:
             raise Overloaded("too many changes to this zone are queued: try again")
-        queued = _QueuedChange(command, change, current_actor(), asyncio.get_running_loop().create_future())
+        queued = _QueuedChange(
+            command, change, current_actor(), current_attempt(), asyncio.get_running_loop().create_future()
+        )
         queue.append(queued)
         return await queued.result
 
@@ -211,7 +215,7 @@ class SigningStage:
         try:
             while queue:
                 # This task outlives the request that started it, and works for others too.
-                with acting_as(queue[0].actor):
+                with acting_as(queue[0].actor), part_of(queue[0].attempt):
                     await self._process_batch(_pop_batch(queue))
         finally:
             del self._queues[apex]
@@ -283,11 +287,13 @@ class SigningStage:
                 return await propose_change(self._proposer, annotations)
             # No record changes, but some ALIAS does. Attach the aliases to a diff that only bumps the serial.
             diff = self._change_signer.renewal(command.apex, due=(), change=None)
+            expect_changed_records(0)
             if diff is None:
                 result = await propose_change(self._proposer, change)
             else:
                 result = await self._propose_signed(diff, change)
             return msgspec.structs.replace(result, changed=0)
+        expect_changed_records(signed.result.changed)
         result = await self._propose_signed(signed, change)
         return signed.result if result.status is ZoneStatus.DONE else result
 
@@ -317,6 +323,8 @@ def _pop_batch(queue: deque[_QueuedChange]) -> list[_QueuedChange]:
     author = first.change.author
 
     def is_shareable(queued: _QueuedChange) -> bool:
+        if queued.attempt is not None:  # A command has room for only one idempotency key.
+            return False
         return queued.change == ZoneChange(queued.command, author) and queued.actor == first.actor
 
     while queue and owners and is_shareable(first) and is_shareable(queue[0]):

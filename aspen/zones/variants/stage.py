@@ -23,6 +23,7 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variants import skip_below_dnames
 from aspen.dns.zones.zone import Node, canonical_order
 from aspen.errors import ZoneError, with_advice
+from aspen.state.idempotency.attempt import expect_changed_records
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
 from aspen.state.zones.apply import IMPORT_LOST, NO_ZONE, Refused, serial_conflict, serial_mismatch
@@ -117,6 +118,7 @@ class VariantStage:
             variants=variants,
             alias_limit=draft.alias_limit,
         )
+        expect_changed_records(plan.changed)
         result = await propose_change(draft.proposer, change)
         if result.status is not ZoneStatus.DONE:
             return result

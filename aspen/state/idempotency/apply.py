@@ -1,0 +1,63 @@
+"""Applies `Idempotent`, which shares the table of idempotency keys with the key-value store."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from aspen.state.apply import ApplyContext
+from aspen.state.idempotency.commands import (
+    FirstChange,
+    Idempotent,
+    RequestRecord,
+    RequestResult,
+    RequestStatus,
+    StoredResponse,
+)
+from aspen.state.kv.requests import RequestTable
+from aspen.state.zones.commands import ZoneResult, ZoneStatus
+
+RECORD_DECODER: Final = msgspec.msgpack.Decoder(RequestRecord)
+
+
+def apply_idempotent(
+    handlers: Mapping[type, Callable[[ApplyContext, Any], Any]], context: ApplyContext, command: Idempotent
+) -> Any:
+    table = RequestTable(context.store, context.txn, context.time_ms)
+    table.collect_expired()
+    record = RequestRecord()
+    if (stored := table.get(command.key_hash)) is not None:
+        if stored.digest != command.digest or not command.continues:
+            return RequestResult(RequestStatus.OVERTAKEN)
+        record = RECORD_DECODER.decode(stored.outcome)
+        if record.response is not None:
+            return RequestResult(RequestStatus.OVERTAKEN)
+    elif not table.has_room_for(command.key_hash):
+        return RequestResult(RequestStatus.TABLE_FULL)
+
+    step = command.step
+    if isinstance(step, StoredResponse):
+        result = RequestResult(RequestStatus.FINISHED)
+        record = RequestRecord(record.change, step)
+    else:
+        result = handlers[type(step)](context, step)
+        if not took_effect(result):  # The node may plan the step again, for example after a conflict.
+            return result
+        record = RequestRecord(record.change or _first_change(command, result))
+    table.put(command.key_hash, command.digest, msgspec.msgpack.encode(record))
+    return result
+
+
+def took_effect(result: object) -> bool:
+    if isinstance(result, ZoneResult):
+        return result.status is ZoneStatus.DONE
+    return bool(getattr(result, "changed", False))
+
+
+def _first_change(command: Idempotent, result: object) -> FirstChange:
+    if not isinstance(result, ZoneResult):
+        return FirstChange()
+    count = result.changed if command.planned_count is None else command.planned_count
+    return FirstChange(result.serial, max(0, count + command.extra_count))

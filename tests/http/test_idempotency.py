@@ -1,0 +1,295 @@
+"""A write to zones or settings that has an `Idempotency-Key` takes effect once."""
+
+import asyncio
+import json
+from contextlib import contextmanager
+from itertools import count
+
+import pytest
+
+from aspen.errors import NoLeader
+from aspen.state.idempotency.commands import Idempotent
+from tests.support.waiting import eventually
+
+ZONE = "/v1/zones/a.test"
+POWERDNS = "/api/v1/servers/localhost"
+ZONE_FILE = b"$TTL 300\n@ SOA ns1 h 1 7200 900 1209600 300\n@ NS ns1\nns1 A 192.0.2.1\n"
+AUTOMATIC = {"Aspen_Automatic_Key": "true"}
+NEW_ZONE = {"nameservers": ["ns.example.net."]}
+RRSET = {"name": "p.a.test.", "type": "A", "ttl": 60, "changetype": "REPLACE"}
+
+
+def setting(address, name="www", **more):
+    return {"changes": [{"op": "set", "name": name, "type": "A", "data": [address], **more}]}
+
+
+WRITES = [
+    ("POST", "/v1/zones", {"name": "b.test", **NEW_ZONE}),
+    ("PATCH", "/v1/zones/b.test", {"settings": {"default_ttl_s": 77}}),
+    ("POST", "/v1/zones/c.test/copy?source=b.test", b""),
+    ("DELETE", "/v1/zones/b.test", None),
+    ("POST", "/v1/zones/d.test/import?replace=false", ZONE_FILE),
+    ("POST", f"{ZONE}/records", setting("192.0.2.2", expected={"ttl": 0, "data": []})),
+    ("POST", f"{ZONE}/paste", b"pasted A 192.0.2.3"),
+    ("PUT", "/v1/views/inside", {"networks": ["10.0.0.0/8"]}),
+    ("POST", f"{ZONE}..inside/records", setting("10.0.0.1")),
+    ("POST", f"{ZONE}/dnssec", {}),
+    ("POST", f"{ZONE}/records", setting("192.0.2.4", comments=[{"content": "signed"}])),
+    ("POST", f"{ZONE}..inside/records", setting("10.0.0.2")),
+    ("POST", "/v1/zones", {"name": "child.a.test", **NEW_ZONE}),
+    ("DELETE", "/v1/zones/child.a.test", None),
+    ("POST", f"{ZONE}/import", ZONE_FILE),
+    ("POST", f"{ZONE}/dnssec", {"step": "rollover"}),
+    ("DELETE", f"{ZONE}..inside", None),
+    ("DELETE", "/v1/views/inside", None),
+    ("PUT", "/v1/zone-defaults", NEW_ZONE),
+    ("PUT", "/v1/tsig-keys/generated", {}),
+    ("DELETE", "/v1/tsig-keys/generated", None),
+    ("PUT", "/v1/grants/user:ann", {"read": ["cluster"]}),
+    ("DELETE", "/v1/grants/user:ann", None),
+    ("POST", "/v1/forwards", {"suffix": "corp.test", "servers": ["127.0.0.1:1"]}),
+    ("POST", f"{POWERDNS}/zones", {"name": "p.test.", "kind": "Native", "dnssec": True, **NEW_ZONE}),
+    ("POST", f"{POWERDNS}/zones", {"name": "p.test..new", "kind": "Native"}),
+    ("PUT", f"{POWERDNS}/zones/p.test.", {"account": "ann"}),
+    ("PATCH", f"{POWERDNS}/zones/a.test.", {"rrsets": [{**RRSET, "records": [{"content": "192.0.2.5"}]}]}),
+    ("DELETE", f"{POWERDNS}/zones/p.test.", None),
+    ("POST", f"{POWERDNS}/tsigkeys", {"name": "other", "algorithm": "hmac-sha256"}),
+]
+
+
+@pytest.fixture
+async def node(nodes):
+    node = await nodes.start()
+    await node.node.leader_task_runner.stop()
+    assert (await node.send("POST", f"{ZONE}/import", ZONE_FILE)).status == 200
+    return node
+
+
+async def edit(node, address, key=None, name="www", **headers):
+    if key is not None:
+        headers["Idempotency_Key"] = key
+    return await node.send("POST", f"{ZONE}/records", setting(address, name), **headers)
+
+
+async def served(node, name="www"):
+    rrsets = (await node.get_json(f"{ZONE}/records?name={name}&type=A"))["records"]
+    return [address for rrset in rrsets for address in rrset["data"]]
+
+
+def stored_keys(node):
+    store = node.node.store
+    with store.read() as txn:
+        return [bytes(row) for _, row in txn.cursor(db=store.tables["requests"])]
+
+
+@contextmanager
+def losing_responses(node, is_lost=True):
+    """Leave each request as it would be if its node had died just before storing the response."""
+
+    async def propose(command):
+        if is_lost and isinstance(command, Idempotent):
+            raise NoLeader("the node has died")
+        return await node.propose(command)
+
+    node.instead = propose
+    yield
+    node.instead = None
+
+
+async def delayed(node, request):
+    """Start a request, and hold its first proposal. Return a function that lets it end."""
+    node.commands.clear()
+    held = node.held = asyncio.Event()
+    task = asyncio.create_task(request)
+    await eventually(lambda: node.commands)
+    node.held = None
+
+    async def release():
+        held.set()
+        return await task
+
+    return release
+
+
+async def test_every_write_honors_the_key_or_says_why_not(node):
+    paths = (await node.get_json("/openapi.json"))["paths"]
+    for operation in node.node.http.router.handlers:
+        if operation.method != "GET":
+            assert operation.idempotency is not None, f"Declare `idempotency` for {operation.route}."
+            parameters = paths[operation.path][operation.method.lower()].get("parameters", ())
+            has_reason = isinstance(operation.idempotency.value, str)
+            assert has_reason != any(each["name"] == "Idempotency-Key" for each in parameters)
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+async def test_repeat_changes_nothing_and_has_the_same_result(node, is_interrupted):
+    for number, write in enumerate(WRITES):
+        with losing_responses(node, is_interrupted):
+            first = await node.send(*write, Idempotency_Key=str(number))
+        assert first.status < 300, (write, first.body)
+        assert "aspen-replayed" not in first.headers
+        audit_log = await node.get_json("/v1/audit?limit=1")
+        for _ in range(2):
+            again = await node.send(*write, Idempotency_Key=str(number))
+            assert (again.status, again.headers["aspen-replayed"]) == (first.status, "true"), write
+            if is_interrupted and first.body:
+                for field in ("serial", "changed", "name", "secret", "key", "key_tag"):
+                    assert again.json.get(field) == first.json.get(field), (field, write)
+            else:
+                assert again.body == first.body, write
+        assert await node.get_json("/v1/audit?limit=1") == audit_log, write
+
+
+@pytest.mark.parametrize("is_signed", [False, True])
+async def test_repeat_leaves_a_later_edit_alone(node, is_signed):
+    if is_signed:
+        await node.send("POST", f"{ZONE}/dnssec", {})
+    for key, address, is_interrupted in (
+        ("finished", "192.0.2.10", False),
+        ("interrupted", "192.0.2.10", True),
+        ("no change", "192.0.2.99", False),
+    ):
+        await edit(node, "192.0.2.99")
+        with losing_responses(node, is_interrupted):
+            first = await edit(node, address, key)
+        await edit(node, "192.0.2.11")
+        assert (await edit(node, address, key)).json == first.json
+        assert await served(node) == ["192.0.2.11"]
+
+
+async def test_delayed_attempt_has_no_effect(node):
+    for write in (("POST", f"{ZONE}/records", setting("192.0.2.10")), ("POST", f"{ZONE}/import", ZONE_FILE)):
+        release = await delayed(node, node.send(*write, Idempotency_Key=write[1]))
+        repeat = await node.send(*write, Idempotency_Key=write[1])
+        await edit(node, "192.0.2.11")
+        assert (await release()).json == repeat.json
+        assert await served(node) == ["192.0.2.11"]
+    assert await node.get_json(f"{ZONE}/import") == {"imports": []}
+
+
+async def test_delayed_attempt_stays_refused(node):
+    release = await delayed(node, edit(node, "192.0.2.10", "key"))
+    await node.send("DELETE", ZONE)
+    assert (await edit(node, "192.0.2.10", "key")).status == 404
+    await node.send("POST", f"{ZONE}/import", ZONE_FILE)
+    assert (await release()).status == 404
+    assert await served(node) == []
+
+
+async def test_conflict_does_not_use_up_the_key(node):
+    write = ("PATCH", ZONE, {"settings": {"default_ttl_s": 77}})
+    release = await delayed(node, node.send(*write, Idempotency_Key="key"))
+    await node.send("PATCH", ZONE, {"settings": {"rotate_addresses": True}})
+    settings = (await release()).json["settings"]
+    assert (settings["default_ttl_s"], settings["rotate_addresses"]) == (77, True)
+
+
+async def test_queued_edits_of_a_signed_zone_keep_their_own_keys(node):
+    await node.send("POST", f"{ZONE}/dnssec", {})
+    keys = {f"host{number}": f"key{number}" if number % 4 < 2 else None for number in range(12)}
+    with losing_responses(node):
+        await asyncio.gather(*(edit(node, "192.0.2.10", key, name) for name, key in keys.items()))
+    for name, key in keys.items():
+        assert await served(node, name) == ["192.0.2.10"]
+        await edit(node, "192.0.2.11", name=name)
+        await edit(node, "192.0.2.10", key, name)
+        assert await served(node, name) == ["192.0.2.11" if key else "192.0.2.10"]
+
+
+async def test_repeat_completes_an_interrupted_operation(node):
+    write = ("POST", "/v1/reverse-zones", {"network": "198.51.100.0/22", **NEW_ZONE})
+    proposals = count()
+
+    async def die_after_first(command):
+        if next(proposals):
+            raise NoLeader("the node has died")
+        return await node.propose(command)
+
+    node.instead = die_after_first
+    assert (await node.send(*write, Idempotency_Key="key")).status == 503
+    node.instead = None
+    assert len((await node.get_json("/v1/zones"))["zones"]) == 2
+    assert (await node.send(*write, Idempotency_Key="key")).status < 300
+    assert len((await node.get_json("/v1/zones"))["zones"]) == 5
+
+
+async def test_interrupted_undo_is_not_undone(node):
+    await edit(node, "192.0.2.10")
+    with losing_responses(node):
+        await node.send("POST", f"{ZONE}/undo", {}, Idempotency_Key="key")
+    again = await node.send("POST", f"{ZONE}/undo", {}, Idempotency_Key="key")
+    assert again.error == (409, "already_applied")
+    assert await served(node) == []
+
+
+async def test_key_belongs_to_one_request_and_caller(node):
+    token = (await node.send("PUT", "/v1/tokens/other", {"write": ["zone:*"]})).json["token"]
+    await node.send("POST", f"{ZONE}/import", ZONE_FILE, Idempotency_Key="import")
+    await edit(node, "192.0.2.10", "key")
+    for response in (
+        await edit(node, "192.0.2.11", "key"),
+        await edit(node, "192.0.2.10", "key", Authorization=f"Bearer {token}"),
+        await node.send("POST", f"{ZONE}/import", ZONE_FILE + b"b A 192.0.2.2\n", Idempotency_Key="import"),
+    ):
+        assert response.error == (409, "request_reused")
+    assert (await node.send("PUT", "/v1/kv/k", b"v", Idempotency_Key="key")).status == 200
+
+
+async def test_key_expires_in_an_idle_cluster(node, monkeypatch):
+    await edit(node, "192.0.2.10", "key")
+    monkeypatch.setattr("aspen.limits.format.KV_REQUEST_MS", 1)
+    stored_at_ms = int.from_bytes(stored_keys(node)[0][:8], "big")
+    await eventually(lambda: node.node.clock.wall_ms() > stored_at_ms + 1)
+    assert (await edit(node, "192.0.2.11", "key")).status == 200
+
+
+async def test_any_header_is_accepted(node):
+    for key in ("k" * 1_000, '"quoted, with spaces"', "schlüssel"):
+        first = await edit(node, "192.0.2.10", key)
+        assert (first.status, (await edit(node, "192.0.2.10", key)).json) == (200, first.json)
+    assert len(stored_keys(node)) == 3
+    assert (await edit(node, "192.0.2.11", "")).status == 200
+    node.level = 8
+    assert await node.get_json("/v1/idempotency") == {"enabled": False}
+    assert (await edit(node, "192.0.2.12", "too early")).status == 200
+    assert len(stored_keys(node)) == 3
+
+
+async def test_dry_runs_and_readers_store_no_key(node):
+    token = (await node.send("PUT", "/v1/tokens/reader", {"read": ["zone:*"]})).json["token"]
+    await node.send("POST", "/v1/dry-run/zones/a.test/records", setting("192.0.2.10"), Idempotency_Key="key")
+    await node.send("DELETE", "/v1/checks/web?dry_run=true", Idempotency_Key="key")
+    await node.send("DELETE", f"{POWERDNS}/zones/none.test.", Idempotency_Key="key", X_API_Key=token)
+    assert stored_keys(node) == []
+
+
+async def test_secrets_are_not_stored_with_the_key(node):
+    for field, *write in (
+        ("token", "PUT", "/v1/tokens/t", {"read": ["cluster"]}),
+        ("secret", "PUT", "/v1/tsig-keys/a", {}),
+        ("key", "POST", f"{POWERDNS}/tsigkeys", {"name": "b", "algorithm": "hmac-sha256"}),
+        ("key", "PUT", f"{POWERDNS}/tsigkeys/b.", {"algorithm": "hmac-sha512"}),
+    ):
+        secret = (await node.send(*write, Idempotency_Key=write[1])).json[field]
+        assert secret.encode() not in b"".join(stored_keys(node))
+
+
+async def test_long_refusal_is_shortened(node):
+    write = ("POST", f"{ZONE}/import", ZONE_FILE + b"bad A not-an-address\n" * 50)
+    first = await node.send(*write, Idempotency_Key="key")
+    assert len(json.dumps(first.json)) > 4_096
+    assert (await node.send(*write, Idempotency_Key="key")).error == first.error
+
+
+async def test_automatic_keys_leave_room_for_others(node, nodes, monkeypatch):
+    nodes.limit(AUTOMATIC_IDEMPOTENCY_KEYS=1)
+    monkeypatch.setattr("aspen.limits.format.KV_REQUESTS", 2)
+    assert (await edit(node, "192.0.2.1", "1", **AUTOMATIC)).status == 200
+    assert (await edit(node, "192.0.2.2", "2", **AUTOMATIC)).error == (503, "too_many")
+    assert (await node.send("PUT", "/v1/kv/k", b"", Idempotency_Key="2", **AUTOMATIC)).status == 503
+    assert (await edit(node, "192.0.2.3", "3")).status == 200
+    assert (await edit(node, "192.0.2.4", "4")).error == (503, "too_many")
+    assert (await edit(node, "192.0.2.1", "1")).status == 200
+    assert await served(node) == ["192.0.2.3"]
+    monkeypatch.setattr("aspen.limits.format.KV_REQUEST_MS", 0)  # Expired keys take no room.
+    assert (await edit(node, "192.0.2.5", "5", **AUTOMATIC)).status == 200

@@ -1,0 +1,44 @@
+"""The golden log of the command that ties writes to an idempotency key."""
+
+from aspen.state.audit.commands import Actor, Audited
+from aspen.state.idempotency.commands import Idempotent, StoredResponse
+from aspen.state.kv.commands import KvDelete, KvOnce, KvSet
+from aspen.state.settings import SettingDelete, SettingPut
+from aspen.state.zones import commands as zones
+from tests.support.state.golden_log import Log, golden
+from tests.support.state.zone_world import WWW, ZONE, a, add, basics, n
+
+APEX = n(ZONE)
+DIGEST = b"d" * 16
+
+
+@golden
+def idempotent_requests(log: Log) -> None:
+    edit = zones.ZoneEdit(APEX, (add(a(WWW)),))
+    create = zones.ZoneCreate(APEX, zones.ZoneSettings(), tuple(basics(ZONE)))
+    steps = (
+        edit,  # There is no zone yet.
+        Audited(create, Actor("a test", "python"), (APEX,)),
+        edit,
+        SettingDelete("name"),
+        SettingPut("name", b"value"),
+        SettingPut("", b""),
+        KvSet(((b"key", b"value"),)),
+        StoredResponse(200, None),
+        StoredResponse(200, bytes(4_096)),
+        StoredResponse(200, bytes(4_097)),
+    )
+    for number, step in enumerate(steps):
+        key = b"%016d" % number
+        for each in (step, StoredResponse(200, b"{}"), step):
+            log.apply(Idempotent(key, DIGEST, each))
+            log.apply(Idempotent(key, DIGEST, each, continues=True))
+        log.apply(Idempotent(key, b"e" * 16, step, continues=True))
+        log.apply(KvOnce(key, KvDelete((b"key",))))
+    log.apply(Idempotent(b"short", DIGEST, edit))
+    log.apply(Idempotent(b"k" * 16, DIGEST, edit, planned_count=2**63))
+    counted = Idempotent(b"k" * 16, DIGEST, edit, planned_count=5, extra_count=-2)
+    log.apply(counted)
+    log.time_ms += 599_998
+    for _ in range(2):  # The key expires between these.
+        log.apply(counted)
