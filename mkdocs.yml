@@ -113,6 +113,7 @@ nav:
           - Zone transfers and dynamic updates: reference/transfers.md
           - pkarr relay: reference/pkarr-relay.md
           - Key-value store and services: reference/kv.md
+          - Idempotency keys: reference/idempotency.md
           - Migration: reference/migration.md
       - Operation:
           - Cluster and service: reference/cluster.md

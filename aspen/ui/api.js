@@ -13,6 +13,9 @@ const WRITE_TIMEOUT_MS = 60_000;
 const RETRY_DELAY_MS = 500;
 // The request had no effect and may succeed soon.
 const RETRYABLE_CODES = ["no_leader", "not_leader", "overloaded"];
+const KEY_HEADER = "Idempotency-Key";
+const AUTOMATIC_HEADER = "Aspen-Automatic-Key";
+const CHANGES_NOTHING = /^\/v1\/(dry-run|parse)\b|[?&]dry_run=true/;
 const UNKNOWN_OUTCOME_HINT = "the change may or may not have been applied. Check before you try again";
 const PROXY_SESSION_ENDED = "your session at the proxy has ended, or the proxy has denied this request";
 const PROXY_BODY_LIMIT =
@@ -171,14 +174,16 @@ export async function json(path, options) {
  * sent as JSON. Text, bytes and files are sent unchanged.
  *
  * The request is retried during a leader election. If its outcome is unknown, it is retried only if it is
- * `repeatable` or has an idempotency key, which is added to every key-value write. The other options are the
- * same as for `get`.
+ * `repeatable` or a key-value write. Both get an idempotency key, so that a retry can't overwrite a later
+ * change. A `repeatable` write does without it if the cluster has no room. The other options are those of `get`.
  */
 export async function send(method, path, body, { repeatable = false, ...options } = {}) {
   const isJson = body?.constructor === Object;
-  const hasIdempotencyKey = /^\/v1\/kv\b/.test(path);
+  const needsKey = /^\/v1\/kv\b/.test(path);
+  const hasAutomaticKey = repeatable && !needsKey && !CHANGES_NOTHING.test(path);
   const headers = { ...(isJson && { "Content-Type": "application/json" }), ...options.headers };
-  if (hasIdempotencyKey) headers["Idempotency-Key"] = crypto.getRandomValues(new Uint32Array(4)).join("-");
+  if (needsKey || hasAutomaticKey) headers[KEY_HEADER] = crypto.getRandomValues(new Uint32Array(4)).join("-");
+  if (hasAutomaticKey) headers[AUTOMATIC_HEADER] = "true";
   const request = {
     timeoutMs: WRITE_TIMEOUT_MS,
     ...options,
@@ -191,7 +196,13 @@ export async function send(method, path, body, { repeatable = false, ...options 
     // A response without an Aspen error code (the fallback `error`) comes from a proxy.
     const isUnknown = status === 0 || code === "outcome_unknown" || (status >= 500 && code === "error");
     mayHaveApplied ||= isUnknown;
-    return isUnknown ? repeatable || hasIdempotencyKey : RETRYABLE_CODES.includes(code);
+    const isKeyRefused = code === "too_many" && AUTOMATIC_HEADER in headers;
+    if (isUnknown || isKeyRefused) delete headers[AUTOMATIC_HEADER];
+    if (isKeyRefused) {
+      delete headers[KEY_HEADER];
+      return true;
+    }
+    return isUnknown ? repeatable || needsKey : RETRYABLE_CODES.includes(code);
   };
   const response = await sendWithRetries(path, request, shouldRetry).catch((error) => {
     if (!mayHaveApplied || (error.status >= 400 && error.status < 500)) throw error;

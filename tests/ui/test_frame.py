@@ -144,6 +144,25 @@ def test_write_is_retried_only_when_safe(page):
         assert (page.evaluate(send, path), len(sent), len(set(sent))) == (outcome, requests, 1)
 
 
+@pytest.mark.parametrize("page_width", [WIDE])
+def test_repeatable_write_keeps_its_key_unless_that_is_refused(page):
+    send = """(path) => import("./api.js")
+        .then((api) => api.send("PUT", path, {nameservers: []}, {repeatable: true}))"""
+    path = "/v1/zone-defaults"
+    for first in ("outcome_unknown", "too_many"):
+        sent = []
+
+        def answer(route, request, sent=sent, first=first) -> None:
+            sent.append((request.headers.get("idempotency-key"), "aspen-automatic-key" in request.headers))
+            route.fallback() if sent[1:] else route.fulfill(status=503, json={"error": first, "reason": "no"})
+
+        page.route(f"**{path}", answer)
+        assert page.evaluate(send, path) == {"nameservers": []}
+        key, _ = sent[0]
+        assert key
+        assert sent == [(key, True), (None if first == "too_many" else key, False)]
+
+
 def test_sign_in_keeps_the_token_out_of_urls(browser, tmp_path, request):
     node, urls = NodeProcess(1, tmp_path / "node"), []
     https_port = https_settings(node, host=HOST)["port"]
