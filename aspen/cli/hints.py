@@ -18,7 +18,7 @@ from aspen.cli.table import printable
 _TYPO_SIMILARITY: Final = 0.75
 """The least similarity of a typo to the intended word. One wrong letter in four is enough."""
 _ABBREVIATION_MIN_CHARS: Final = 3
-_CONNECTION_OPTIONS: Final = frozenset({"addr", "token", "consistency"})
+_CONNECTION_OPTIONS: Final = frozenset({"addr", "token", "consistency", "idempotency_key"})
 _MAX_LISTED_OPTIONS: Final = 5
 
 

@@ -84,12 +84,13 @@ def test_failover_after_a_definite_failure(kv, addr, fake_node):
     kv("get", "k", "--addr", fake_node.url, code=Exit.UNAVAILABLE)
 
 
-def test_no_failover_after_an_unknown_outcome(kv, addr, fake_node):
+def test_failover_after_an_unknown_outcome(kv, addr, fake_node):
     both = ("--addr", fake_node.url, "--addr", addr)
     fake_node.problem = (0, "")  # the node closes the connection, so the outcome is unknown
     for write in (("put", "k", "1"), ("incr", "k"), ("delete", "k"), ("delete", "--prefix", "k")):
-        kv(*write, *both, code=Exit.OUTCOME_UNKNOWN)
-    kv("lease", "grant", "60", *both, code=Exit.OUTCOME_UNKNOWN)
+        kv(*write, "--addr", fake_node.url, code=Exit.OUTCOME_UNKNOWN)
+        kv(*write, *both)
+    kv("lease", "revoke", kv("lease", "grant", "60", *both).stdout.strip(), *both)
     kv("get", "k", *both, code=Exit.NOT_FOUND)  # reads are safe to retry
     assert kv("incr", "k", "--once", "several-1", *both).output == "1\n"
     assert kv("incr", "k", "--once", "several-1", *both).output == "1\n"
