@@ -78,7 +78,8 @@ class NodeCurrency(Part):
 
     async def confirm(self) -> Currency:
         """Like `own`, but ask the leader now. `CURRENT` then means that no acknowledged write is missing."""
-        if self.own() is Currency.NO_CONTACT:
+        # Waiting for a leader is worthwhile after a start, but not if one has been missing for a while.
+        if self.own() is Currency.NO_CONTACT and self.last_contact_at_ms:
             return Currency.NO_CONTACT
         has_passed = await self._pass_barrier()
         currency = self.own()

@@ -390,3 +390,36 @@ async def test_change_of_leader_disturbs_no_watch_or_long_poll(scene, monkeypatc
 
     monkeypatch.setattr("aspen.limits.CONTACT_LOST_ELECTIONS", 2)
     await eventually(lambda: scene.other.currency.own() == "no_contact", "the former leader has noticed")
+
+
+@pytest.fixture
+async def lagging(nodes, monkeypatch):
+    """A node that still applies writes but counts as behind, and ends every wait at once."""
+    node = await nodes.bootstrap("1", **SETTINGS)
+    monkeypatch.setattr("aspen.limits.RAFT_READY_LAG_ENTRIES", -1)
+    monkeypatch.setattr("aspen.limits.STALLED_WAIT_MS", 0)
+    monkeypatch.setattr("aspen.limits.CURRENCY_POLL_MS", 1)
+    assert node.currency.own() == "behind"
+    return node
+
+
+async def test_watch_that_is_ended_amid_its_backlog_misses_nothing(lagging):
+    async with NodeClient(url_of(lagging)) as client:
+        written = [(await client.kv_put("watched", bytes(500_000))).revision for _ in range(40)]
+        seen = []
+        interruptions = 0
+        async with aclosing(client.kv_watch(key="watched", start=written[0])) as events:
+            async for event in events:
+                if event.changes:
+                    seen.append(event.revision)
+                if event.revision >= written[-1]:
+                    break
+                interruptions += bool(event.stalled)
+    assert seen == written
+    assert interruptions
+
+
+async def test_wait_for_the_results_of_a_check_ends(lagging, monkeypatch):
+    monkeypatch.setattr(lagging.check_admin, "status", lambda *_: asyncio.Event().wait())
+    response = await NodeHandle(lagging).send("GET", "/v1/checks/web?wait_ms=30000")
+    assert response.error == (503, "not_ready")

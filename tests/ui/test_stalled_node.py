@@ -2,9 +2,12 @@
 
 import json
 
+import pytest
+
 from tests.support.e2e.browser import opened, shows, ui, visit
 
 
+@pytest.mark.slow
 def test_stalled_member_and_stalled_watch_are_shown(browser, single_node):
     status = single_node.status()
     (own,) = status["members"]
