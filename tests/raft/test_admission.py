@@ -59,6 +59,11 @@ def test_valid_change_is_accepted():
         assert code_of(raw, roster, plan.change(roster)) is None
 
 
+def test_change_that_was_planned_for_other_voters_is_stale():
+    planned = Promote(4).change(roster_of((1, 2), (3, 4)))
+    assert code_of(leader((1, 2, 3), (4,)), roster_of((1, 2, 3), (4,)), planned) is RefusalCode.STALE
+
+
 def test_one_change_at_a_time():
     raw = leader((1, 2, 3), (4,))
     roster = roster_of((1, 2, 3), (4,))
