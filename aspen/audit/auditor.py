@@ -129,8 +129,7 @@ def _confirms_serial(command: zones.ZoneCommand) -> bool:
 def _actor_of(change: ZoneChange) -> Actor:
     if change.author is not None:
         return Actor(change.author.who, change.author.way.value)
-    # A change of records that has no author is automatic, whichever task proposes it. For a signed zone, that
-    # is the task that drains the zone's queue, which some unrelated request may have started.
+    # A change of records that has no author is automatic, even if it follows from a request.
     command = change.command
     is_signed_edit = isinstance(command, zones.ZoneSignedDiff) and not (command.keys or command.child)
     if is_signed_edit or isinstance(command, zones.ZoneUpdate | zones.ZoneEdit):

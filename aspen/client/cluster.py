@@ -83,11 +83,12 @@ class Client(ClusterCalls):
                     async for event in watch:
                         failed_attempts = 0
                         backoff_ms = limits.CLIENT_RETRY_MIN_MS
-                        if not event.stalled:
+                        # A node that is behind has changes too, so only a progress report vouches for it.
+                        if not event.changes and not event.stalled:
                             self._failures[index] = 0
                             tried.clear()
                             has_warned = False
-                        elif not has_warned and len(tried | {index}) == len(self._nodes):
+                        elif event.stalled and not has_warned and len(tried | {index}) == len(self._nodes):
                             report_stall(self._clients[index], event)
                             has_warned = True
                         if start is not None and event.changes and event.revision < start:

@@ -178,7 +178,8 @@ class NodeClient(NodeCalls):
                 async for event in events:
                     if event.stalled and not is_stalled:
                         report_stall(self, event)
-                    is_stalled = bool(event.stalled)
+                    if not event.changes:  # Only a progress report says whether the node is current.
+                        is_stalled = bool(event.stalled)
                     start = event.revision + 1
                     yield event
             # A node that isn't current ends its streams every few seconds. Behind a load balancer, the next

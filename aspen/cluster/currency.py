@@ -49,7 +49,8 @@ class Observations(NamedTuple):
     election_timeout_ms: int
     is_lagging: bool
     """Whether it is fetching a snapshot, or `aspen.cluster.lag` finds it behind a working majority."""
-    unapplied_entries: int
+    backlog_ms: int
+    """How long it has had over `RAFT_READY_LAG_ENTRIES` to apply. A burst of writes does that briefly."""
     is_confirmed: bool
     """Whether it has passed a read barrier since it last wasn't current."""
 
@@ -63,6 +64,6 @@ def assess(node: Observations) -> Currency:
     allowed_ms = max(limits.CONTACT_LOST_MS, limits.CONTACT_LOST_ELECTIONS * node.election_timeout_ms)
     if node.silence_ms is None or node.silence_ms > allowed_ms:
         return Currency.NO_CONTACT
-    if node.is_lagging or node.unapplied_entries > limits.RAFT_READY_LAG_ENTRIES or not node.is_confirmed:
+    if node.is_lagging or node.backlog_ms > limits.LAG_ALLOWED_MS or not node.is_confirmed:
         return Currency.BEHIND
     return Currency.CURRENT

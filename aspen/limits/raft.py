@@ -107,7 +107,7 @@ CURRENCY_ANNOUNCE_MS: Final = 1_000
 # A node that isn't current ends a watch or a long poll once it has lasted this long.
 STALLED_WAIT_MS: Final = 2_000
 
-# The manual promises that a watch leaves a stalled node within ten seconds, even by way of a second one.
+# The manual promises that a watch leaves a stalled node within ten seconds.
 assert LAG_POLL_MS + max(CONTACT_LOST_MS, LAG_ALLOWED_MS) + STALLED_WAIT_MS + 2 * CURRENCY_POLL_MS <= 10_000
 
 # --- The disk and the writer thread --------------------------------------------------------------
@@ -155,7 +155,7 @@ RAFT_REMOVED_VOTES_MS: Final = 10_000
 # The process of a removed node exits after this long, unless the node has been added again.
 NODE_REMOVED_MS: Final = 60_000
 
-# A node that lags by more entries than this isn't current.
+# A node that lags by more entries than this for `LAG_ALLOWED_MS` isn't current.
 RAFT_READY_LAG_ENTRIES: Final = 1_000
 
 # A learner that lags by more entries than this can't be promoted to voter yet.

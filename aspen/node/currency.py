@@ -46,6 +46,7 @@ class NodeCurrency(Part):
         self._lag = lag
         self._currency: Currency | None = None
         self._is_confirmed = False
+        self._backlog_since_ms: int | None = None
         self._announcements: dict[int, _Announcement] = {}
         self.last_contact_at_ms = 0
         """The Unix time of the last contact with a leader while this node was current, or 0."""
@@ -107,9 +108,18 @@ class NodeCurrency(Part):
             silence_ms=self._lag.silence_ms(),
             election_timeout_ms=round(1_000 * driver.election_timeout_s),
             is_lagging=self._lag.is_behind() or consensus.shell.snapshot_receiver.incoming is not None,
-            unapplied_entries=driver.raw.commit_index - driver.applied_index,
+            backlog_ms=self._backlog_ms(),
             is_confirmed=self._is_confirmed,
         )
+
+    def _backlog_ms(self) -> int:
+        driver = self._consensus.driver
+        if driver.raw.commit_index - driver.applied_index <= limits.RAFT_READY_LAG_ENTRIES:
+            self._backlog_since_ms = None
+            return 0
+        if self._backlog_since_ms is None:
+            self._backlog_since_ms = driver.now_ms()
+        return driver.now_ms() - self._backlog_since_ms
 
     def _change_to(self, currency: Currency) -> None:
         if self._currency is Currency.CURRENT:

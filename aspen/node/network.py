@@ -135,18 +135,17 @@ class Network(Part):
     def on_gossip_refused(self, endpoint_id: EndpointId, code: str) -> None:
         """Follow up on a peer's claim that this node was removed, which may rest on an outdated membership.
 
-        A voter that wrongly believed it would stop campaigning, and could leave the cluster without a leader.
-        It therefore asks over a new Raft connection, as an older member checks only those.
+        A node that wrongly believed it would stop campaigning and serving. It therefore asks over a new Raft
+        connection, as an older member checks only those, and shows how far its own log reaches.
         """
         consensus = self.node.consensus
-        if code != "removed" or consensus.removed or consensus.roster.by_endpoint(endpoint_id) is None:
+        peer = consensus.roster.by_endpoint(endpoint_id)
+        if code != "removed" or consensus.removed or peer is None:
             return
-        if consensus.node_id in consensus.roster.conf_state.learners:
-            consensus.on_refused(endpoint_id, code)
-        elif not consensus.leader_id:
-            channel = self.endpoint.channel(ALPN_RAFT)
-            channel.hang_up(endpoint_id)
-            channel.dial(endpoint_id)
+        hears_leader = 0 <= consensus.since_contact_ms() <= 1_000 * consensus.driver.election_timeout_s
+        if not hears_leader:
+            self.endpoint.channel(ALPN_RAFT).hang_up(endpoint_id)
+            self.transport.send([consensus.removal_probe(peer.node_id)])
 
     def _on_connected(self, peer: AuthenticatedPeer) -> None:
         self.node.consensus.on_connected(peer.node_id, peer.endpoint_id)

@@ -354,8 +354,8 @@ UNDO: Final = _zone_or_variant(
         422: "The zone is read-only, or the restored records would violate a zone rule.",
     },
     body=Body(_HISTORY + "Undo"),
-    response_bytes=limits.RESPONSE_PAGE_BYTES,
-    idempotency=Idempotency.ONE_CHANGE,  # It decodes the same entries as a read of the history.
+    response_bytes=limits.RESPONSE_PAGE_BYTES,  # It decodes the same entries as a read of the history.
+    idempotency=Idempotency.ONE_CHANGE,
 )
 DNSSEC: Final = _zone(
     "GET /v1/zones/{zone}/dnssec",

@@ -264,7 +264,7 @@ export async function watch(path, { signal, since, onEvent, onState }) {
           throw new ApiError(200, event.data.error, summaryOf(event.data), event.data);
         if (event.id !== undefined) lastEventId = event.id;
         backoffMs = 1_000;
-        stalled = event.data.stalled ?? "";
+        if (event.name === "progress") stalled = event.data.stalled ?? "";
         if (stalled) onState("stalled", new ApiError(200, "not_ready", stalled));
         else onState("live");
         onEvent(event);

@@ -104,8 +104,8 @@ def test_witness_without_dns_counts_only_for_currency():
         ({"silence_ms": None, "is_confirmed": False}, "no_contact"),
         ({"is_confirmed": False}, "behind"),
         ({"is_lagging": True}, "behind"),
-        ({"unapplied_entries": 1_000}, "current"),
-        ({"unapplied_entries": 1_001}, "behind"),
+        ({"backlog_ms": 6_000}, "current"),  # a burst of writes
+        ({"backlog_ms": 6_001}, "behind"),
         ({"has_disk_fault": True, "is_lagging": True, "silence_ms": None}, "disk_fault"),
         ({"is_removed": True, "has_disk_fault": True}, "removed"),
     ],
@@ -117,7 +117,7 @@ def test_currency_names_the_root_cause(facts, expected):
         silence_ms=0,
         election_timeout_ms=3_000,
         is_lagging=False,
-        unapplied_entries=0,
+        backlog_ms=0,
         is_confirmed=True,
     )
     assert assess(healthy._replace(**facts)) == expected

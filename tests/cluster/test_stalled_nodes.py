@@ -397,13 +397,14 @@ async def lagging(nodes, monkeypatch):
     """A node that still applies writes but counts as behind, and ends every wait at once."""
     node = await nodes.bootstrap("1", **SETTINGS)
     monkeypatch.setattr("aspen.limits.RAFT_READY_LAG_ENTRIES", -1)
+    monkeypatch.setattr("aspen.limits.LAG_ALLOWED_MS", 0)
     monkeypatch.setattr("aspen.limits.STALLED_WAIT_MS", 0)
     monkeypatch.setattr("aspen.limits.CURRENCY_POLL_MS", 1)
-    assert node.currency.own() == "behind"
+    await eventually(lambda: node.currency.own() == "behind", "the backlog has lasted")
     return node
 
 
-async def test_watch_that_is_ended_amid_its_backlog_misses_nothing(lagging):
+async def test_watch_that_is_ended_amid_its_backlog_misses_nothing(lagging, caplog):
     async with NodeClient(url_of(lagging)) as client:
         written = [(await client.kv_put("watched", bytes(500_000))).revision for _ in range(40)]
         seen = []
@@ -417,6 +418,7 @@ async def test_watch_that_is_ended_amid_its_backlog_misses_nothing(lagging):
                 interruptions += bool(event.stalled)
     assert seen == written
     assert interruptions
+    assert caplog.text.count("still waiting for changes") == 1
 
 
 async def test_wait_for_the_results_of_a_check_ends(lagging, monkeypatch):

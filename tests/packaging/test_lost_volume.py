@@ -13,7 +13,7 @@ from tests.support.discovery.whole_nodes import fast_replacement, nodes, voters 
 from tests.support.e2e.clients import http_request
 from tests.support.e2e.ports import free_port
 from tests.support.packaging.containers import by_kind_and_name
-from tests.support.real_node import COOKIE, HOST
+from tests.support.real_node import COOKIE, HOST, settled
 from tests.support.waiting import eventually
 
 OBJECTS = by_kind_and_name((REPOSITORY / "deploy/kubernetes/aspen.yaml").read_text())
@@ -92,6 +92,7 @@ async def test_spare_is_ready_unless_it_could_be_mistaken_for_a_voter(start, mon
     first, second = await asyncio.gather(*(start(pod, auto_cluster=2) for pod in range(2)))
     spare = await start(2, auto_cluster=2)
     await wait_until_ready(first, second, spare)
+    await settled(first, second, spare)
     assert await may_stop(first)  # Two voters never tolerate a failure, so waiting wouldn't help.
 
     monkeypatch.setattr("aspen.node.membership.LEADERLESS_MS", 0)

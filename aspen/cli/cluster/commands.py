@@ -367,17 +367,18 @@ def backup(
     """
     from aspen.client.calls import unknown_input
 
-    has_been_refused = False
+    stalled: list[str] = []
+    too_old: list[str] = []
 
     async def from_current_node(client: NodeClient) -> Decoder:
-        nonlocal has_been_refused
         try:
             return await _download_backup(client.backup(require_current=True), file)
         except ClientError as error:
-            is_too_old = unknown_input(error) == "require_current"
-            has_been_refused |= is_too_old or error.code == NotReady.code
-            if not is_too_old:
+            if error.code == NotReady.code:
+                stalled.append(str(client.base))
+            if unknown_input(error) != "require_current":
                 raise
+            too_old.append(str(client.base))
             reason = f"the version at {client.base} can't tell whether it is current: upgrade it first"
             raise ClientUnavailable(error.status, "unsupported", reason) from None
 
@@ -386,8 +387,9 @@ def backup(
         try:
             decoder = nodes.call_async(from_current_node)
         except ClientUnavailable:
-            if require_current or not has_been_refused:
+            if require_current or not (too_old or stalled):
                 raise
+            nodes.addrs = too_old + stalled  # An older node may well be current.
     if decoder is None:
         decoder = nodes.call_async(lambda client: _download_backup(client.backup(), file))
     _warn_if_stalled(decoder.header)

@@ -722,6 +722,8 @@ def streaming(request: Request, signal: StreamSignal) -> Iterator[None]:
     service.streams += 1
     service.in_flight -= 1
     exchange.signal = signal
+    if service.is_stopping:
+        signal.end()
     trace = CURRENT.get()
     started_s = time.monotonic()
     try:

@@ -171,7 +171,7 @@ class HttpService:
         self.tasks: set[asyncio.Future[Any]] = set()
         """The tasks of all running requests."""
         self._sweep_timer: asyncio.TimerHandle | None = None
-        self._is_stopping = False
+        self.is_stopping = False
         self._closing: dict[OpenConnection, asyncio.Future[None]] = {}
         """The connections that `close` is waiting for."""
 
@@ -205,7 +205,7 @@ class HttpService:
 
     def stop_connections(self) -> None:
         """Begin the grace period: each open connection closes once its running requests are answered."""
-        self._is_stopping = True
+        self.is_stopping = True
         for connection in self._own_connections(self.pool):
             connection.stop()
 
@@ -218,7 +218,7 @@ class HttpService:
         """Close all connections. Running requests first get a grace period, unless they have had one."""
         if self._sweep_timer is not None:
             self._sweep_timer.cancel()
-        if not self._is_stopping:
+        if not self.is_stopping:
             await wait_at_most(self.drain(), defaults.SHUTDOWN_MS)
         for task in self.tasks:
             task.cancel()

@@ -20,7 +20,7 @@ from aspen.errors import DuplicateNodeError
 from aspen.limits import ADDRESS_BOOK_PEERS, CONTROL_MS
 from aspen.raft.core.driver import member_config
 from aspen.raft.core.log import LogCompacted
-from aspen.raft.core.messages import Message
+from aspen.raft.core.messages import Message, MessageType
 from aspen.raft.core.ports import AppendJob, Clock, Transport
 from aspen.raft.core.rawnode import RawNode
 from aspen.raft.core.roster import NO_CLUSTER
@@ -201,9 +201,10 @@ class Consensus(ClusterMember):
         if owner is not None:
             return None if owner.node_id == peer_node_id else "node_id_claimed"
         bound_key = self._bound_key(peer_node_id)
-        # Reject a removed peer if its node ID is now bound to another key, or if this node has a leader.
-        # Without a leader, this node's roster may be outdated, and the peer may have been added again.
-        if roster.has_removed(peer_endpoint_id) and (bound_key is not None or self.leader_id):
+        # Reject a removed peer if its node ID is now bound to another key, or if another node leads.
+        # Otherwise, this node's roster may be outdated, and the peer may have been added again.
+        has_other_leader = self.leader_id not in (0, peer_node_id)
+        if roster.has_removed(peer_endpoint_id) and (bound_key is not None or has_other_leader):
             return "removed"
         is_bound_to_other_key = bound_key is not None and bound_key != peer_endpoint_id
         if peer_node_id == self.node_id or is_bound_to_other_key:
@@ -218,10 +219,21 @@ class Consensus(ClusterMember):
             self._unlisted_peers[peer_node_id] = peer_endpoint_id  # The key is needed to send responses.
         return None
 
+    def removal_probe(self, to: int) -> Message:
+        """Return a message to which a member can apply `is_removed_candidate`. A pre-vote changes nothing."""
+        return Message(
+            MessageType.PRE_VOTE,
+            to=to,
+            sender=self.node_id,
+            term=self.term + 1,
+            log_term=self.driver.raw.raft.log.last_term,
+            index=self.last_index,
+        )
+
     def is_removed_candidate(self, vote_request: Message) -> bool:
         """Return True if the request proves that its sender is still removed, even if there is no leader.
 
-        To become a voter again, the sender would have had to receive the entry that added it back. It has
+        To take part again, the sender would have had to receive the entry that added it back. It has
         no such entry if its log ends within what this node has applied.
         """
         key = self.endpoint_id_for(vote_request.sender)

@@ -295,6 +295,16 @@ async def test_removed_node_detects_removal_and_goes_quiet(node_id, members):
     assert not members[3].consensus.roster.removed
 
 
+async def test_a_removed_peer_that_leads_has_been_added_again(members):
+    await members[2].control.remove(3)
+    consensus = members[2].consensus
+    members[2].network.cut = {2}
+    assert consensus.check_admission(*whois(members[3])) == "removed"
+    consensus.driver.raw.step(Message(MessageType.HEARTBEAT, to=2, sender=3, term=consensus.term + 1))
+    consensus.driver.run()
+    assert consensus.check_admission(*whois(members[3])) is None
+
+
 async def test_a_candidate_with_a_newer_log_may_have_been_added_again(members):
     await members[1].control.remove(3)
     consensus = members[1].consensus
