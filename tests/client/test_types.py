@@ -68,13 +68,20 @@ def test_admin_methods_use_the_types_of_their_operation():
         ("OperationResult", "TxnOutcome"),
         ("TxnAnswer", "TxnResult"),
         ("WatchedChange", "Change"),
-        ("ChangesEvent", "Changes"),
     ],
 )
 def test_key_value_responses_have_the_fields_that_clients_decode(sent, decoded):
     sent_fields = resolve_name(f"aspen.kv.responses:{sent}").__struct_fields__
     decoded_fields = resolve_name(f"aspen.operations.kv_types:{decoded}").__struct_fields__
     assert set(sent_fields) == set(decoded_fields)
+
+
+def test_both_kinds_of_watch_events_are_decoded_as_changes():
+    changes = resolve_name("aspen.kv.responses:ChangesEvent").__struct_fields__
+    progress = resolve_name("aspen.kv.responses:ProgressEvent").__struct_fields__
+    decoded = resolve_name("aspen.operations.kv_types:Changes").__struct_fields__
+    assert set(decoded) == {*changes, "stalled"}
+    assert set(progress) & set(decoded) == {"revision", "stalled"}
 
 
 def assert_has_type(response, kind):
