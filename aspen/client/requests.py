@@ -34,6 +34,7 @@ class ZoneSettings(TypedDict):
     update_selfsub: NotRequired[Sequence[str]]
     powerdns_metadata: NotRequired[Sequence[str]]
     views: NotRequired[Sequence[str]]
+    include_generated: NotRequired[bool]
 
 
 class NewZone(TypedDict):

@@ -249,7 +249,7 @@ class NodeBase:
         origins = {name: origin.zone for name, origin in compile_origins(dns_settings(config)).items()}
         resolvers = [parse_resolver(text) for text in config.dns_server.resolvers]
         server_checker = ServerChecker(PlainDns(resolvers))
-        changes = ZoneChanges(self.proposer, self.zones, encryptor, self.now_s)
+        changes = ZoneChanges(self.proposer, self.zones, encryptor, self.now_s, origins)
         self.dnssec = DnssecAdmin(changes, origins, server_checker)
         """Manages DNSSEC for zones and pkarr origins."""
         self.zone_changes = changes

@@ -121,8 +121,9 @@ class Zones(Part):
         dry_run = DryRunProposer(node.store, node.proposer, node.cluster_proposer.check, node.clock.wall_ms)
         store = dry_run.store
         zones = LmdbZones(store)
-        changes = ZoneChanges(dry_run, zones, KeyEncryptor(node.cluster_secrets), node.now_s)
-        dnssec = DnssecAdmin(changes, {}, node.dnssec.server_checker)  # A dry run has no pkarr origins.
+        encryptor = KeyEncryptor(node.cluster_secrets)
+        changes = ZoneChanges(dry_run, zones, encryptor, node.now_s, node.zone_changes.origins)
+        dnssec = DnssecAdmin(changes, {}, node.dnssec.server_checker)  # A dry run signs no pkarr origins.
         aliases = Aliases(LmdbSettings(store), dry_run, self._aliases.served, self._aliases.resolver)
         ZoneRoutes(dry_run, zones, node.tsig_keys, self._transfers, dnssec, aliases).add_routes(router)
         return DryRunParts(dry_run, router, aliases)

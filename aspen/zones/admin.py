@@ -90,7 +90,7 @@ class ZoneAdmin:
         self._user = user
         self._aliases = aliases
         self._editor = ZoneEditor(changes, user.author)
-        self._review = Review(changes.zones, user.reader, is_dry_run=is_dry_run)
+        self._review = Review(changes.zones, user.reader, origins=changes.origins, is_dry_run=is_dry_run)
 
     async def _catch_up(self) -> None:
         await self._changes.proposer.barrier(Consistency.CONSISTENT)
@@ -134,7 +134,7 @@ class ZoneAdmin:
     async def delete(self, name: ZoneName) -> Outcome:
         await self._catch_up()
         variants = self._review.variant_records(name)
-        async with self._review.of_zone(name) as findings:
+        async with self._review.of_deletion(name) as findings:
             result = await self._editor.delete(name)
         return _with_variants(result, findings, variants)
 

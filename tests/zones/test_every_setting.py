@@ -18,6 +18,7 @@ OPTIONS = [
     "--zone-consistency=leader",
     "--rotate-addresses",
     "--view=office",
+    "--include-generated",
     "--query-acl=192.0.2.0/24",
     "--transfer-acl=192.0.2.0/24",
     "--transfer-key=key.example",

@@ -46,6 +46,14 @@ class ZoneSettings(Options):
             Networks,
             option("NET", "Networks allowed to query the zone; !NET excludes one. By default, all are."),
         ] = None,
+        include_generated: Annotated[
+            bool | None,
+            option(
+                "--include-generated/--no-include-generated",
+                "For the zone of a pkarr origin: apply its consistency, query ACL and views to the pkarr, "
+                "service and member names below it. Off by default.",
+            ),
+        ] = None,
         transfer_acl: Annotated[
             Networks,
             option("NET", "Networks allowed to transfer the zone; NET#KEY also requires that TSIG key."),
@@ -89,6 +97,7 @@ class ZoneSettings(Options):
             "rotate_addresses": rotate_addresses,
             "views": view,
             "query_acl": query_acl,
+            "include_generated": include_generated,
             "transfer_acl": transfer_acl,
             "transfer_keys": transfer_key,
             "update_acl": update_acl,

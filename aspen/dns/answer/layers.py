@@ -31,6 +31,8 @@ class ServedZone:
         self.apex = base.apex
         self.base = base
         """The stored or configured zone, which also provides the settings and signatures."""
+        self.governor = base
+        """The zone whose consistency mode and query ACL apply. For a configured zone, it may be another."""
         self.layers: list[Layer] = []
         self.reads_kv_store = False
         """True if a layer reads the key-value store.

@@ -4,6 +4,7 @@
   public keys are served. If the label directly below an origin is a public key, the name belongs to that
   key's packet. Zones are not consulted in that case, so the most common query costs a single read. Any other
   name belongs to the closest enclosing zone or origin, possibly with synthesized records (see `layers`).
+  An origin that its zone governs (see `origin`) exists only for the clients for which that zone does.
 - `belongs_upstream` decides whether a name is left to a resolver, for clients that may use forwarding.
 - `search` looks up a name in one zone, including wildcards (RFC 4592).
 - `resolve` follows aliases across zones and packets, and collects the sections of the reply.
@@ -25,7 +26,7 @@ from aspen.dns.answer.forward_rules import NO_RULES, Rule, RuleTable, hides_zone
 from aspen.dns.answer.kv_zone import KvSource, KvSubtree
 from aspen.dns.answer.layers import ServedZone, with_dnssec_records
 from aspen.dns.answer.online_zone import OnlineSigningStep
-from aspen.dns.answer.origin import Origin, Origins, compile_origins, with_stored_soas
+from aspen.dns.answer.origin import Origin, Origins, compile_origins, with_stored_zones
 from aspen.dns.answer.packet_answers import NO_SUCH_NAME, Outcome, PrecomputedAnswer, find_answer, find_any
 from aspen.dns.answer.packet_zone import ZONE_BLOCK_VERSION, PacketZone
 from aspen.dns.answer.rotation import Rotation
@@ -143,7 +144,7 @@ class AnswerContext(NamedTuple):
         if kv_store is not None and settings.kv_prefix is not None:
             for name in sorted(origins, key=len, reverse=True):
                 kv_subtrees.append(KvSubtree(origins[name].zone, kv_store, settings.kv_prefix.encode()))
-        current = with_stored_soas(origins, zones)
+        current = with_stored_zones(origins, zones)
         policy = compile_policy(settings)
         members = members or MemberRecords()
         online = online or OnlineSigning()
@@ -181,10 +182,14 @@ class AnswerContext(NamedTuple):
         return table
 
     def reload_origins(self) -> bool:
-        """Reload the origins' SOA records in this context and its copies. Return True if any has changed."""
+        """Reload the origins in this context and its copies. Return True if any has changed."""
         changed = False
-        for name, origin in with_stored_soas(self.configured_origins, self.zones).items():
-            if origin.negative_soa_wire != self.origins[name].negative_soa_wire:
+        for name, origin in with_stored_zones(self.configured_origins, self.zones).items():
+            old = self.origins[name]
+            if (
+                origin.negative_soa_wire != old.negative_soa_wire
+                or origin.governing_settings != old.governing_settings
+            ):
                 self.origins[name] = origin
                 changed = True
         return changed
@@ -208,7 +213,7 @@ def locate(context: AnswerContext, name: bytes, qtype: int) -> PacketLocation | 
     origins = context.origins
     offset = 0
     key_offset = 0
-    while (origin := origins.get(name[offset:])) is None:
+    while (origin := origins.get(name[offset:])) is None or _is_hidden(context, origin):
         length = name[offset]
         if not length:
             return _locate_zone(context, name, qtype, None)
@@ -222,6 +227,16 @@ def locate(context: AnswerContext, name: bytes, qtype: int) -> PacketLocation | 
         else:
             return PacketLocation(public_key, origin, key_offset, offset)
     return _locate_zone(context, name, qtype, origin)
+
+
+def _is_hidden(context: AnswerContext, origin: Origin) -> bool:
+    """Return True if an origin is governed by a zone that doesn't exist for the client."""
+    return origin.governing_settings is not None and not context.zones.has(origin.name)
+
+
+def find_governor(context: AnswerContext, origin: Origin) -> ZoneReader | None:
+    """Return the zone, if any, whose consistency mode and query ACL apply to an origin's generated names."""
+    return None if origin.governing_settings is None else context.zones.get(origin.name)
 
 
 def _locate_zone(context: AnswerContext, name: bytes, qtype: int, origin: Origin | None) -> ServedZone | None:
@@ -256,8 +271,11 @@ def _with_layers(
     if kv_subtree is not None and origin.name not in context.online.zones:
         # Serve `kv.<origin>` as a separate zone, unless the origin is signed. Validators would reject a
         # separate zone there, because the origin has no delegation for it.
-        stored = kv_subtree.zone
-    zone = ServedZone(origin.zone if stored is None else stored)
+        zone = _configured_zone(context, kv_subtree.zone, _origin_of(context, kv_subtree))
+    elif stored is None:
+        zone = _configured_zone(context, origin.zone, origin)
+    else:
+        zone = ServedZone(stored)
     if kv_subtree is not None:
         zone.layers.append(kv_subtree.apply_layer)
         zone.reads_kv_store = True
@@ -271,10 +289,23 @@ def _with_layers(
     return zone
 
 
+def _configured_zone(context: AnswerContext, base: ZoneReader, origin: Origin) -> ServedZone:
+    zone = ServedZone(base)
+    governor = find_governor(context, origin)
+    if governor is not None:
+        zone.governor = governor
+    return zone
+
+
+def _origin_of(context: AnswerContext, subtree: KvSubtree) -> Origin:
+    return context.origins[get_parent_name(subtree.apex)]
+
+
 def _find_kv_subtree(context: AnswerContext, name: bytes, min_apex_bytes: int) -> KvSubtree | None:
     """Return the `kv.<origin>` subtree that contains `name`, if its apex has at least `min_apex_bytes`."""
     for subtree in context.kv_subtrees:
-        if len(subtree.apex) >= min_apex_bytes and relative_to(name, subtree.apex) is not None:
+        contains_name = len(subtree.apex) >= min_apex_bytes and relative_to(name, subtree.apex) is not None
+        if contains_name and not _is_hidden(context, _origin_of(context, subtree)):
             return subtree
     return None
 
@@ -321,6 +352,11 @@ def has_query_acl(zone: ZoneReader) -> bool:
     """Return True if `may_query` can refuse an unsigned query. Signed ones are never cached."""
     acl = zone.settings.query_acl
     return not parse_query_acl(acl).unsigned.admits_everybody if acl else zone.is_catalog
+
+
+def is_unrestricted(zone: ZoneReader) -> bool:
+    """Return True if any replica may answer any client from a zone, without contacting the leader."""
+    return zone.settings.consistency == "stale" and not has_query_acl(zone)
 
 
 def get_answer_block(context: AnswerContext, public_key: bytes) -> bytes | None:
@@ -698,24 +734,31 @@ class _Resolver:
         An expired zone or a denied client is an error only for the queried name. For an alias target, it just
         ends the chain.
         """
-        is_queried_name = self._alias_count == 0
         resolution = self.resolution
-        settings = zone.base.settings
-        if _STRICTNESS[settings.consistency] > _STRICTNESS[resolution.consistency]:
-            resolution.consistency = settings.consistency
+        self._require_consistency(zone.governor)
         self._lists_services = zone.lists_services
-        self._rotates_addresses = settings.rotate_addresses
+        self._rotates_addresses = zone.base.settings.rotate_addresses
         if zone.lists_services:
             resolution.is_cacheable = False
         if zone.base.expired:
-            resolution.zone_expired = is_queried_name
+            resolution.zone_expired = self._alias_count == 0
             return False
-        if self._client is None or not (self._key or has_query_acl(zone.base)):
+        return self._apply_acl(zone.governor)
+
+    def _require_consistency(self, zone: ZoneReader) -> None:
+        consistency = zone.settings.consistency
+        if _STRICTNESS[consistency] > _STRICTNESS[self.resolution.consistency]:
+            self.resolution.consistency = consistency
+
+    def _apply_acl(self, zone: ZoneReader) -> bool:
+        """Return True if a zone's query ACL admits the client."""
+        if self._client is None or not (self._key or has_query_acl(zone)):
             return True
+        resolution = self.resolution
         resolution.is_cacheable = False
-        if may_query(zone.base, self._client, self._key):
+        if may_query(zone, self._client, self._key):
             return True
-        if is_queried_name:
+        if self._alias_count == 0:
             resolution.forbidden = True
             resolution.authoritative = False
             resolution.rcode = Rcode.REFUSED
@@ -767,6 +810,11 @@ class _Resolver:
 
     def _resolve_pkarr(self, source: PacketLocation, name: bytes, canonical: bytes) -> bytes | None:
         """Perform one step for a pkarr name, and sign the result if its origin uses online signing."""
+        governor = find_governor(self._context, source.origin)
+        if governor is not None:
+            self._require_consistency(governor)
+            if not self._apply_acl(governor):  # This comes first, so a denied client causes no DHT lookup.
+                return None
         block = get_answer_block(self._context, source.public_key)
         online = self._online_zones.get(source.origin.name)
         if online is None:

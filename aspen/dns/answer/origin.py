@@ -3,6 +3,9 @@
 An origin is the apex of a zone, so it has SOA and NS records (RFC 1034 §4.2). Its SOA appears in every
 negative answer below it (RFC 2308), including those for public keys. If a stored zone has the same name as
 the origin, that zone provides the records. Otherwise a minimal zone is built from the settings.
+
+A stored zone with `include_generated` *governs* its origin: its consistency mode, query ACL and views apply
+to all generated names. It does so even while it is disabled, because disabling it must not publish them.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.wire.message import AAAA, CLASS_IN, NS, SOA, A
 from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.zone import MemoryZone, ZoneReader, Zones, negative_ttl
+from aspen.dns.zones.zone import MemoryZone, ZoneReader, Zones, ZoneSettings, negative_ttl
 from aspen.errors import ConfigError, DnsWireError
 from aspen.limits import DNS_NEGATIVE_TTL_S, DNS_ORIGIN_BYTES, TTL_MAX_S
 
@@ -30,12 +33,20 @@ _POINTER_FLAGS: Final = 0xC000
 class Origin:
     """A pkarr origin, with the zone built from its settings and its SOA for negative answers."""
 
-    __slots__ = ("apex_soa", "name", "negative_soa_wire", "soa", "zone")
+    __slots__ = ("apex_soa", "governing_settings", "name", "negative_soa_wire", "soa", "zone")
 
-    def __init__(self, name: bytes, zone: ZoneReader, soa: RRset | None = None) -> None:
+    def __init__(
+        self,
+        name: bytes,
+        zone: ZoneReader,
+        soa: RRset | None = None,
+        governing_settings: ZoneSettings | None = None,
+    ) -> None:
         """`name` must be lower-cased. `soa` is the SOA of the stored zone with that name, if there is one."""
         self.name = name
         self.zone = zone
+        self.governing_settings = governing_settings
+        """The settings of the zone that governs the origin. If None, a pkarr query reads no zone at all."""
         self.apex_soa = soa or (zone.node(name) or {})[SOA]
         """The SOA with its original TTL."""
         ttl = min(negative_ttl(self.apex_soa), DNS_NEGATIVE_TTL_S)
@@ -111,19 +122,21 @@ def compile_origins(settings: DnsSettings) -> Origins:
         raise ConfigError(f"invalid DNS nameserver, nameserver address or RNAME: {error}") from None
 
 
-def with_stored_soas(origins: Origins, zones: Zones) -> dict[bytes, Origin]:
-    """Return the origins, each with the SOA of the enabled stored zone of the same name, if there is one."""
+def with_stored_zones(origins: Origins, zones: Zones) -> dict[bytes, Origin]:
+    """Return the origins, each with what it takes from the stored zone of the same name, if there is one."""
     updated: dict[bytes, Origin] = {}
     for name, origin in origins.items():
         zone = zones.get(name)
-        node = None
-        if (
-            zone is not None and zone.settings.enabled and not zone.settings.views
-        ):  # All clients get this SOA.
-            node = zone.node(name)
+        if zone is None:
+            updated[name] = origin
+            continue
+        settings = zone.settings
+        # All clients of the origin get the SOA, so the zone must exist for all of them.
+        provides_soa = settings.enabled and (settings.include_generated or not settings.views)
+        node = zone.node(name) if provides_soa else None
         soa = node.get(SOA) if node is not None else None
-        # Keep only the SOA, because a database reader must not outlive the query.
-        updated[name] = origin if soa is None else Origin(name, origin.zone, soa)
+        # Don't keep the zone, because a database reader must not outlive the query.
+        updated[name] = Origin(name, origin.zone, soa, settings if settings.include_generated else None)
     return updated
 
 

@@ -265,9 +265,11 @@ def _answer(
     compact_ok = query.edns is not None and query.edns.compact_ok
     try:
         # Most pkarr queries can be answered directly from the packet's precomputed answers, unless the reply
-        # has to be signed.
-        if isinstance(source, PacketLocation) and not (
-            dnssec_ok and source.origin.name in context.online.zones
+        # has to be signed or a zone governs the origin.
+        if (
+            isinstance(source, PacketLocation)
+            and source.origin.governing_settings is None
+            and not (dnssec_ok and source.origin.name in context.online.zones)
         ):
             stored = find_in_packet(
                 get_answer_block(context, source.public_key), source, query.name, query.qtype

@@ -78,10 +78,11 @@ from aspen.dns.answer.layers import ServedZone
 from aspen.dns.answer.lookup import (
     AnswerContext,
     PacketLocation,
+    find_governor,
     get_parent_name,
-    has_query_acl,
     is_hidden_by_rule,
     is_root_origin,
+    is_unrestricted,
     locate,
 )
 from aspen.dns.answer.online_templates import SignedReplyCache
@@ -330,11 +331,12 @@ class Templates:
     def invalidate_zones(self, *, origins_changed: bool) -> None:
         """Revalidate each cached zone lookup before its next use, because zones may have changed.
 
-        Set `origins_changed` if the SOA of a pkarr origin has changed. This drops the pkarr templates, which
-        contain that record.
+        Set `origins_changed` if the SOA or the governing settings of a pkarr origin have changed. This drops
+        the pkarr templates. It also drops the lookups, whose editions don't cover a hidden or disabled zone.
         """
         self._generation += 1
         if origins_changed:
+            self._zone_lookups.clear()
             self._packet_templates.clear()
             self._signed_packets.clear()
 
@@ -470,7 +472,7 @@ class Templates:
         """Build the template for a pkarr query.
 
         Return None if the label at `key_offset` is not directly below a pkarr origin, if the fast path can't
-        handle the shape, or if the reply must be signed.
+        handle the shape, if the origin's zone restricts the name, or if the reply must be signed.
         """
         origin_offset = key_offset + _KEY_LABEL_BYTES
         name_end = origin_offset
@@ -487,6 +489,9 @@ class Templates:
         source = locate(self._context, sample_name, A)
         # `locate` may find that the label is part of a longer origin. The label then isn't a key.
         if base is None or not isinstance(source, PacketLocation) or source.key_offset != len(relative_name):
+            return None
+        governor = find_governor(self._context, source.origin)
+        if governor is not None and not is_unrestricted(governor):
             return None
 
         trailer_bytes = len(query) - name_end - QUESTION_FIXED_BYTES
@@ -608,9 +613,8 @@ class Templates:
 
         zone = source.base
         settings = zone.settings
-        # The read mode "stale" lets any replica answer without contacting the leader.
-        is_unrestricted = settings.consistency == "stale" and not has_query_acl(zone) and not zone.expired
-        lookup.allows_fast_path = is_unrestricted and _is_ordinary_parent(source, parent)
+        is_served_to_all = is_unrestricted(source.governor) and not zone.expired
+        lookup.allows_fast_path = is_served_to_all and _is_ordinary_parent(source, parent)
         lookup.has_wildcard = source.node(WILDCARD + parent) is not None
         lookup.apex = zone.apex
         lookup.is_signed = zone.signed is not None

@@ -69,17 +69,16 @@ class DhtAnswers:
 
         async def attempt() -> bytes | None:
             answers = self.answers
-            if not needs_node(query_untrusted):
-                answers.use_cookies(self._cookies())
-                reply = answers.reply_to(query_untrusted, unmapped(packed_address(client)))
-                if reply is not None:
-                    reply = query_untrusted[:ID_BYTES] + reply
-                    if uses_external_data():
-                        limit = size_limit(parse_query(query_untrusted).edns, DnsTransport.UDP)
-                        return mark_as_from_dht(reply, limit)
-                    return reply
-                if not answers.must_forward:
-                    return None
-            return await self._other_handler(query_untrusted, client)
+            if needs_node(query_untrusted):
+                return await self._other_handler(query_untrusted, client)
+            answers.use_cookies(self._cookies())
+            reply = answers.reply_to(query_untrusted, unmapped(packed_address(client)))
+            if reply is not None:
+                reply = query_untrusted[:ID_BYTES] + reply
+            elif answers.must_forward:  # The query needs a read barrier.
+                reply = await self._other_handler(query_untrusted, client)
+            if reply is None or not uses_external_data():
+                return reply
+            return mark_as_from_dht(reply, size_limit(parse_query(query_untrusted).edns, DnsTransport.UDP))
 
         return await answer_with_lookups(attempt, client)

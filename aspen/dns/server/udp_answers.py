@@ -309,7 +309,7 @@ class UdpAnswers:
         self._drop_view_answers()
 
     def invalidate_zones(self, *, origins_changed: bool) -> None:
-        """Drop cached data that depends on zones. Set `origins_changed` if an origin has a new SOA."""
+        """Drop cached data that depends on zones. Set `origins_changed` if an origin has changed."""
         self._clear_caches()
         for answers in self._by_number.values():
             answers.templates.invalidate_zones(origins_changed=origins_changed)

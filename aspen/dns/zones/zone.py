@@ -89,6 +89,9 @@ class ZoneSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """The metadata and zone fields of the PowerDNS API that no other setting holds, as `NAME=VALUE`."""
     views: tuple[str, ...] = ()
     """The views in which the zone exists. If the list is empty, it exists for everyone."""
+    include_generated: bool = False
+    """If true, and the zone is a pkarr origin, then `consistency`, `query_acl` and `views` also apply to all
+    names that are generated below it, such as those of packets, services and members."""
 
     def exists_in(self, views: tuple[str, ...]) -> bool:
         """Return True if the zone exists for a client that is in these views."""
@@ -101,6 +104,7 @@ SETTING_LEVELS: Final = {
     "update_selfsub": 7,
     "powerdns_metadata": 7,
     "views": 8,
+    "include_generated": 9,
 }
 """The zone settings that the first release didn't have, and the feature level that introduced each of them.
 

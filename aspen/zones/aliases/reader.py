@@ -20,8 +20,16 @@ import msgspec
 
 from aspen import limits
 from aspen.base.tasks import Pace
-from aspen.dns.answer.layers import ServedZone
-from aspen.dns.answer.lookup import AnswerContext, Resolution, Upstream, Verdict, locate, resolve, search
+from aspen.dns.answer.lookup import (
+    AnswerContext,
+    PacketLocation,
+    Resolution,
+    Upstream,
+    Verdict,
+    locate,
+    resolve,
+    search,
+)
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.client import DnsClient
 from aspen.dns.server.dht_fallback import UnknownKey
@@ -81,14 +89,27 @@ def resolve_locally(context: AnswerContext, name: bytes, rrtype: int) -> Resolut
     if isinstance(sources, AliasSources):
         redirected = (records.rdatas[0].lower() for records in resolution.answer if records.rrtype == CNAME)
         for link in (name, *redirected):
-            zone = locate(context, link, rrtype)
-            if not isinstance(zone, ServedZone) or zone.lists_services:
-                continue
-            if sources.is_private(zone.base) and not sources.is_approved(zone.base):
+            zone = _guarding_zone(context, link, rrtype)
+            if zone is not None and sources.is_private(zone) and not sources.is_approved(zone):
                 raise InputError(PRIVATE)
     if any(records.rrtype == NS for records in resolution.authority):
         raise InputError("the target is below a private delegation, whose names no resolver is asked for")
     return resolution
+
+
+def _guarding_zone(context: AnswerContext, name: bytes, rrtype: int) -> ZoneReader | None:
+    """Return the zone, if any, whose audience decides whether an ALIAS may copy a name's addresses."""
+    source = locate(context, name, rrtype)
+    if source is None:
+        return None
+    if isinstance(source, PacketLocation):
+        # Read the zone even if it doesn't govern, so that the ALIAS is examined again when that changes.
+        zone = context.zones.get(source.origin.name)
+    elif source.lists_services:
+        zone = source.governor
+    else:
+        return source.governor
+    return zone if zone is not None and zone.settings.include_generated else None
 
 
 def with_hidden_target(context: AnswerContext, alias: Alias) -> AnswerContext | None:

@@ -5,7 +5,8 @@ doesn't capture a public ALIAS.
 
 Copying from a zone with a narrower audience publishes private addresses. That needs an *approval*: when an
 ALIAS is set, it notes the zones on the way to its target that its author may read. Whoever redirects a CNAME
-on that way later gains nothing. The ALIAS's own zone and the registered services need no approval.
+on that way later gains nothing. The ALIAS's own zone needs no approval. Nor do packets and the registered
+services, unless their origin's zone has `include_generated`.
 """
 
 from __future__ import annotations

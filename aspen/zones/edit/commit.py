@@ -19,7 +19,7 @@ never conflicts.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 import msgspec
 
@@ -53,11 +53,14 @@ class ZoneChanges:
         zones: LmdbZones,
         encryptor: Encryptor | None = None,
         now_s: Callable[[], float] = time.time,
+        origins: Collection[bytes] = (),
     ) -> None:
         """`encryptor` protects the private keys, and `now_s` returns Unix time."""
         self.proposer = proposer
         self.zones = zones
         self.now_s = now_s
+        self.origins = origins
+        """The node's pkarr origins, for the review of changes to their zones."""
         locks = ZoneLocks()
         self.signing = SigningStage(proposer, zones, locks, encryptor or NoClusterSecret(), now_s)
         self._variants = VariantStage(zones, locks, self.signing)

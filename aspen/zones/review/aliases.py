@@ -27,7 +27,8 @@ def check_private_targets(subject: Subject) -> Iterator[ZoneFinding | None]:
 def _check_alias(subject: Subject, alias: Alias) -> ZoneFinding | None:
     sources = AliasSources(without_view(subject.zones), subject.audiences, alias)
     for name, zone in sources.possible_chains():
-        if not sources.is_private(zone) or (is_service_name(name, zone.apex) and not zone.node(name)):
+        is_service = is_service_name(name, zone.apex) and not zone.node(name)
+        if not sources.is_private(zone) or (is_service and not zone.settings.include_generated):
             continue
         is_hidden = sources.is_hidden(zone)
         if is_hidden and not subject.reader.may_read(ZoneName(zone.apex)):

@@ -33,6 +33,7 @@ from aspen.state.zones.variant_reader import VariantZone, in_view
 from aspen.zones.aliases.reader import TYPE as ALIAS
 from aspen.zones.review.access import EarlierAccess
 from aspen.zones.review.checks import RECORD_CHECKS, SETTINGS_CHECKS, run_checks
+from aspen.zones.review.origins import check_deletion
 from aspen.zones.review.subject import ADMINISTRATOR, Check, Reader, Subject
 from aspen.zones.review.variants import (
     check_combined_records,
@@ -59,7 +60,15 @@ class _Scope(NamedTuple):
 
 
 class Review:
-    def __init__(self, zones: LmdbZones, reader: Reader = ADMINISTRATOR, *, is_dry_run: bool = False) -> None:
+    def __init__(
+        self,
+        zones: LmdbZones,
+        reader: Reader = ADMINISTRATOR,
+        *,
+        origins: Collection[bytes] = (),
+        is_dry_run: bool = False,
+    ) -> None:
+        self._origins = origins
         self._zones = zones
         self._reader = reader
         self._is_dry_run = is_dry_run
@@ -89,6 +98,14 @@ class Review:
     def of_zone(self, name: ZoneName) -> PendingFindings:
         """Review any change to a zone or variant, including its creation and its deletion."""
         return self._of_zone(name, _Scope(name, _RECORD_CHECKS))
+
+    @asynccontextmanager
+    async def of_deletion(self, name: ZoneName) -> AsyncIterator[list[ZoneFinding]]:
+        """Like `of_zone`, but also report what the zone has protected until now."""
+        exposed, _ = await self._collect([_Scope(name, (check_deletion,))])
+        async with self.of_zone(name) as findings:
+            yield findings
+        findings.extend(finding for _, finding in exposed)
 
     def of_settings(self, apex: bytes) -> PendingFindings:
         """Review a change of a zone's settings. The replica must be up to date."""
@@ -185,7 +202,7 @@ class Review:
 
     def _examine(self, zone: LmdbZone | None, scope: _Scope, audiences: Audiences) -> Iterator[_Found | None]:
         for layer in self._layers(zone, scope.name.view):
-            subject = Subject(layer, self._zones, audiences, self._reader, scope.names)
+            subject = Subject(layer, self._zones, audiences, self._reader, scope.names, origins=self._origins)
             for finding in run_checks(scope.checks, subject):
                 yield None if finding is None else (subject.name, finding)
             yield None

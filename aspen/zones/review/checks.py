@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.zones.review import access, aliases, delegations, overdue, variants
+from aspen.zones.review import access, aliases, delegations, origins, overdue, variants
 from aspen.zones.review.subject import Check, Subject
 
 SETTINGS_CHECKS: Final[tuple[Check, ...]] = (
@@ -20,6 +20,7 @@ SETTINGS_CHECKS: Final[tuple[Check, ...]] = (
     delegations.check_published_name,
     delegations.check_delegated_in_views,
     delegations.check_shadowing,
+    origins.check_generated_names,
 )
 """These concern a zone as a whole, and ignore `Subject.names`."""
 

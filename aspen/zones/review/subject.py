@@ -34,6 +34,8 @@ class Subject(NamedTuple):
     """The names to examine, or None for all."""
     trusts_subnets: bool = False
     """True to include the findings for resolvers that select views by EDNS Client Subnet."""
+    origins: Collection[bytes] = ()
+    """The node's pkarr origins. It is empty if they are unknown."""
 
     @property
     def name(self) -> ZoneName:

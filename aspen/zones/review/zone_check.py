@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from itertools import chain
 
 import msgspec
@@ -47,7 +47,10 @@ class ZoneChecked(msgspec.Struct, frozen=True):
 
 
 class ZoneChecker:
-    def __init__(self, zones: LmdbZones, aliases: Aliases, now_s: Callable[[], float]) -> None:
+    def __init__(
+        self, zones: LmdbZones, aliases: Aliases, origins: Collection[bytes], now_s: Callable[[], float]
+    ) -> None:
+        self._origins = origins
         self._zones = zones
         self._aliases = aliases
         self._now_s = now_s
@@ -68,7 +71,9 @@ class ZoneChecker:
         try:
             with in_view(self._zones.existing(zone_name.apex), zone_name.view) as zone:
                 alias_findings = await self._aliases.findings(zone, names)
-                subject = Subject(zone, self._zones, Audiences(self._zones), reader, names, trusts_subnets)
+                subject = Subject(
+                    zone, self._zones, Audiences(self._zones), reader, names, trusts_subnets, self._origins
+                )
                 others = chain(alias_findings, all_findings(subject))
                 async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
                     now_s = int(self._now_s())

@@ -86,7 +86,7 @@ class ZoneRoutes:
         self._transfers = transfers
         self._aliases = aliases
         self._changes = dnssec_admin.changes
-        self._checker = ZoneChecker(zones, aliases, self._changes.now_s)
+        self._checker = ZoneChecker(zones, aliases, self._changes.origins, self._changes.now_s)
         self._secondary_zones = SecondaryZoneAdmin(proposer, zones, transfers)
         self._catalog_admin = CatalogAdmin(proposer, zones, self._secondary_zones)
         self._consumed_catalogs = ConsumedCatalogs(proposer, zones)

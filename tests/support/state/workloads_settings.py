@@ -37,6 +37,13 @@ def private_zones(log: Log) -> None:
 
 
 @golden
+def generated_names(log: Log) -> None:
+    governing = ZoneSettings(include_generated=True)
+    log.apply(zones.ZoneCreate(n(ZONE), governing, tuple(basics(ZONE))))
+    log.apply(zones.ZoneReconfigure(n(ZONE), ZoneSettings(), expected=governing))
+
+
+@golden
 def forwarding_rules(log: Log) -> None:
     rules = [ForwardRule("ad.example.", view, ("10.0.0.10", "[fd00::1]:54")) for view in ("", "internal")]
     log.apply(FORWARD_RULES.swap({}, {rule_key(rule): rule for rule in rules}))

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from tests.zones.twins import dns_probes, http_probes
-from tests.zones.twins.operations import Operator
+from tests.zones.twins.operations import ACL_ORIGIN, VIEW_ORIGIN, Operator
 from tests.zones.twins.twin import Twin, running_twin
 
 Probe = Callable[[Twin, Sequence[str]], dns_probes.Observations]
@@ -29,7 +29,10 @@ PROBES: tuple[Probe, ...] = (
 
 @asynccontextmanager
 async def twins(folder: Path, seed: int) -> AsyncIterator[Operator]:
-    async with running_twin(folder / "full") as full, running_twin(folder / "bare") as bare:
+    async with (
+        running_twin(folder / "full", [ACL_ORIGIN, VIEW_ORIGIN]) as full,
+        running_twin(folder / "bare", [ACL_ORIGIN]) as bare,
+    ):
         operator = Operator(full, bare, seed)
         await operator.set_up()
         yield operator

@@ -39,12 +39,13 @@ from tests.zones.twins.operations import (
     SECONDARY_ZONE,
     SIGNED,
     VIEW_ONLY_ZONES,
+    VIEW_ORIGIN,
 )
 from tests.zones.twins.twin import BALANCER, GUEST, INSIDER, KEYS, OUTSIDER, PROXY, TIMEOUT_S, Twin
 
 Observations = AsyncIterator[tuple[str, Any]]
 _KEY_TYPES = (RdataType.DNSKEY, RdataType.CDNSKEY, RdataType.CDS, RdataType.DS)
-_HIDDEN_ZONES = (*VIEW_ONLY_ZONES, SECONDARY_ZONE, ACL_CHILD, *COPIES)
+_HIDDEN_ZONES = (*VIEW_ONLY_ZONES, VIEW_ORIGIN, SECONDARY_ZONE, ACL_CHILD, *COPIES)
 _CATALOG_LABELS = 60
 _NSEC3_GUESSES = 1_000_000
 

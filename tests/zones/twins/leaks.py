@@ -61,6 +61,13 @@ LEAKS = {
         {"http.permissions._without_variants": lambda resource: resource},
         {http_probes.token_reads: "secret-lease"},
     ),
+    "generated names ignore their origin's zone": Leak(
+        {"dns.answer.lookup._is_hidden": _always(False), "dns.answer.lookup.find_governor": _always(None)},
+        {
+            dns_probes.plain_queries: "aspen.local. 30 A 10.20.0.1",
+            dns_probes.tls_queries: "secret-origin.example.com. 30 A 10.20.0.1",
+        },
+    ),
     "errors name private zones": Leak(
         {"http.permissions.may_know": _always(True)},
         {http_probes.token_reads: "may not read zone:secret.lan"},

@@ -11,6 +11,7 @@ import dns.opcode
 import dns.rcode
 import dns.update
 
+from tests.support.e2e.clients import sign
 from tests.support.real_node import HOST
 from tests.support.waiting import eventually
 from tests.zones.twins.twin import (
@@ -34,6 +35,9 @@ SECONDARY_ZONE = "secret-ad.lan"
 ACL_ZONE = "secret-acl.lan"
 ACL_CHILD = f"closed.{SIGNED}"
 """A query ACL doesn't hide a zone's name in its parent. So both twins have this one, with other records."""
+ACL_ORIGIN = "aspen.local"
+VIEW_ORIGIN = f"secret-origin.{SIGNED}"
+"""Both pkarr origins are governed by their zones. The bare twin doesn't even have the second one."""
 FORWARDED = (f"secret-forwarded.{PLAIN}", "secret-forwarded.lan")
 COPIES = {
     "variant-copy.test": f"{PLAIN}..internal",
@@ -57,9 +61,13 @@ class Operator:
         self._numbers = count(1)
 
     async def set_up(self) -> None:
+        # An origin without a zone is public, so its parent couldn't be signed without delegating it.
+        await self.full.admin("PUT", "/v1/views/internal", {"networks": INTERNAL})
+        await self._create_zone(self.full, VIEW_ORIGIN, views=["internal"], include_generated=True)
         for twin in self.twins:
             await self._create_public_data(twin)
         await self._create_private_data()
+        await self._restrict_origins()
         await self._rotate_update_key()
         await self._copy_private_data()
         await self._cause_failures()
@@ -146,6 +154,18 @@ class Operator:
             await full.admin("POST", "/v1/forwards", rule)
         check = {"check": f"tcp:{full.dns_port}", "addresses": [HOST], "every_ms": 60_000}
         await full.admin("PUT", "/v1/checks/secret-service", check)
+
+    async def _restrict_origins(self) -> None:
+        await self.full.admin("POST", f"/v1/zones/{VIEW_ORIGIN}/dnssec", {})
+        for twin in self.twins:
+            await self._create_zone(twin, ACL_ORIGIN, query_acl=INTERNAL, include_generated=True)
+        packet = sign(more=("dc1 A 10.20.0.1", "dc1 TXT secret-endpoint"))
+        assert (await self.full.handle.send("PUT", packet.path, packet.payload)).status == 204
+        for label, origin in (("to-acl", ACL_ORIGIN), ("to-view", VIEW_ORIGIN)):
+            name = f"dc1.{packet.z32}.{origin}"
+            self.names |= {name, f"secret-service.service.{origin}", f"_aspen._udp.{origin}"}
+            for twin in self.twins:
+                await self._change(twin, PLAIN, "set", label, "CNAME", f"{name}.")
 
     async def _rotate_update_key(self) -> None:
         """Switch to a new key, and add it to the view only if a warning says so."""

@@ -75,7 +75,7 @@ class Twin:
         self.serials: dict[str, int] = {}
         """The serials of the public zones after the last public operation, from which IXFR starts."""
 
-    async def start(self, stack: AsyncExitStack, folder: Path) -> None:
+    async def start(self, stack: AsyncExitStack, folder: Path, origins: list[str]) -> None:
         await self.resolver.start(stack)
         await self.internal_resolver.start(stack)
         self.primary = await stack.enter_async_context(scripted(self._answer_as_primary))
@@ -85,6 +85,7 @@ class Twin:
         self.tls_port = free_port()
         dns_settings = {
             "workers": 0,
+            "origins": origins,
             "https_config": HttpsConfig(host=HOST, port=0, dot_port=self.tls_port, doq_port=self.tls_port),
             "forward_for": [OFFICE],
             "resolvers": [self.resolver.address],
@@ -133,8 +134,8 @@ class Twin:
 
 
 @asynccontextmanager
-async def running_twin(folder: Path) -> AsyncIterator[Twin]:
+async def running_twin(folder: Path, origins: list[str]) -> AsyncIterator[Twin]:
     async with AsyncExitStack() as stack:
         twin = Twin()
-        await twin.start(stack, folder)
+        await twin.start(stack, folder, origins)
         yield twin

@@ -1,0 +1,163 @@
+"""The zone setting `include_generated`. The twin test covers the encrypted transports."""
+
+import socket
+from contextlib import asynccontextmanager
+
+import dns.asyncquery
+import dns.message
+import pytest
+
+from aspen.errors import NoLeader
+from tests.support.e2e.clients import sign
+from tests.support.node_handle import everything, quiet_node
+from tests.support.real_node import HOST
+from tests.support.state.zone_helpers import follow_aliases
+from tests.support.waiting import eventually
+
+ORIGIN = "keys.test"
+ZONE = f"/v1/zones/{ORIGIN}"
+INSIDER = "127.1.0.7"
+OUTSIDER = "127.2.0.7"
+ACL = {"query_acl": ["127.1.0.0/16"]}
+VIEWS = {"views": ["office"]}
+PACKET = sign("addr=10.0.0.7:4433", more=("@ A 10.0.0.7",))
+KEY_NAME = f"{PACKET.z32}.{ORIGIN}."
+SERVICE_NAME = f"web.service.{ORIGIN}."
+GENERATED = {KEY_NAME: "A", SERVICE_NAME: "A", f"_aspen._udp.{ORIGIN}": "TXT", f"color.kv.{ORIGIN}": "TXT"}
+
+
+async def succeed(node, method, path, body=None):
+    response = await node.send(method, path, body)
+    assert response.status < 300, response.body
+    return response
+
+
+async def configure(node, **settings) -> list[str]:
+    """Change the origin's zone, and return the rules of the warnings."""
+    response = await succeed(node, "PATCH", ZONE, {"settings": settings})
+    return [warning["rule"] for warning in response.json["warnings"]]
+
+
+async def set_record(node, label, rrtype, data):
+    change = {"op": "set", "name": label, "type": rrtype, "data": [data]}
+    return await succeed(node, "POST", "/v1/zones/example.com/records", {"changes": [change]})
+
+
+@asynccontextmanager
+async def origin_node(folder, *, has_zone=True, **settings):
+    settings = {"origins": [ORIGIN], "kv_prefix": "dns/", "workers": 0} | settings
+    async with quiet_node(folder, everything, dns=settings) as node:
+        await succeed(node, "PUT", PACKET.path, PACKET.payload)
+        await succeed(node, "PUT", "/v1/kv/dns/color", b"blue")
+        await succeed(node, "PUT", "/v1/kv/aspen/services/web/one", {"addresses": ["10.0.0.8"]})
+        await succeed(node, "PUT", "/v1/views/office", {"networks": ACL["query_acl"]})
+        await create_zone(node, "example.com")
+        await set_record(node, "link", "CNAME", KEY_NAME)
+        if has_zone:
+            await create_zone(node, ORIGIN)
+        yield node
+
+
+async def create_zone(node, name):
+    await succeed(node, "POST", "/v1/zones", {"name": name, "nameservers": ["ns.example.net."]})
+
+
+async def outcomes(node, source, names=GENERATED) -> set[str]:
+    """Ask in every way that has a path or a cache of its own. Return `data`, or else the response codes."""
+    found = set()
+    for name, rrtype in names.items():
+        for options in ({}, {"want_dnssec": True}):
+            query = dns.message.make_query(name, rrtype, **options)
+            for send in (dns.asyncquery.udp, dns.asyncquery.udp, dns.asyncquery.tcp):
+                reply = await send(query, HOST, 30, node.dns_address[1], source)
+                has_data = any(rrset.rdtype.name == rrtype for rrset in reply.answer)
+                found.add("data" if has_data else reply.rcode().name)
+    return found
+
+
+async def test_acl_and_views_cover_generated_names_despite_a_workers_caches(tmp_path):
+    async with origin_node(tmp_path, workers=1) as node:
+        await succeed(node, "POST", f"{ZONE}/dnssec", {})
+
+        async def is_public():
+            return await outcomes(node, OUTSIDER) == {"data"}
+
+        await eventually(is_public, "the worker has the signing key")
+        for restriction in (ACL | {"views": []}, VIEWS | {"query_acl": []}):
+            await configure(node, include_generated=False, **restriction)
+            assert await outcomes(node, OUTSIDER, {KEY_NAME: "A", "link.example.com": "A"}) == {"data"}
+            await configure(node, include_generated=True)
+            assert await outcomes(node, INSIDER, GENERATED | {"link.example.com": "A"}) == {"data"}
+            assert await outcomes(node, OUTSIDER, GENERATED | {f"ns1.{ORIGIN}": "A"}) == {"REFUSED"}
+            assert await outcomes(node, OUTSIDER, {"link.example.com": "A"}) == {"NOERROR"}
+
+
+@pytest.mark.parametrize(("restriction", "rcode"), [(ACL, "REFUSED"), (VIEWS, "NXDOMAIN")])
+async def test_neither_disabling_nor_an_enclosing_origin_publishes_the_names(tmp_path, restriction, rcode):
+    async with origin_node(tmp_path, origins=[ORIGIN, "."]) as node:
+        for enabled in (True, False):
+            await configure(node, include_generated=True, enabled=enabled, **restriction)
+            assert await outcomes(node, INSIDER) == {"data"}
+            assert await outcomes(node, OUTSIDER) == {rcode}
+
+
+@pytest.mark.parametrize("workers", [0, 1])
+async def test_consistent_names_fail_without_a_read_barrier(tmp_path, workers):
+    async with origin_node(tmp_path, workers=workers) as node:
+        await configure(node, consistency="consistent")
+        node.barriers.clear()
+        assert await outcomes(node, OUTSIDER, {KEY_NAME: "A"}) == {"data"}
+        assert not node.barriers
+        await configure(node, include_generated=True)
+        assert await outcomes(node, OUTSIDER) == {"data"}
+        node.failure = NoLeader("there is no quorum")
+        names = GENERATED | {"link.example.com": "A", f"{'y' * 52}.{ORIGIN}": "A"}
+        assert await outcomes(node, OUTSIDER, names) == {"SERVFAIL"}
+        node.failure = None
+
+
+async def test_denied_client_is_refused_before_the_dht_is_asked(tmp_path):
+    """No DHT node answers, so a lookup would result in SERVFAIL."""
+    with socket.socket(type=socket.SOCK_DGRAM) as silent:
+        silent.bind((HOST, 0))
+        dht = {"enable_dht_fallback": True, "dht_bootstrap_nodes": ["{}:{}".format(*silent.getsockname())]}
+        async with origin_node(tmp_path, workers=1, **dht) as node:
+            await configure(node, include_generated=True, consistency="consistent", **ACL)
+            assert await outcomes(node, OUTSIDER, {sign("a=b").name(ORIGIN): "TXT"}) == {"REFUSED"}
+            assert await outcomes(node, INSIDER) == {"data"}
+
+
+@pytest.mark.parametrize("restriction", [ACL, VIEWS])
+async def test_alias_needs_approval_to_publish_generated_names(tmp_path, restriction):
+    targets = {"packet": KEY_NAME, "service": SERVICE_NAME}
+    aliases = {f"{label}.example.com": "A" for label in targets}
+    async with origin_node(tmp_path, has_zone=False) as node:
+        for label, target in targets.items():  # Nobody can approve a zone that doesn't exist yet.
+            await set_record(node, label, "ALIAS", target)
+        await create_zone(node, ORIGIN)
+        await configure(node, include_generated=True, **restriction)
+        await follow_aliases(node)
+        assert await outcomes(node, OUTSIDER, aliases) == {"NOERROR"}
+        for label, target in targets.items():
+            response = await set_record(node, label, "ALIAS", target)
+            assert [warning["rule"] for warning in response.json["warnings"]] == ["alias-publishes"]
+        await follow_aliases(node)
+        assert await outcomes(node, OUTSIDER, aliases) == {"data"}
+
+
+async def test_uncovered_names_are_reported(tmp_path):
+    async def checked(zone=ZONE):
+        return [finding["rule"] for finding in (await node.get_json(f"{zone}/check"))["findings"]]
+
+    async with origin_node(tmp_path) as node:
+        assert "generated-names" not in await checked()
+        for restriction in (ACL, VIEWS, {"consistency": "leader"}):
+            assert await configure(node, **restriction) == ["generated-names"]
+        assert (await checked()).count("generated-names") == 3
+        assert await configure(node, include_generated=True) == []
+        assert "generated-names" not in await checked()
+        deleted = await succeed(node, "DELETE", ZONE)
+        assert [warning["rule"] for warning in deleted.json["warnings"]] == ["wider-audience"]
+
+        await succeed(node, "PATCH", "/v1/zones/example.com", {"settings": {"include_generated": True}})
+        assert "not-an-origin" in await checked("/v1/zones/example.com")
