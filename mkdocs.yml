@@ -94,6 +94,7 @@ nav:
           - Migrate from Consul or etcd: how-to/migrate-consul-etcd.md
       - Applications:
           - Publish pkarr records: how-to/pkarr.md
+          - Resolve bare keys: how-to/bare-keys.md
           - Register services: how-to/services.md
           - Use the key-value store: how-to/kv.md
           - Use locks and leases: how-to/locks.md

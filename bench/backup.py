@@ -1,6 +1,6 @@
 """Measures the duration and size of a backup of a million packets, and its effect on other clients.
 
-    python -m bench.backup [--packets 1000000] [--damage 20]
+    python -m bench.backup [--packets 1000000] [--damage 20] [--only-listing]
 
 The benchmark uses one node with one UDP worker, and writes the packets directly into the store while the node
 is stopped. It then runs `aspen cluster backup`, `verify` and `restore`. Before and during the backup, it
@@ -12,11 +12,15 @@ sends a DNS query and writes a key every ten milliseconds.
 - `backup_<n>_dns_ms`, `_put_ms`: the median and maximum latency during the backup, and before it (`idle`).
 - `backup_<n>_flips_refused`, `_cuts_refused`: with `--damage`, the number of corrupted copies that were
   rejected with the correct offset (see `bench.backup_damage`).
+- `packet_page_<n>_<case>_ms`: the median and maximum time for a page of `GET /v1/packets` from a random key
+  on, and the keys that it examined. The cases `age` and `text` have a filter that matches nothing.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
+import random
 import statistics
 import subprocess
 import sys
@@ -25,11 +29,19 @@ import threading
 import time
 from pathlib import Path
 
+from aspen.base.z32 import encode_key
 from bench import backup_damage
 from bench.nodes import NodeProcess, running, sign, wait_until
 from bench.snapshot import SAMPLE_S, Watch, answers, fill
 
 IDLE_S = 5.0
+PAGES = 20
+PAGE_QUERIES = {
+    "plain": "limit=100",
+    "large": "limit=1000",
+    "age": "max_age_ms=0",
+    "text": "text=no-such-text",
+}
 
 
 class Writes:
@@ -70,7 +82,23 @@ def aspen(*arguments: str) -> float:
     return time.perf_counter() - started
 
 
-def bench(folder: Path, count: int, damage: int = 0) -> None:
+def time_pages(node: NodeProcess, size: str) -> None:
+    rng = random.Random(0)
+    for case, query in PAGE_QUERIES.items():
+        times_ms = []
+        scanned = []
+        for _ in range(PAGES):
+            started = time.perf_counter()
+            response = node.request("GET", f"/v1/packets?{query}&after={encode_key(rng.randbytes(32))}")
+            times_ms.append(1_000 * (time.perf_counter() - started))
+            assert response.status == 200, response.body
+            scanned.append(json.loads(response.body)["scanned"])
+        times = f"{statistics.median(times_ms):.1f} / {max(times_ms):.1f}"
+        keys = statistics.median_low(scanned)
+        print(f"bench: packet_page_{size}_{case}_ms aspen={times} (median / slowest, {keys} keys)")
+
+
+def bench(folder: Path, count: int, damage: int = 0, *, only_listing: bool = False) -> None:
     with running(folder / "nodes", 1, own_sessions=False) as cluster:
         node = cluster.nodes[0]
         packet = sign("relay=https://relay.example./")
@@ -80,7 +108,11 @@ def bench(folder: Path, count: int, damage: int = 0) -> None:
         node.start()
         wait_until(lambda: answers(node, packet), "the node answers")
         node.wait_ready(60)
-        name = f"backup_{count // 1_000_000}m" if count % 1_000_000 == 0 else f"backup_{count}"
+        size = f"{count // 1_000_000}m" if count % 1_000_000 == 0 else str(count)
+        time_pages(node, size)
+        if only_listing:
+            return
+        name = f"backup_{size}"
         file = folder / "aspen.backup"
         with Watch([node], node, packet.name()) as watch, Writes(node) as writes:
             first = time.time()
@@ -112,9 +144,10 @@ def main() -> int:
     parser.add_argument(
         "--damage", type=int, default=0, metavar="PLACES", help="also corrupt the backup at this many offsets"
     )
+    parser.add_argument("--only-listing", action="store_true", help="only time the pages of the listing")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="aspen-bench-") as folder:
-        bench(Path(folder), options.packets, options.damage)
+        bench(Path(folder), options.packets, options.damage, only_listing=options.only_listing)
     return 0
 
 

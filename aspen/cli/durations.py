@@ -52,6 +52,12 @@ def days_to_seconds(days: float) -> int:
     return max(seconds, 1) if days else 0
 
 
+def format_age(age_ms: int) -> str:
+    """Round an age down to the longest unit of which it has at least two, as in `90s` or `5h`."""
+    unit = next((name for name in ("d", "h", "m") if age_ms >= 2 * _UNIT_MS[name]), "s")
+    return f"{age_ms // _UNIT_MS[unit]}{unit}"
+
+
 def _parse(text: str, unit: Unit) -> float:
     """Return the duration in the given unit. Raises `BadParameter` if the text is not a duration."""
     try:

@@ -7,20 +7,22 @@ signed again, with a timestamp one microsecond after the stored one.
 
 from __future__ import annotations
 
-import re
 import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
 
 from aspen import errors
 from aspen.base.z32 import encode_key
 from aspen.cli.command import Group, Options, argument, option
-from aspen.cli.common import Nodes, Output, print_json, printable
+from aspen.cli.common import Nodes, Output, print_json, printable, warn
+from aspen.cli.durations import duration
 from aspen.cli.failures import Exit
 from aspen.cli.names import ParsedRecord, parse_new_records, ttl_argument
+from aspen.cli.pkarr_admin import PublicKey, key_list_commands, list_packets, parse_public_key, remove_packet
+from aspen.limits import PKARR_COMMAND_RETRY_MS, PKARR_RECORD_FILE_BYTES, PKARR_RETENTION_MS
 
 if TYPE_CHECKING:
     from aspen.client import responses
@@ -76,32 +78,51 @@ class RemoteOptions(Options):
 
 
 def prepare_signer(
-    output: Output, key_file: Path, record_texts: list[str], ttl: int = 0
+    output: Output, key_file: Path, record_texts: list[str], ttl: int = 0, file: Path | None = None
 ) -> tuple[SignPacket, list[ParsedRecord]]:
-    """Parse the records. Return a function that signs them, and the parsed records.
+    """Parse the records, or those in `file`. Return a function that signs them, and the parsed records.
 
     If there are records and the key file does not exist, a new key is created.
     """
     from aspen.identity import Identity
+
+    is_new = bool(record_texts or file) and not key_file.exists()
+    identity = Identity.generate() if is_new else Identity.load(key_file)
+    if file is None:
+        _, records = parse_new_records(record_texts, identity.z32, output.note)
+    else:
+        records = _read_records(file, identity, ttl)
+    sign = _signer(identity, records, ttl)
+    if is_new:  # Save the key only after the records have been validated.
+        identity.save(key_file)
+        output.note(f"created a new key: {key_file} (keep it secret)")
+    return sign, records
+
+
+def _read_records(file: Path, identity: Identity, ttl: int) -> list[ParsedRecord]:
+    from aspen.cli.pkarr_file import parse_record_file
+
+    data = _read_file(file, PKARR_RECORD_FILE_BYTES + 1)
+    try:
+        return parse_record_file(data, identity.z32, ttl)
+    except errors.InputError as error:
+        raise errors.InputError(f"{'standard input' if str(file) == '-' else file}: {error}") from None
+
+
+def _signer(identity: Identity, records: list[ParsedRecord], ttl: int) -> SignPacket:
     from aspen.pkarr.core.packet import SignedPacket
     from aspen.pkarr.core.records import build_message
 
-    is_new = bool(record_texts) and not key_file.exists()
-    identity = Identity.generate() if is_new else Identity.load(key_file)
-    _, records = parse_new_records(record_texts, identity.z32, output.note)
     texts = []
     for record in records:
         record_ttl = ttl if record.ttl is None else record.ttl
         texts.append(f"{record.owner} {record_ttl} {record.type} {record.data}")
     message = build_message(identity.endpoint_id, texts)
-    if is_new:  # Save the key only after the records have been validated.
-        identity.save(key_file)
-        output.note(f"created a new key: {key_file} (keep it secret)")
 
     def sign(after_us: int) -> SignedPacket:
         return SignedPacket.sign(identity, message, max(time.time_ns() // 1_000, after_us + 1))
 
-    return sign, records
+    return sign
 
 
 async def publish_to_node(client: NodeCalls, sign: SignPacket) -> SignedPacket:
@@ -122,8 +143,8 @@ async def publish_to_node(client: NodeCalls, sign: SignPacket) -> SignedPacket:
     return packet
 
 
-def publish_to_remotes(remotes: RemoteOptions, sign: SignPacket, output: Output) -> None:
-    """Publish to all selected relays and the DHT, and print the results. Exits 1 if any of them fails."""
+def _send_to_remotes(remotes: RemoteOptions, sign: SignPacket) -> tuple[SignedPacket, dict[str, str]]:
+    """Return the packet that was sent, and each remote's error message (empty on success)."""
     import asyncio
 
     async def run() -> tuple[SignedPacket, dict[str, str]]:
@@ -136,7 +157,12 @@ def publish_to_remotes(remotes: RemoteOptions, sign: SignPacket, output: Output)
                 _, problems = await _publish(clients, packet)
             return packet, problems
 
-    packet, problems = asyncio.run(run())
+    return asyncio.run(run())
+
+
+def publish_to_remotes(remotes: RemoteOptions, sign: SignPacket, output: Output) -> None:
+    """Publish to all selected relays and the DHT, and print the results. Exits 1 if any of them fails."""
+    packet, problems = _send_to_remotes(remotes, sign)
     results = [{"name": name, "published": not reason, "reason": reason} for name, reason in problems.items()]
     lines = [packet.z32, *(f"{name}: {reason or 'published'}" for name, reason in problems.items())]
     output.show({**_packet_json(packet), "places": results}, "\n".join(lines))
@@ -166,18 +192,51 @@ async def _publish(remotes: Sequence[Any], packet: SignedPacket) -> tuple[int, d
     return max(timestamp_us for timestamp_us, _ in results), problems
 
 
+def _keep_publishing(
+    remotes: RemoteOptions, nodes: Nodes, sign: SignPacket, reload: Callable[[], SignPacket], every_s: float
+) -> NoReturn:
+    """Republish until the process is stopped. Failures are reported, and don't end the command."""
+    sys.stdout.flush()
+    delay_s = every_s
+    while True:
+        time.sleep(delay_s)
+        try:
+            sign = reload()
+        except errors.InputError as error:
+            warn(f"{error}; keeping the previous records")
+        if problems := _republish(remotes, nodes, sign):
+            delay_s = min(every_s, PKARR_COMMAND_RETRY_MS / 1_000)
+            warn(f"{problems}; trying again in {delay_s:g} s")
+        else:
+            delay_s = every_s
+            nodes.note(time.strftime("republished at %Y-%m-%d %H:%M:%S UTC", time.gmtime()))
+
+
+def _republish(remotes: RemoteOptions, nodes: Nodes, sign: SignPacket) -> str:
+    """Publish once, and return a description of what has failed, if anything."""
+    problems: dict[str, str] = {}
+    try:
+        if remotes.is_selected:
+            _, problems = _send_to_remotes(remotes, sign)
+        else:
+            nodes.call(lambda client: publish_to_node(client, sign))
+    except (errors.ClientError, errors.NetworkError) as error:
+        return str(error)
+    return "; ".join(f"{name}: {reason}" for name, reason in problems.items() if reason)
+
+
 _KEY_FILE_BYTES = 64
 """The size of a key file, which has 64 hexadecimal digits. A longer file is taken to be a packet."""
 _MAX_READ_BYTES = 65_536
 """The most that `show` reads from a file. This is larger than any packet."""
 
 
-def _read_file(file: Path) -> bytes:
+def _read_file(file: Path, max_bytes: int = _MAX_READ_BYTES) -> bytes:
     if str(file) == "-":
-        return sys.stdin.buffer.read(_MAX_READ_BYTES)
+        return sys.stdin.buffer.read(max_bytes)
     try:
         with file.open("rb") as source:
-            return source.read(_MAX_READ_BYTES)
+            return source.read(max_bytes)
     except OSError as error:
         raise errors.InputError(f"can't read {file}: {error.strerror or error}") from None
 
@@ -201,7 +260,7 @@ def _format_field(field: Field) -> str:
     return f"{field.value} ({timestamp})"
 
 
-app = Group("Publish and resolve signed pkarr records.")
+app = Group("Publish, resolve and manage signed pkarr records.")
 
 KeyFile = Annotated[Path, option("--key FILE", "File containing the secret key as 64 hexadecimal digits.")]
 
@@ -263,15 +322,27 @@ def show(
 def publish(
     remotes: RemoteOptions,
     nodes: Nodes,
+    key: KeyFile,
     records: Annotated[
-        list[str],
+        list[str] | None,
         argument(
             "RECORD",
             "Records in zone file syntax, with names relative to the key: "
             "'_iroh TXT \"relay=https://…\"', '@ 60 A 192.0.2.1'.",
         ),
-    ],
-    key: KeyFile,
+    ] = None,
+    file: Annotated[
+        Path | None,
+        option("--file FILE", "Read the records from this zone file instead. - reads standard input."),
+    ] = None,
+    every: Annotated[
+        float | None,
+        option(
+            "DURATION",
+            "Keep running, and publish again at this interval, such as 1h. The file is read each time.",
+            parser=duration(minimum=1, maximum=PKARR_RETENTION_MS / 1_000),
+        ),
+    ] = None,
     ttl: Annotated[
         int, option("DURATION", "Default TTL of the records, such as 300 or 5m.", parser=ttl_argument)
     ] = 30,
@@ -283,9 +354,30 @@ def publish(
     """Sign and publish records, replacing all previous records of the key.
 
     If the key file doesn't exist, it is created. With --relay or --dht, the packet is sent to every one of
-    them, and the command exits 1 if any of them does not accept it.
+    them, and the command exits 1 if any of them does not accept it. With --every, only a failure of the first
+    publication ends the command.
     """
-    sign, parsed = prepare_signer(nodes, key, records, ttl)
+    from aspen.identity import Identity
+
+    if bool(records) == (file is not None):
+        raise errors.InputError("give the records either as RECORD arguments or with --file")
+    if every is not None and out is not None:
+        raise errors.InputError("--every can't be combined with --out, which publishes nothing")
+    sign, parsed = prepare_signer(nodes, key, records or [], ttl, file)
+    _publish_and_report(remotes, nodes, sign, parsed, out)
+    if every is None:
+        return
+    if file is None or str(file) == "-" or not file.is_file():  # A pipe can be read only once.
+        _keep_publishing(remotes, nodes, sign, lambda: sign, every)
+    identity = Identity.load(key)
+    _keep_publishing(
+        remotes, nodes, sign, lambda: _signer(identity, _read_records(file, identity, ttl), ttl), every
+    )
+
+
+def _publish_and_report(
+    remotes: RemoteOptions, nodes: Nodes, sign: SignPacket, parsed: list[ParsedRecord], out: Path | None
+) -> None:
     if out is None and remotes.is_selected:
         publish_to_remotes(remotes, sign, nodes)
         return
@@ -311,7 +403,10 @@ def publish(
 
 @app.command()
 def delete(remotes: RemoteOptions, nodes: Nodes, key: KeyFile) -> None:
-    """Delete all records of a key by publishing an empty packet."""
+    """Delete all records of a key by publishing an empty packet.
+
+    This needs the secret key. An operator removes the packet of any key with `aspen pkarr remove`.
+    """
     sign, _ = prepare_signer(nodes, key, record_texts=[])
     if remotes.is_selected:
         publish_to_remotes(remotes, sign, nodes)
@@ -320,23 +415,11 @@ def delete(remotes: RemoteOptions, nodes: Nodes, key: KeyFile) -> None:
     nodes.show({**_packet_json(packet), "deleted": True}, f"deleted all records of {packet.z32}")
 
 
-_EMBEDDED_KEY: Final = re.compile(r"(?<![^:/@.])[a-z1-9]{52}(?![^.:/?#])", re.IGNORECASE)
-"""Finds a 52-character public key in `pk:KEY`, a URL or a domain name, the forms that pkarr clients accept.
-The lookarounds require a separator, or the start or end of the text, on each side of the key."""
-
-
 @app.command()
 def resolve(
     remotes: RemoteOptions,
     nodes: Nodes,
-    public_key: Annotated[
-        str,
-        argument(
-            "KEY",
-            "The public key, as 52 z-base-32 characters or 64 hexadecimal digits. A URL or domain "
-            "name that contains the z-base-32 form also works.",
-        ),
-    ],
+    public_key: PublicKey,
     dns: Annotated[
         str | None,
         option(
@@ -350,10 +433,7 @@ def resolve(
 
     If several sources have a packet, the newest one is printed.
     """
-    from aspen.identity import parse_endpoint_id
-
-    embedded = _EMBEDDED_KEY.search(public_key)
-    key = parse_endpoint_id(embedded[0].lower() if embedded else public_key)
+    key = parse_public_key(public_key)
     if remotes.is_selected or dns is not None:
         _show_resolution(nodes, _resolve_from_remotes(remotes, key, dns, origin), key)
         return
@@ -382,6 +462,12 @@ def _resolve_from_remotes(remotes: RemoteOptions, key: bytes, server: str | None
             return await Resolver(sources, dns_sources).resolve(key)
 
     return asyncio.run(run())
+
+
+app.command("list")(list_packets)
+app.command("remove")(remove_packet)
+app.add_group("deny", key_list_commands("denied", "Denied keys can't publish."))
+app.add_group("allow", key_list_commands("allowed", "While any key is allowed, no other key can publish."))
 
 
 # --- output -----------------------------------------------------------------------------------

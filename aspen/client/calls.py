@@ -28,6 +28,7 @@ from aspen.limits import (
     CLIENT_REQUEST_MS,
     CONTROL_MS,
     KV_SCAN_DEFAULT,
+    PKARR_LIST_DEFAULT,
     PROFILE_FETCH_TIMEOUT_MS,
 )
 from aspen.operations import (
@@ -1085,6 +1086,44 @@ class NodeCalls(KvCalls):
         The signature is not verified. Use `SignedPacket.parse` for that.
         """
         return (await self.request("GET", build_path(pkarr.GET, z32))).body
+
+    async def pkarr_list(
+        self,
+        *,
+        text: str | None = None,
+        min_age_ms: int | None = None,
+        max_age_ms: int | None = None,
+        after: str | None = None,
+        limit: int = PKARR_LIST_DEFAULT,
+        consistency: str = "consistent",
+    ) -> pkarr.PacketPage:
+        """Return one page of the stored packets that match all filters.
+
+        A page may be short or empty. Pass its `next_after` as `after` until that is None.
+        """
+        filters: Json = {"text": text, "min_age_ms": min_age_ms, "max_age_ms": max_age_ms}
+        return await self.perform(
+            pkarr.LIST, pkarr.PacketPage, after=after, limit=limit, consistency=consistency, **filters
+        )
+
+    async def pkarr_remove(self, z32: str) -> None:
+        """Remove a stored packet. Its owner can still publish a newer one. Raises `ClientNotFound`."""
+        await self.perform(pkarr.DELETE, Json, z32)
+
+    async def pkarr_keys(self, key_list: pkarr.KeyList) -> dict[str, str]:
+        """Return the `denied` or the `allowed` keys, each with the reason why it was added."""
+        show, _, _ = pkarr.KEY_LISTS[key_list]
+        return (await self.perform(show, pkarr.ListedKeys)).keys
+
+    async def pkarr_add_key(self, key_list: pkarr.KeyList, z32: str, reason: str = "") -> None:
+        """Add a key to the `denied` or the `allowed` keys."""
+        _, add, _ = pkarr.KEY_LISTS[key_list]
+        await self.perform(add, Json, z32, body=to_bytes(reason, "a reason"))
+
+    async def pkarr_remove_key(self, key_list: pkarr.KeyList, z32: str) -> None:
+        """Remove a key from the `denied` or the `allowed` keys. Raises `ClientNotFound`."""
+        _, _, remove = pkarr.KEY_LISTS[key_list]
+        await self.perform(remove, Json, z32)
 
     async def json(
         self,

@@ -103,6 +103,14 @@ RATE_LIMIT_PEERS: Final = 65_536
 PKARR_CACHE_MIN_MS: Final = 300_000
 PKARR_CACHE_MAX_MS: Final = 86_400_000
 
+# The default and the maximum number of packets in a page of the listing.
+PKARR_LIST_DEFAULT: Final = 100
+PKARR_LIST_MAX: Final = 1_000
+# A page ends after this time, however few packets have matched its filters.
+PKARR_LIST_SCAN_MS: Final = 100
+# The listing reads this many rows in one step, between which other requests are served.
+PKARR_LIST_SLICE: Final = 32
+
 # --- pkarr clients ----------------------------------------------------------------------------
 
 # The timeout for a request to a pkarr relay.
@@ -113,6 +121,10 @@ PKARR_RESOLVE_MS: Final = 12_000
 PKARR_REPUBLISH_MS: Final = 600_000
 # A failed publication is retried after this delay, which doubles with each further failure.
 PKARR_PUBLISH_RETRY_MS: Final = 1_000
+# After a failure, `aspen pkarr publish --every` tries again within this time.
+PKARR_COMMAND_RETRY_MS: Final = 30_000
+# The size of a file of records for one packet. It leaves plenty of room for comments.
+PKARR_RECORD_FILE_BYTES: Final = 65_536
 # A node re-signs its packet after this time, even if the records haven't changed.
 PKARR_RESIGN_MS: Final = 86_400_000
 

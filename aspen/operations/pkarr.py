@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Final
+from typing import Final, Literal
 
+import msgspec
 from msgspec.structs import replace
 
 from aspen import limits
 from aspen.operations import (
     BINARY,
+    CONSISTENCY,
     EVENT_STREAM,
     FRESHNESS,
     READ_BY_HANDLER,
@@ -147,6 +149,39 @@ WATCH_KEY: Final = _public(
     parameters=(Parameter("key", _KEY.description, required=True, schema=_KEY.schema), *_RESUME_PARAMETERS),
 )
 
+
+class PacketSummary(msgspec.Struct, frozen=True):
+    """A stored packet, without its records."""
+
+    key: str
+    state: str
+    """`live`, or `expired` if it awaits removal."""
+    timestamp_us: int
+    """The timestamp that the key's owner signed."""
+    last_seen_ms: int
+    """The time when the packet was last published, according to the leader's clock."""
+    age_ms: int
+    """The time since `last_seen_ms`."""
+    size_bytes: int
+    """The size of the signed payload."""
+
+
+class PacketPage(msgspec.Struct, frozen=True):
+    """A page of packets, ordered by the bytes of their keys."""
+
+    packets: tuple[PacketSummary, ...]
+    next_after: str | None
+    """Pass this as `after` to continue, even if the page is short or empty. Null at the end."""
+    scanned: int
+    """The number of keys that were examined for this page."""
+
+
+class ListedKeys(msgspec.Struct, frozen=True):
+    """The keys on a list, each with the reason why it was added."""
+
+    keys: dict[str, str]
+
+
 _TYPES: Final = "aspen.pkarr.relay.admin:"
 _packets: Final = partial(Operation, right=Permission.PACKETS, tag="packets")
 _packet: Final = partial(_packets, in_path=(replace(_KEY, reader="aspen.pkarr.core.packet:parse_key"),))
@@ -157,6 +192,29 @@ WATCH_ALL: Final = _packets(
     answer={EVENT_STREAM: TEXT},
     errors=_GONE,
     parameters=_RESUME_PARAMETERS,
+)
+LIST: Final = _packets(
+    "GET /v1/packets",
+    "List the stored packets",
+    "The next packets that match all filters. Unpublished and deleted keys are left out.",
+    answer=PacketPage,
+    parameters=(
+        Parameter("text", "Text in the key or in a record, ignoring case. An IP address must match whole."),
+        Parameter("min_age_ms", "Only packets that were last published at least this long ago.", int),
+        Parameter("max_age_ms", "Only packets that were last published at most this long ago.", int),
+        Parameter("after", "Start after this key.", schema=_KEY.schema),
+        Parameter(
+            "limit",
+            "The maximum number of packets.",
+            int,
+            minimum=1,
+            maximum=limits.PKARR_LIST_MAX,
+            default=limits.PKARR_LIST_DEFAULT,
+        ),
+        CONSISTENCY,
+    ),
+    headers=FRESHNESS,
+    response_bytes=limits.RESPONSE_LISTING_BYTES,
 )
 SHOW: Final = _packet(
     "GET /v1/packets/{key}",
@@ -186,7 +244,7 @@ def _key_list(name: str, effect: str) -> tuple[Operation, Operation, Operation]:
             f"GET {path}",
             f"List the {name} keys",
             f"The keys. {effect}",
-            answer=_TYPES + "ListedKeys",
+            answer=ListedKeys,
             response_bytes=limits.RESPONSE_LISTING_BYTES,
         ),
         _packet(
@@ -210,3 +268,5 @@ def _key_list(name: str, effect: str) -> tuple[Operation, Operation, Operation]:
 
 DENIED: Final = _key_list("denied", "Keys on this list can't publish packets.")
 ALLOWED: Final = _key_list("allowed", "Unless this list is empty, only the keys on it can publish packets.")
+KEY_LISTS: Final = {"denied": DENIED, "allowed": ALLOWED}
+KeyList = Literal["denied", "allowed"]

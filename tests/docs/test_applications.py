@@ -60,12 +60,12 @@ def test_keys_are_denied(request, site):
     key = "y" * 52
     deny, listing, allow = fill_placeholders(script, key=[key, key]).splitlines()
     token = site.create_token("moderator", "packets")
-    site.node.run(deny, TOKEN=token)
-    shown = site.node.run(listing, TOKEN=token)
+    site.node.run(deny, ASPEN_ADMIN_TOKEN=token)
+    shown = site.node.run(listing, ASPEN_ADMIN_TOKEN=token)
     assert key in shown
     assert "abuse" in shown
-    site.node.run(allow, TOKEN=token)
-    assert key not in site.node.run(listing, TOKEN=token)
+    site.node.run(allow, ASPEN_ADMIN_TOKEN=token)
+    assert key not in site.node.run(listing, ASPEN_ADMIN_TOKEN=token)
 
 
 def test_instance_is_registered_and_drained(request, site):

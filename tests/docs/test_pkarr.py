@@ -1,6 +1,8 @@
 """Runs the examples of docs/how-to/pkarr.md and docs/reference/pkarr-relay.md against a node."""
 
 import asyncio
+import tomllib
+from contextlib import AsyncExitStack
 
 import pytest
 
@@ -8,11 +10,13 @@ from aspen.base.z32 import decode_key
 from aspen.identity import Identity
 from aspen.pkarr.core.records import build_message
 from tests.support.cli.documented import ROOT, blocks, blocks_for, run
+from tests.support.dns.forwarding import ScriptedResolver
 from tests.support.e2e.clients import sign, texts
 from tests.support.e2e.cluster import running
 from tests.support.pkarr import dht_nodes
 from tests.support.programs import needs
-from tests.support.waiting import wait_until
+from tests.support.real_node import real_node
+from tests.support.waiting import eventually, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -23,13 +27,16 @@ REFERENCE = "reference/pkarr-relay.md"
 @needs("curl")
 def test_documented_commands_work(request, single_node, tmp_path):
     documented = blocks_for(request)
-    publish, delete = documented[GUIDE]
+    publish, from_file, delete, listing = documented[GUIDE]
     (inspect,) = documented[REFERENCE]
-    printed = [run(block, tmp_path, single_node.ports) for block in (publish, inspect, delete)]
+    steps = (publish, inspect, from_file, listing, delete)
+    printed = [run(block, tmp_path, single_node.ports) for block in steps]
     assert "signature verified" in printed[0]
     assert "answer 1 of 1: " in printed[1]
-    assert "deleted all records of" in printed[2]
+    assert "deleted all records of" in printed[4]
     key = printed[0].splitlines()[0]
+    assert printed[2].startswith(f"{key}\npublished")
+    assert printed[3].count(key) == 2
     assert single_node.request("GET", f"/pkarr/{key}").status == 404
 
 
@@ -48,6 +55,32 @@ def test_node_exchanges_packets_with_the_dht(request, tmp_path):
             packet = sign("addr=192.0.2.7:7")
             assert node.request("PUT", f"/{packet.z32}", packet.payload).status == 204
             wait_until(lambda: dht[7].get(packet.identity.endpoint_id), "the packet is in the DHT", 30)
+
+
+@needs("dig")
+async def test_bare_keys_resolve(request, tmp_path):
+    settings, commands = blocks_for(request)["how-to/bare-keys.md"]
+    stranger = Identity.generate()
+    async with AsyncExitStack() as stack:
+        dht = stack.enter_context(dht_nodes.running())
+        dht[3].put(stranger.seed, build_message(stranger.endpoint_id, ["@ A 192.0.2.80"]))
+        resolver = ScriptedResolver()
+        await resolver.start(stack)
+        settings = settings.replace("10.0.0.53", resolver.address).replace("10.0.0.0/8", "127.0.0.0/8")
+        section = tomllib.loads(settings)["dns_server"] | {"dht_bootstrap_nodes": [str(dht[0]), str(dht[1])]}
+        node = await stack.enter_async_context(real_node(tmp_path, dns=section))
+        commands = commands.replace("@192.0.2.1", "@{} -p {}".format(*node.dns_address))
+        for_key, for_other_name = commands.replace("<key>", stranger.z32).splitlines()
+
+        async def output_of(command: str) -> str:
+            process = await asyncio.create_subprocess_shell(command, stdout=asyncio.subprocess.PIPE)
+            stdout, _ = await process.communicate()
+            return stdout.decode()
+
+        assert await eventually(lambda: output_of(for_key), "the key resolves") == "192.0.2.80\n"
+        assert await output_of(for_other_name.replace("www.example.net", "www.public"))
+        forwarded = {str(query.question[0].name) for query in resolver.queries}
+        assert forwarded & {"www.public.", f"{stranger.z32}."} == {"www.public."}
 
 
 def test_python_example_fetches_a_packet(single_node, tmp_path):

@@ -202,11 +202,30 @@ def test_limited_token_edits_only_its_keys(page, ui_node, own):
     assert stored(ui_node, f"mine-{own}/a") == b"2" * 30_000
 
 
+def test_packets_are_listed_and_filtered(page, ui_node, own):
+    packets = [sign(f"user-data=listed-{own}-{number:02}") for number in range(27)]
+    for packet in packets:
+        ui_node.put(packet)
+    listed = page.get_by_role("table", name="Stored packets").get_by_role("link")
+    visit(page, f"packets?text=listed-{own}")
+    expect(listed).to_have_count(25)
+    button(page, "Show more packets").click()
+    expect(listed).to_have_count(27)
+    expect(listed.nth(25)).to_be_focused()
+    enter(page.get_by_label("Text or address"), f"listed-{own}-07")
+    expect(listed).to_have_count(1)
+    expect(listed).to_have_attribute("href", f"#/packets/{packets[7].z32}")
+    look(page, "stored-packets")
+    page.get_by_label("Published", exact=True).select_option("Over a day ago")
+    button(page, "Filter").click()
+    shows(page, "No packets match these filters")
+
+
 def test_a_packet_is_decoded_and_its_key_denied(page, ui_node):
     packet = sign("relay=https://ui.example./", more=("@ A 192.0.2.7", "note TXT \\<b\\>bold\\</b\\>"))
     ui_node.put(packet)
     visit(page, "packets")
-    expect(link(page, packet.z32)).to_be_visible()
+    expect(link(page.get_by_role("table", name="Recent changes"), packet.z32)).to_be_visible()
     enter(page.get_by_label("Public key"), "too short")
     shows(page, "A public key has 52 characters")
     enter(page.get_by_label("Public key"), f"_iroh.{packet.z32.upper()}.aspen.local")

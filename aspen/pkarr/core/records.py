@@ -138,6 +138,12 @@ def format_message(message: bytes) -> list[str]:
     return [_format_record(record, uncompressed_rdata(message, record)) for record in records]
 
 
+def format_answers(message: bytes) -> Iterator[str]:
+    """Format the answers of a valid message, with spaces between their fields."""
+    for record in read_records(message):
+        yield _format_record(record, uncompressed_rdata(message, record)).replace("\t", " ")
+
+
 def verify_packet(public_key: bytes, payload_untrusted: bytes) -> SignedPacket:
     """Check everything that a relay requires of a packet itself. Raises `PacketError`."""
     packet = SignedPacket(public_key, payload_untrusted)

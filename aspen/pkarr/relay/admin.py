@@ -1,4 +1,4 @@
-"""Admin routes that inspect and delete packets, and manage the allow list and the deny list of keys.
+"""Admin routes that list, inspect and delete packets, and manage the allow list and the deny list of keys.
 
 Both lists are replicated settings. A node's configuration can add further keys, which apply only to that
 node.
@@ -15,6 +15,7 @@ from aspen.errors import HttpError, InvariantViolation
 from aspen.http.server.routing import Call, Router
 from aspen.operations import pkarr
 from aspen.pkarr.core.explain import explain
+from aspen.pkarr.relay.listing import PacketListing
 from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
 from aspen.state.packets.commands import PacketDelete, PacketOutcome, PacketResult
 from aspen.state.packets.table import LmdbPackets, PacketClock, PacketRetention
@@ -50,12 +51,6 @@ class PacketInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     """The fields of the payload, if requested."""
 
 
-class ListedKeys(msgspec.Struct, frozen=True):
-    """The keys on a list, each with the reason why it was added."""
-
-    keys: dict[str, str]
-
-
 def add_packet_admin(
     router: Router,
     proposer: Proposer,
@@ -86,9 +81,9 @@ def add_packet_admin(
         if result.outcome is PacketOutcome.ABSENT:
             raise HttpError(404, "not_found", "no packet is stored for this key")
 
-    async def list_keys(key_list: SettingKind[str], _call: Call) -> ListedKeys:
+    async def list_keys(key_list: SettingKind[str], _call: Call) -> pkarr.ListedKeys:
         require_data(proposer)
-        return ListedKeys(key_list.all(settings))
+        return pkarr.ListedKeys(key_list.all(settings))
 
     async def add_key(key_list: SettingKind[str], _call: Call, public_key: bytes, reason: bytes) -> None:
         try:
@@ -101,7 +96,8 @@ def add_packet_admin(
         if not await propose_setting(proposer, key_list.delete(encode_key(public_key))):
             raise HttpError(404, "not_found", "the key is not on the list")
 
-    router.add({pkarr.SHOW: show, pkarr.DELETE: delete})
+    listing = PacketListing(proposer, packets, retention, clock)
+    router.add({pkarr.LIST: listing.page, pkarr.SHOW: show, pkarr.DELETE: delete})
     for routes, key_list in (pkarr.DENIED, DENIED), (pkarr.ALLOWED, ALLOWED):
         list_route, add_route, remove_route = routes
         router.add(

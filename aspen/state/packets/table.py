@@ -91,6 +91,10 @@ class PacketRecord(NamedTuple):
     """The key's admission number (see the module docstring)."""
 
     @property
+    def message(self) -> bytes:
+        return self.payload[_MESSAGE_START:]
+
+    @property
     def recency_key(self) -> bytes:
         """The sort key for recency, timestamp ‖ message. A more recent packet has a greater key."""
         if self.payload:
@@ -381,6 +385,17 @@ class LmdbPackets:
                 if not record.tombstone:
                     payloads.append((key, record.payload))
         return payloads
+
+    def records(self, after: bytes, limit: int) -> list[PacketRecord]:
+        """Like `payloads`, but return whole records and include tombstones, so `limit` bounds the work."""
+        records: list[PacketRecord] = []
+        start = after + b"\0" if after else b""
+        with self._store.renewals.read() as packets:
+            for key, value in pairs_under(packets.txn, self._store.packets_table, start=start):
+                if len(records) == limit:
+                    break
+                records.append(decode_record(key, packets.logical_value(key, value)))
+        return records
 
     def count(self) -> int:
         """Return the number of packets, including tombstones."""

@@ -1,4 +1,4 @@
-// The Packets page, which looks up and decodes pkarr packets and shows a feed of recent changes.
+// The Packets page, which lists, looks up and decodes pkarr packets and shows a feed of recent changes.
 
 import { json, watch } from "../api.js";
 import { button } from "../changes.js";
@@ -22,6 +22,7 @@ import { tabs } from "../keys/tabs.js";
 import { live } from "../live.js";
 import { mayWrite } from "../rights.js";
 import { denyList } from "./denied.js";
+import { storedPackets } from "./stored.js";
 
 export const title = "Packets";
 
@@ -44,7 +45,7 @@ function invalidKeyMessage(text) {
   return "Not a valid public key. Keys use letters and digits except 0, 2, l and v, and end in y or o.";
 }
 
-export function mount(root, { signal, rest, go }) {
+export function mount(root, { signal, rest, query, go }) {
   const key = PUBLIC_KEY.exec(rest.toLowerCase())?.[0];
   const keyInput = input({ class: "mono", value: key ?? rest });
   const hint = "A 52-character z-base-32 key, or a DNS name that contains one.";
@@ -79,6 +80,7 @@ export function mount(root, { signal, rest, go }) {
     finder,
     denied.statusPanel,
     result,
+    !key && storedPackets(query, signal, go),
     denied.listPanel,
     changeFeed(signal),
   );
