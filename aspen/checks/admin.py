@@ -26,7 +26,7 @@ from aspen.operations.checks import (
     CheckSummary,
     CheckWritten,
 )
-from aspen.state.idempotency.attempt import has_taken_effect
+from aspen.state.idempotency.attempt import has_taken_effect, warn_if_interrupted
 from aspen.state.kv.commands import KvDelete
 from aspen.state.ports import Consistency, Proposer, propose_kv, propose_setting
 
@@ -62,12 +62,15 @@ class CheckAdmin:
             self._require_room(check)
             previous = checks.get(service)
             changed = previous is None or previous.config != config
-            if changed and not dry_run:
+            before = {} if previous is None else previous.targets
+            if has_taken_effect():
+                changed = True
+            elif changed and not dry_run:
+                removed_ids = before.keys() - check.targets.keys()
+                self._announce_drains(service, removed_ids)
                 await propose_setting(self.proposer, CHECK_CONFIGS.put(service, config))
                 log.info("check_configured", service=service, addresses=len(check.targets))
-                if previous is not None:
-                    await self._remove_drains(service, previous.targets.keys() - check.targets.keys())
-        before = {} if previous is None else previous.targets
+                await self._remove_drains(service, removed_ids)
         return CheckWritten(
             service=service,
             config=config,
@@ -99,16 +102,24 @@ class CheckAdmin:
         await self.proposer.barrier(Consistency.CONSISTENT)
         check = self._require_check(service)
         if not dry_run:
+            self._announce_drains(service, check.targets)
             await propose_setting(self.proposer, CHECK_CONFIGS.delete(service))
             log.info("check_removed", service=service)
             await _poll(lambda: self._has_ended(check), limits.CHECK_REMOVE_MS)
             await self._remove_drains(service, check.targets)
         return CheckRemoved(service, tuple(target.address for target in check.targets.values()), dry_run)
 
+    def _drain_markers(self, service: str, address_ids: Iterable[str]) -> tuple[bytes, ...]:
+        keys = (registry.service_key(service, address_id) + registry.DRAINED for address_id in address_ids)
+        return tuple(key for key in keys if self.store.kv.get(key) is not None)
+
+    def _announce_drains(self, service: str, address_ids: Iterable[str]) -> None:
+        if self._drain_markers(service, address_ids):
+            warn_if_interrupted("the removed addresses may still be marked as drained")
+
     async def _remove_drains(self, service: str, address_ids: Iterable[str]) -> None:
         """Delete the drain markers of removed addresses, which would otherwise apply to a later check."""
-        keys = (registry.service_key(service, address_id) + registry.DRAINED for address_id in address_ids)
-        markers = tuple(key for key in keys if self.store.kv.get(key) is not None)
+        markers = self._drain_markers(service, address_ids)
         for start in range(0, len(markers), limits.KV_BATCH_KEYS):
             await propose_kv(self.proposer, KvDelete(markers[start : start + limits.KV_BATCH_KEYS]))
 

@@ -242,7 +242,11 @@ class FailoverNodes(Nodes):
         open_client: Callable[[str], AbstractAsyncContextManager[C]],
         action: Callable[[C], Awaitable[T]],
     ) -> T:
-        """Also rerun the action if its first write has a key and an unknown outcome."""
+        """Also rerun the action if its first write has a key and an unknown outcome.
+
+        The rerun must send the same request. So give each write an action of its own, and make the reads that
+        it depends on in an earlier one.
+        """
         from aspen.client.idempotency import current_keys
 
         keys = current_keys()

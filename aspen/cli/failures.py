@@ -136,6 +136,11 @@ def _hint(error: AspenError) -> str:
             return "Pass the same -n everywhere. To change it, first let all holders and waiters finish."
         case ClientError(code="key_exists"):
             return "Add --replace to overwrite it."
+        case ClientError(code="request_reused"):
+            return (
+                "If this is the same command, its first attempt has run, and the data has changed since. "
+                "Check the result before you use a new key."
+            )
         case ClientError(status=400):
             from aspen.client.calls import unknown_input  # Commands that send no request don't load this.
 
@@ -157,7 +162,8 @@ def _hint(error: AspenError) -> str:
 
             return (
                 "The write may have been applied, or may still be applied. To apply it exactly once, repeat "
-                f"the command within five minutes with --idempotency-key {shlex.quote(key)}"
+                "the command within five minutes of its first attempt "
+                f"with --idempotency-key {shlex.quote(key)}"
             )
         case ClientOutcomeUnknown():
             return (

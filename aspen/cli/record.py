@@ -107,7 +107,7 @@ def set_records(
     if ptr:
         check_ptr_applies(rrtype)
 
-    async def action(zones: NodeZones) -> tuple[responses.RecordsChanged, list[responses.ImportRemark]]:
+    async def plan(zones: NodeZones) -> tuple[str, requests.Change]:
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         qualifier = _make_qualifier(nodes, zones, zone_name)
         qualified = [qualifier.qualify_data(rrtype, text) for text in data]
@@ -120,11 +120,13 @@ def set_records(
         change["disabled" if disabled else "data"] = qualified
         if comments:
             change["comments"] = _comment_objects(comments)
-        result = await zones.change(zone_name, [change], ptr=ptr, publish=publish)
-        warnings = [] if nodes.as_json else await lint_after_change(zones, zone_name, owner, rrtype)
-        return result, warnings
+        return zone_name, change
 
-    result, warnings = nodes.call_zones(action)
+    zone_name, change = nodes.call_zones(plan)
+    result = nodes.call_zones(lambda zones: zones.change(zone_name, [change], ptr=ptr, publish=publish))
+    warnings = []
+    if not nodes.as_json:
+        warnings = nodes.call_zones(lambda zones: lint_after_change(zones, zone_name, change["name"], rrtype))
     _print_changed(result, nodes)
     if not nodes.as_json:
         _print_alias_lookups(result.get("aliases", ()))
@@ -155,18 +157,19 @@ def delete(
     if ptr:
         check_ptr_applies(rrtype)
 
-    async def action(zones: NodeZones) -> tuple[responses.RecordsChanged, str]:
+    async def plan(zones: NodeZones) -> tuple[str, requests.Change]:
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         change: requests.Change = {"op": "delete", "name": owner, "type": rrtype, "data": data or ()}
         if rrtype is not None and data:
             change["data"] = await _qualify_stored_data(nodes, zones, zone_name, owner, rrtype, data)
-        result = await zones.change(zone_name, [change], ptr=ptr)
-        if not (result["changed"] or result.get("ptr")):
-            # The request itself succeeded, hence the HTTP status 200. The exception selects exit code 3.
-            raise ClientNotFound(200, "not_found", "no matching records")
-        return result, owner
+        return zone_name, change
 
-    result, owner = nodes.call_zones(action)
+    zone_name, change = nodes.call_zones(plan)
+    result = nodes.call_zones(lambda zones: zones.change(zone_name, [change], ptr=ptr))
+    if not (result["changed"] or result.get("ptr")):
+        # The request itself succeeded, hence the HTTP status 200. The exception selects exit code 3.
+        raise ClientNotFound(200, "not_found", "no matching records")
+    owner = change["name"]
     _print_changed(
         result, nodes, "" if data else f"{_describe_target(owner, rrtype)} is absent from the view"
     )
@@ -181,12 +184,14 @@ def reset(nodes: DryRunNodes, name: Owner, rrtype: OnlyType = None, zone: Zone =
     if not any(split_view(text)[1] for text in (name, zone or name)):
         raise ConfigError(f"only a name in a view can be reset: write {with_view(name, 'VIEW')}")
 
-    async def action(zones: NodeZones) -> tuple[responses.RecordsChanged, str]:
+    async def plan(zones: NodeZones) -> tuple[str, requests.Change]:
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         change: requests.Change = {"op": "reset", "name": owner, "type": rrtype}
-        return await zones.change(zone_name, [change]), owner
+        return zone_name, change
 
-    result, owner = nodes.call_zones(action)
+    zone_name, change = nodes.call_zones(plan)
+    result = nodes.call_zones(lambda zones: zones.change(zone_name, [change]))
+    owner = change["name"]
     _print_changed(result, nodes, f"{_describe_target(owner, rrtype)} follows the zone again")
 
 
@@ -226,13 +231,15 @@ def _switch_records(
     if ptr:
         check_ptr_applies(rrtype)
 
-    async def action(zones: NodeZones) -> responses.RecordsChanged:
+    async def plan(zones: NodeZones) -> tuple[str, requests.Change]:
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         qualified = await _qualify_stored_data(nodes, zones, zone_name, owner, rrtype, data)
         change: requests.Change = {"op": op, "name": owner, "type": rrtype, "data": qualified}
-        return await zones.change(zone_name, [change], ptr=ptr, publish=publish)
+        return zone_name, change
 
-    _print_changed(nodes.call_zones(action), nodes)
+    zone_name, change = nodes.call_zones(plan)
+    result = nodes.call_zones(lambda zones: zones.change(zone_name, [change], ptr=ptr, publish=publish))
+    _print_changed(result, nodes)
 
 
 @app.command()
@@ -254,14 +261,16 @@ def comment(
         nodes.note(f"the arguments after {rrtype} are read as one comment: {printable(texts[0])}")
     comments = _comment_objects(texts or ())
 
-    async def action(zones: NodeZones) -> responses.RecordsChanged:
+    async def plan(zones: NodeZones) -> tuple[str, requests.Change]:
         zone_name, owner = await _find_zone_and_owner(nodes, zones, zone, name, rrtype)
         if comments and not await zones.records(zone_name, owner, rrtype, inactive=True):
             nodes.note(f"{name} has no {rrtype} records")
         change: requests.Change = {"op": "comment", "name": owner, "type": rrtype, "comments": comments}
-        return await zones.change(zone_name, [change])
+        return zone_name, change
 
-    _print_changed(nodes.call_zones(action), nodes)
+    zone_name, change = nodes.call_zones(plan)
+    result = nodes.call_zones(lambda zones: zones.change(zone_name, [change]))
+    _print_changed(result, nodes)
 
 
 @app.command()

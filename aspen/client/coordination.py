@@ -31,6 +31,7 @@ from aspen import errors
 from aspen.base.tasks import Tasks
 from aspen.base.text import to_bytes
 from aspen.client.calls import HttpResponse, KvCalls, accepts_once, compare, op_delete, op_get, op_put
+from aspen.client.idempotency import without_keys
 from aspen.client.queue_keys import is_place, limit_of, place_key
 from aspen.limits import CLIENT_REQUEST_MS, SEMAPHORE_HOLDERS
 from aspen.operations.kv_types import KvEntry
@@ -48,6 +49,11 @@ class RetryableCalls(KvCalls):
 
     def __init__(self, client: KvCalls) -> None:
         self._client = client
+
+    async def perform(self, *request: Any, **options: Any) -> Any:
+        # A second run of a block needs a new lease, and may make a different number of these requests.
+        with without_keys():
+            return await super().perform(*request, **options)
 
     async def call(self, *request: Any, **options: Any) -> HttpResponse:
         return await self._client.call(*request, **{**options, "repeat": True})

@@ -72,7 +72,8 @@ class ClusterCalls(KvCalls):
         has_automatic_key = AUTOMATIC in headers
         started_s = time.monotonic()
         is_monotonic_read = self._monotonic and method == "GET" and path.startswith(_PATHS_WITH_MIN_REVISION)
-        deadline = time.monotonic() + (self._timeout_s if timeout_ms is None else timeout_ms / 1_000)
+        timeout_s = self._timeout_s if timeout_ms is None else timeout_ms / 1_000
+        deadline = started_s + timeout_s
         backoff_ms = limits.CLIENT_RETRY_MIN_MS
         attempts = 0
         is_revision_missing = False  # True if a node in this round of attempts lacked `min_revision`
@@ -82,7 +83,9 @@ class ClusterCalls(KvCalls):
         wait_ends_at = time.monotonic() + wait_ms / 1_000
         while True:
             remaining_ms = int((deadline - time.monotonic()) * 1_000)
-            if may_repeat and len(self._nodes) > 1:
+            # An automatic key must not cost a slow write any time, so its repeats get a timeout of their own.
+            gets_all_time = AUTOMATIC in headers and not is_harmless
+            if may_repeat and not gets_all_time and len(self._nodes) > 1:
                 # A node may accept the connection and then hang, so save half of the time for another node.
                 # The wait of a long poll is no sign of a hang, so it isn't halved.
                 remaining_ms -= max(remaining_ms - wait_ms, 0) // 2
@@ -103,6 +106,8 @@ class ClusterCalls(KvCalls):
                     raise
                 last_error: ClientError = error
                 unknown_outcome_error = error
+                if gets_all_time:
+                    deadline = time.monotonic() + timeout_s
                 headers.pop(AUTOMATIC, None)  # The write can no longer do without its key.
             except ClientUnavailable as error:
                 if refuses_automatic_key(error, headers):

@@ -55,6 +55,7 @@ class KeySequence:
             self.unresolved.idempotency_key = None
             raise self.unresolved
         headers = {KEY.name: self._next_key()}
+        position = self._sent
         if self.is_automatic and self.unresolved is None:
             headers[AUTOMATIC] = "true"
         try:
@@ -64,6 +65,8 @@ class KeySequence:
             raise
         except ClientUnavailable as error:
             if not refuses_automatic_key(error, headers):
+                if self._sent == position:  # The caller's own retry must not shift the later keys.
+                    self._sent -= 1
                 raise
             response = await self.send_without_key(request)
         except ClientError as error:
@@ -108,7 +111,7 @@ def idempotent_writes(key: str | None = None) -> Iterator[str]:
     if it makes the same writes in the same order.
 
     Without `key`, a random one is used, and a write goes ahead without it if the cluster can't honor it. With
-    `key`, such a write raises `ClientUnavailable`. Lease renewals get no key.
+    `key`, such a write raises `ClientUnavailable`. Lease renewals, sessions and locks get no key.
     """
     keys = KeySequence(key)
     token = _CURRENT.set(keys)
@@ -117,6 +120,16 @@ def idempotent_writes(key: str | None = None) -> Iterator[str]:
     finally:
         _CURRENT.reset(token)
         keys.is_open = False  # A task that was started in the block may outlive it.
+
+
+@contextmanager
+def without_keys() -> Iterator[None]:
+    """Exempt the writes of the block from an enclosing `idempotent_writes`."""
+    token = _CURRENT.set(None)
+    try:
+        yield
+    finally:
+        _CURRENT.reset(token)
 
 
 def current_keys() -> KeySequence | None:
@@ -135,6 +148,4 @@ def refuses_automatic_key(error: ClientError, headers: Mapping[str, str]) -> boo
 def hides_outcome(error: ClientError) -> bool:
     """Return True if the refusal of a repeat doesn't tell what became of the earlier attempt."""
     is_misdirected = error.code.startswith("http_") or error.code == "unknown_route"
-    return (
-        is_misdirected or error.status in (401, 403) or error.code in ("request_reused", "result_too_large")
-    )
+    return is_misdirected or error.status in (401, 403) or error.code == "request_reused"

@@ -31,7 +31,7 @@ from aspen.client.calls import (
     unknown_input,
 )
 from aspen.client.failover import ClusterCalls, responsive_node
-from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown
+from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown, ClientUnavailable
 from aspen.limits import (
     CLIENT_IDLE_TIMEOUT_MS,
     CLIENT_REQUEST_MS,
@@ -289,7 +289,7 @@ class NodeZones:
     async def import_zone(
         self,
         zone: str,
-        pieces: AsyncIterable[bytes],
+        pieces: AsyncIterable[bytes] | Callable[[], AsyncIterable[bytes]],
         *,
         replace: bool = True,
         drop_dnssec: bool = False,
@@ -300,6 +300,9 @@ class NodeZones:
     ) -> responses.ZoneImported:
         """Import a zone file, which `pieces` yields in chunks.
 
+        `pieces` may also be a function that reads the file from its start. Only then can the file be sent
+        again if the cluster has no room for an automatic idempotency key.
+
         With `disabled` and `replace=False`, the new zone isn't served until `configure` enables it. With
         `views`, the zone exists only in those views. `publish` lets it show a private export to others.
 
@@ -309,11 +312,22 @@ class NodeZones:
         """
         bytes_sent = 0
         read_error: Exception | None = None
+        is_consumed = False
 
-        async def counted_chunks() -> AsyncIterator[bytes]:
+        def open_body() -> AsyncIterator[bytes]:
+            nonlocal is_consumed
+            if callable(pieces):
+                return counted_chunks(pieces())
+            if is_consumed:
+                reason = "there is no room for an idempotency key, and the zone file can't be read again"
+                raise ClientUnavailable(503, "too_many", reason)
+            is_consumed = True
+            return counted_chunks(pieces)
+
+        async def counted_chunks(chunks: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
             nonlocal bytes_sent, read_error
             try:
-                async for chunk in pieces:
+                async for chunk in chunks:
                     yield chunk
                     bytes_sent += len(chunk)
             except Exception as error:  # Save the error, because aiohttp only reports a broken connection.
@@ -330,7 +344,7 @@ class NodeZones:
             views=",".join(views) or None,
         )
         try:
-            return await self._import(zones.IMPORT, zone, query, counted_chunks(), lambda: bytes_sent)
+            return await self._import(zones.IMPORT, zone, query, open_body, lambda: bytes_sent)
         except ClientError:
             if read_error is not None:
                 raise read_error from None
@@ -419,7 +433,7 @@ class NodeZones:
         operation: Operation,
         zone: str,
         query: dict[str, str | bytes],
-        body: bytes | AsyncIterable[bytes] | None,
+        body: bytes | Callable[[], AsyncIterable[bytes]] | None,
         bytes_sent: Callable[[], int],
     ) -> Any:
         """Send a long-running request."""
@@ -429,7 +443,8 @@ class NodeZones:
         path = build_path(operation, zone)
 
         async def send(headers: Mapping[str, str]) -> HttpResponse:
-            request = node.request(operation.method, path, query, body=body, headers=headers, timeout_ms=0)
+            data = body() if callable(body) else body
+            request = node.request(operation.method, path, query, body=data, headers=headers, timeout_ms=0)
             return await self._wait_for_import(node, zone, request, bytes_sent)
 
         with explaining_old_node(node, operation):

@@ -18,6 +18,9 @@ change that was made, so most handlers needn't know. One that would trip over it
 because the zone now exists, calls `skip_applied_change` first. Failing that, the client is told
 `already_applied`. A response that can't be stored is reproduced in the same way.
 
+Some later steps need what the first change has destroyed, such as the old addresses of a name. The handler
+announces them with `warn_if_interrupted`, and a resumed request then ends with `possibly_incomplete`.
+
 Looking a key up needs no read barrier. The state machine refuses every command of an attempt that has missed
 a transition. By then the replica has caught up, and the attempt starts again.
 """
@@ -36,7 +39,6 @@ from aiohttp import web
 from aspen import limits
 from aspen.errors import (
     AspenError,
-    HttpError,
     KeyValueStoreError,
     LevelTooLow,
     OutcomeUnknown,
@@ -51,6 +53,7 @@ from aspen.operations.idempotency import (
     ALREADY_APPLIED,
     AUTOMATIC,
     KEY,
+    POSSIBLY_INCOMPLETE,
     REPLAYED,
     SUPPORT,
     IdempotencySupport,
@@ -58,7 +61,7 @@ from aspen.operations.idempotency import (
 from aspen.state.audit.actor import acting_as
 from aspen.state.audit.commands import Actor
 from aspen.state.idempotency.apply import RECORD_DECODER
-from aspen.state.idempotency.attempt import Attempt, Overtaken, part_of
+from aspen.state.idempotency.attempt import Attempt, Overtaken, already_applied, part_of, possibly_incomplete
 from aspen.state.idempotency.commands import Idempotent, RequestRecord, StoredResponse
 from aspen.state.kv.requests import KEY_USED_FOR_OTHER_REQUEST, REQUEST_DIGEST_BYTES, RequestTable
 from aspen.state.level import LEVELS
@@ -94,9 +97,7 @@ class _KeyedRequest:
 
     async def read_rest(self) -> bool:
         """Complete the digest. Return False if that is impossible, because the upload has failed."""
-        if self.call.upload is not None:
-            async for _ in self.call.upload:
-                pass
+        await _drain_upload(self.call)
         return self._is_complete
 
     async def _hashed(self, chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
@@ -129,8 +130,9 @@ class IdempotentRequests:
     async def answer(self, call: Call, body: bytes, respond: Respond) -> web.StreamResponse:
         """Answer a write that has the header. `respond` runs its handler."""
         operation = call.route.operation
-        if AUTOMATIC in call.request.headers:
-            self._require_room_for_automatic_key()
+        if AUTOMATIC in call.request.headers and not self._has_room_for_automatic_key():
+            await _drain_upload(call)  # A client that is still sending would never read the refusal.
+            raise KeyValueStoreError.TooMany("there is no room for automatic idempotency keys")
         if operation.idempotency is Idempotency.KV:
             return await respond()
         if reason := await self._reason_to_ignore(call):
@@ -144,11 +146,10 @@ class IdempotentRequests:
             now_ms = stored_time_ms(self._store)  # This node's clock may have made the key look expired.
         raise OutcomeUnknown("other requests keep using this idempotency key")
 
-    def _require_room_for_automatic_key(self) -> None:
+    def _has_room_for_automatic_key(self) -> bool:
         with self._store.read() as txn:
             table = RequestTable(self._store, txn, self._now_ms())
-            if table.count() >= limits.AUTOMATIC_IDEMPOTENCY_KEYS and table.first_expired() is None:
-                raise KeyValueStoreError.TooMany("there is no room for automatic idempotency keys")
+            return table.count() < limits.AUTOMATIC_IDEMPOTENCY_KEYS or table.first_expired() is not None
 
     async def _reason_to_ignore(self, call: Call) -> str:
         idempotency = call.route.operation.idempotency
@@ -205,11 +206,15 @@ class IdempotentRequests:
             attempt.to_skip = record.change
         if stored is None:
             response = await _run_handler(request, attempt)
+            if record.change is not None and record.change.if_interrupted:
+                return error_response(possibly_incomplete(record.change.if_interrupted))
             if response.status < 400:
                 return response
+            problem = _problem_of(response)
+            if problem["error"] in (ALREADY_APPLIED, POSSIBLY_INCOMPLETE):
+                return response
             if operation.idempotency is Idempotency.SEVERAL_CHANGES:
-                reason = _problem_of(response)["reason"]
-                raise OutcomeUnknown(f"an earlier attempt was interrupted, and can't be completed: {reason}")
+                return error_response(possibly_incomplete(problem["reason"]))
         elif attempt.to_skip is not None:
             with suppress(Overtaken):  # The request is finished, so the handler can't write anything.
                 response = await _run_handler(request, attempt)
@@ -222,6 +227,8 @@ class IdempotentRequests:
     async def _finish(self, call: Call, attempt: Attempt, response: web.StreamResponse) -> None:
         if AUTOMATIC in call.request.headers and not attempt.has_changed:
             return  # If the client gets this response, it has made no other attempt.
+        if attempt.has_partly_failed and _storable_body(call, response) is None:
+            response = error_response(possibly_incomplete("its report of failures was too large to store"))
         stored = StoredResponse(response.status, _storable_body(call, response))
         try:
             with acting_as(Actor(call.caller.author_name, ChangeChannel.HTTP.value)):
@@ -233,9 +240,10 @@ class IdempotentRequests:
             log.info("response_not_stored", route=call.route.operation.route, reason=repr(error))
 
 
-def already_applied() -> HttpError:
-    reason = "an earlier attempt has applied this write, but its response is no longer available"
-    return HttpError(409, ALREADY_APPLIED, reason)
+async def _drain_upload(call: Call) -> None:
+    if call.upload is not None:
+        async for _ in call.upload:
+            pass
 
 
 async def _run_handler(request: _KeyedRequest, attempt: Attempt) -> web.StreamResponse:

@@ -27,6 +27,7 @@ from aspen.operations.folders import (
     export_line,
 )
 from aspen.operations.kv_types import KvEntry
+from aspen.state.idempotency.attempt import has_taken_effect, possibly_incomplete
 from aspen.state.kv.commands import (
     Compare,
     CompareTarget,
@@ -100,6 +101,8 @@ class Folders:
     async def copy(self, request: FolderCopy, write: Write) -> FolderChanged:
         """Copy the next part of a folder."""
         _check_destination(request.prefix, request.to)
+        if request.overwrite and has_taken_effect():
+            raise possibly_incomplete("copying the keys again could overwrite newer values")
         entries, progress = await self._read_step(request, keys_only=False)
         for entry in entries:  # Fail before the first write.
             _destination(entry.key, request.prefix, request.to)
@@ -122,6 +125,8 @@ class Folders:
         )
         read = [key_slice async for [key_slice] in Pace().batches(slices, 1)]
         entries = [entry for key_slice in read for entry in key_slice.entries]
+        if entries and request.revision is None and has_taken_effect():
+            raise possibly_incomplete("without a `revision`, its keys can't be told from newer ones")
         next_after = None if read[-1].remainder is None else entries[-1].key
         return entries, FolderChanged(read[-1].revision, changed=0, skipped=0, next_after=next_after)
 

@@ -40,6 +40,7 @@ from aspen.operations.checks import CHECK_OWNER
 from aspen.operations.kv_types import KvEntry
 from aspen.operations.registry import ListedInstance, TargetGroup, service_key
 from aspen.state.audit.commands import Note
+from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.kv import commands
 from aspen.state.kv.commands import build_precondition
 from aspen.state.kv.leases import KvLease, LmdbLeases
@@ -313,6 +314,8 @@ class ServiceRoutes:
         The mark is stored under a separate key: the instance's key with the suffix `DRAINED`.
         """
         service, instance_id, key = instance
+        if has_taken_effect():
+            return registry.ServiceDrained(service, instance_id, self._reader.revision(), body.drained)
         command: commands.KvPlainCommand = commands.KvDelete((key + registry.DRAINED,))
         if body.drained:
             exists = commands.Compare(

@@ -19,6 +19,8 @@ REPLAYED: Final = "Aspen-Replayed"
 REPLAYED_HEADERS: Final = {REPLAYED: "`true` if an earlier request with this idempotency key was applied."}
 ALREADY_APPLIED: Final = "already_applied"
 """The error code for a repeat of a write whose response can't be reproduced."""
+POSSIBLY_INCOMPLETE: Final = "possibly_incomplete"
+"""The error code for a repeat that can neither confirm nor safely complete all parts of a write."""
 
 
 class IdempotencySupport(msgspec.Struct, frozen=True):

@@ -124,7 +124,7 @@ DRAIN: Final = _service(
     errors={404: "The instance to drain doesn't exist, or the instance to restore is not drained."},
     body=Body(DrainBody, max_bytes=limits.HTTP_CONTROL_BYTES),
     in_path=(_INSTANCE,),
-    idempotency=Idempotency.SEVERAL_CHANGES,
+    idempotency=Idempotency.ONE_CHANGE,
 )
 REMOVE: Final = _service(
     "DELETE /v1/services/{instance}",

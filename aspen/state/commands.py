@@ -147,6 +147,8 @@ def _validate_idempotent(command: Idempotent) -> None:
         raise CommandError(f"the hashes of a request must be {REQUEST_DIGEST_BYTES} bytes")
     if (command.planned_count or 0) not in _INT32 or command.extra_count not in _INT32:
         raise CommandError("a number of records must be a signed 32-bit integer")
+    if len(command.if_interrupted.encode()) > KV_REQUEST_RESULT_BYTES:
+        raise CommandError(f"a stored warning must be at most {KV_REQUEST_RESULT_BYTES} bytes")
     if not isinstance(command.step, StoredResponse):
         validate_command(command.step)
     elif len(command.step.body or b"") > KV_REQUEST_RESULT_BYTES:

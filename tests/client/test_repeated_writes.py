@@ -7,14 +7,17 @@ import signal
 import sys
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import aiohttp
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from aspen.client import Client, NodeZones, SyncClient, idempotent_writes
-from aspen.errors import ClientOutcomeUnknown, NoLeader
+from aspen.client import Client, Lock, NodeClient, NodeZones, Session, SyncClient, idempotent_writes
+from aspen.client.calls import HttpResponse
+from aspen.client.failover import ClusterCalls
+from aspen.errors import ClientOutcomeUnknown, ClientUnavailable, NoLeader
 from aspen.state.idempotency.commands import Idempotent
 from tests.support.cli.runner import aspen
 from tests.support.e2e.cluster import environment_without_aspen
@@ -30,8 +33,11 @@ async def nothing():
 
 
 @asynccontextmanager
-async def losing_responses(url, *, before=nothing, after=nothing, is_old=False):
-    """Run a proxy that passes writes on to a node, between `before` and `after`, but never answers them."""
+async def losing_responses(url, *, before=nothing, after=nothing, is_old=False, answers=0):
+    """Run a proxy that passes writes on to a node, between `before` and `after`, and loses the responses.
+
+    Only the first `answers` writes are answered.
+    """
     proxy = SimpleNamespace(keys=[], replayed=[])
 
     async def forward(request, body):
@@ -46,7 +52,7 @@ async def losing_responses(url, *, before=nothing, after=nothing, is_old=False):
         if is_write and response.ok:
             proxy.replayed.append("Aspen-Replayed" in response.headers)
             await after()
-            if request.transport is not None:
+            if request.transport is not None and len(proxy.replayed) > answers:
                 request.transport.abort()
         return web.Response(status=response.status, body=content)
 
@@ -83,6 +89,8 @@ async def test_commands_move_to_the_next_node(node):
             (SET, "changed, serial 2"),
             ("record delete www.a.test A", "changed, serial 3"),
             ("zone undo a.test --yes", "undid serial 3"),
+            ("record set a.test MX '10 mail.eu.a.test.'", "changed, serial 5"),
+            ("record delete a.test MX '10 mail.eu'", "changed, serial 6"),
             ("zone import b.test - --no-replace", "imported 3 records"),
             ("zone create 198.51.100.0/23 --ns ns.a.test", "created 100.51.198.in-addr.arpa.\ncreated 101"),
             ("zone key add k", "secret"),
@@ -140,6 +148,76 @@ async def test_write_goes_ahead_without_its_key_and_is_not_repeated(node, monkey
             assert "--idempotency-key" not in (await run(line, dying, spare, code=5)).stderr
             assert (dying.keys[-1], spare.keys) == (None, [])
             await run(f"{line} --idempotency-key mine", dying, code=4)
+
+
+@pytest.mark.parametrize("limit", ["format.KV_REQUESTS", "AUTOMATIC_IDEMPOTENCY_KEYS"])
+async def test_import_is_never_truncated_by_a_full_table(node, monkeypatch, limit):
+    monkeypatch.setattr(f"aspen.limits.{limit}", 0)
+    await node.send("PUT", "/v1/views/inside", {"networks": ["10.0.0.0/8"]})
+    text = b"first 60 A 10.0.0.1\n" + (b";" * 200 + b"\n") * 2_000 + b"last 60 A 10.0.0.2\n"
+    await run("zone import a.test..inside - --replace", node, stdin=text)
+
+    async def readable_once():
+        yield b"other 60 A 10.0.0.3\n"
+
+    async with NodeClient(node.url) as client:
+        zones = NodeZones(client)
+        assert len(await zones.differences("a.test..inside")) == 2
+        with idempotent_writes(), pytest.raises(ClientUnavailable, match="can't be read again"):
+            await zones.import_zone("a.test..inside", readable_once())
+        assert len(await zones.differences("a.test..inside")) == 2
+
+
+async def test_later_write_of_a_command_moves_to_the_next_node(node):
+    async with losing_responses(node.url, answers=1) as dying:
+        result = await run("zone create 198.51.100.0/22 --ns ns.a.test", dying, node)
+    assert all(f"created {number}.51.198" in result.stdout for number in range(100, 104))
+
+
+async def test_confirmed_undo_says_how_to_repeat_it(node, monkeypatch):
+    monkeypatch.setattr("aspen.cli.common.Output.confirm", lambda *_: None)
+    await run(SET, node)
+    async with losing_responses(node.url) as dying:
+        failure = await run("zone undo a.test", dying, code=5, says="add --number 2")
+    assert "five minutes of its first attempt" in failure.stderr
+    repeat = f"zone undo a.test --idempotency-key {failure.stderr.split()[-1]}"
+    await run(repeat, node, code=1, says="its first attempt has run")
+    assert "undid serial 2" in (await run(f"{repeat} --number 2", node)).stdout
+
+
+async def test_transaction_with_a_large_result_is_known_to_have_run(node):
+    await node.send("PUT", "/v1/kv/large", bytes(5_000))
+    txn = {"success": [{"op": "get", "key": "large"}, {"op": "put", "key": "k", "value": "v"}]}
+    async with losing_responses(node.url) as dying:
+        result = await run("kv txn", dying, node, stdin=json.dumps(txn).encode(), code=1, says="carried out")
+    assert "--idempotency-key" not in result.stderr
+
+
+async def test_automatic_key_leaves_the_first_attempt_all_its_time():
+    node = Mock(request=AsyncMock(return_value=HttpResponse(b"", 1)))
+    headers = {"Idempotency-Key": "key", "Aspen-Automatic-Key": "true"}
+    await ClusterCalls([node, node], timeout_ms=1_000_000).call("PUT", "/v1/kv/k", headers=headers)
+    assert node.request.call_args.kwargs["timeout_ms"] > 500_000
+
+
+async def test_locks_use_no_keys(node):
+    async with Client([node.url]) as client:
+        for _ in range(2):
+            with idempotent_writes("key"):
+                async with Session(client, 60_000) as session, Lock(session, "lock"):
+                    assert (await client.kv_increment("n")).value == 1
+
+
+async def test_retry_by_the_caller_keeps_its_key(node):
+    async with NodeClient(node.url) as client:
+        with idempotent_writes("key"):
+            node.instead = AsyncMock(side_effect=NoLeader("there is an election"))
+            with pytest.raises(ClientUnavailable):
+                await client.kv_increment("n")
+            node.instead = None
+            await client.kv_increment("n")
+        with idempotent_writes("key"):
+            assert (await client.kv_increment("n")).value == 1
 
 
 async def test_write_is_not_repeated_once_its_key_may_be_forgotten(node, nodes):

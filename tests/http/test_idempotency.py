@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from base64 import b64encode
 from contextlib import contextmanager
 from itertools import count
 
@@ -52,6 +53,8 @@ WRITES = [
     ("POST", f"{POWERDNS}/zones", {"name": "p.test..new", "kind": "Native"}),
     ("PUT", f"{POWERDNS}/zones/p.test.", {"account": "ann"}),
     ("PATCH", f"{POWERDNS}/zones/a.test.", {"rrsets": [{**RRSET, "records": [{"content": "192.0.2.5"}]}]}),
+    ("POST", f"{POWERDNS}/zones/d.test./cryptokeys", {"keytype": "csk", "active": True}),
+    ("DELETE", "/v1/zones/d.test/dnssec?force=true", None),
     ("DELETE", f"{POWERDNS}/zones/p.test.", None),
     ("POST", f"{POWERDNS}/tsigkeys", {"name": "other", "algorithm": "hmac-sha256"}),
 ]
@@ -293,3 +296,134 @@ async def test_automatic_keys_leave_room_for_others(node, nodes, monkeypatch):
     assert await served(node) == ["192.0.2.3"]
     monkeypatch.setattr("aspen.limits.format.KV_REQUEST_MS", 0)  # Expired keys take no room.
     assert (await edit(node, "192.0.2.5", "5", **AUTOMATIC)).status == 200
+
+
+INCOMPLETE = (409, "possibly_incomplete")
+
+
+async def interrupted(node, *write):
+    """Send a write whose node dies right after the first change. Return a function that repeats it."""
+    key_count = len(stored_keys(node))
+
+    async def propose(command):
+        if len(stored_keys(node)) > key_count:
+            raise NoLeader("the node has died")
+        return await node.propose(command)
+
+    def send():
+        return node.send(*write, Idempotency_Key=f"interrupted {key_count}")
+
+    node.instead = propose
+    response = await send()
+    node.instead = None
+    assert len(stored_keys(node)) > key_count
+    assert response.status < 300 or response.status >= 500, response.body
+    return send
+
+
+async def test_repeated_drain_leaves_a_later_undrain_alone(node):
+    path = "/v1/services/web/a"
+    await node.send("PUT", path, {"addresses": ["192.0.2.1"]})
+    drain = await interrupted(node, "PATCH", path, {"drained": True})
+    undrain = await interrupted(node, "PATCH", path, {"drained": False})
+    assert [(await undrain()).status, (await drain()).status] == [200, 200]
+    assert (await node.send("PATCH", path, {"drained": False})).status == 404
+
+
+async def test_repeated_replacement_tells_success_from_failure(node):
+    lines = b"".join(b"host%d A 192.0.2.7\n" % number for number in range(100))
+    for zone in "ab":
+        await node.send("POST", f"/v1/zones/{zone}.test/import", ZONE_FILE + lines)
+    change = {"old": "192.0.2.7", "new": "192.0.2.8"}
+    reviewed = (await node.send("POST", "/v1/dry-run/replace-address", change)).json["zones"][0]
+    write = ("POST", "/v1/replace-address", {**change, "expected": {reviewed["zone"]: reviewed["digest"]}})
+    first = await node.send(*write, Idempotency_Key="key")
+    assert [zone["status"] for zone in first.json["zones"]] == ["done", "skipped"]
+    assert (await node.send(*write, Idempotency_Key="key")).error == INCOMPLETE
+    repeat = await interrupted(node, "POST", "/v1/replace-address", change)
+    assert (await repeat()).error == (409, "already_applied")
+
+
+async def test_resumed_powerdns_put_leaves_later_changes_alone(node):
+    path = f"{POWERDNS}/zones/a.test."
+    repeat = await interrupted(node, "PUT", path, {"zone": ZONE_FILE.decode() + "www A 192.0.2.10\n"})
+    await edit(node, "192.0.2.11")
+    assert (await repeat()).status == 204
+    assert await served(node) == ["192.0.2.11"]
+    repeat = await interrupted(node, "PUT", path, {"account": "ann"})
+    await node.send("PUT", path, {"account": "bob"})
+    assert (await repeat()).status == 409
+    assert (await node.get_json(f"{POWERDNS}/zones"))[0]["account"] == "bob"
+
+
+async def test_resumed_folder_deletion_spares_newer_keys(node):
+    await node.send("PUT", "/v1/kv/app/old", b"v")
+    repeat = await interrupted(node, "POST", "/v1/folders/delete", {"prefix": b64encode(b"app/").decode()})
+    await node.send("PUT", "/v1/kv/app/new", b"v")
+    assert (await repeat()).error == INCOMPLETE
+    assert (await node.send("GET", "/v1/kv/app/new")).status == 200
+
+
+async def test_resumed_request_stops_consuming(node, nodes):
+    primary = await nodes.start()
+    catalog = "/v1/zones/catalog.test"
+    await primary.send("POST", f"{catalog}/catalog", {"settings": {"transfer_acl": ["127.0.0.1"]}})
+    consumed = await node.send("POST", f"{catalog}/consumer", {"primaries": [primary.dns_host_port]})
+    assert consumed.status < 300, consumed.body
+    repeat = await interrupted(node, "DELETE", f"{catalog}/consumer")
+    assert (await repeat()).status == 200
+
+
+async def test_resumed_change_of_settings_protects_the_zone_from_undo(node):
+    await node.send("POST", "/v1/zones", {"name": "b.test", **NEW_ZONE})
+    repeat = await interrupted(node, "PATCH", "/v1/zones/b.test", {"settings": {"default_ttl_s": 77}})
+    assert (await repeat()).status == 200
+    assert b"reconfigured later" in (await node.send("POST", "/v1/zones/b.test/undo", {})).body
+
+
+async def test_resumed_copy_inherits_nsec3(node):
+    await node.send("POST", f"{ZONE}/dnssec", {"policy": {"denial": "nsec3"}})
+    repeat = await interrupted(node, "POST", "/v1/zones/b.test/copy?source=a.test", b"")
+    assert (await repeat()).status < 300
+    assert (await node.send("POST", "/v1/zones/b.test/dnssec", {})).json["denial"] == "nsec3"
+
+
+async def test_step_that_a_repeat_cannot_make_is_reported(node):
+    await edit(node, "192.0.2.10")
+    await node.send("POST", f"{ZONE}/dnssec", {})
+    await node.send("POST", "/v1/zones", {"name": "child.a.test", **NEW_ZONE})
+    await node.send("DELETE", "/v1/zones/child.a.test")
+    signed_file = ZONE_FILE + b"@ DNSKEY 257 3 15 " + b64encode(bytes(32)) + b"\n"
+    for subject, path, body in (
+        ("PTR", f"{ZONE}/records", {**setting("192.0.2.11"), "ptr": True}),
+        ("PTR", "/v1/replace-address", {"old": "192.0.2.11", "new": "192.0.2.12", "ptr": True}),
+        ("signing", "/v1/zones/b.test/import?drop_dnssec=true", signed_file),
+        ("delegation", "/v1/zones/child.a.test/undo", {}),
+    ):
+        repeat = await interrupted(node, "POST", path, body)
+        for response in (await repeat(), await repeat()):
+            assert response.error == INCOMPLETE, path
+            assert subject in response.json["reason"]
+
+
+async def test_drain_marker_that_may_remain_is_reported(nodes):
+    node = await nodes.start(check_local=True)
+    async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0) as server:
+        config = {"check": f"tcp:{server.sockets[0].getsockname()[1]}", "addresses": ["127.0.0.1"]}
+        assert (await node.send("PUT", "/v1/checks/web", config)).status < 300
+        await node.send("GET", "/v1/checks/web?wait_ms=9000")
+        assert (await node.send("PATCH", "/v1/services/web/127-0-0-1", {"drained": True})).status == 200
+        with losing_responses(node):
+            await node.send("DELETE", "/v1/checks/web", Idempotency_Key="key")
+        assert (await node.send("DELETE", "/v1/checks/web", Idempotency_Key="key")).error == INCOMPLETE
+
+
+async def test_repeat_does_not_return_a_later_secret(node):
+    for name, *write in (
+        ("a", "PUT", "/v1/tsig-keys/a", {}),
+        ("b", "POST", f"{POWERDNS}/tsigkeys", {"name": "b", "algorithm": "hmac-sha256"}),
+        ("b", "PUT", f"{POWERDNS}/tsigkeys/b.", {"algorithm": "hmac-sha512"}),
+    ):
+        assert (await node.send(*write, Idempotency_Key=write[1])).status < 300
+        await node.send("PUT", f"/v1/tsig-keys/{name}?replace=true", {})
+        assert (await node.send(*write, Idempotency_Key=write[1])).status == 409

@@ -152,24 +152,24 @@ def _create_missing_zones(nodes: DryRunNodes, names: list[str], request: request
     """Create zones that differ only in their names. One request for each also works with older nodes."""
     outcomes: dict[str, list[str]] = {"created": [], "existing": []}
 
-    async def action(zones: NodeZones) -> None:
-        for name in names[sum(map(len, outcomes.values())) :]:  # After a failover, this resumes.
-            try:
-                zone = await zones.create({**request, "name": name})
-            except ClientError as error:
-                if error.code != "zone_exists":
-                    raise
-                outcome = "existing"
-                line = f"{name}. already exists"
-            else:
-                _print_zone_warnings(zone)
-                outcome = "created"
-                line = f"{'would create' if nodes.dry_run else 'created'} {name}."
-            outcomes[outcome].append(f"{name}.")
-            if not nodes.as_json:
-                print(line)
+    def create_zone(name: str) -> responses.ZoneDetails:
+        return nodes.call_zones(lambda zones: zones.create({**request, "name": name}))
 
-    nodes.call_zones(action)
+    for name in names:
+        try:
+            zone = create_zone(name)
+        except ClientError as error:
+            if error.code != "zone_exists":
+                raise
+            outcome = "existing"
+            line = f"{name}. already exists"
+        else:
+            _print_zone_warnings(zone)
+            outcome = "created"
+            line = f"{'would create' if nodes.dry_run else 'created'} {name}."
+        outcomes[outcome].append(f"{name}.")
+        if not nodes.as_json:
+            print(line)
     if nodes.as_json:
         print_json({**outcomes, "dry_run": nodes.dry_run})
 

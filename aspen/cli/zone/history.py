@@ -21,7 +21,7 @@ from aspen.cli.dry_run import DryRunNodes, is_comment, print_record_lines, recor
 from aspen.cli.table import truncate_on_terminal
 from aspen.cli.zone.options import Name
 from aspen.cli.zone.variants import describe_records
-from aspen.errors import AspenError, ClientNotFound, ConfigError
+from aspen.errors import AspenError, ClientNotFound, ClientOutcomeUnknown, ConfigError
 from aspen.limits import HISTORY_PAGE, HISTORY_ROW_CHARS
 
 if TYPE_CHECKING:
@@ -102,7 +102,12 @@ def undo(
         explanation.append("This is the latest change.")
         nodes.confirm("\n".join(explanation), "Undo it?", "--yes")
         selector["number"] = latest["number"]  # Undo the confirmed change, even if a newer one has arrived.
-    result = nodes.call_zones(lambda zones: zones.undo(name, **selector))
+    try:
+        result = nodes.call_zones(lambda zones: zones.undo(name, **selector))
+    except ClientOutcomeUnknown:
+        if selector["number"] != number:  # The latest change may now be the undo itself.
+            nodes.note(f"If you repeat this command, add --number {selector['number']}.")
+        raise
     change = result["undone"]
     zone = result["zone"]
     if change["kind"] == "deleted":

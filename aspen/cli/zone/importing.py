@@ -114,7 +114,7 @@ def import_zone(
         upload = _Upload(file, expander)
 
         async def read_chunks() -> AsyncIterator[bytes]:
-            stream.seek(0)  # This may be a retry on another node, or follow a dry run.
+            stream.seek(0)  # This may be a retry, or follow a dry run.
             expander.reset()
             for chunk in expander.read_chunks(stream):
                 yield chunk
@@ -124,7 +124,7 @@ def import_zone(
                 nodes,
                 name,
                 replace,
-                lambda zones: zones.import_zone(name, read_chunks(), publish=publish, **options),
+                lambda zones: zones.import_zone(name, read_chunks, publish=publish, **options),
                 line_count,
             )
     _show_import(nodes, result, upload)

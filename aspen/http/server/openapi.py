@@ -113,7 +113,8 @@ def _path_item(operation: Operation) -> dict[str, Any]:
 
 
 def _with_idempotency_key(operation: Operation) -> Operation:
-    conflicts = f"{operation.errors.get(409, '')} With a key: `request_reused` or `already_applied`."
+    codes = "`request_reused`, `already_applied` or `possibly_incomplete`"
+    conflicts = f"{operation.errors.get(409, '')} With a key: {codes}."
     return msgspec.structs.replace(
         operation,
         parameters=(*operation.parameters, idempotency.KEY),

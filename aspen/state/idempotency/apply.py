@@ -8,6 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from aspen.state.apply import ApplyContext
+from aspen.state.audit.commands import Audited
 from aspen.state.idempotency.commands import (
     FirstChange,
     Idempotent,
@@ -17,6 +18,7 @@ from aspen.state.idempotency.commands import (
     StoredResponse,
 )
 from aspen.state.kv.requests import RequestTable
+from aspen.state.settings import SettingPut, settings_digest
 from aspen.state.zones.commands import ZoneResult, ZoneStatus
 
 RECORD_DECODER: Final = msgspec.msgpack.Decoder(RequestRecord)
@@ -58,6 +60,8 @@ def took_effect(result: object) -> bool:
 
 def _first_change(command: Idempotent, result: object) -> FirstChange:
     if not isinstance(result, ZoneResult):
-        return FirstChange()
+        step = command.step.command if isinstance(command.step, Audited) else command.step
+        digest = settings_digest({step.name: step.value}) if isinstance(step, SettingPut) else b""
+        return FirstChange(if_interrupted=command.if_interrupted, setting_digest=digest)
     count = result.changed if command.planned_count is None else command.planned_count
-    return FirstChange(result.serial, max(0, count + command.extra_count))
+    return FirstChange(result.serial, max(0, count + command.extra_count), command.if_interrupted)

@@ -8,7 +8,8 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final
 
-from aspen.errors import KeyValueStoreError
+from aspen.errors import HttpError, KeyValueStoreError
+from aspen.operations.idempotency import ALREADY_APPLIED, POSSIBLY_INCOMPLETE
 from aspen.state.idempotency.apply import took_effect
 from aspen.state.idempotency.commands import (
     FirstChange,
@@ -19,6 +20,7 @@ from aspen.state.idempotency.commands import (
     StoredResponse,
 )
 from aspen.state.kv.requests import TOO_MANY_IDEMPOTENCY_KEYS
+from aspen.state.settings import SettingPut, settings_digest
 from aspen.state.zones.commands import ZoneResult, ZoneStatus
 
 
@@ -39,10 +41,18 @@ class Attempt:
     """The change that an earlier attempt has made, until the handler reaches it."""
     planned_count: int | None = None
     extra_count: int = 0
+    if_interrupted: str = ""
+    has_partly_failed: bool = False
 
     def wrap(self, step: Step | StoredResponse) -> Idempotent:
         return Idempotent(
-            self.key_hash, self.digest(), step, self.has_changed, self.planned_count, self.extra_count
+            self.key_hash,
+            self.digest(),
+            step,
+            self.has_changed,
+            self.planned_count,
+            self.extra_count,
+            self.if_interrupted,
         )
 
     def observe(self, result: object) -> None:
@@ -103,3 +113,33 @@ def expect_changed_records(count: int) -> None:
     """Say how many records the next command changes for the user, so that a repeat can report that too."""
     if (attempt := current_attempt()) is not None:
         attempt.planned_count = count
+
+
+def warn_if_interrupted(warning: str) -> None:
+    """Announce, before the request's first change, a later step that a repeat couldn't make up for."""
+    if (attempt := current_attempt()) is not None:
+        attempt.if_interrupted = warning
+
+
+def note_partial_failure() -> None:
+    """Say that the response reports a failure despite its status, so that no repeat claims success."""
+    if (attempt := current_attempt()) is not None:
+        attempt.has_partly_failed = True
+
+
+def require_same_setting(put: SettingPut) -> None:
+    """Raise `already_applied` if an earlier attempt has put something else, so that `put` isn't reported."""
+    attempt = current_attempt()
+    change = None if attempt is None else attempt.to_skip
+    if change is not None and change.setting_digest != settings_digest({put.name: put.value}):
+        raise already_applied()
+
+
+def already_applied() -> HttpError:
+    reason = "an earlier attempt has applied this write, but its response is no longer available"
+    return HttpError(409, ALREADY_APPLIED, reason)
+
+
+def possibly_incomplete(detail: str) -> HttpError:
+    reason = f"an earlier attempt has run, but may have applied only a part of this write: {detail}"
+    return HttpError(409, POSSIBLY_INCOMPLETE, reason)

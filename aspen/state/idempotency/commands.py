@@ -37,6 +37,8 @@ class Idempotent(msgspec.Struct, frozen=True, tag=93, array_like=True, forbid_un
     """The number of changed records, if the step's own result doesn't have it, as in a signed zone."""
     extra_count: int = 0
     """What the response adds to that number, for example for comments."""
+    if_interrupted: str = ""
+    """What the client must be told if the request doesn't finish, because a repeat can't make up for it."""
 
 
 class FirstChange(msgspec.Struct, frozen=True, array_like=True):
@@ -44,6 +46,9 @@ class FirstChange(msgspec.Struct, frozen=True, array_like=True):
 
     serial: int = 0
     changed: int = 0
+    if_interrupted: str = ""
+    setting_digest: bytes = b""
+    """The hash of the setting that the step has put, if any."""
 
 
 class RequestRecord(msgspec.Struct, frozen=True, array_like=True):

@@ -30,6 +30,12 @@ from aspen.dns.zones.record_input import RecordChange, zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import Node
 from aspen.errors import HttpError, InputError, OutcomeUnknown, Overloaded, ProposalError, ZoneError
+from aspen.state.idempotency.attempt import (
+    already_applied,
+    has_taken_effect,
+    note_partial_failure,
+    warn_if_interrupted,
+)
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import VariantZone, in_view
@@ -184,8 +190,14 @@ class AddressReplacement:
             replacement.serial = result.serial
 
         await self._scan()
+        if has_taken_effect() and self._report.complete and not self._report.zones:
+            raise already_applied()  # An empty report would mean that no record had the address.
+        if self._request.ptr:
+            warn_if_interrupted("check the PTR records of both addresses")
         await self._refuse_private_ptr()
         await self._for_each_zone(change)
+        if not (self._report.complete and self._report.zones):
+            note_partial_failure()
         moved = await self._moved_addresses()
         if self._request.ptr:
             self._report.ptr = await self._ptr.make(editor, *moved)

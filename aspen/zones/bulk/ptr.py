@@ -40,6 +40,7 @@ from aspen.dns.zones.record_input import RecordChange, owner_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import WILDCARD, ZoneSettings
 from aspen.errors import InputError, OutcomeUnknown, ProposalError, ZoneError, with_advice
+from aspen.state.idempotency.attempt import note_partial_failure, warn_if_interrupted
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.aliases.edit import AliasEdit
@@ -170,6 +171,8 @@ class PtrRecords:
                 apex, (each for each in changes if each.op in ("set", "add", "enable"))
             )
             await self.refuse_private(new, apexes)
+        if before - mentioned and any(change.op == "set" or not change.data for change in changes):
+            warn_if_interrupted("the PTR records of the previous addresses may remain")
         result = await change_records()
         after = served_addresses(self._zones, apex, owners)
         removed = (before | mentioned) - after
@@ -197,6 +200,8 @@ class PtrRecords:
         for zone_name, zone_moves in moves_by_zone.items():
             planned = {move.address: offers.pop(move.address) for move in zone_moves}
             offers |= await self._change_zone(editor, zone_name, zone_moves, planned)
+        if any(offer.status in ("failed", "private") for offer in offers.values()):
+            note_partial_failure()
         return [offers[move.address] for move in moves if move.address in offers]
 
     async def _change_zone(

@@ -35,6 +35,7 @@ from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.zone import ZoneReader
 from aspen.errors import ConfigError, InputError, Message, ZoneError, with_advice
 from aspen.limits import DNSSEC_DS_TTL_S
+from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.level import LEVELS, SIGNING_ALGORITHM_LEVELS
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import ZoneSign
@@ -129,6 +130,8 @@ class DnssecAdmin:
         record for the zone.
         """
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
+        if has_taken_effect() and self.keys_of(apex) is None:
+            return await self.status(apex)
         signer = self._signers.get_active(apex)
         nsec3param = default_nsec3param(self.changes.proposer, self._zones, apex)
         await remember_nsec3param(self.changes.proposer, self._zones, apex, nsec3param)

@@ -28,6 +28,7 @@ from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneError
 from aspen.state.audit.commands import Note
 from aspen.state.audit.purpose import with_purpose
+from aspen.state.idempotency.attempt import has_taken_effect, warn_if_interrupted
 from aspen.state.ports import Consistency
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.commands import (
@@ -115,10 +116,11 @@ class ZoneEditor:
 
         await self._proposer.barrier(Consistency.CONSISTENT)
         before = self.zones.existing(apex).settings
+        is_resumed = has_taken_effect()  # If so, `before` already includes the change.
         await self.commit(ZoneName(apex), build)
         settings = self.zones.existing(apex).settings
         _warn_if_open(apex, settings)
-        if settings != before:
+        if settings != before or is_resumed:
             await ZoneAttributes(self._proposer, self.zones, apex).mark_reconfigured()
         return settings
 
@@ -146,6 +148,8 @@ class ZoneEditor:
 
         with ZoneHistory(self.zones.store, apex) as history:
             retained = history.retained_copy(deletion)
+        if retained is not None and retained.delegation:
+            warn_if_interrupted("check the restored zone's delegation in its parent zone")
         result = await self.commit(ZoneName(apex), build)
         await self._changes.delegations.restore(apex, () if retained is None else retained.delegation)
         return result

@@ -26,6 +26,7 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileReader, ZoneFileRecord
 from aspen.errors import MasterFileError, ZoneRuleError
+from aspen.state.idempotency.attempt import warn_if_interrupted
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import Author, StagedZone, ZonePresigned, ZoneResult
 from aspen.zones.aliases.importing import add_imported_aliases, imported_aliases, stage_alias_records
@@ -165,6 +166,8 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
             draft.derived_count = len(alias_records)
             self._add_activation(draft, settings, replace)
 
+        if not name.view and (self._validator.dropped_dnskeys or self._validator.has_dropped_nsec3):
+            warn_if_interrupted("import the zone again before signing it, to record how it was signed before")
         result = await changes.commit(name, build, author)
         await remember_previous_keys(changes.proposer, zones, name.apex, self._validator.dropped_dnskeys)
         if self._validator.has_dropped_nsec3 and not name.view:

@@ -20,6 +20,7 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import OutcomeUnknown, ProposalError, ZoneError, with_advice
 from aspen.state.audit.purpose import undo_of
+from aspen.state.idempotency.attempt import warn_if_interrupted
 from aspen.state.zones.apply import Refused
 from aspen.state.zones.catalog_copy import has_access_marks
 from aspen.state.zones.commands import AnnotationChanges, ZoneResult
@@ -184,6 +185,8 @@ class _RecordUndo:
             self._reversal = reversal = await _reverse(zone, change)
             self._imports |= not reversal.fits_in_edit
             if self._imports:
+                if reversal.keys:
+                    warn_if_interrupted("the DNSKEY records of other providers may not have been restored")
                 await self._add_import(draft, zone, change)
                 return
             draft.serial = zone.serial

@@ -18,6 +18,7 @@ from aspen.errors import HttpError, InputError, SigningKeyUnusable
 from aspen.http.ignored import IgnoredInputLog
 from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
+from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.powerdns import operations, representations
 from aspen.zones.powerdns.requests import PowerDnsKey, PowerDnsZone, decode_body
@@ -113,7 +114,7 @@ class DnssecRoutes:
     async def add_key(self, call: Call, apex: bytes, body: bytes) -> object:
         ignored: list[str] = []
         policy = decode_body(body, PowerDnsKey).policy(ignored)
-        if self._keys_by_tag(apex):
+        if self._keys_by_tag(apex) and not has_taken_effect():
             raise InputError("the zone is signed already: use `aspen zone rollover` to replace its keys")
         status = await self._dnssec_admin.secure(apex, policy)
         self._ignored_log.record(call.caller, ignored, zone=name_to_text(apex))
@@ -128,6 +129,8 @@ class DnssecRoutes:
             raise InputError("keys can't be switched individually: use `aspen zone rollover` or `unsecure`")
 
     async def delete_key(self, call: Call, apex: bytes, tag: str) -> None:
+        if has_taken_effect() and tag not in self._keys_by_tag(apex):
+            return
         await self.key(call, apex, tag)
         key_types = sorted(str(key["keytype"]) for key in self._keys_by_tag(apex).values())
         # Outside a rollover, a zone has either one CSK, or one KSK and one ZSK.

@@ -14,7 +14,7 @@ from aspen.dns.zones.tsig_keys import find_algorithm, make_key
 from aspen.errors import HttpError, InputError
 from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
-from aspen.state.idempotency.attempt import has_taken_effect
+from aspen.state.idempotency.attempt import has_taken_effect, require_same_setting
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.zones.tsig_keys import TsigKeys, delete_key, put_key
 from aspen.zones.powerdns import operations
@@ -57,7 +57,7 @@ class TsigRoutes:
         secret = requested.key or secrets.token_bytes(find_algorithm(requested.algorithm).mac_bytes)
         key = make_key(requested.name, requested.algorithm, secret)
         if has_taken_effect():  # An earlier attempt may have generated another secret.
-            return await self.show(name_to_text(key.name))
+            key = self._existing(name_to_text(key.name))
         await self._store(key, is_new=True)
         return tsig_key(key, with_secret=True)
 
@@ -94,6 +94,7 @@ class TsigRoutes:
 
     async def _store(self, key: TsigKey, *, is_new: bool) -> None:
         command = put_key(key, only_if_absent=is_new)
+        require_same_setting(command)
         if not await propose_setting(self._proposer, command):
             raise HttpError(409, "key_exists", "a key with this name already exists")
 

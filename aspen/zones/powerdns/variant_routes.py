@@ -79,6 +79,8 @@ class VariantRoutes:
         await self.create(call, name, PowerDnsZone())
 
     async def configure(self, call: Call, name: ZoneName, body: bytes) -> None:
+        if has_taken_effect():
+            return
         requested = decode_body(body, PowerDnsZone)
         if requested.name and requested.name.lower().removesuffix(".") != str(name):
             raise InputError("a variant can't be renamed")

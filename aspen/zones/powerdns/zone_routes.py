@@ -21,7 +21,12 @@ from aspen.http.ignored import IgnoredInputLog
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
-from aspen.state.idempotency.attempt import has_taken_effect, skip_applied_change
+from aspen.state.idempotency.attempt import (
+    has_taken_effect,
+    possibly_incomplete,
+    skip_applied_change,
+    warn_if_interrupted,
+)
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.editor import ZoneEditor
@@ -149,6 +154,7 @@ class ZoneRoutes:
     # --- modifying a zone ---------------------------------------------------------------------
 
     async def configure(self, call: Call, apex: bytes, body: bytes) -> None:
+        is_resumed = has_taken_effect()
         ignored: list[str] = []
         requested = decode_zone(body, ignored)
         with self._zones.existing(apex) as zone:
@@ -167,12 +173,16 @@ class ZoneRoutes:
 
         # Check the settings now, but store them last, because the other steps are more likely to fail.
         settings = change_settings(old_settings)
+        if is_resumed and (changes_role or settings != old_settings):
+            raise possibly_incomplete("the zone's settings were not stored, or have been changed since")
+        if changes_role and requested.has_records:
+            warn_if_interrupted("the records may not have been imported")
         if changes_role or requested.masters or requested.slave_tsig_key_ids is not None:
             masters = requested.masters or representations.masters(old_primaries, old_settings)
             primaries = zone_settings.signed_primaries(masters, settings) if is_secondary else ()
-            if changes_role or primaries != old_primaries:
+            if not is_resumed and (changes_role or primaries != old_primaries):
                 await self._set_primaries(call, apex, primaries if is_secondary else None)
-        if requested.has_records:
+        if requested.has_records and not is_resumed:
             await self._import_records(call, apex, requested)
         await self._dnssec.set_signing(apex, requested)
         if settings != old_settings:

@@ -22,10 +22,9 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import ABSENT, hidden_type
 from aspen.errors import InputError, ZoneError
-from aspen.http.idempotency import already_applied
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Call
-from aspen.state.idempotency.attempt import has_taken_effect
+from aspen.state.idempotency.attempt import already_applied, has_taken_effect
 from aspen.state.level import LEVELS
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import ChangeChannel, ZoneAttributed

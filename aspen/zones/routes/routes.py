@@ -64,6 +64,7 @@ from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.catalog_admin import CatalogAdmin
 from aspen.zones.secondary.catalog_state import ConsumedCatalogs
 from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
+from aspen.zones.signing.previous_nsec3 import inherit_nsec3param
 from aspen.zones.user_zone import export_zone, read_owner, read_user_type
 from aspen.zones.variants.stage import require_view
 
@@ -285,6 +286,7 @@ class ZoneRoutes:
         source = zone_name_from_text(call.query["source"])
         call.caller.require_access(zone_resource(*source), write=False)
         if (earlier := skip_applied_change()) is not None:
+            await inherit_nsec3param(self._proposer, self._zones, apex, source.apex)
             return types.ZoneImported(name_to_text(apex), earlier.serial, earlier.changed)
         result = await self._admin_for(call).copy(source, apex, keep_targets=call.query["keep_targets"])
         return _import_response(ZoneName(apex), result)

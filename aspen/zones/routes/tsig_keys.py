@@ -15,12 +15,11 @@ from aspen.base.aliases import schema_name
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.tsig_keys import SHORT_SECRET_WARNING, find_algorithm, make_key
 from aspen.errors import HttpError
-from aspen.http.idempotency import already_applied
 from aspen.http.server.request import unquote
 from aspen.http.server.routing import Call, Router
 from aspen.limits import TSIG_SECRET_MIN_BYTES
 from aspen.operations import zones
-from aspen.state.idempotency.attempt import has_taken_effect
+from aspen.state.idempotency.attempt import already_applied, has_taken_effect, require_same_setting
 from aspen.state.ports import Consistency, Proposer, propose_setting
 from aspen.state.zones.tsig_keys import TsigKeys, delete_key, put_key
 from aspen.zones.variants.views import require_key_unused
@@ -93,6 +92,7 @@ def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
             stored = keys.get(key.name)
             if stored is None:
                 raise already_applied()
+            require_same_setting(put_key(stored))
             return KeyAdded(name, stored.algorithm.text, stored.secret)
         command = put_key(key, only_if_absent=not call.query["replace"])
         if not await propose_setting(proposer, command):

@@ -18,6 +18,7 @@ from aspen.dns.zones.acl import AclWarning
 from aspen.dns.zones.record_input import validate_zone_settings
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneError
+from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.level import LEVELS
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.change import ZoneChange
@@ -131,6 +132,8 @@ class CatalogAdmin:
 
     async def confirm_removals(self, apex: bytes) -> None:
         """Allow the deletion of the zones that the catalog's status lists as held."""
+        if has_taken_effect():  # Other zones may be held by now.
+            return
         zone_id, config, status = await self._require_consumed(apex)
         if status.error:
             raise ZoneError.RuleBroken(f"no removals can be confirmed now: {status.error}", rule="catalog")
@@ -141,7 +144,12 @@ class CatalogAdmin:
 
     async def stop(self, apex: bytes) -> None:
         """Stop consuming a catalog. It and its members remain as secondary zones."""
-        zone_id, _, _ = await self._require_consumed(apex)
+        if has_taken_effect():  # Only the status may be left to remove.
+            zone_id = self._zones.existing(apex).zone_id
+            if self._catalogs.config(zone_id) is not None:  # The catalog is being consumed again.
+                return
+        else:
+            zone_id, _, _ = await self._require_consumed(apex)
         await self._catalogs.remove(zone_id)
 
     async def _require_consumed(self, apex: bytes) -> tuple[int, ConsumerConfig, ConsumerStatus]:
