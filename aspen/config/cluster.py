@@ -570,8 +570,12 @@ def _https_errors(https: sections.HttpsConfig) -> Iterator[str]:
     files = (https.cert_file, https.key_file)
     if https.mode is sections.CertMode.MANUAL and None in files:
         yield f"{section}: cert_mode manual requires cert_file and key_file"
-    if https.mode is not sections.CertMode.MANUAL and files != (None, None):
-        yield f"{section}: cert_file and key_file only apply to cert_mode manual, not {https.mode}"
+    if https.mode is sections.CertMode.SELF_SIGNED and files != (None, None):
+        yield f"{section}: cert_file and key_file don't apply to cert_mode self_signed"
+    if https.mode is sections.CertMode.LETS_ENCRYPT and files.count(None) == 1:
+        yield f"{section}: cert_file and key_file must be set together"
+    if importlib.util.find_spec(library := https.tls_library) is None:
+        yield f"{section}: tls_library {library} requires an optional package: install aspen-dns[{library}]"
     if https.enable_dot and https.port != 0 and https.dot_port == https.port:
         yield f"{section}: port and dot_port are both {https.port}: HTTPS and DoT need different ports"
     for domain in https.domains:
@@ -614,6 +618,11 @@ def _warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
     yield from _public_service_warnings(config)
     yield from forwarding_warnings(config.dns_server)
     yield from proxy_warnings(config.proxy_from, has_admin_listener=config.admin_listen is not None)
+    if config.pkarr.tombstone_secs < config.pkarr.retention_secs:
+        yield (
+            f"pkarr.tombstone_secs ({config.pkarr.tombstone_secs}) is below pkarr.retention_secs "
+            f"({config.pkarr.retention_secs}): an old copy of a deleted packet could be published again"
+        )
     used_percent = _disk_used_percent(config.data_path)
     if used_percent > limits.DISK_WARN_PERCENT:
         yield f"data_dir: its disk is {used_percent:.0f} % full"

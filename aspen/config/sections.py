@@ -73,7 +73,7 @@ class HttpsConfig(msgspec.Struct, kw_only=True):
     `manual` if `cert_file` is set, and to `self_signed` otherwise."""
     cert_file: str | None = None
     """PEM file containing the certificate, followed by any intermediate certificates. The node reloads the
-    file when it changes."""
+    file when it changes. With `lets_encrypt`, it is used until the CA has issued a certificate."""
     key_file: str | None = None
     """PEM file containing the private key."""
     letsencrypt_contact: str | None = None

@@ -108,7 +108,7 @@ class Node(NodeBase):
         super().__init__(config, identity, early_start)
         # First construct the parts that other parts depend on.
         network = Network(self)
-        tls = Tls(self)
+        tls = Tls(self, lambda: dns.context if dns else None)
         kv = NodeKv(self, network)
         checks = NodeChecks(self, kv)
         pkarr = Pkarr(self)

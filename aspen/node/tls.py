@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Final, Literal
 
@@ -13,10 +14,13 @@ from prometheus_client.metrics_core import Metric
 from aspen import limits
 from aspen.cluster.duties import LeaderTask
 from aspen.cluster.level import member_process
-from aspen.config import CertMode, ClusterBootstrapConfig, HttpsConfig
+from aspen.config import CertMode, ClusterBootstrapConfig, HttpsConfig, is_address
+from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.server.connection_answers import MessageAnswers, Padding
+from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.server.sockets import adopt_udp, bind_tcp, bind_udp
 from aspen.dns.server.stream import TcpServer
+from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.variant_name import ZoneName
@@ -31,11 +35,20 @@ from aspen.node.dns import NodeDns
 from aspen.tcp.clients import Clients
 from aspen.telemetry.metrics import counter, gauge
 from aspen.tls.acme import AcmeRenewalTask, AlpnResponder
-from aspen.tls.certificates import Certificates, ClusterSource, FileSource, SelfSigned, certificate_metrics
+from aspen.tls.certificates import (
+    Certificates,
+    CertificateSource,
+    ClusterSource,
+    FileSource,
+    SelfSigned,
+    certificate_metrics,
+)
 from aspen.tls.contexts import load_library
 from aspen.tls.doq import DoqServer
 from aspen.tls.listener import TlsListener
+from aspen.tls.order_conditions import Conditions, NameAddresses
 from aspen.tls.order_selection import CertificateRequest, requested_certificate
+from aspen.zones.aliases.reader import resolve_unchecked
 from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.editor import ZoneEditor
@@ -47,9 +60,10 @@ DOT_ALPN: Final = "dot"  # RFC 7858's registered ALPN
 class Tls(Part):
     """Loads the node's certificate. With ACME, the members share a certificate that the leader renews."""
 
-    def __init__(self, node: NodeBase) -> None:
-        """Raises `ConfigError` if the certificate can't be loaded."""
+    def __init__(self, node: NodeBase, served: Callable[[], AnswerContext | None]) -> None:
+        """`served` returns the DNS server's data. Raises `ConfigError` if the certificate can't be loaded."""
         super().__init__(node)
+        self._served = served
         self.config = https = node.config.dns_server.https_config
         self._own_request = requested_certificate(https)
         self._cluster_source: ClusterSource | None = None
@@ -58,18 +72,17 @@ class Tls(Part):
 
     def _load(self, https: HttpsConfig) -> Certificates:
         load_library(https.tls_library)  # Report a missing package now, and not at the first connection.
-        if https.mode is CertMode.MANUAL:
-            assert https.cert_file is not None  # Guaranteed by `validate`.
-            assert https.key_file is not None
-            return Certificates(FileSource(Path(https.cert_file), Path(https.key_file)), https.tls_library)
         node = self.node
-        self_signed = SelfSigned(node.config.data_path / "tls", https.domains or _default_names(node.config))
+        source: CertificateSource
+        if https.cert_file is not None and https.key_file is not None:
+            source = FileSource(Path(https.cert_file), Path(https.key_file))
+        else:
+            source = SelfSigned(node.config.data_path / "tls", https.domains or _default_names(node.config))
         if https.mode is CertMode.LETS_ENCRYPT:
-            self._cluster_source = ClusterSource(
-                node.settings, KeyEncryptor(node.cluster_secrets), self_signed
+            source = self._cluster_source = ClusterSource(
+                node.settings, KeyEncryptor(node.cluster_secrets), source
             )
-            return Certificates(self._cluster_source, https.tls_library)
-        return Certificates(self_signed, https.tls_library)
+        return Certificates(source, https.tls_library)
 
     def https(self) -> Https | None:
         """Return the settings of the HTTPS listener, or None if it is disabled."""
@@ -93,10 +106,35 @@ class Tls(Part):
                 KeyEncryptor(node.cluster_secrets),
                 records,
                 lambda: list(self._certificate_requests().values()),
+                records.conditions if self.config.acme_challenge == "dns-01" else self._address_conditions,
             )
         if self.certificates is not None:
             self.certificates.start()
             self.resources.push_async_callback(self.certificates.stop)
+
+    async def _address_conditions(self, names: Sequence[str]) -> Conditions:
+        """Find out whether a CA that connects to these names would reach the cluster."""
+        results = await asyncio.gather(*(self._addresses(name) for name in names if not is_address(name)))
+        addresses = tuple(result for result in results if result is not None)
+        return Conditions(tuple(each.obstacle for each in addresses if each.obstacle), addresses)
+
+    async def _addresses(self, name: str) -> NameAddresses | None:
+        """Return None if other servers have the answer."""
+        if (context := self._served()) is None:
+            return None
+        owner = name_from_text(f"{name}.")
+        served: set[str] = set()
+        for rrtype in (A, AAAA):
+            try:
+                resolution = resolve_unchecked(context, owner, rrtype)
+            except UnknownKey:
+                return None
+            if resolution.upstream_name or not resolution.authoritative:
+                return None
+            rrsets = (records for records in resolution.answer if records.rrtype == rrtype)
+            served.update(str(ip_address(rdata)) for records in rrsets for rdata in records.rdatas)
+        resolved = await self.node.dnssec.server_checker.look_up(owner)
+        return NameAddresses(name, frozenset(served), frozenset(resolved))
 
     def routes(self, http: HttpServer) -> None:
         add_acme_challenge(http.router, self.node.settings, self.node.proposer)
@@ -128,10 +166,11 @@ class Tls(Part):
         yield Check(validity.name, status, "; ".join(filter(None, [validity.reason, *problems])))
 
     def _acme_problems(self) -> Iterator[str]:
-        if self._acme is None or self._cluster_source is None:
+        if self.config is None or self._acme is None or self._cluster_source is None:
             return
         if self._cluster_source.is_fallback:
-            yield "the certificate is self-signed until the CA issues one"
+            kind = "self-signed" if self.config.cert_file is None else "read from cert_file"
+            yield f"the certificate is {kind} until the CA issues one"
         elif uncovered := self._uncovered_names():
             yield f"the certificate doesn't cover {', '.join(uncovered)}"
         if self._acme.last_order_failed:
@@ -217,6 +256,15 @@ class AcmeRecords:
             for response in txt_responses
             if not response.failure and expected_rdata not in response.rdatas
         ]
+
+    async def conditions(self, names: Sequence[str]) -> Conditions:
+        """Find the names whose challenge record would have no zone."""
+        obstacles = (
+            f"{name} is not in any of the cluster's zones, so dns-01 can't validate it"
+            for name in names
+            if self._find_apex(name_from_text(f"_acme-challenge.{name.removeprefix('*.')}.")) is None
+        )
+        return Conditions(tuple(obstacles))
 
     def _find_apex(self, owner: bytes) -> bytes | None:
         zone = self._zones.find(owner, views=())  # The CA is in no view.

@@ -45,6 +45,7 @@ from aspen.state.settings import LmdbSettings
 from aspen.tls import certificates
 from aspen.tls.certificates import CERTIFICATE, Bundle, SharedCertificate, key_pem
 from aspen.tls.contexts import ACME_ALPN
+from aspen.tls.order_conditions import OrderGate, ReadConditions
 from aspen.tls.order_selection import CertificateRequest, Issuer, reconcile
 
 if TYPE_CHECKING:
@@ -325,12 +326,14 @@ class AcmeRenewalTask:
     _records: ChallengeRecords
     _member_requests: Callable[[], Sequence[CertificateRequest]]
     """Returns the certificate requests of all members, including this one, sorted by node ID."""
+    _read_conditions: ReadConditions
 
     def __post_init__(self) -> None:
         self._request = self._merge_requests()
         """The certificate to order. This changes only between orders."""
         self._suggestion = _RenewalSuggestion(serial=-1)  # A placeholder that matches no certificate.
         self._order_stopwatch = _Stopwatch()
+        self._gate = OrderGate()
         self._attempts = 0
         """The number of orders attempted since the certificate became due. It determines the backoff."""
         self.orders = 0
@@ -377,14 +380,17 @@ class AcmeRenewalTask:
     async def _should_order(self, now_ms: int) -> bool:
         if not await self._is_due(now_ms):
             self._attempts = 0
+            self._gate = OrderGate()
             await self._clear_failure()
             return False
-        stored = self._resumable_order
-        if stored is None:
-            return True
-        return self._order_stopwatch.elapsed_ms(stored.at_ms, now_ms) >= max(
-            self._backoff_ms, stored.pause_ms
-        )
+        is_backing_off = False
+        if (stored := self._resumable_order) is not None:
+            elapsed_ms = self._order_stopwatch.elapsed_ms(stored.at_ms, now_ms)
+            is_backing_off = elapsed_ms < self._backoff_ms
+            if elapsed_ms < stored.pause_ms or (is_backing_off and not stored.failed):
+                return False
+        conditions = await self._read_conditions(self._request.names)
+        return self._gate.allows(conditions, is_backing_off=is_backing_off)
 
     async def _clear_failure(self) -> None:
         """Clear a failure that no longer matters, for example because a mistyped name was removed."""
@@ -483,6 +489,7 @@ class AcmeRenewalTask:
         stored = await self._save_order(stored, at_ms=now_ms, pause_ms=0)
         started_at = time.monotonic()
         self._attempts += 1
+        self._gate.record_attempt()
         self.orders += 1
         log.info("acme_order_started", authority=self._request.authority, names=self._request.names)
         try:

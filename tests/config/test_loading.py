@@ -253,7 +253,8 @@ INVALID = {
     '[dns_server]\nnsid = "LONG"': "dns_server.nsid: longer than the DNS limit of 255 bytes",
     '[dns_server]\ndht_bootstrap_nodes = ["router"]': "dns_server.dht_bootstrap_nodes: 'router' is not host:port (or [v6]:port)",
     '[dns_server.https_config]\ncert_mode = "manual"': "dns_server.https_config: cert_mode manual requires cert_file and key_file",
-    '[dns_server.https_config]\ncert_mode = "self_signed"\ncert_file = "a"': "dns_server.https_config: cert_file and key_file only apply to cert_mode manual, not self_signed",
+    '[dns_server.https_config]\ncert_mode = "self_signed"\ncert_file = "a"': "dns_server.https_config: cert_file and key_file don't apply to cert_mode self_signed",
+    '[dns_server.https_config]\ncert_mode = "acme"\ndomains = ["a.test"]\ncert_file = "a"': "dns_server.https_config: cert_file and key_file must be set together",
     "[dns_server.https_config]\ndot_port = 8443": "dns_server.https_config: port and dot_port are both 8443: HTTPS and DoT need different ports",
     '[dns_server.https_config]\ndomains = ["a..b"]': "dns_server.https_config.domains: 'a..b' is not a domain name",
     '[dns_server.https_config]\ncert_mode = "lets_encrypt"': "dns_server.https_config: cert_mode lets_encrypt requires domains",
@@ -544,6 +545,17 @@ def test_check_shows_settings_warnings_and_missing_values():
     Path("a.pem").write_text("-----BEGIN CERTIFICATE-----\nMII\n")
     damaged = check(HTTPS + 'cert_file = "a.pem"\nkey_file = "a.pem"', "--json")
     assert "is not PEM, or damaged" in damaged.stdout
+
+
+def test_check_rejects_a_tls_library_that_is_not_installed(monkeypatch):
+    monkeypatch.setitem(sys.modules, "utls", None)
+    FILE.write_text(HTTPS + 'tls_library = "utls"')
+    aspen("config", "check", str(FILE), code=2, says="install aspen-dns[utls]")
+
+
+def test_check_warns_if_tombstones_expire_before_packets():
+    assert "is below pkarr.retention_secs" in check("pkarr.retention_secs = 604801").stdout
+    assert "is below pkarr.retention_secs" not in check("pkarr.retention_secs = 604800").stdout
 
 
 def test_check_reports_all_errors_together(monkeypatch):

@@ -11,13 +11,14 @@ import pytest
 from aspen.config import HttpsConfig
 from aspen.errors import CertificateError
 from aspen.identity import ClusterSecret, fingerprint
-from aspen.limits import ACME_RETRY_MAX_MS, ACME_RETRY_MIN_MS
+from aspen.limits import ACME_EARLY_RETRIES, ACME_POSTPONE_MS, ACME_RETRY_MAX_MS, ACME_RETRY_MIN_MS
 from tests.support.tls.acme_cluster import (
     ACCOUNT,
     CERTIFICATE,
     CHALLENGE,
     Cluster,
     acme_task,
+    conditions,
     make_bundle,
     now_ms,
 )
@@ -313,3 +314,42 @@ async def test_staging_ca_loses_to_any_other(authority, monkeypatch):
         monkeypatch.setattr("aspen.tls.order_selection._STAGING_URL", staging.url)
         await acme_task(cluster, staging, "a.example", others=[other]).run(now_ms(), 0)
     assert cluster.served.authority == authority.url
+
+
+@pytest.mark.parametrize(
+    ("served", "resolved", "is_postponed"),
+    [
+        ("", "", True),
+        ("203.0.10.1", "203.0.10.2", True),
+        ("203.0.10.1", "203.0.10.1 203.0.10.2", False),
+        ("203.0.10.1", "", False),
+        ("", "203.0.10.2", False),
+        ("10.0.0.1", "203.0.10.2", False),
+    ],
+)
+async def test_hopeless_order_is_postponed_but_not_forever(
+    turn_clock, authority, served, resolved, is_postponed
+):
+    cluster = Cluster()
+    cluster.conditions = conditions(served, resolved)
+    leader = acme_task(cluster, authority, "a.example")
+    await leader.run(now_ms(), 0)
+    assert leader.orders == (0 if is_postponed else 1)
+    turn_clock(ACME_POSTPONE_MS / 1_000)
+    await leader.run(now_ms(), 0)
+    assert leader.orders == 1
+
+
+@pytest.mark.parametrize(
+    ("refusal", "retries"),
+    [((403, "unauthorized", {}), ACME_EARLY_RETRIES), ((429, "rateLimited", {"Retry-After": "900"}), 0)],
+)
+async def test_new_address_ends_the_backoff_but_not_a_rate_limit(authority, refusal, retries):
+    authority.limit = refusal
+    cluster = Cluster()
+    leader = acme_task(cluster, authority, "a.example")
+    for changes in range(ACME_EARLY_RETRIES + 2):
+        cluster.conditions = conditions(f"192.0.2.{changes}")
+        await leader.run(now_ms(), 0)
+        await leader.run(now_ms(), 0)
+        assert leader.orders == 1 + min(changes, retries)

@@ -107,9 +107,13 @@ class ServerChecker:
         records = (record for record in _records(reply, NS) if record.owner.lower() == apex)
         return {read_name(reply, record.rdata_start)[0].lower() for record in records}
 
-    async def _addresses(self, name: bytes) -> list[Server]:
+    async def look_up(self, name: bytes) -> list[str]:
+        """Return the addresses that the resolver has for a name. A failed query contributes none."""
         results = await asyncio.gather(*(self._resolve(name, rrtype) for rrtype in (A, AAAA)))
-        return [(host, self._port) for hosts in results for host in hosts]
+        return [host for hosts in results for host in hosts]
+
+    async def _addresses(self, name: bytes) -> list[Server]:
+        return [(host, self._port) for host in await self.look_up(name)]
 
     async def _resolve(self, name: bytes, rrtype: int) -> list[str]:
         try:

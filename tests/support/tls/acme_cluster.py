@@ -12,6 +12,7 @@ from aspen.identity.key_encryption import KeyEncryptor
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.tls.acme import AcmeRenewalTask
 from aspen.tls.certificates import Bundle, decrypt_certificate, make_self_signed
+from aspen.tls.order_conditions import Conditions, NameAddresses
 from aspen.tls.order_selection import requested_certificate
 from tests.support.real_node import COOKIE
 from tests.support.state.one_member import OneMember
@@ -20,6 +21,12 @@ CERTIFICATE = "tls/certificate"
 ACCOUNT = "tls/acme-account/"
 CHALLENGE = "tls/acme-challenge/"
 """The names of stored settings."""
+
+
+def conditions(served: str = "", resolved: str = "") -> Conditions:
+    """Describe a name that has these addresses in the cluster and at the resolver."""
+    addresses = NameAddresses("a.example", frozenset(served.split()), frozenset(resolved.split()))
+    return Conditions((addresses.obstacle,) if addresses.obstacle else (), (addresses,))
 
 
 class Cluster(OneMember):
@@ -37,6 +44,10 @@ class Cluster(OneMember):
         """The settings whose writes fail with `NoRoom`."""
         self.is_behind = False
         """If True, reads return nothing until the next read barrier, as on a lagging member."""
+        self.conditions = Conditions()
+
+    async def read_conditions(self, names) -> Conditions:
+        return self.conditions
 
     async def propose(self, command):
         if command.name in self.unstorable:
@@ -65,7 +76,9 @@ def acme_task(cluster: Cluster, authority, *domains: str, others=(), **settings)
     settings |= {"acme_directory": authority.url, "acme_ca_file": ca_file and str(ca_file)}
     https = HttpsConfig(cert_mode="lets_encrypt", domains=list(domains) or ["localhost"], **settings)
     requests = [requested_certificate(config) for config in (https, *others)]
-    return AcmeRenewalTask(https, cluster, cluster, cluster.box, cluster, lambda: requests)
+    return AcmeRenewalTask(
+        https, cluster, cluster, cluster.box, cluster, lambda: requests, cluster.read_conditions
+    )
 
 
 def make_bundle(*names: str, key=None) -> Bundle:

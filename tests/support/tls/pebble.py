@@ -22,10 +22,19 @@ class Pebble(NamedTuple):
     url: str  # The ACME directory URL.
     ca_file: Path  # The certificate to trust when connecting to Pebble.
     log_file: Path
+    management_port: int
 
     @property
     def log(self) -> str:
         return self.log_file.read_text(errors="replace")
+
+    def root_pem(self) -> str:
+        """Return the root of the certificates that Pebble issues."""
+        context = create_default_context(cafile=self.ca_file)
+        with urllib.request.urlopen(
+            f"https://127.0.0.1:{self.management_port}/roots/0", context=context, timeout=30
+        ) as response:
+            return response.read().decode()
 
 
 @contextmanager
@@ -35,12 +44,16 @@ def running_pebble(folder: Path, http_port=1, dns_port=None, *, tls_port=1, acco
     If `accounts` maps key IDs to HMAC keys, external account binding is required.
     """
     port = free_port()
+    management_port = free_port()
     bundle = make_bundle("localhost", "127.0.0.1")
     certificate_file = folder / "pebble.pem"
     key_file = folder / "pebble.key"
     certificate_file.write_bytes(bundle.chain_pem)
     key_file.write_bytes(bundle.key_pem)
-    settings = {"listenAddress": f"127.0.0.1:{port}", "managementListenAddress": "127.0.0.1:0"}
+    settings = {
+        "listenAddress": f"127.0.0.1:{port}",
+        "managementListenAddress": f"127.0.0.1:{management_port}",
+    }
     settings |= {"certificate": str(certificate_file), "privateKey": str(key_file), "ocspResponderURL": ""}
     settings |= {"httpPort": http_port, "tlsPort": tls_port, "externalAccountMACKeys": dict(accounts)}
     settings["externalAccountBindingRequired"] = bool(accounts)
@@ -53,7 +66,7 @@ def running_pebble(folder: Path, http_port=1, dns_port=None, *, tls_port=1, acco
     environment = os.environ | {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0"}
     with open(log_file, "wb") as log:
         process = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
-    pebble = Pebble(f"https://127.0.0.1:{port}/dir", certificate_file, log_file)
+    pebble = Pebble(f"https://127.0.0.1:{port}/dir", certificate_file, log_file, management_port)
     context = create_default_context(cafile=certificate_file)
 
     def is_ready() -> bool:
