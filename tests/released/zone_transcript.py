@@ -131,11 +131,11 @@ def with_sorted_aliases(part):
 def print_proposals(node) -> None:
     propose = node.consensus.propose
 
-    async def printing(encoded: bytes):
+    async def printing(encoded: bytes, **options):
         command = msgspec.msgpack.decode(encoded)
         assert msgspec.msgpack.encode(command) == encoded
         print("proposed", msgspec.msgpack.encode(with_sorted_aliases(command)).hex())
-        return await propose(encoded)
+        return await propose(encoded, **options)
 
     node.consensus.propose = printing
 
