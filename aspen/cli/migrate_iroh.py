@@ -11,11 +11,14 @@ from aspen.cli.common import Nodes, printable
 from aspen.cli.dry_run import DryRun
 from aspen.cli.failures import Exit
 from aspen.cli.migrate_findings import action_lines, remark_lines, verdict
+from aspen.errors import InputError
 from aspen.limits import MIGRATE_SHOWN_DIFFERENCES
 
 if TYPE_CHECKING:
     from aspen.migrate.iroh.apply import IrohReport
+    from aspen.migrate.iroh.config import IrohServer
     from aspen.migrate.iroh.packets import PacketReport
+    from aspen.migrate.iroh.zones import OriginReport
 
 
 def iroh_dns_server(
@@ -26,8 +29,24 @@ def iroh_dns_server(
         option("DIR", "The directory with signed-packets-1.db. By default, it is found as the server does."),
     ] = None,
     config_only: Annotated[
-        bool, option("--config-only", "Only print the equivalent aspen.toml. This needs no node.")
+        bool,
+        option(
+            "--config-only",
+            "Only print the equivalent aspen.toml, and warn of what would fail. This needs no node.",
+        ),
     ] = False,
+    standby: Annotated[
+        bool,
+        option(
+            "--standby",
+            "Like --config-only, for a node that runs beside the old server, on spare loopback ports. "
+            "Exits 1 if a later step would fail.",
+        ),
+    ] = False,
+    cert_dir: Annotated[
+        Path | None,
+        option("DIR", "With --config-only or --standby, copy the old certificate here, for the node to use."),
+    ] = None,
     dry_run: DryRun = False,
 ) -> None:
     """Translate iroh-dns-server's configuration, and move its packets and the records of its origins.
@@ -40,21 +59,28 @@ def iroh_dns_server(
 
     from aspen.migrate.iroh.apply import migrate_iroh
     from aspen.migrate.iroh.config import read_server
-    from aspen.migrate.iroh.settings import translate
     from aspen.migrate.iroh.store import read_payloads
+    from aspen.migrate.iroh.zones import move_origins
 
+    if cert_dir is not None and (dry_run or not (config_only or standby)):
+        raise InputError("--cert-dir needs --config-only or --standby, and can't be used with --dry-run")
     server = read_server(config, data_dir)
-    if config_only:
-        translation = translate(server)
-        nodes.show(msgspec.to_builtins(translation), translation.config.rstrip())
-        nodes.note(_indented("Not carried over, or to be checked:", translation.problems))
+    nodes.note(f"Reading the store in {printable(str(server.data_dir))}")
+    if config_only or standby:
+        _prepare(nodes, server, cert_dir, standby=standby)
         return
 
     def progress(step: str, position: int, total: int) -> None:
         nodes.note(f"[{position}/{total}] {step}")
 
-    nodes.note(f"Reading the store in {printable(str(server.data_dir))}")
-    payloads = read_payloads(server.data_dir)
+    try:
+        payloads = read_payloads(server.data_dir)
+    except InputError as error:
+        # Endpoints publish their packets again, but only if the relay's name has an address.
+        zones = nodes.call_async(lambda client: move_origins(client, server.config.dns, dry_run=dry_run))
+        for zone in zones:
+            nodes.note(_indented(_zone_line(zone, dry_run=dry_run), zone.problems))
+        raise InputError(f"{error}. No packets were moved") from None
     report = nodes.call_async(
         lambda client: migrate_iroh(client, server, payloads, dry_run=dry_run, progress=progress)
     )
@@ -62,6 +88,25 @@ def iroh_dns_server(
     if not report.ok:
         nodes.note(verdict(report.findings))
         raise SystemExit(Exit.FAILED)
+
+
+def _prepare(nodes: Nodes, server: IrohServer, cert_dir: Path | None, *, standby: bool) -> None:
+    import msgspec
+
+    from aspen.migrate.iroh.prepare import prepare
+
+    preparation = prepare(server, cert_dir, standby=standby)
+    nodes.show(msgspec.to_builtins(preparation), preparation.config.rstrip())
+    nodes.note(_indented("Not carried over, or to be checked:", preparation.problems))
+    if preparation.obstacles:
+        nodes.note(_indented("Fix this before you stop the old server:", preparation.obstacles))
+        if standby:  # Scripts rely on --config-only succeeding on a machine that has only the configuration.
+            raise SystemExit(Exit.FAILED)
+
+
+def _zone_line(zone: OriginReport, *, dry_run: bool) -> str:
+    result = "would be created" if dry_run and zone.result == "created" else zone.result
+    return f"Zone {zone.name} {result}."
 
 
 def _indented(heading: str, items: list[str]) -> str:
@@ -72,9 +117,7 @@ def _report_lines(report: IrohReport) -> Iterator[str]:
     yield from action_lines(report.findings)
     settings = [line for line in report.config.splitlines() if line]
     yield _indented("Equivalent settings for aspen.toml:", settings)
-    for zone in report.zones:
-        result = "would be created" if report.dry_run and zone.result == "created" else zone.result
-        yield f"Zone {zone.name} {result}."
+    yield from (_zone_line(zone, dry_run=report.dry_run) for zone in report.zones)
     yield from _packet_lines(report.packets, dry_run=report.dry_run)
     yield from remark_lines(report.findings)
 

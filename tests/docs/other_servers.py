@@ -3,8 +3,8 @@
 `python other_servers.py consul FILE` serves FILE, a key listing in the format of Consul's HTTP API, at
 `/v1/kv/?recurse`.
 
-`python other_servers.py pkarr FILE CERTIFICATE` serves FILE, a packet named after its key, at `/pkarr/<key>`
-over HTTPS, like iroh-dns-server.
+`python other_servers.py pkarr FILE CERTIFICATE` serves FILE, a packet named after its key, at `/<key>`
+over HTTPS, like pkarr's relays.
 """
 
 import ssl
@@ -25,7 +25,7 @@ def consul(path: str) -> bytes | None:
 
 
 def pkarr(path: str) -> bytes | None:
-    return FILE.read_bytes() if path == f"/pkarr/{FILE.name}" else None
+    return FILE.read_bytes() if path == f"/{FILE.name}" else None
 
 
 class Handler(BaseHTTPRequestHandler):

@@ -11,10 +11,10 @@ import pytest
 
 from tests.support import SUPPORT
 from tests.support.cli.documented import ROOT, blocks, blocks_for
-from tests.support.iroh.old_store import CURRENT, RECORDING
+from tests.support.iroh.guide import Operator
+from tests.support.iroh.old_store import CURRENT, FILE_NAME, FORMAT_2
 from tests.support.lab.machines import Machine, Running, on_one_lan
 from tests.support.programs import needs
-from tests.support.waiting import wait_until
 
 CLUSTER_SECRET = "of this machine alone, which nobody guesses"
 OTHER_SERVERS = shlex.join([sys.executable, str(Path(__file__).with_name("other_servers.py"))])
@@ -108,17 +108,16 @@ def test_iroh_dns_server_is_replaced(request, tmp_path):
     """Another host publishes over HTTPS and queries DNS. Unlike in the guide, the certificate is
     self-signed.
     """
-    translate, migrate, check = blocks_for(request)["how-to/migrate-iroh.md"]
+    translate, migrate, switch, check = blocks_for(request)["how-to/migrate-iroh.md"]
     config = (SUPPORT / "iroh/config.toml").read_text().replace("lets_encrypt", "self_signed")
     with on_one_lan(tmp_path, 2) as (one, client):
         one.write("config.toml", config)
-        one.run(f"mkdir /var/lib/iroh-dns && xzcat {RECORDING} >/var/lib/iroh-dns/{RECORDING.stem}")
-        one.run(translate)
-        run = "aspen node run --config /etc/aspen/aspen.toml --data-dir /var/lib/aspen"
-        # The store has a packet from the future.
-        one.start(run, "node_started", ASPEN_COOKIE=CLUSTER_SECRET, ASPEN_PKARR_FUTURE_SECS=str(2**33))
-        wait_until(lambda: one.succeeds("curl --fail 127.0.0.1:8080/readyz"), "the node is ready", 60, 0.2)
-        assert "Read back 71 of 71 packets." in one.run(migrate)
+        one.run(f"mkdir /var/lib/iroh-dns && xzcat {FORMAT_2} >/var/lib/iroh-dns/{FILE_NAME}")
+        operator = Operator(one, old_server=one.start("echo up && exec sleep infinity", "up"))
+        operator.follow(translate)
+        assert "70 copied.\nRead back 70 of 70 packets." in operator.follow(migrate)
+        assert one.run("ss -Hltun 'sport = :53 or sport = :443'") == ""
+        assert "70 unchanged." in operator.follow(switch)
         one.run("aspen pkarr publish --key a.key --out packet '_iroh TXT relay=https://relay.example./'")
         key = one.run("aspen pkarr show a.key").strip()
         curl = "curl --insecure --fail https://192.0.2.1"

@@ -1,8 +1,11 @@
 """`aspen migrate iroh-dns-server`, with a store that the real server wrote."""
 
 import json
+import lzma
 import os
+import sys
 from contextlib import suppress
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -15,9 +18,19 @@ from aspen.migrate.core.redb import read_table
 from tests.support import SUPPORT
 from tests.support.cli.runner import Exit, aspen
 from tests.support.e2e.clients import http_request
-from tests.support.iroh.old_store import CURRENT, EMPTY, EVICTED, FILE_NAME, POSTDATED, packet, recorded
+from tests.support.iroh.old_store import (
+    CURRENT,
+    EMPTY,
+    EVICTED,
+    FILE_NAME,
+    FORMAT_2,
+    POSTDATED,
+    packet,
+    recorded,
+)
 from tests.support.real_node import COOKIE, node_in_thread, url_of
 from tests.support.tiers import scaled, seeded
+from tests.support.tls.acme_cluster import make_bundle
 
 pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
 
@@ -185,18 +198,33 @@ DAMAGED = {
 @pytest.mark.parametrize("reason", DAMAGED)
 def test_damaged_store_is_rejected(old, empty_node, reason):
     old.store.write_bytes(DAMAGED[reason])
-    assert str(old.store) in old.migrate(empty_node, code=Exit.USAGE, says=reason).stderr
+    assert str(old.store) in old.migrate(empty_node, "--dry-run", code=Exit.USAGE, says=reason).stderr
+    old.translate(says=reason)
+    old.translate("--standby", code=Exit.FAILED, says=reason)
+
+
+def test_zone_does_not_depend_on_the_store(old, node):
+    old.store.write_bytes(b"")
+    old.migrate(node, code=Exit.USAGE, says="No packets were moved")
+    assert "203.0.113.10" in aspen("zone", "export", "dns.example", "--addr", url_of(node)).stdout
+
+
+def test_store_in_format_2_is_moved(old, node):
+    old.store.write_bytes(lzma.decompress(FORMAT_2.read_bytes()))
+    assert old.store.read_bytes()[64] == 2
+    old.migrate(node)
+    assert [served(node, each) for each in CURRENT] == [each.payload for each in CURRENT]
 
 
 def test_missing_store_names_the_option(old, empty_node):
     old.store.unlink()
-    old.migrate(empty_node, code=Exit.USAGE, says="--data-dir")
+    old.migrate(empty_node, "--dry-run", code=Exit.USAGE, says="--data-dir")
 
 
 def test_store_that_keeps_changing_is_not_trusted(old, empty_node, monkeypatch):
     pread = os.pread
     monkeypatch.setattr(os, "pread", lambda *where: pread(*where).replace(STORE[:320], b"a later commit"))
-    old.migrate(empty_node, code=Exit.USAGE, says="stop iroh-dns-server")
+    old.migrate(empty_node, "--dry-run", code=Exit.USAGE, says="stop iroh-dns-server")
 
 
 def test_damage_never_hides_a_row():
@@ -251,7 +279,22 @@ def test_data_directory_is_found_as_the_server_finds_it(old, tmp_path, monkeypat
 @pytest.mark.parametrize(("text", "seconds"), [("1week 12h", 648_000), ("1M1m", 2_630_076), ("5 ms", 1)])
 def test_eviction_becomes_the_retention(old, text, seconds):
     old.edit("40years", text)
-    assert old.node_config().pkarr.retention_secs == seconds
+    pkarr = old.node_config().pkarr
+    assert (pkarr.retention_secs, pkarr.tombstone_secs) == (seconds, max(seconds, 7 * 86_400))
+
+
+@pytest.mark.parametrize("numbers", ["(0 7200 900 604800 60) ; note", r"( 0 ; serial\n 2h 900 604800 60 )"])
+def test_soa_has_zone_file_syntax(old, node, numbers):
+    old.edit("0 7200 900 604800 60", numbers)
+    old.report(node)
+    assert " 7200 900 604800 60" in aspen("zone", "export", "dns.example", "--addr", url_of(node)).stdout
+
+
+def test_differences_that_clients_notice_are_reported(old):
+    old.edit('"smart"', '"smart"\nhttp.port = 80')
+    notes = old.translate().stderr
+    for difference in ("h2c", "parameter rd", '"status":"healthy"'):
+        assert difference in notes
 
 
 @pytest.mark.parametrize(
@@ -269,3 +312,43 @@ def test_eviction_becomes_the_retention(old, text, seconds):
 def test_invalid_configuration_is_rejected(old, valid, invalid, reason):
     old.edit(valid, invalid)
     old.translate(code=Exit.USAGE, says=reason)
+
+
+# --- the first step -------------------------------------------------------------------------------
+
+
+def test_first_step_lists_everything_that_would_fail(old, monkeypatch):
+    monkeypatch.setitem(sys.modules, "acme", None)
+    old.edit("7200", "soon")
+    old.store.write_bytes(STORE.replace(b"192.0.2.7:", b"192.0.2.8:"))
+    obstacles = json.loads(old.translate("--standby", "--json", code=Exit.FAILED).stdout)["obstacles"]
+    expected = ("old certificate", "package acme", "default_soa", "damaged or invalid", "pkarr.future_secs")
+    for words, obstacle in zip(expected, obstacles, strict=True):
+        assert words in obstacle
+
+
+CERTIFICATE_FILES = {
+    "manual": ["dns.example.crt", "dns.example.key"],
+    "lets_encrypt": ["cached_cert_JWmyM6gwk66e1xbxT2lBaoSpXfzEcEOG5vc6ObkuoS4"],
+}
+
+
+@pytest.mark.parametrize("mode", CERTIFICATE_FILES)
+def test_certificate_is_copied_for_the_node(old, tmp_path, mode):
+    old.edit("lets_encrypt", mode)
+    old.store.write_bytes(lzma.decompress(FORMAT_2.read_bytes()))
+    bundle = make_bundle("dns.example")
+    (tmp_path / "cert_cache").mkdir()
+    for name in CERTIFICATE_FILES[mode]:
+        (tmp_path / "cert_cache" / name).write_bytes(bundle.key_pem + bundle.chain_pem)
+    old.translate(says="add --cert-dir")
+    old.translate("--cert-dir", tmp_path / "absent", code=Exit.USAGE, says="not a directory")
+    old.translate("--cert-dir", tmp_path, "--dry-run", code=Exit.USAGE, says="--dry-run")
+
+    final = old.node_config("--cert-dir", tmp_path).dns_server.https_config
+    assert final.mode == mode
+    assert Path(final.cert_file).read_bytes() == bundle.chain_pem
+    assert Path(final.key_file).read_bytes() == bundle.key_pem
+    assert Path(final.key_file).stat().st_mode & 0o777 == 0o640
+    standby = old.node_config("--cert-dir", tmp_path, "--standby").dns_server.https_config
+    assert (standby.mode, standby.host, standby.key_file) == ("manual", "127.0.0.1", final.key_file)

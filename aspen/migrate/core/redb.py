@@ -22,7 +22,8 @@ HEADER_BYTES: Final = 320
 """The size of the header, including both commit slots. Every commit changes it."""
 
 _MAGIC: Final = b"redb\x1a\x0a\xa9\x0d\x0a"
-_FORMAT_VERSION: Final = 3
+_FORMAT_VERSIONS: Final = (2, 3)
+"""These differ in how they track free pages, which a reader doesn't need to know."""
 _SLOT_OFFSETS: Final = (64, 192)
 _LEAF: Final = 1
 _BRANCH: Final = 2
@@ -70,8 +71,8 @@ class _Database:
 
     def tables(self) -> Rows:
         version, has_root, root, count = _SLOT.unpack_from(self._file, self._slot_offset)
-        if version != _FORMAT_VERSION:
-            raise InputError(f"it has redb's file format {version}, but only {_FORMAT_VERSION} is supported")
+        if version not in _FORMAT_VERSIONS:
+            raise InputError(f"it has redb's file format {version}, but only 2 and 3 are supported")
         return self.tree(root if has_root else None, count, key_bytes=None)
 
     def tree(self, root: int | None, expected_rows: int, key_bytes: int | None) -> Rows:

@@ -7,13 +7,12 @@ from collections.abc import Mapping
 import msgspec
 
 from aspen.client import NodeClient
-from aspen.client.zones import DryRunZones, NodeZones
 from aspen.migrate.core.description import Progress, absolute_name
 from aspen.migrate.core.findings import Consequence, Finding, by_urgency, is_ok
 from aspen.migrate.iroh.config import IrohServer
 from aspen.migrate.iroh.packets import PacketMover, PacketReport
 from aspen.migrate.iroh.settings import translate
-from aspen.migrate.iroh.zones import OriginReport, move_origin
+from aspen.migrate.iroh.zones import OriginReport, move_origins
 
 
 class IrohReport(msgspec.Struct):
@@ -47,15 +46,7 @@ async def migrate_iroh(
     served = set(map(absolute_name, node_dns["origins"])) if node_dns else set()
     unserved = [origin for origin in dns.origins if origin not in served]
 
-    zones = DryRunZones(client, {}) if dry_run else NodeZones(client)
-    existing = {zone["name"] for zone in await zones.list_all()}
-    # A root zone would make the cluster authoritative for every name.
-    zone_reports = [
-        await move_origin(zones, dns, origin, exists=origin in existing)
-        for origin in dns.origins
-        if origin != "."
-    ]
-
+    zone_reports = await move_origins(client, dns, dry_run=dry_run)
     eviction_s = server.config.zone_store.eviction_s
     mover = PacketMover(client, payloads_untrusted, eviction_s=eviction_s, dry_run=dry_run, progress=progress)
     packets = await mover.run()

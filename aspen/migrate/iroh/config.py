@@ -14,6 +14,7 @@ import msgspec
 
 from aspen.config.sections import Port
 from aspen.config.values import TomlError, read_toml
+from aspen.dns.text.tokens import split_words
 from aspen.errors import DnsWireError, InputError
 from aspen.migrate.core.description import absolute_name
 
@@ -69,7 +70,7 @@ class Dns(Listener, kw_only=True):
     def __post_init__(self) -> None:
         super().__post_init__()
         self.origins = list(dict.fromkeys(_name("origins", origin) for origin in self.origins))
-        fields = self.default_soa.split()
+        fields = _soa_fields(self.default_soa)
         if len(fields) != _SOA_FIELDS:
             raise ValueError("default_soa must consist of two names and five numbers")
         names = [_name("default_soa", field) for field in fields[:2]]
@@ -148,6 +149,14 @@ def _other_settings(table: Mapping[str, Any], parsed: msgspec.Struct) -> Iterato
             yield name
         elif isinstance(value, dict):
             yield from (f"{name}.{inner}" for inner in _other_settings(value, getattr(parsed, name)))
+
+
+def _soa_fields(text: str) -> list[str]:
+    """The text has zone file syntax, so it may span lines, and have parentheses and comments."""
+    try:
+        return [word for line in text.splitlines() for word in split_words(line)]
+    except InputError as error:
+        raise ValueError(f"default_soa is invalid: {error}") from None
 
 
 def _name(setting: str, text: str) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import TypeVar
 
 import msgspec
@@ -101,17 +101,9 @@ class PacketMover:
             return [Finding(Consequence.NOT_MOVED, reason) for reason in reasons]
         metrics = (await self._client.request("GET", "/metrics")).body.decode()
         future_s = _gauge(metrics, "aspen_pkarr_future_seconds", limits.PKARR_FUTURE_MS // 1_000)
-        latest_us = (time.time() + future_s) * 1e6
-        if postdated := sum(timestamp_us > latest_us for timestamp_us in self._published_us):
-            reasons.append(
-                f"the cluster will reject {postdated} of the {report.total} packets for a timestamp more "
-                f"than {future_s} seconds ahead: raise pkarr.future_secs"
-            )
         max_packets = _gauge(metrics, "aspen_pkarr_max_packets", limits.PKARR_MAX_PACKETS)
-        if 0 < max_packets < len(self._stored_keys):
-            reasons.append(
-                f"{len(self._stored_keys)} packets don't fit, because pkarr.max_packets is {max_packets}"
-            )
+        reasons += _check_timestamps(self._published_us, report.total, future_s)
+        reasons += _check_count(len(self._stored_keys), max_packets)
         unknown = "a dry run doesn't know the keys that the cluster denies, or the space that it has left"
         return [
             *(Finding(Consequence.NOT_MOVED, reason) for reason in reasons),
@@ -201,6 +193,38 @@ class PacketMover:
 
     def _fail(self, key: bytes, code: str, reason: str) -> None:
         self._report.failures.append(PacketFailure(encode_key(key), code, reason))
+
+
+def check_packets(payloads_untrusted: Mapping[bytes, bytes], eviction_s: int) -> Iterator[str]:
+    """Yield the reasons why a new node with the default limits wouldn't accept all packets."""
+    total = len(payloads_untrusted)
+    oldest_us = (time.time() - eviction_s) * 1e6
+    timestamps_us = []
+    invalid = 0
+    for key, payload in payloads_untrusted.items():
+        try:
+            timestamps_us.append(SignedPacket.parse(key, payload).timestamp_us)
+        except PacketError:
+            invalid += 1
+    if invalid:
+        yield f"{invalid} of the {total} packets can't be moved: --dry-run lists the damaged or invalid ones"
+    yield from _check_timestamps(timestamps_us, total, limits.PKARR_FUTURE_MS // 1_000)
+    current = sum(timestamp_us >= oldest_us for timestamp_us in timestamps_us)
+    yield from _check_count(current, limits.PKARR_MAX_PACKETS)
+
+
+def _check_timestamps(timestamps_us: Sequence[int], total: int, future_s: int) -> Iterator[str]:
+    latest_us = (time.time() + future_s) * 1e6
+    if postdated := sum(timestamp_us > latest_us for timestamp_us in timestamps_us):
+        yield (
+            f"the cluster will reject {postdated} of the {total} packets for a timestamp more "
+            f"than {future_s} seconds ahead: raise pkarr.future_secs"
+        )
+
+
+def _check_count(count: int, max_packets: int) -> Iterator[str]:
+    if 0 < max_packets < count:
+        yield f"{count} packets don't fit, because pkarr.max_packets is {max_packets}"
 
 
 def _gauge(metrics: str, name: str, default: int) -> int:

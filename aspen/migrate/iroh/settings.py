@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterator, Mapping
 from itertools import count
-from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from aspen.limits import PKARR_FUTURE_MS
+from aspen.limits import PKARR_FUTURE_MS, PKARR_RETENTION_MS
 from aspen.migrate.core.description import format_target
+from aspen.migrate.iroh.certificate import CertificateFiles, find_certificate
 from aspen.migrate.iroh.config import Https, IrohServer, ServerConfig
 
 _COMMAND_PORT: Final = 8080
 """The port at which the `aspen` command looks for a node by default."""
+_LOOPBACK: Final = "127.0.0.1"
 
 Section = dict[str, object]
 
@@ -28,28 +28,45 @@ class Translation(msgspec.Struct):
     """What isn't carried over, or has to be checked."""
 
 
-def translate(server: IrohServer) -> Translation:
+def translate(
+    server: IrohServer, copied: CertificateFiles | None = None, *, standby: bool = False
+) -> Translation:
+    """`copied` is a copy of the old certificate. A `standby` node runs beside the old server, on loopback."""
     config = server.config
-    spare_addresses = _spare_addresses(config)
+    spare_ports = _spare_ports(config)
     # Even a listener on loopback may be public, through a proxy. So the admin routes always get their own.
-    admin_addr = next(spare_addresses)
-    http = config.http
-    http_addr = next(spare_addresses) if http is None else format_target(http.bind_addr, http.port)
+    admin_addr = format_target(_LOOPBACK, next(spare_ports))
+    if config.http is None or standby:
+        http_addr = format_target(_LOOPBACK, next(spare_ports))
+    else:
+        http_addr = format_target(config.http.bind_addr, config.http.port)
     sections: dict[str, Section] = {
         "": {"init": True, "http_addr": http_addr, "admin_addr": admin_addr},
         "dns_server": _dns_section(config),
     }
-    if config.https is not None:
-        sections["dns_server.https_config"] = _https_section(config.https, server.data_dir)
-    sections["pkarr"] = {"retention_secs": config.zone_store.eviction_s}
+    if standby:
+        sections["dns_server"] |= {"host": _LOOPBACK, "dns_port": next(spare_ports)}
+    if (https := config.https) is not None:
+        files = copied or (find_certificate(server) if https.cert_mode == "manual" else None)
+        if standby:
+            # No CA can reach this node. It still loads the certificate, to prove that it can read the files.
+            cert_mode = "manual" if files else "self_signed"
+            section = _https_section(https, cert_mode, files) | {"host": _LOOPBACK, "port": next(spare_ports)}
+        else:
+            section = _https_section(https, https.cert_mode, files)
+        sections["dns_server.https_config"] = section
+    retention_s = config.zone_store.eviction_s
+    sections["pkarr"] = {"retention_secs": retention_s}
+    if retention_s > PKARR_RETENTION_MS // 1_000:
+        sections["pkarr"]["tombstone_secs"] = retention_s
     if config.pkarr_put_rate_limit == "disabled":
         sections["pkarr"] |= {"puts_per_address": 0, "puts_per_key": 0, "gets_per_address": 0}
     return Translation("".join(_toml_lines(sections)), list(_problems(server, admin_addr)))
 
 
-def _spare_addresses(config: ServerConfig) -> Iterator[str]:
+def _spare_ports(config: ServerConfig) -> Iterator[int]:
     taken = {listener.port for listener in (config.dns, config.http, config.https) if listener is not None}
-    return (f"127.0.0.1:{port}" for port in count(_COMMAND_PORT) if port not in taken)
+    return (port for port in count(_COMMAND_PORT) if port not in taken)
 
 
 def _dns_section(config: ServerConfig) -> Section:
@@ -62,19 +79,18 @@ def _dns_section(config: ServerConfig) -> Section:
     return section
 
 
-def _https_section(https: Https, data_dir: Path) -> Section:
+def _https_section(https: Https, cert_mode: str, files: CertificateFiles | None) -> Section:
     section: Section = {
         "host": https.bind_addr,
         "port": https.port,
         "enable_dot": False,
         "enable_doq": False,
         "domains": https.domains,
-        "cert_mode": https.cert_mode,
+        "cert_mode": cert_mode,
     }
-    if https.cert_mode == "manual":
-        stem = data_dir / "cert_cache" / re.sub(r"[^a-zA-Z0-9.-]", "", https.domains[0])
-        section |= {"cert_file": f"{stem}.crt", "key_file": f"{stem}.key"}
-    elif https.cert_mode == "lets_encrypt":
+    if files is not None:
+        section |= {"cert_file": str(files.chain), "key_file": str(files.key)}
+    if cert_mode == "lets_encrypt":
         section |= {"acme_challenge": "tls-alpn-01", "letsencrypt_prod": https.letsencrypt_prod}
         if https.letsencrypt_contact is not None:
             section["letsencrypt_contact"] = https.letsencrypt_contact
@@ -86,7 +102,8 @@ def _toml_lines(sections: Mapping[str, Section]) -> Iterator[str]:
         if title:
             yield f"\n[{title}]\n"
         for name, value in section.items():
-            yield f"{name} = {json.dumps(value, ensure_ascii=False)}\n"
+            text = json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")  # TOML also escapes DEL.
+            yield f"{name} = {text}\n"
 
 
 def _problems(server: IrohServer, admin_addr: str) -> Iterator[str]:
@@ -103,9 +120,13 @@ def _problems(server: IrohServer, admin_addr: str) -> Iterator[str]:
         yield "pkarr_put_rate_limit: if there is a reverse proxy, list it in trusted_proxies"
     cert_mode = None if config.https is None else config.https.cert_mode
     if cert_mode == "manual":
-        yield "https: the node's user must be able to read cert_file and key_file"
+        yield "https: renew the certificate at cert_file and key_file, which must be outside /home and /root"
     elif cert_mode == "lets_encrypt":
         yield "https: the cluster orders a new certificate, which succeeds once the domains lead to it"
+    if config.http is not None:
+        yield "http: the plain port doesn't serve HTTP/2 (h2c), so a proxy must use HTTP/1.1"
+    yield "/dns-query: TXT data in JSON answers is in quotes, unless the request has the parameter rd"
+    yield '/healthcheck, /healthz: the body has "status":"healthy", instead of OK and "status":"ok"'
     if "." in config.dns.origins:
         yield "dns.origins: packets are served under the root, but its own records are not moved"
     yield (

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator
 from typing import Final
 
-from aspen.client.zones import NodeZones
+from aspen.client import NodeClient
+from aspen.client.zones import DryRunZones, NodeZones
 from aspen.dns.wire.message import ALIAS, SOA
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.rules import ZoneRecord
@@ -34,7 +35,28 @@ class OriginReport(PartReport):
         return self.name
 
 
-async def move_origin(zones: NodeZones, dns: Dns, origin: str, *, exists: bool) -> OriginReport:
+def check_origins(dns: Dns) -> Iterator[str]:
+    """Yield the reasons why zones can't be created, as far as they are known without a node."""
+    for origin in _zone_names(dns):
+        apex = name_from_text(origin)
+        try:
+            read_zone_file(apex, "".join(_zone_file_lines(dns, apex)).encode())
+        except AspenError as error:
+            yield f"default_soa and the rr_ settings don't make a valid zone {origin}: {error}"
+
+
+async def move_origins(client: NodeClient, dns: Dns, *, dry_run: bool) -> list[OriginReport]:
+    zones = DryRunZones(client, {}) if dry_run else NodeZones(client)
+    existing = {zone["name"] for zone in await zones.list_all()}
+    return [await _move_origin(zones, dns, origin, exists=origin in existing) for origin in _zone_names(dns)]
+
+
+def _zone_names(dns: Dns) -> list[str]:
+    """A root zone would make the cluster authoritative for every name."""
+    return [origin for origin in dns.origins if origin != "."]
+
+
+async def _move_origin(zones: NodeZones, dns: Dns, origin: str, *, exists: bool) -> OriginReport:
     """Create the zone. One that exists is only compared, because it may already lead to the new nodes."""
     apex = name_from_text(origin)
     report = OriginReport(origin, "unchanged" if exists else "created")

@@ -18,6 +18,8 @@ from tests.support.waiting import wait_until
 
 FILE_NAME = "signed-packets-1.db"
 RECORDING = Path(__file__).with_name(f"{FILE_NAME}.xz")
+FORMAT_2 = Path(__file__).with_name("format-2.db.xz")
+"""The recorded rows of `CURRENT`, inserted into a new database by redb 2.6.3."""
 YEAR_US = 31_557_600 * 10**6
 ZONE_STORE = """
 [zone_store]
