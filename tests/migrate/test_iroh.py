@@ -283,7 +283,9 @@ def test_eviction_becomes_the_retention(old, text, seconds):
     assert (pkarr.retention_secs, pkarr.tombstone_secs) == (seconds, max(seconds, 7 * 86_400))
 
 
-@pytest.mark.parametrize("numbers", ["(0 7200 900 604800 60) ; note", r"( 0 ; serial\n 2h 900 604800 60 )"])
+@pytest.mark.parametrize(
+    "numbers", ["(0\u00a07200 900 604800 60) ; note", r"( 0 ; serial\n 2h 900 604800 60 )"]
+)
 def test_soa_has_zone_file_syntax(old, node, numbers):
     old.edit("0 7200 900 604800 60", numbers)
     old.report(node)

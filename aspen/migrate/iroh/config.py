@@ -153,8 +153,9 @@ def _other_settings(table: Mapping[str, Any], parsed: msgspec.Struct) -> Iterato
 
 def _soa_fields(text: str) -> list[str]:
     """The text has zone file syntax, so it may span lines, and have parentheses and comments."""
+    lines = (" ".join(line.split()) for line in text.splitlines())  # Any Unicode space separates fields.
     try:
-        return [word for line in text.splitlines() for word in split_words(line)]
+        return [word for line in lines for word in split_words(line)]
     except InputError as error:
         raise ValueError(f"default_soa is invalid: {error}") from None
 
