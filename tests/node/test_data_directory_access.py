@@ -35,7 +35,7 @@ async def test_volume_of_another_user(mode, subdirectory):
 
 
 def restore_into(volume):
-    restore(io.BytesIO(), volume, 1, volume / "identity.key", (), progress=print)
+    restore(io.BytesIO(), volume, 1, volume / "identity.key", (), progress=print, above=0)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")

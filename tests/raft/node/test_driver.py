@@ -307,7 +307,7 @@ async def test_leader_rejects_invalid_forwarded_command(members):
     """Such a command could come from a buggy follower, or from a different version."""
     forward = members[2].consensus.propose
     for unusable in UNUSABLE:
-        members[2].consensus.propose = lambda _, unusable=unusable: forward(unusable)
+        members[2].consensus.propose = lambda _, unusable=unusable, **options: forward(unusable, **options)
         with pytest.raises(errors.CommandError, match="the leader rejected the command"):
             await put(members[2], b"k", b"v")
     del members[2].consensus.propose
