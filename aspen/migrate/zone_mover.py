@@ -39,7 +39,7 @@ from aspen.migrate.report import DnssecState, ZoneReport
 if TYPE_CHECKING:
     from aspen.client import responses
 
-_KEPT_SETTINGS: Final = ("default_ttl_s", "consistency")
+_KEPT_SETTINGS: Final = ("default_ttl_s", "consistency", "include_generated")
 """The zone settings that other servers don't have, and that a migration therefore leaves alone."""
 _PLACEHOLDER_NS: Final = "invalid."
 _PLACEHOLDER: Final = (
@@ -168,7 +168,7 @@ class ZoneMover:
             self._report.add(*await self._preview.make_secondary(self._zone))
             return
         # A cluster that has zones in views also takes a new secondary zone's settings, but older ones don't.
-        settings = self._settings if details is None and self._settings["views"] else None
+        settings = self._changed(self._settings) if details is None and self._settings["views"] else None
         if details is None and settings is None and self._settings["query_acl"]:
             await self._zones.import_zone(self._name, _chunks([_PLACEHOLDER]), replace=False, disabled=True)
             self._details = await self._zones.show(self._name)
@@ -436,9 +436,13 @@ class ZoneMover:
             raise
         await self._configure({"enabled": self._old_settings["enabled"]})
 
-    async def _configure(self, wanted: Mapping[str, Any]) -> None:
+    def _changed(self, wanted: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the settings to send. An older node rejects one that it lacks, even at its default."""
         current = self._current_settings()
-        changes = {name: value for name, value in wanted.items() if value != current[name]}
+        return {name: value for name, value in wanted.items() if value != current[name]}
+
+    async def _configure(self, wanted: Mapping[str, Any]) -> None:
+        changes = self._changed(wanted)
         if changes and self._preview is not None:
             await self._preview.configure(self._name, changes)
         elif changes:
