@@ -11,7 +11,7 @@ from aspen.cli.common import Nodes, printable
 from aspen.cli.dry_run import DryRun
 from aspen.cli.failures import Exit
 from aspen.cli.migrate_findings import action_lines, remark_lines, verdict
-from aspen.errors import InputError
+from aspen.errors import AspenError, InputError
 from aspen.limits import MIGRATE_SHOWN_DIFFERENCES
 
 if TYPE_CHECKING:
@@ -60,7 +60,6 @@ def iroh_dns_server(
     from aspen.migrate.iroh.apply import migrate_iroh
     from aspen.migrate.iroh.config import read_server
     from aspen.migrate.iroh.store import read_payloads
-    from aspen.migrate.iroh.zones import move_origins
 
     if cert_dir is not None and (dry_run or not (config_only or standby)):
         raise InputError("--cert-dir needs --config-only or --standby, and can't be used with --dry-run")
@@ -75,12 +74,9 @@ def iroh_dns_server(
 
     try:
         payloads = read_payloads(server.data_dir)
-    except InputError as error:
-        # Endpoints publish their packets again, but only if the relay's name has an address.
-        zones = nodes.call_async(lambda client: move_origins(client, server.config.dns, dry_run=dry_run))
-        for zone in zones:
-            nodes.note(_indented(_zone_line(zone, dry_run=dry_run), zone.problems))
-        raise InputError(f"{error}. No packets were moved") from None
+    except (InputError, OSError):
+        _move_only_zones(nodes, server, dry_run=dry_run)
+        raise
     report = nodes.call_async(
         lambda client: migrate_iroh(client, server, payloads, dry_run=dry_run, progress=progress)
     )
@@ -88,6 +84,20 @@ def iroh_dns_server(
     if not report.ok:
         nodes.note(verdict(report.findings))
         raise SystemExit(Exit.FAILED)
+
+
+def _move_only_zones(nodes: Nodes, server: IrohServer, *, dry_run: bool) -> None:
+    """Endpoints publish their packets again, but only if the relay's name has an address."""
+    from aspen.migrate.iroh.zones import move_origins
+
+    try:
+        zones = nodes.call_async(lambda client: move_origins(client, server.config.dns, dry_run=dry_run))
+    except AspenError as error:  # The store's error determines the exit code.
+        nodes.note(f"Moving the zones failed: {printable(str(error))}")
+    else:
+        for zone in zones:
+            nodes.note(_indented(_zone_line(zone, dry_run=dry_run), zone.problems))
+    nodes.note("No packets were moved.")
 
 
 def _prepare(nodes: Nodes, server: IrohServer, cert_dir: Path | None, *, standby: bool) -> None:
@@ -99,7 +109,7 @@ def _prepare(nodes: Nodes, server: IrohServer, cert_dir: Path | None, *, standby
     nodes.show(msgspec.to_builtins(preparation), preparation.config.rstrip())
     nodes.note(_indented("Not carried over, or to be checked:", preparation.problems))
     if preparation.obstacles:
-        nodes.note(_indented("Fix this before you stop the old server:", preparation.obstacles))
+        nodes.note(_indented("Fix this before you switch over:", preparation.obstacles))
         if standby:  # Scripts rely on --config-only succeeding on a machine that has only the configuration.
             raise SystemExit(Exit.FAILED)
 

@@ -1,20 +1,28 @@
 """`aspen migrate iroh-dns-server`, with a store that the real server wrote."""
 
+import errno
 import json
 import lzma
 import os
+import socket
 import sys
 from contextlib import suppress
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
+import dns.message
+import dns.rdata
+import dns.rrset
 import pytest
 from structlog.testing import capture_logs
 
 from aspen.config.sections import PkarrConfig
 from aspen.config.sources import NODE_DEFAULTS, load_config
 from aspen.errors import InputError
+from aspen.identity import Identity
 from aspen.migrate.core.redb import read_table
+from aspen.pkarr.core.packet import SignedPacket
 from tests.support import SUPPORT
 from tests.support.cli.runner import Exit, aspen
 from tests.support.e2e.clients import http_request
@@ -209,6 +217,24 @@ def test_zone_does_not_depend_on_the_store(old, node):
     assert "203.0.113.10" in aspen("zone", "export", "dns.example", "--addr", url_of(node)).stdout
 
 
+def test_stopped_node_does_not_hide_the_stores_error(old):
+    old.store.write_bytes(b"")
+    with socket.socket() as stopped:
+        stopped.bind(("127.0.0.1", 0))
+        addr = "http://{}:{}".format(*stopped.getsockname())
+        result = aspen("migrate", "iroh-dns-server", old.config, "--addr", addr, code=Exit.USAGE)
+    assert "Moving the zones failed" in result.stderr
+    assert "not a redb database" in result.stderr
+
+
+@pytest.mark.parametrize("number", [errno.EACCES, errno.EIO])
+def test_system_error_is_not_a_usage_error(old, empty_node, monkeypatch, number):
+    reason = os.strerror(number)
+    monkeypatch.setattr("aspen.migrate.iroh.store._read_rows", Mock(side_effect=OSError(number, reason)))
+    assert "would be created" in old.migrate(empty_node, "--dry-run", code=Exit.FAILED, says=reason).stderr
+    old.translate(says=reason)
+
+
 def test_store_in_format_2_is_moved(old, node):
     old.store.write_bytes(lzma.decompress(FORMAT_2.read_bytes()))
     assert old.store.read_bytes()[64] == 2
@@ -323,10 +349,26 @@ def test_first_step_lists_everything_that_would_fail(old, monkeypatch):
     monkeypatch.setitem(sys.modules, "acme", None)
     old.edit("7200", "soon")
     old.store.write_bytes(STORE.replace(b"192.0.2.7:", b"192.0.2.8:"))
-    obstacles = json.loads(old.translate("--standby", "--json", code=Exit.FAILED).stdout)["obstacles"]
-    expected = ("old certificate", "package acme", "default_soa", "damaged or invalid", "pkarr.future_secs")
-    for words, obstacle in zip(expected, obstacles, strict=True):
+    report = json.loads(old.translate("--standby", "--json", code=Exit.FAILED).stdout)
+    expected = ("old certificate", "package acme", "default_soa")
+    for words, obstacle in zip(expected, report["obstacles"], strict=True):
         assert words in obstacle
+    assert "damaged or invalid" in report["problems"][0]
+
+
+def test_postdated_packet_is_only_a_warning(old):
+    old.edit("lets_encrypt", "self_signed")
+    old.translate("--standby", says="will reject 1 of the 72 packets")
+
+
+def test_checks_predict_that_the_relay_rejects_a_malformed_record(old, node, monkeypatch):
+    message = dns.message.Message(0)
+    message.answer.append(dns.rrset.from_rdata("www.", 30, dns.rdata.GenericRdata("IN", "EUI48", b"ab")))
+    bad = SignedPacket.sign(Identity.from_seed(bytes(32)), message.to_wire(), CURRENT[0].timestamp_us)
+    rows = {bad.public_key: bad.public_key + bad.payload}
+    monkeypatch.setattr("aspen.migrate.iroh.store._read_rows", Mock(return_value=rows))
+    old.translate(says="1 of the 1 packets can't be moved")
+    assert failures(old.report(node, "--dry-run")) == failures(old.report(node)) == {bad.z32: "dns"}
 
 
 CERTIFICATE_FILES = {
@@ -347,6 +389,7 @@ def test_certificate_is_copied_for_the_node(old, tmp_path, mode):
     old.translate("--cert-dir", tmp_path / "absent", code=Exit.USAGE, says="not a directory")
     old.translate("--cert-dir", tmp_path, "--dry-run", code=Exit.USAGE, says="--dry-run")
 
+    tmp_path.chmod(0o750)
     final = old.node_config("--cert-dir", tmp_path).dns_server.https_config
     assert final.mode == mode
     assert Path(final.cert_file).read_bytes() == bundle.chain_pem
@@ -354,3 +397,18 @@ def test_certificate_is_copied_for_the_node(old, tmp_path, mode):
     assert Path(final.key_file).stat().st_mode & 0o777 == 0o640
     standby = old.node_config("--cert-dir", tmp_path, "--standby").dns_server.https_config
     assert (standby.mode, standby.host, standby.key_file) == ("manual", "127.0.0.1", final.key_file)
+
+
+@pytest.mark.parametrize(
+    ("mode", "may_chown"), [(0o1777, True), (0o770, True), (0o755, True), (0o750, False)]
+)
+def test_key_stays_private_outside_a_services_directory(old, tmp_path, monkeypatch, mode, may_chown):
+    bundle = make_bundle("dns.example")
+    directory = tmp_path / "cert_cache"
+    directory.mkdir()
+    directory.chmod(mode)
+    (directory / CERTIFICATE_FILES["lets_encrypt"][0]).write_bytes(bundle.key_pem + bundle.chain_pem)
+    if not may_chown:
+        monkeypatch.setattr(os, "fchown", Mock(side_effect=PermissionError))
+    old.translate("--cert-dir", directory, says="only you can read")
+    assert (directory / "iroh-dns-server.key").stat().st_mode & 0o777 == 0o600

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+import stat
 import time
 from base64 import urlsafe_b64encode
 from pathlib import Path
@@ -49,18 +50,32 @@ def read_certificate(files: CertificateFiles) -> Bundle:
 
 
 def copy_certificate(bundle: Bundle, directory: Path) -> CertificateFiles:
-    """Write files that only the directory's owner and group can read. Raises `InputError` or `OSError`."""
+    """Write files that only the current user can read. Raises `InputError` or `OSError`."""
     if not directory.is_dir():
         raise InputError(f"--cert-dir: {directory} is not a directory")
     directory = directory.absolute()
-    owner = directory.stat()
     files = CertificateFiles(directory / "iroh-dns-server.crt", directory / "iroh-dns-server.key")
-    for file, content in ((files.chain, bundle.chain_pem), (files.key, bundle.key_pem)):
-        replace_file(file, content)
+    replace_file(files.chain, bundle.chain_pem)
+    replace_file(files.key, bundle.key_pem)
+    return files
+
+
+def share_with_service(files: CertificateFiles) -> bool:
+    """Let the directory's owner and group read the copies. Return False if the key stays private.
+
+    This is only for a directory that is set up for secrets, like `/etc/aspen`: its group can read it but not
+    write to it, and others have no access. The group of any other directory may include strangers.
+    """
+    directory = files.key.parent.stat()
+    if directory.st_mode & (stat.S_IRWXG | stat.S_IRWXO) != stat.S_IRGRP | stat.S_IXGRP:
+        return False
+    for file in files:
         descriptor = os.open(file, os.O_RDONLY | os.O_NOFOLLOW)
         try:
-            os.fchown(descriptor, owner.st_uid, owner.st_gid)
+            os.fchown(descriptor, directory.st_uid, directory.st_gid)
             os.fchmod(descriptor, 0o640)
+        except PermissionError:  # The user is neither root nor in that group.
+            return False
         finally:
             os.close(descriptor)
-    return files
+    return True

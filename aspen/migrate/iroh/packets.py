@@ -30,6 +30,7 @@ from aspen.migrate.core.description import Progress
 from aspen.migrate.core.findings import Consequence, Finding
 from aspen.operations import pkarr
 from aspen.pkarr.core.packet import SignedPacket, order
+from aspen.pkarr.core.records import verify_packet
 from aspen.state.packets.table import unpublishes
 
 T = TypeVar("T")
@@ -146,8 +147,12 @@ class PacketMover:
     async def _publish(self, packet: SignedPacket) -> None:
         self._published_us.append(packet.timestamp_us)
         try:
-            if not self._dry_run:
+            if self._dry_run:
+                verify_packet(packet.public_key, packet.payload)
+            else:
                 await self._with_retries(lambda: self._client.pkarr_put(packet.z32, packet.payload))
+        except PacketError as error:
+            self._fail(packet.public_key, error.code, str(error))
         except ClientOlder:
             self._report.superseded += 1
         except ClientError as error:
@@ -203,7 +208,7 @@ def check_packets(payloads_untrusted: Mapping[bytes, bytes], eviction_s: int) ->
     invalid = 0
     for key, payload in payloads_untrusted.items():
         try:
-            timestamps_us.append(SignedPacket.parse(key, payload).timestamp_us)
+            timestamps_us.append(verify_packet(key, payload).timestamp_us)
         except PacketError:
             invalid += 1
     if invalid:

@@ -6,9 +6,15 @@ import secrets
 import tempfile
 from pathlib import Path
 
+from aspen.base.files import describe_os_error
 from aspen.config.sources import NODE_DEFAULTS, load_config
 from aspen.errors import CertificateError, ConfigError, InputError
-from aspen.migrate.iroh.certificate import copy_certificate, find_certificate, read_certificate
+from aspen.migrate.iroh.certificate import (
+    copy_certificate,
+    find_certificate,
+    read_certificate,
+    share_with_service,
+)
 from aspen.migrate.iroh.config import IrohServer
 from aspen.migrate.iroh.packets import check_packets
 from aspen.migrate.iroh.settings import Translation, translate
@@ -38,15 +44,20 @@ def prepare(server: IrohServer, cert_dir: Path | None, *, standby: bool) -> Prep
                 advice.append("https: add --cert-dir /etc/aspen, so that the service has the old certificate")
             else:
                 copied = copy_certificate(bundle, cert_dir)
+                if not share_with_service(copied):
+                    advice.append(f"https: only you can read the copies in {cert_dir}: give the node access")
     elif cert_dir is not None:
         advice.append("--cert-dir has no effect, because the old server stores no certificate")
 
     obstacles += _check_settings(translate(server, copied).config)
     obstacles += check_origins(server.config.dns)
     try:
-        obstacles += check_packets(read_payloads(server.data_dir), server.config.zone_store.eviction_s)
+        # These are no obstacles: anyone can publish a bad packet, and the node may get higher limits.
+        advice += check_packets(read_payloads(server.data_dir), server.config.zone_store.eviction_s)
     except InputError as error:
         obstacles.append(str(error))
+    except OSError as error:
+        obstacles.append(f"can't read the store in {server.data_dir}: {describe_os_error(error)}")
     translation = translate(server, copied, standby=standby)
     return Preparation(translation.config, [*advice, *translation.problems], obstacles)
 

@@ -10,7 +10,6 @@ import os
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from aspen.base.files import describe_os_error
 from aspen.errors import InputError
 from aspen.limits import MIGRATE_STORE_BYTES, MIGRATE_STORE_READS
 from aspen.migrate.core import redb
@@ -21,23 +20,22 @@ _LAST_SEEN_BYTES: Final = 8
 
 
 def read_payloads(data_dir: Path) -> dict[bytes, bytes]:
-    """Return the unverified payload of each public key. Raises `InputError`."""
+    """Return the unverified payload of each public key. Raises `InputError` or `OSError`."""
     file = data_dir / f"{_TABLE}.db"
-    if not os.path.isfile(file):
-        raise InputError(
-            f"there is no readable store at {file}: name iroh-dns-server's directory with --data-dir"
-        )
+    if not file.is_file():
+        raise InputError(f"there is no store at {file}: name iroh-dns-server's directory with --data-dir")
     for _ in range(MIGRATE_STORE_READS):
         try:
             with file.open("rb") as stream:
                 rows = _read_rows(stream)
         except InputError as error:
             raise InputError(f"can't read the store {file}: {error}") from None
-        except OSError as error:
-            raise InputError(f"can't read the store {file}: {describe_os_error(error)}") from None
         if rows is not None:
             return {key: _payload(key, row) for key, row in rows.items()}
-    raise InputError(f"{file} changes faster than it can be read: stop iroh-dns-server and try again")
+    raise InputError(
+        f"{file} changes faster than it can be read: stop iroh-dns-server just long enough to copy its "
+        "directory, and name the copy with --data-dir"
+    )
 
 
 def _read_rows(stream: BinaryIO) -> redb.Rows | None:
