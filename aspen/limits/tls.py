@@ -114,8 +114,9 @@ ACME_REASON_CHARS: Final = 500
 # The backoff after a failed order doubles from the minimum to the maximum. CAs allow few failures per hour.
 ACME_RETRY_MIN_MS: Final = 300_000
 ACME_RETRY_MAX_MS: Final = 21_600_000
-# A change in the addresses of the names ends the backoff, at most this often until an order succeeds.
-ACME_EARLY_RETRIES: Final = 3
+# A change in the addresses of the names ends the backoff. The interval between such early retries doubles
+# from ACME_RETRY_MIN_MS to this value.
+ACME_EARLY_RETRY_MAX_MS: Final = 3_600_000
 # While DNS suggests that an order can't succeed, each attempt is postponed for up to this long.
 ACME_POSTPONE_MS: Final = 3_600_000
 # A Retry-After header from the CA is capped at this value.

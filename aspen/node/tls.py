@@ -115,8 +115,7 @@ class Tls(Part):
     async def _address_conditions(self, names: Sequence[str]) -> Conditions:
         """Find out whether a CA that connects to these names would reach the cluster."""
         results = await asyncio.gather(*(self._addresses(name) for name in names if not is_address(name)))
-        addresses = tuple(result for result in results if result is not None)
-        return Conditions(tuple(each.obstacle for each in addresses if each.obstacle), addresses)
+        return Conditions(addresses=tuple(result for result in results if result is not None))
 
     async def _addresses(self, name: str) -> NameAddresses | None:
         """Return None if other servers have the answer."""
@@ -134,7 +133,7 @@ class Tls(Part):
             rrsets = (records for records in resolution.answer if records.rrtype == rrtype)
             served.update(str(ip_address(rdata)) for records in rrsets for rdata in records.rdatas)
         resolved = await self.node.dnssec.server_checker.look_up(owner)
-        return NameAddresses(name, frozenset(served), frozenset(resolved))
+        return NameAddresses(name, frozenset(served), resolved)
 
     def routes(self, http: HttpServer) -> None:
         add_acme_challenge(http.router, self.node.settings, self.node.proposer)

@@ -27,27 +27,41 @@ class NameAddresses(NamedTuple):
     name: str
     served: frozenset[str]
     """The cluster's own answer."""
-    resolved: frozenset[str]
-    """The resolver's answer. It is also empty if the lookup failed."""
+    resolved: frozenset[str] | None
+    """The resolver's answer, or None if the lookup failed."""
 
     @property
     def obstacle(self) -> str:
         """Why a CA that connects to the name wouldn't reach the cluster, or empty if it might."""
-        addresses = self.served | self.resolved
+        resolved = self.resolved or frozenset()
+        addresses = self.served | resolved
         if not addresses:
             return f"{self.name} has no address: add one to its zone"
-        is_elsewhere = self.served and self.resolved and self.served.isdisjoint(self.resolved)
+        is_elsewhere = self.served and resolved and self.served.isdisjoint(resolved)
         # If one side is private, both may be the same machine behind a NAT.
         if is_elsewhere and all(ip_address(address).is_global for address in addresses):
-            return f"{self.name} still leads to {min(self.resolved)}: delegate it to the cluster"
+            return f"{self.name} still leads to {min(resolved)}: delegate it to the cluster"
         return ""
 
 
 class Conditions(NamedTuple):
     """What DNS says about the names of an order."""
 
-    obstacles: tuple[str, ...] = ()
+    zone_obstacles: tuple[str, ...] = ()
     addresses: tuple[NameAddresses, ...] = ()
+
+    @property
+    def obstacles(self) -> tuple[str, ...]:
+        return (*self.zone_obstacles, *(each.obstacle for each in self.addresses if each.obstacle))
+
+    def completed_from(self, previous: Conditions) -> Conditions:
+        """Replace each failed lookup with the previous answer, because a failure says nothing new."""
+        known = {each.name: each.resolved for each in previous.addresses}
+        addresses = (
+            each._replace(resolved=known.get(each.name)) if each.resolved is None else each
+            for each in self.addresses
+        )
+        return self._replace(addresses=tuple(addresses))
 
 
 ReadConditions = Callable[[Sequence[str]], Awaitable[Conditions]]
@@ -60,18 +74,21 @@ class OrderGate:
         self._latest: Conditions | None = None
         self._has_changed = False
         self._postponed_at_s: float | None = None
-        self._early_retries = 0
+        self._next_early_retry_s = time.monotonic()
+        self._early_interval_ms = limits.ACME_RETRY_MIN_MS
         self._is_early = False
 
     def allows(self, conditions: Conditions, *, is_backing_off: bool) -> bool:
         """Return True if an order should be tried now. A change in DNS ends the backoff."""
         previous = self._latest
+        if previous is not None:
+            conditions = conditions.completed_from(previous)
         self._latest = conditions
         self._has_changed |= previous is not None and conditions != previous
         self._is_early = is_backing_off
         if not conditions.obstacles:
             self._postponed_at_s = None
-            may_retry_early = self._has_changed and self._early_retries < limits.ACME_EARLY_RETRIES
+            may_retry_early = self._has_changed and time.monotonic() >= self._next_early_retry_s
             return not is_backing_off or may_retry_early
         if previous is None or conditions.obstacles != previous.obstacles:
             reason = "; ".join(conditions.obstacles)[: limits.ACME_REASON_CHARS]
@@ -83,6 +100,7 @@ class OrderGate:
 
     def record_attempt(self) -> None:
         if self._is_early:
-            self._early_retries += 1
+            self._next_early_retry_s = time.monotonic() + self._early_interval_ms / 1_000
+            self._early_interval_ms = min(2 * self._early_interval_ms, limits.ACME_EARLY_RETRY_MAX_MS)
         self._has_changed = False
         self._postponed_at_s = None

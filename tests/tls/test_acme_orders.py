@@ -11,7 +11,7 @@ import pytest
 from aspen.config import HttpsConfig
 from aspen.errors import CertificateError
 from aspen.identity import ClusterSecret, fingerprint
-from aspen.limits import ACME_EARLY_RETRIES, ACME_POSTPONE_MS, ACME_RETRY_MAX_MS, ACME_RETRY_MIN_MS
+from aspen.limits import ACME_EARLY_RETRY_MAX_MS, ACME_POSTPONE_MS, ACME_RETRY_MAX_MS, ACME_RETRY_MIN_MS
 from tests.support.tls.acme_cluster import (
     ACCOUNT,
     CERTIFICATE,
@@ -320,6 +320,8 @@ async def test_staging_ca_loses_to_any_other(authority, monkeypatch):
     ("served", "resolved", "is_postponed"),
     [
         ("", "", True),
+        ("", None, True),
+        ("203.0.10.1", None, False),
         ("203.0.10.1", "203.0.10.2", True),
         ("203.0.10.1", "203.0.10.1 203.0.10.2", False),
         ("203.0.10.1", "", False),
@@ -342,14 +344,36 @@ async def test_hopeless_order_is_postponed_but_not_forever(
 
 @pytest.mark.parametrize(
     ("refusal", "retries"),
-    [((403, "unauthorized", {}), ACME_EARLY_RETRIES), ((429, "rateLimited", {"Retry-After": "900"}), 0)],
+    [((403, "unauthorized", {}), 1), ((429, "rateLimited", {"Retry-After": "900"}), 0)],
 )
 async def test_new_address_ends_the_backoff_but_not_a_rate_limit(authority, refusal, retries):
     authority.limit = refusal
     cluster = Cluster()
     leader = acme_task(cluster, authority, "a.example")
-    for changes in range(ACME_EARLY_RETRIES + 2):
+    for changes in range(4):
         cluster.conditions = conditions(f"192.0.2.{changes}")
         await leader.run(now_ms(), 0)
         await leader.run(now_ms(), 0)
         assert leader.orders == 1 + min(changes, retries)
+
+
+async def test_early_retries_never_run_out(turn_clock, authority):
+    authority.limit = (403, "unauthorized", {})
+    cluster = Cluster()
+    leader = acme_task(cluster, authority, "a.example")
+    for changes in range(12):
+        cluster.conditions = conditions(f"192.0.2.{changes}")
+        await leader.run(now_ms(), 0)
+        assert leader.orders == 1 + changes
+        turn_clock(ACME_EARLY_RETRY_MAX_MS / 1_000)
+
+
+@pytest.mark.parametrize(("resolved", "orders"), [("203.0.10.2", 0), ("203.0.10.1", 1)])
+async def test_failed_lookup_ends_neither_postponement_nor_backoff(authority, resolved, orders):
+    authority.limit = (403, "unauthorized", {})
+    cluster = Cluster()
+    leader = acme_task(cluster, authority, "a.example")
+    for answer in (resolved, None, None, resolved):
+        cluster.conditions = conditions("203.0.10.1", answer)
+        await leader.run(now_ms(), 0)
+        assert leader.orders == orders

@@ -107,19 +107,20 @@ class ServerChecker:
         records = (record for record in _records(reply, NS) if record.owner.lower() == apex)
         return {read_name(reply, record.rdata_start)[0].lower() for record in records}
 
-    async def look_up(self, name: bytes) -> list[str]:
-        """Return the addresses that the resolver has for a name. A failed query contributes none."""
-        results = await asyncio.gather(*(self._resolve(name, rrtype) for rrtype in (A, AAAA)))
-        return [host for hosts in results for host in hosts]
+    async def look_up(self, name: bytes) -> frozenset[str] | None:
+        """Return all addresses that the resolver has for a name, or None if a query has failed."""
+        ipv4, ipv6 = await asyncio.gather(self._resolve(name, A), self._resolve(name, AAAA))
+        return None if ipv4 is None or ipv6 is None else frozenset(ipv4 + ipv6)
 
     async def _addresses(self, name: bytes) -> list[Server]:
-        return [(host, self._port) for host in await self.look_up(name)]
+        results = await asyncio.gather(*(self._resolve(name, rrtype) for rrtype in (A, AAAA)))
+        return [(host, self._port) for hosts in results for host in hosts or ()]
 
-    async def _resolve(self, name: bytes, rrtype: int) -> list[str]:
+    async def _resolve(self, name: bytes, rrtype: int) -> list[str] | None:
         try:
             reply = await self._resolver.query(name, rrtype)
         except NetworkError:
-            return []
+            return None
         return [
             str(ip_address(reply[record.rdata_start : record.rdata_end]))
             for record in _records(reply, rrtype)

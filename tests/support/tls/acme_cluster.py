@@ -23,10 +23,10 @@ CHALLENGE = "tls/acme-challenge/"
 """The names of stored settings."""
 
 
-def conditions(served: str = "", resolved: str = "") -> Conditions:
+def conditions(served: str = "", resolved: str | None = "") -> Conditions:
     """Describe a name that has these addresses in the cluster and at the resolver."""
-    addresses = NameAddresses("a.example", frozenset(served.split()), frozenset(resolved.split()))
-    return Conditions((addresses.obstacle,) if addresses.obstacle else (), (addresses,))
+    answer = None if resolved is None else frozenset(resolved.split())
+    return Conditions(addresses=(NameAddresses("a.example", frozenset(served.split()), answer),))
 
 
 class Cluster(OneMember):
