@@ -10,7 +10,7 @@ from dns.edns import GenericOption
 
 from aspen.base.z32 import encode_key
 from aspen.dns.server.udp_answers import WorkerMetric
-from aspen.dns.wire.message import FLAG_TC, Rcode
+from aspen.dns.wire.message import FLAG_TC, A, Rcode
 from aspen.limits import (
     DNS_CACHE_ENTRIES,
     DNS_CACHE_LIFE_MS,
@@ -297,3 +297,25 @@ async def test_worker_never_serves_stale_data(replica, changing):
         assert replica.counted(WorkerMetric.PACKET_INVALIDATIONS.name) > 20
         assert replica.counted("flushed") <= 2
         assert replica.counted("hits") > asked * 3 // 4, "replies from the unchanged packet stay cached"
+
+
+@pytest.mark.parametrize("governs", [False, True])
+def test_new_serial_of_an_origin_keeps_the_lookups_of_other_zones(governs):
+    member = Member(zones=2)
+    member.change(creation("aspen.local.", "www A 192.0.2.1", include_generated=governs))
+    uncached = member.reads("www.z0.example")
+    reads = []
+    for apex in ("z1.example.", "aspen.local."):
+        member.change(add(apex, f"new.{apex}", A, bytes(4)))
+        reads.append(member.reads("www.z0.example"))
+    assert reads[0] == reads[1] < uncached
+
+
+def test_disabled_zone_that_starts_to_govern_drops_the_lookups():
+    member = Member()
+    settings = {"enabled": False, "query_acl": ("10.0.0.0/8",)}
+    member.change(creation("aspen.local.", "www A 192.0.2.1", **settings))
+    query = query_for("absent.aspen.local")
+    public = member.ask(query)
+    member.change(configuration("aspen.local.", include_generated=True, **settings))
+    assert member.ask(query) != public

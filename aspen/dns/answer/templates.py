@@ -129,7 +129,7 @@ from aspen.dns.wire.message import (
 )
 from aspen.dns.wire.name import HEADER_BYTES, ROOT
 from aspen.dns.wire.writer import Records
-from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, WILDCARD, Node, ZoneReader
+from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, WILDCARD, Node, ZoneReader, ZoneSettings
 from aspen.errors import DnsWireError
 from aspen.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_TEMPLATES, DNS_ZONE_LOOKUPS
 
@@ -319,6 +319,8 @@ class Templates:
 
         self._zone_lookups: dict[bytes, _ZoneLookup] = {}
         """Cached zone lookups by parent name."""
+        self._governing_settings = _governing_settings(context)
+        """The origins' settings, as the cached lookups reflect them."""
         self._denials = DenialTemplates()
         self._generation = 0
         """Incremented whenever a zone may have changed."""
@@ -332,13 +334,17 @@ class Templates:
         """Revalidate each cached zone lookup before its next use, because zones may have changed.
 
         Set `origins_changed` if the SOA or the governing settings of a pkarr origin have changed. This drops
-        the pkarr templates. It also drops the lookups, whose editions don't cover a hidden or disabled zone.
+        the pkarr templates.
         """
         self._generation += 1
-        if origins_changed:
-            self._zone_lookups.clear()
-            self._packet_templates.clear()
-            self._signed_packets.clear()
+        if not origins_changed:
+            return
+        self._packet_templates.clear()
+        self._signed_packets.clear()
+        settings = _governing_settings(self._context)
+        if settings != self._governing_settings:
+            self._governing_settings = settings
+            self._zone_lookups.clear()  # Their editions don't cover a hidden or disabled governing zone.
 
     def answer(self, query_untrusted: bytes) -> bytes | None:
         """Return the reply without its ID, or None if the pipeline must answer the query."""
@@ -626,6 +632,10 @@ class Templates:
             lookup.member_names = self._context.members.names(origin.name)
             lookup.zone = zone if zone is origin.zone else None
         return lookup
+
+
+def _governing_settings(context: AnswerContext) -> list[ZoneSettings | None]:
+    return [origin.governing_settings for origin in context.origins.values()]
 
 
 def _is_ordinary_parent(zone: ServedZone, parent: bytes) -> bool:
