@@ -139,8 +139,10 @@ class ZoneAdmin:
         return _with_variants(result, findings, variants)
 
     async def undo(self, name: ZoneName, entry: Entry, *, since: bool) -> Outcome:
-        deleted = self._review.variant_records(name) if entry.kind in (Kind.CREATED, Kind.RESTORED) else {}
-        async with self._review.of_zone(name) as findings:
+        deletes = entry.kind in (Kind.CREATED, Kind.RESTORED)
+        deleted = self._review.variant_records(name) if deletes else {}
+        review = self._review.of_deletion(name) if deletes else self._review.of_zone(name)
+        async with review as findings:
             result = await undo(self._editor, name, entry, since=since)
         variants = self._review.variant_records(name) if entry.kind is Kind.DELETED else deleted
         return _with_variants(result, findings, variants)

@@ -58,8 +58,9 @@ async def origin_node(folder, *, has_zone=True, **settings):
         yield node
 
 
-async def create_zone(node, name):
-    await succeed(node, "POST", "/v1/zones", {"name": name, "nameservers": ["ns.example.net."]})
+async def create_zone(node, name, **settings):
+    body = {"name": name, "nameservers": ["ns.example.net."], "settings": settings}
+    await succeed(node, "POST", "/v1/zones", body)
 
 
 async def outcomes(node, source, names=GENERATED) -> set[str]:
@@ -161,3 +162,34 @@ async def test_uncovered_names_are_reported(tmp_path):
 
         await succeed(node, "PATCH", "/v1/zones/example.com", {"settings": {"include_generated": True}})
         assert "not-an-origin" in await checked("/v1/zones/example.com")
+
+
+async def test_other_origins_that_stay_public_are_reported(tmp_path):
+    async def public_origins():
+        findings = (await node.get_json(f"{ZONE}/check"))["findings"]
+        return {each["reason"].split("`")[1] for each in findings if each["rule"] == "public-origin"}
+
+    async with origin_node(tmp_path, origins=[ORIGIN, "example.com", "."]) as node:
+        assert await configure(node, include_generated=True) == []
+        assert await configure(node, **ACL) == ["public-origin"] * 2
+        assert await outcomes(node, OUTSIDER, {f"_iroh.{PACKET.z32}.": "TXT"}) == {"data"}
+        for settings, expected in (({"include_generated": True}, {"example.com.", "."}), (VIEWS, {"."})):
+            await succeed(node, "PATCH", "/v1/zones/example.com", {"settings": settings})
+            assert await public_origins() == expected
+
+
+async def test_undoing_the_creation_warns_like_a_deletion(tmp_path):
+    async with origin_node(tmp_path, has_zone=False) as node:
+        await create_zone(node, ORIGIN, include_generated=True, **ACL)
+        undone = await succeed(node, "POST", f"{ZONE}/undo", {})
+        assert [warning["rule"] for warning in undone.json["warnings"]] == ["wider-audience"]
+
+
+async def test_setting_is_refused_below_level_9(tmp_path):
+    body = {"settings": {"include_generated": True}}
+    new_zone = {"name": "new.test", "nameservers": ["ns.example.net."]}
+    async with origin_node(tmp_path) as node:
+        node.level = 8
+        assert (await node.send("PATCH", ZONE, body)).error == (503, "level_too_low")
+        assert (await node.send("POST", "/v1/zones", new_zone | body)).error == (503, "level_too_low")
+        assert await configure(node, include_generated=False, default_ttl_s=60) == []
