@@ -148,6 +148,19 @@ class Nodes(Output):
             self._with_failover(lambda addr: nullcontext(BlockingNodeClient(addr, token=self.token)), action)
         )
 
+    def call_repeatable(self, action: Callable[[NodeCalls], Awaitable[T]]) -> T:
+        """Like `call`, for an action that can run twice without a key. It moves on after any outage."""
+        from aspen.client.plain import BlockingNodeClient, finish
+
+        failures: list[ClientError] = []
+        for addr in self.addrs:
+            try:
+                return finish(action(BlockingNodeClient(addr, token=self.token)))
+            except (ClientUnavailable, ClientOutcomeUnknown) as error:
+                failures.append(error)
+        unknown = [failure for failure in failures if isinstance(failure, ClientOutcomeUnknown)]
+        raise unknown[0] if unknown else _all_unavailable(failures)
+
     def call_zones(self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
         """Like `call`, but pass the zone API to `action`."""
         return self.call(lambda client: action(self._zones(client)))

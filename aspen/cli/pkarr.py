@@ -219,7 +219,7 @@ def _republish(remotes: RemoteOptions, nodes: Nodes, sign: SignPacket) -> str:
         if remotes.is_selected:
             _, problems = _send_to_remotes(remotes, sign)
         else:
-            nodes.call(lambda client: publish_to_node(client, sign))
+            nodes.call_repeatable(lambda client: publish_to_node(client, sign))
     except (errors.ClientError, errors.NetworkError) as error:
         return str(error)
     return "; ".join(f"{name}: {reason}" for name, reason in problems.items() if reason)
@@ -386,7 +386,7 @@ def _publish_and_report(
         async def action(client: NodeCalls) -> tuple[SignedPacket, str | None, responses.DnsStatus | None]:
             return await publish_to_node(client, sign), client.base.host, await _dns_status(client)
 
-        packet, host, dns_status = nodes.call(action)
+        packet, host, dns_status = nodes.call_repeatable(action)
         dig = _dig_command(packet.z32, parsed[0], host, dns_status)
         text = f"published; query any node for it:\n  {dig}"
     else:
@@ -411,7 +411,7 @@ def delete(remotes: RemoteOptions, nodes: Nodes, key: KeyFile) -> None:
     if remotes.is_selected:
         publish_to_remotes(remotes, sign, nodes)
         return
-    packet = nodes.call(lambda client: publish_to_node(client, sign))
+    packet = nodes.call_repeatable(lambda client: publish_to_node(client, sign))
     nodes.show({**_packet_json(packet), "deleted": True}, f"deleted all records of {packet.z32}")
 
 

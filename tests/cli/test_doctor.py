@@ -266,6 +266,7 @@ def test_rejections_that_have_ended_are_no_problem(doctor, fake_node):
         ("disk", "the disk is stalled", "check the device"),
         ("signatures", "this node can't decrypt the DNSSEC keys of a.", ".*ASPEN_CLUSTER_SECRET_ACCEPTED"),
         ("members", "node 2 has not caught up with the cluster", "stop no other voter"),
+        ("members", "nodes 2, 3 are unreachable: no quorum", "start those members"),
         ("members", "fewer voters than `auto_cluster`", "start a node"),
     ],
 )

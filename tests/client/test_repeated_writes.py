@@ -100,6 +100,15 @@ async def test_commands_move_to_the_next_node(node):
             assert dying.replayed == [False]
 
 
+async def test_packet_moves_to_the_next_node_without_a_key(node, tmp_path):
+    async with losing_responses(node.url) as dying:
+        for line, output in (("publish '@ A 192.0.2.1'", "published"), ("delete", "deleted all records")):
+            command = f"pkarr {line} --key {tmp_path / 'key'}"
+            await run(command, dying, code=5)
+            assert output in (await run(command, dying, node)).stdout
+    assert dying.keys == 4 * [None]
+
+
 async def test_exit_code_5_gives_the_key(node):
     async with losing_responses(node.url) as dying:
         for line, output in (("kv incr n", "1\n"), (SET, "a.test. changed, serial 2\n")):

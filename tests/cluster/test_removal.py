@@ -66,6 +66,8 @@ def test_one_member_without_a_leader_is_enough(tmp_path):
         for node in (voter, learner):
             node.wait_removed(30)
             assert node.probe("/readyz?for=dns").status == 503
+            status = aspen("cluster", "status", "--addr", node.addr).stdout
+            assert ("Ask a member" in status, "quorum" in status) == (True, False)
             node.stop()
 
         # A learner without gossip sends nothing, so it is told as soon as there is a leader.

@@ -296,7 +296,9 @@ def _show_status(nodes: Nodes, status: responses.ClusterStatus) -> None:
         print(f"  aspen cluster add-learner {node_id}@{status.get('endpoint_id')}@<host>:<QUIC port>")
         return
 
-    if quorum_summary := status.get("outlook"):
+    if status.get("role") == "removed":
+        print("This node was removed, so what it knows of the cluster is outdated. Ask a member instead.")
+    elif quorum_summary := status.get("outlook"):
         voters = [member for member in members if member.get("role") == "voter"]
         disk_faults = sum(1 for voter in voters if voter.get("disk_fault"))
         fault_note = f", {disk_faults} unable to write to disk" if disk_faults else ""

@@ -411,6 +411,8 @@ def _health_hint(name: str, reason: str, health: responses.HealthResponse) -> st
     if name == "members" and ("full disk" in reason or "stalled disk" in reason):
         hint = "free space on that member's disk, or repair it; the member then recovers by itself"
         return f"{hint}. For one that is unreachable, {usual_hint}" if "unreachable" in reason else hint
+    if name == "members" and "unreachable" in reason and "no quorum" in reason:
+        return "start those members if they are down; if they are running, check this node's network"
     if name == "members" and "unreachable" not in reason:
         if "`auto_cluster`" in reason:
             return "start a node with an empty data directory, and check its log if it doesn't join"
