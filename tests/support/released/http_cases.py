@@ -77,6 +77,8 @@ LISTS = [
     Case("GET /v1/checks", given=A_CHECK, values=False),
     Case("GET /v1/packets/watch/all?from=1", given=A_PACKET, events=1),
     Case("GET /v1/packets/denied", given=[request("PUT /v1/packets/denied/$key", "spam")]),
+    Case("GET /v1/packets?text=$key", given=A_PACKET, values=False),
+    Case("GET /v1/idempotency"),
     Case("GET /v1/audit?kind=zone", values=False),
 ]
 KEY_VALUE = [
