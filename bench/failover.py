@@ -16,12 +16,11 @@ import base64
 import json
 import math
 import random
-import subprocess
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
@@ -30,7 +29,7 @@ from typing import Protocol
 import aiohttp
 
 from bench import load, peers
-from bench.nodes import HOST, Cluster, NodeProcess, free_port, running
+from bench.nodes import HOST, Cluster, NodeProcess, running
 
 ATTEMPT_TIMEOUT_S = (
     0.15  # The timeout of one attempt. A survivor would wait longer than this for the dead leader.
@@ -91,19 +90,10 @@ class Aspen:
 class Etcd:
     name = "etcd"
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self._members = [peers.EtcdMember(f"m{i}", free_port(), free_port()) for i in range(3)]
-        self._processes: dict[str, subprocess.Popen[bytes]] = {}
-        for member in self._members:
-            self._start(member)
+    def __init__(self, cluster: peers.EtcdCluster) -> None:
+        self._cluster = cluster
+        self._members = cluster.members
         peers.await_leader(self._members)
-
-    def _start(self, member: peers.EtcdMember) -> None:
-        initial = ",".join(f"{m.name}={m.peer_url}" for m in self._members)
-        command = peers.etcd_command(self._folder, 3, member, initial) + list(ETCD_FLAGS)
-        with open(self._folder / f"{member.name}.log", "ab") as log_file:
-            self._processes[member.name] = subprocess.Popen(command, stdout=log_file, stderr=log_file)
 
     def kill_leader(self) -> tuple[peers.EtcdMember, list[Request]]:
         leader = peers.await_leader(self._members)
@@ -111,34 +101,18 @@ class Etcd:
             {"key": base64.b64encode(b"failover").decode(), "value": base64.b64encode(b"x" * 100).decode()}
         )
         survivors = [member for member in self._members if member is not leader]
-        self._processes[leader.name].kill()
+        self._cluster.processes[leader.name].kill()
         return leader, [Request("POST", f"{m.client_url}/v3/kv/put", document.encode()) for m in survivors]
 
     def revive(self, victim: object) -> None:
         assert isinstance(victim, peers.EtcdMember)
-        self._processes[victim.name].wait()
-        self._start(victim)
+        self._cluster.processes[victim.name].wait()
+        self._cluster.start(victim)
         deadline = time.monotonic() + GIVE_UP_S
         while not victim.has_leader():
             if time.monotonic() > deadline:
                 raise RuntimeError("an etcd member did not rejoin the cluster")
             time.sleep(0.05)
-
-    def end(self) -> None:
-        for process in self._processes.values():
-            process.terminate()
-        for process in self._processes.values():
-            process.wait(10)
-
-
-@contextmanager
-def etcd(folder: Path) -> Iterator[Etcd]:
-    folder.mkdir()
-    side = Etcd(folder)
-    try:
-        yield side
-    finally:
-        side.end()
 
 
 # --- the client -------------------------------------------------------------------------------
@@ -268,8 +242,8 @@ def main() -> int:
             if options.no_etcd or not peers.etcd_available():
                 report(measure([ours], options.rounds, verbose=options.verbose))
             else:
-                with etcd(folder / "etcd") as theirs:
-                    report(measure([ours, theirs], options.rounds, verbose=options.verbose))
+                with closing(peers.EtcdCluster(folder, 3, *ETCD_FLAGS)) as theirs:
+                    report(measure([ours, Etcd(theirs)], options.rounds, verbose=options.verbose))
     return 0
 
 

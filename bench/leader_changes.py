@@ -10,7 +10,7 @@ from __future__ import annotations
 import argparse
 import base64
 import json
-import subprocess
+import signal
 import sys
 import tempfile
 from contextlib import closing
@@ -18,10 +18,9 @@ from http.client import HTTPException
 from pathlib import Path
 
 from bench import load, peers
-from bench.nodes import end_with_parent, free_port, http_request, running, wait_until
+from bench.nodes import http_request, running, wait_until
 from tests.support.e2e.leader_changes import (
     EVENTS,
-    MEMBERS,
     AspenServers,
     Attempt,
     LeaderChanges,
@@ -36,18 +35,11 @@ VALUE = b"x" * 100
 
 
 class EtcdServers:
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self._members = [peers.EtcdMember(f"m{member}", free_port(), free_port()) for member in MEMBERS]
-        self._processes = [self._launch(member) for member in self._members]
+    def __init__(self, cluster: peers.EtcdCluster) -> None:
+        self._cluster = cluster
+        self._members = cluster.members
         for member in self._members:
             self._wait_healthy(member)
-
-    def _launch(self, member: peers.EtcdMember) -> subprocess.Popen[bytes]:
-        initial = ",".join(f"{each.name}={each.peer_url}" for each in self._members)
-        command = peers.etcd_command(self._folder, len(MEMBERS), member, initial)
-        with open(self._folder / f"{member.name}.log", "ab") as log_file:
-            return subprocess.Popen(command, stdout=log_file, stderr=log_file, preexec_fn=end_with_parent)
 
     def _wait_healthy(self, member: peers.EtcdMember) -> None:
         def is_healthy() -> bool:
@@ -73,20 +65,19 @@ class EtcdServers:
         self._post(self.leader(), "/v3/maintenance/transfer-leadership", {"targetID": target_id})
 
     def stop(self, member: int) -> None:
-        self._processes[member].terminate()
-        self._processes[member].wait(60)
+        self._end(member, signal.SIGTERM)
 
     def kill(self, member: int) -> None:
-        self._processes[member].kill()
-        self._processes[member].wait()
+        self._end(member, signal.SIGKILL)
+
+    def _end(self, member: int, signal_number: int) -> None:
+        process = self._cluster.processes[self._members[member].name]
+        process.send_signal(signal_number)
+        process.wait(60)
 
     def start(self, member: int) -> None:
-        self._processes[member] = self._launch(self._members[member])
+        self._cluster.start(self._members[member])
         self._wait_healthy(self._members[member])
-
-    def close(self) -> None:
-        for member in MEMBERS:
-            self.kill(member)
 
 
 def measure(servers: Servers, put: Write, event: str) -> list[Attempt]:
@@ -108,7 +99,11 @@ def figures(attempts: list[Attempt]) -> dict[str, float]:
 
 
 def bench(folder: Path) -> None:
-    with running(folder / "aspen", 3, own_sessions=False) as cluster, closing(EtcdServers(folder)) as etcd:
+    with (
+        running(folder / "aspen", 3, own_sessions=False) as cluster,
+        closing(peers.EtcdCluster(folder, 3)) as etcd_cluster,
+    ):
+        etcd = EtcdServers(etcd_cluster)
 
         def put(member: int, number: int) -> None:
             succeeded(cluster.nodes[member].request("PUT", f"/v1/kv/{number}", VALUE))

@@ -10,7 +10,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -159,33 +159,41 @@ def etcd_available() -> bool:
     return shutil.which("etcd") is not None
 
 
+class EtcdCluster:
+    """A running etcd cluster, whose members can be stopped and started again."""
+
+    def __init__(self, folder: Path, size: int, *flags: str) -> None:
+        self.members = [EtcdMember(f"m{i}", free_port(), free_port()) for i in range(size)]
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        """The latest process of each member, by name."""
+        self._folder = folder
+        self._flags = flags
+        for member in self.members:
+            self.start(member)
+
+    def start(self, member: EtcdMember) -> None:
+        size = len(self.members)
+        initial = ",".join(f"{each.name}={each.peer_url}" for each in self.members)
+        command = [*etcd_command(self._folder, size, member, initial), *self._flags]
+        with open(self._folder / f"etcd-{size}-{member.name}.log", "ab") as log_file:
+            process = subprocess.Popen(command, stdout=log_file, stderr=log_file, preexec_fn=end_with_parent)
+        self.processes[member.name] = process
+        member.pid = process.pid
+
+    def close(self) -> None:
+        for process in self.processes.values():
+            process.kill()
+            process.wait()
+
+
 @contextmanager
 def etcd(folder: Path, size: int) -> Iterator[EtcdMember]:
     """Run an etcd cluster with default settings, and yield its leader."""
-    members = [EtcdMember(f"m{i}", free_port(), free_port()) for i in range(size)]
-    initial = ",".join(f"{member.name}={member.peer_url}" for member in members)
-    processes = []
-    try:
-        for member in members:
-            with open(folder / f"etcd-{size}-{member.name}.log", "wb") as log_file:
-                processes.append(
-                    subprocess.Popen(
-                        etcd_command(folder, size, member, initial),
-                        stdout=log_file,
-                        stderr=log_file,
-                        preexec_fn=end_with_parent,
-                    )
-                )
-            member.pid = processes[-1].pid
-        leader = await_leader(members)
-        leader.cluster_pids = tuple(member.pid for member in members)
-        leader.followers = tuple(member for member in members if member is not leader)
+    with closing(EtcdCluster(folder, size)) as cluster:
+        leader = await_leader(cluster.members)
+        leader.cluster_pids = tuple(member.pid for member in cluster.members)
+        leader.followers = tuple(member for member in cluster.members if member is not leader)
         yield leader
-    finally:
-        for process in processes:
-            process.terminate()
-        for process in processes:
-            process.wait(10)
 
 
 def etcd_command(folder: Path, size: int, member: EtcdMember, initial: str) -> list[str]:

@@ -26,6 +26,8 @@ def cluster_command(*arguments):
 def kept_by_restore(tables, original):
     """Leave out what a restore changes: its numbering, and what it adds to the audit log."""
     audit_summaries = b"\xfem", b"\xfet"
+    added = tables["zone_changes"].keys() - original["zone_changes"].keys()
+    assert all(key.startswith(b"\xfe") for key in added), "only the audit log grows"
     keys = original["zone_changes"].keys() - audit_summaries
     return tables | {"machine": None, "zone_changes": {key: tables["zone_changes"][key] for key in keys}}
 
