@@ -235,7 +235,9 @@ def watch(nodes: Nodes, service: Name) -> None:
         last_printed: tuple[object, ...] | None = None
         while True:
             try:
-                response = await services.instances(service, after=after, wait_ms=SERVICE_WAIT_MS // 10)
+                response = await services.instances(
+                    service, after=after, wait_ms=SERVICE_WAIT_MS // 10, end_if_stalled=True
+                )
             except ClientUnavailable as error:
                 if last_printed is None:  # The address may be wrong.
                     raise

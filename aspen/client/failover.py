@@ -22,7 +22,7 @@ from aspen import limits
 from aspen.client.calls import HttpResponse, KvCalls, NodeCalls, Query
 from aspen.client.idempotency import hides_outcome, may_still_repeat, refuses_automatic_key
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
-from aspen.operations import admin, kv
+from aspen.operations import END_IF_STALLED, admin, kv
 from aspen.operations.idempotency import AUTOMATIC
 
 _PATHS_WITH_MIN_REVISION: Final = (kv.SCAN.path, kv.LEASES.path)
@@ -80,6 +80,8 @@ class ClusterCalls(KvCalls):
         consistency_override: dict[str, str] = {}
         unknown_outcome_error: ClientError | None = None
         wait_ms = _requested_wait_ms(query)
+        if wait_ms:
+            headers[END_IF_STALLED.name] = "true"
         wait_ends_at = time.monotonic() + wait_ms / 1_000
         while True:
             remaining_ms = int((deadline - time.monotonic()) * 1_000)

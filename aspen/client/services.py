@@ -17,7 +17,7 @@ from msgspec.structs import asdict, replace
 from aspen.client.calls import KvCalls
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.limits import CLIENT_REQUEST_MS, DNS_LABEL_BYTES, SERVICE_OUTPUT_CHARS, SERVICE_TTL_MS
-from aspen.operations import checks, services
+from aspen.operations import END_IF_STALLED, checks, services
 from aspen.operations.checks import CheckConfig, CheckList, CheckRemoved, CheckStatus, CheckWritten
 from aspen.operations.registry import (
     OWNER,
@@ -66,17 +66,20 @@ class Services:
         after: int | None = None,
         wait_ms: int = 0,
         consistency: str = "consistent",
+        end_if_stalled: bool = False,
     ) -> ServiceInstances:
         """Return the instances of a service, optionally only those that are `passing` or have a `tag`.
 
         To long-poll, pass the revision of an earlier response as `after`. The call then waits up to `wait_ms`
-        for a change.
+        for a change. If the node stalls, a `Client` moves to another. A `NodeClient` keeps waiting, unless
+        `end_if_stalled` makes it raise `ClientUnavailable`.
         """
         query: dict[str, Any] = {"consistency": consistency, "passing": passing, "tag": tag}
         if after is not None:
             # The request must outlast the wait. `SERVICE_TTL_MS` serves as the safety margin.
             query |= {"after": after, "wait_ms": wait_ms, "timeout_ms": wait_ms + SERVICE_TTL_MS}
-        return await self._client.perform(services.SHOW, ServiceInstances, service, **query)
+        headers = {END_IF_STALLED.name: "true"} if end_if_stalled else None
+        return await self._client.perform(services.SHOW, ServiceInstances, service, headers=headers, **query)
 
     async def register(
         self,

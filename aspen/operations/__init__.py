@@ -215,6 +215,11 @@ CONSISTENCY: Final = Parameter(
     "serves it. `stale` reads the node's local replica, which may lag.",
     ("stale", "consistent", "leader"),
 )
+END_IF_STALLED: Final = Parameter(
+    "Aspen-End-If-Stalled",
+    "With `true`, a long poll fails with 503 `not_ready` as soon as the node isn't current.",
+    where="header",
+)
 # The response headers that show how current the node's replica is.
 FRESHNESS: Final = {
     "Aspen-Applied-Index": "The last log index that the responding node has applied.",

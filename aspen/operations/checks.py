@@ -8,7 +8,15 @@ from typing import Annotated, Final, Literal
 import msgspec
 
 from aspen import limits
-from aspen.operations import CONSISTENCY, Body, Idempotency, Operation, Parameter, PathParameter
+from aspen.operations import (
+    CONSISTENCY,
+    END_IF_STALLED,
+    Body,
+    Idempotency,
+    Operation,
+    Parameter,
+    PathParameter,
+)
 
 AddressState = Literal["pending", "passing", "failing"]
 Verdict = Literal["passing", "failing", "abstaining", "unknown"]
@@ -189,6 +197,7 @@ SHOW: Final = _check(
     parameters=(
         CONSISTENCY,
         Parameter("wait_ms", "Wait up to this long for `settled`.", int, maximum=limits.CHECK_WAIT_MS),
+        END_IF_STALLED,
     ),
     in_path=(_SERVICE,),
 )

@@ -8,6 +8,7 @@ from typing import Final
 from aspen import limits
 from aspen.operations import (
     CONSISTENCY,
+    END_IF_STALLED,
     SIZED_BY_HANDLER,
     Body,
     Exempt,
@@ -73,6 +74,7 @@ SHOW: Final = _service(
             minimum=0,
             maximum=limits.SERVICE_WAIT_MS,
         ),
+        END_IF_STALLED,
     ),
     in_path=(_SERVICE,),
     response_bytes=SIZED_BY_HANDLER,

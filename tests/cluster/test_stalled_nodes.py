@@ -297,8 +297,9 @@ async def test_nobody_trusts_a_stalled_node(scene, stall, caplog):
     lone_watches = [
         scene.start(watched_values(each)) for each in (node_client, await scene.client(scene.addrs[:1]))
     ]
-    lone_poll = scene.start(polled_instances(node_client))
-    stale_poll = scene.start(polled_instances(node_client, consistency="stale"))
+    lone_poll = scene.start(polled_instances(node_client, end_if_stalled=True))
+    plain_poll = scene.start(polled_instances(node_client))  # This is what released clients send.
+    stale_poll = scene.start(polled_instances(node_client, consistency="stale", end_if_stalled=True))
     lone_command = await scene.spawn(
         "command", *ASPEN, "service", "watch", "web", "--json", ASPEN_ADDR=scene.addrs[0]
     )
@@ -334,7 +335,7 @@ async def test_nobody_trusts_a_stalled_node(scene, stall, caplog):
     )
 
     await prints(lone_command, "still waiting")
-    assert not any(task.done() for task in (*lone_watches, stale_poll))
+    assert not any(task.done() for task in (*lone_watches, stale_poll, plain_poll))
     assert lone_command.read_text().count("still waiting") == 1
     assert caplog.text.count("still waiting") == len(lone_watches)
     if stall is removal:
@@ -342,6 +343,7 @@ async def test_nobody_trusts_a_stalled_node(scene, stall, caplog):
     scene.heal()
     async with asyncio.timeout(60):
         assert await asyncio.gather(*lone_watches, stale_poll) == [VALUES, VALUES, ["one", "two"]]
+        assert await plain_poll == ["one", "two"]
     await prints(lone_command, '"two"')
     for output in released:
         await prints(output, "lone watch saw first second last")
@@ -373,7 +375,8 @@ async def test_change_of_leader_disturbs_no_watch_or_long_poll(scene, monkeypatc
     monkeypatch.setattr("aspen.limits.CONTACT_LOST_ELECTIONS", 10)
     monkeypatch.setattr("aspen.limits.STALLED_WAIT_MS", 0)
     stream = await scene.at_victim.stream("/v1/watch?key=watched")
-    poll = scene.start(polled_instances(await scene.stack.enter_async_context(NodeClient(scene.addrs[0]))))
+    node_client = await scene.stack.enter_async_context(NodeClient(scene.addrs[0]))
+    poll = scene.start(polled_instances(node_client, end_if_stalled=True))
     await scene.wait_for_waiters(2)
     for successor in (scene.victim, scene.other):
         await successor.control.transfer_leader(successor.node_id)
@@ -423,5 +426,7 @@ async def test_watch_that_is_ended_amid_its_backlog_misses_nothing(lagging, capl
 
 async def test_wait_for_the_results_of_a_check_ends(lagging, monkeypatch):
     monkeypatch.setattr(lagging.check_admin, "status", lambda *_: asyncio.Event().wait())
-    response = await NodeHandle(lagging).send("GET", "/v1/checks/web?wait_ms=30000")
+    response = await NodeHandle(lagging).send(
+        "GET", "/v1/checks/web?wait_ms=30000", Aspen_End_If_Stalled="true"
+    )
     assert response.error == (503, "not_ready")

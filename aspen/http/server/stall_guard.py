@@ -4,7 +4,8 @@ The node can't know whether a client has another node. It therefore goes on acce
 client that is refused gives up after a while. It also holds each request for `STALLED_WAIT_MS`, which paces
 the clients that come straight back.
 
-A request with `consistency=stale` has asked for the local replica as it is, and is left alone.
+A request with `consistency=stale` has asked for the local replica as it is, and is left alone. So is a long
+poll without `END_IF_STALLED`. Its client may give up after an error, and its wait is bounded anyway.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from contextlib import asynccontextmanager, contextmanager
 from aspen import limits
 from aspen.errors import NotReady
 from aspen.http.server.routing import Call
+from aspen.operations import END_IF_STALLED
 from aspen.state.ports import Consistency
 
 
@@ -49,7 +51,10 @@ class StallGuard:
 
     @asynccontextmanager
     async def long_poll(self, call: Call) -> AsyncIterator[None]:
-        """If the node stalls, cancel the block and raise `NotReady`."""
+        """If the node stalls, cancel the block and raise `NotReady`, provided that the client wants that."""
+        if call.request.headers.get(END_IF_STALLED.name) != "true":
+            yield
+            return
         stalled = ""
 
         def end(reason: str) -> None:
