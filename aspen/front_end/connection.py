@@ -52,7 +52,9 @@ class PutService:
         self.splices = splices
         self.clients = clients
         self.setup = setup
-        self.pool: ConnectionPool[PutConnection] = ConnectionPool(0, setup.connections_per_client)
+        self.pool: ConnectionPool[PutConnection] = ConnectionPool(
+            0, setup.connections_per_client, lambda connection: connection.try_pass_on()
+        )
         self.unanswered: dict[int, PutConnection] = {}
         self._count_handshakes = count_handshakes
         self._loop = asyncio.get_running_loop()
@@ -219,6 +221,13 @@ class PutConnection:
             self._transport.close()
         else:
             self._service.pool.mark_idle(self)
+
+    def try_pass_on(self) -> bool:
+        """Pass on a connection that waits for its client, unless it is closing or has unsent data."""
+        if self._is_writing_paused or self._transport.is_closing():
+            return False
+        self._pass_on()
+        return True
 
     def _pass_on(self) -> None:
         transport = self._transport

@@ -16,7 +16,7 @@ from __future__ import annotations
 import heapq
 import time
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Generic, Protocol, TypeVar
 
 from aspen import limits
@@ -42,7 +42,12 @@ class ConnectionPool(Generic[C]):
     state has a table that maps its connections to the time at which they entered the state, oldest first.
     """
 
-    def __init__(self, capacity: int, per_client: int) -> None:
+    def __init__(self, capacity: int, per_client: int, pass_on: Callable[[C], bool] | None = None) -> None:
+        """`pass_on` tries to move a connection to another pool that shares these limits.
+
+        That pool may have idle connections, which must be evicted before any of this pool's stalled ones.
+        """
+        self._pass_on = pass_on
         self.capacity = capacity
         self._per_client = per_client
         self._client_limits: dict[str, int] = {}
@@ -176,10 +181,13 @@ class ConnectionPool(Generic[C]):
         return None
 
     def _evict(self, connection: C | None) -> bool:
-        """Evict `connection` and return True, or return False if it is None."""
+        """Evict or pass on `connection` and return True, or return False if it is None."""
         if connection is None:
             return False
+        was_idle = connection in self._idle
         self.release(connection)
+        if not was_idle and self._pass_on is not None and self._pass_on(connection):
+            return True
         self.evicted += 1
         connection.evict()
         return True

@@ -245,6 +245,26 @@ async def test_full_worker_passes_a_connection_on_with_its_request(nodes):
     assert [is_in_node(conn) for conn in connections] == [False, True]
 
 
+async def test_client_at_its_limit_loses_idle_connections_before_new_ones(nodes):
+    node = await start_with_workers(nodes, proxy_from=["127.0.0.9"], HTTP_CONNECTIONS_PER_CLIENT=4)
+
+    async def connect() -> Connection:
+        conn = await Connection.open(node.address, local_addr=("127.0.0.9", 0))
+        await conn.send(proxy_header("192.0.2.1"))
+        return conn
+
+    silent = await connect()
+    unfinished = await connect()
+    await unfinished.send(new_key(1)[:-9])
+    idle = []
+    for _ in range(4):
+        idle.append(await connect())
+        assert await status_of(idle[-1], get("/healthz")) == 200
+    assert [await conn.wait_closed() for conn in idle[:2]] == [True, True]
+    assert await status_of(silent, get("/healthz")) == 200
+    assert await status_of(unfinished, new_key(1)[-9:]) == 204
+
+
 async def test_dead_or_hung_worker_is_replaced_and_reported(nodes):
     node = await start_with_workers(nodes)
     workers = workers_of(node)
