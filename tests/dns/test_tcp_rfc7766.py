@@ -3,6 +3,7 @@
 import asyncio
 import random
 import socket
+import ssl
 import time
 from contextlib import AsyncExitStack, suppress
 
@@ -100,6 +101,26 @@ async def test_6_2_3_an_idle_connection_is_closed(listener, tls):
     silent, _ = await listener.connect()
     assert await rest_of(reader) == await rest_of(silent) == b""
     await eventually(lambda: listener.connections == 0)
+
+
+@pytest.mark.parametrize(
+    ("limits", "sent"),
+    [({"idle_ms": 10}, b""), ({"read_ms": 10}, QUERY[:5]), ({"connections_per_client": 0}, b"")],
+    ids=["idle", "stalled", "refused"],
+)
+async def test_tls_connection_ends_with_close_notify(listener, limits, sent):
+    """RFC 8446 §6.1. Without the alert, the client raises `SSLEOFError`."""
+    await listener.open(tls=True, **limits)
+    listener.context.options &= ~ssl.OP_IGNORE_UNEXPECTED_EOF
+
+    def read_to_the_end() -> bytes:
+        sock = socket.create_connection(listener.address, SECONDS)
+        options = {"server_hostname": listener.address[0], "suppress_ragged_eofs": False}
+        with listener.context.wrap_socket(sock, **options) as client:
+            client.sendall(sent)
+            return client.recv(1)
+
+    assert await asyncio.to_thread(read_to_the_end) == b""
 
 
 async def test_trickled_octets_do_not_reset_the_timeout(listener):

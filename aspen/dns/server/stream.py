@@ -112,7 +112,7 @@ class _Connection(asyncio.Protocol):
         self._peer = transport.get_extra_info("peername")
         self._address = packed_address(self._peer)
         if not self._server.connections.admit(self, client_key(self._peer)):
-            self.transport.abort()
+            self.evict()
             return
         self.transport.set_write_buffer_limits(high=limits.DNS_TCP_WRITE_BYTES)
         self._set_timeout(limits.DNS_TCP_IDLE_MS)
@@ -300,11 +300,11 @@ class _Connection(asyncio.Protocol):
             self._timer = self._loop.call_at(self._deadline, self._check_deadline)
 
     def _check_deadline(self) -> None:
-        """Abort the connection if its deadline has passed. This also limits how long closing can take."""
+        """Close the connection if its deadline has passed. This also limits how long closing can take."""
         now = self._loop.time()
         if now >= self._deadline:
             if self._write_paused or not self._deferred_tasks:
-                self.transport.abort()
+                self.evict()
                 return
             # The client is waiting for a deferred answer, so it isn't idle.
             self._deadline = now + limits.DNS_TCP_IDLE_MS / 1_000
