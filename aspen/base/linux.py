@@ -20,6 +20,18 @@ IP_PKTINFO: Final[int] = getattr(socket, "IP_PKTINFO", 8)
 MFD_CLOEXEC: Final[int] = getattr(os, "MFD_CLOEXEC", 1)
 TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 TCP_USER_TIMEOUT: Final[int] = getattr(socket, "TCP_USER_TIMEOUT", 18)
+_PR_SET_PDEATHSIG: Final = 1
+
+
+def set_parent_death_signal(signal_number: int) -> None:
+    """Have the kernel send this process a signal when the thread that started it ends (see prctl(2)).
+
+    Only SIGKILL also ends a process that is stopped or stuck. No signal comes if the parent is already dead.
+    """
+    if sys.platform != "linux":
+        return
+    if ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal_number)) != 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 def memory_file(name: str, content: bytes) -> BinaryIO:
