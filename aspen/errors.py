@@ -31,6 +31,12 @@ import errno
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, NamedTuple
 
+NOT_INITIALIZED = (
+    "not initialized: this node is not part of a cluster yet. To create a cluster, start its first node with "
+    "--init, or run `aspen cluster init` (in Python, `RaftControlClient.init`). To join one, use --ticket"
+)
+"""The reason why a node that has no cluster can't serve a request, with the missing step."""
+
 _REJOIN_HINT = (
     "To use this machine again: run `aspen cluster remove` if the node is still a member, delete its data "
     "directory with identity.key, and join as a new node"

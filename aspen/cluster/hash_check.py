@@ -18,7 +18,7 @@ import structlog
 from aspen.base.ratelimit import keep_latest
 from aspen.base.tasks import Tasks
 from aspen.cluster.proposer import ClusterProposer
-from aspen.errors import ControlPlaneError, NoLeader, OutcomeUnknown, ProposalError
+from aspen.errors import NOT_INITIALIZED, ControlPlaneError, NoLeader, OutcomeUnknown, ProposalError
 from aspen.http.admin.cluster import CheckReport, MemberCheck
 from aspen.limits import (
     CONTROL_BACKOFF_MAX_MS,
@@ -106,7 +106,7 @@ class HashCheckRunner:
         Raises `ControlPlaneError.NotInitialized`, `.Timeout` or `.OutcomeUnknown` if the check can't start.
         """
         if not self._consensus.roster.members:
-            raise ControlPlaneError.NotInitialized("this node is not part of a cluster yet")
+            raise ControlPlaneError.NotInitialized(NOT_INITIALIZED)
         index = index or await self._start_check()
         loop_time = asyncio.get_running_loop().time
         started_s = loop_time()

@@ -28,7 +28,7 @@ from aspen.discovery.lookups import SOURCE as CACHE_SOURCE
 from aspen.discovery.lookups import AddressCache, BootstrapHosts, DnsDiscovery, PollSource, poll_sources
 from aspen.discovery.mdns import Mdns
 from aspen.dns.client import DohDns, PlainDns
-from aspen.errors import GossipError, JoinError, TicketError
+from aspen.errors import NOT_INITIALIZED, GossipError, JoinError, TicketError
 from aspen.http.admin.cluster import PeerAddress, PeerConnection, PeersStatus, PeerStatus, add_peers
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address, ClusterSecret, EndpointId, verify
@@ -108,7 +108,7 @@ class Discovery(Part):
         """
         roster = self._consensus.roster
         if not roster.members:
-            raise TicketError("foreign", "this node is not part of a cluster yet")
+            raise TicketError("foreign", NOT_INITIALIZED)
         own_id = self._identity.endpoint_id
         nodes = [gossip.Peer(own_id, reachable_addresses(self.node.quic_address))]
         for member in roster.members:

@@ -39,7 +39,7 @@ from typing import Any, Final
 import msgspec
 
 from aspen import limits
-from aspen.errors import ControlPlaneError, NoLeader, NoRoom, Overloaded, StorageFull
+from aspen.errors import NOT_INITIALIZED, ControlPlaneError, NoLeader, NoRoom, Overloaded, StorageFull
 from aspen.limits import RAFT_BATCHES_IN_FLIGHT
 from aspen.raft.core.admission import (
     ChangeRefusal,
@@ -384,8 +384,10 @@ class Driver:
         # that state must still notice that it was removed.
         if self.removal.may_tick(leads=self.role is Role.LEADER) and self.disk.may_tick(now_s):
             self.raw.tick(self.lease.ticks_passed())
-        self.proposals.expire(now_s)
-        self.reads.expire(now_s)
+        # Requests wait even on a node without a cluster, because a leader may just have added that node.
+        reason = None if self.initialised else NOT_INITIALIZED
+        self.proposals.expire(now_s, reason)
+        self.reads.expire(now_s, reason)
         self._shell.wake()
         next_s = due_s + self._tick_s
         return next_s if next_s > now_s else now_s + self._tick_s

@@ -222,8 +222,8 @@ class PendingProposals:
                 self._fail(request_id, NoLeader("the leader changed; nothing was written"))
         return repeated
 
-    def expire(self, now_s: float) -> None:
-        """Fail the proposals that have timed out."""
+    def expire(self, now_s: float, reason: str | None = None) -> None:
+        """Fail the proposals that have timed out. `reason` says why there is no leader, if that is known."""
         cutoff_s = now_s - limits.RAFT_PROPOSE_MS / 1000
         expired = []
         for request_id, proposal in self._pending.items():
@@ -231,18 +231,18 @@ class PendingProposals:
                 break
             expired.append(request_id)
         for request_id in expired:
-            self._give_up(request_id)
+            self._give_up(request_id, reason)
 
     def close(self) -> None:
         for request_id in list(self._pending):
             self._give_up(request_id)
 
-    def _give_up(self, request_id: bytes) -> None:
+    def _give_up(self, request_id: bytes, reason: str | None = None) -> None:
         proposal = self._pending[request_id]
         if proposal.term == 0:
             self.waiting.pop(request_id, None)
             self.waiting.pop(proposal.trace_marker_id, None)
-            self._fail(request_id, NoLeader("no leader is known; nothing was written"))
+            self._fail(request_id, NoLeader(reason or "no leader is known; nothing was written"))
         else:
             self._fail(request_id, OutcomeUnknown("no quorum confirmed the write in time"))
 
@@ -322,11 +322,11 @@ class PendingReads:
                 if not waiter.done():
                     waiter.set_result(None)
 
-    def expire(self, now_s: float) -> None:
+    def expire(self, now_s: float, reason: str | None = None) -> None:
         """Fail the reads that have timed out, and retry a round whose messages were probably lost."""
         cutoff_s = now_s - limits.RAFT_READ_MS / 1000
         while self._open and (self._open[0][0] <= cutoff_s or self._open[0][1].done()):
-            _give_up(self._open.popleft()[1])
+            _give_up(self._open.popleft()[1], reason)
         if self.waiting and self.waiting[0].done():
             self.waiting = [waiter for waiter in self.waiting if not waiter.done()]
         if any(now_s - since_s > limits.RAFT_READ_RETRY_MS / 1000 for since_s, _ in self._rounds.values()):
@@ -343,6 +343,6 @@ class PendingReads:
             _give_up(self._open.popleft()[1])
 
 
-def _give_up(waiter: Waiter) -> None:
+def _give_up(waiter: Waiter, reason: str | None = None) -> None:
     if not waiter.done():
-        waiter.set_exception(NoLeader("no leader confirmed the read in time"))
+        waiter.set_exception(NoLeader(reason or "no leader confirmed the read in time"))

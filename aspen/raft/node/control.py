@@ -22,7 +22,15 @@ from typing import Final, NamedTuple, Protocol
 
 import structlog
 
-from aspen.errors import ControlPlaneError, NoLeader, NoRoom, OutcomeUnknown, Overloaded, ProposalError
+from aspen.errors import (
+    NOT_INITIALIZED,
+    ControlPlaneError,
+    NoLeader,
+    NoRoom,
+    OutcomeUnknown,
+    Overloaded,
+    ProposalError,
+)
 from aspen.identity import Address
 from aspen.limits import CONTROL_BACKOFF_MAX_MS, CONTROL_BACKOFF_MIN_MS, CONTROL_MS, CONTROL_POLL_MS
 from aspen.raft.core.admission import (
@@ -334,7 +342,7 @@ class MembershipControl:
         # Right after a bootstrap, the members are in the log but have not been applied yet.
         member = self.member
         if not (member.roster.members or member.leader_id or member.driver.initialised):
-            raise ControlPlaneError.NotInitialized("this node doesn't belong to a cluster yet")
+            raise ControlPlaneError.NotInitialized(NOT_INITIALIZED)
 
     async def _wait_for_current_roster(self, timeout_ms: int) -> None:
         """Wait until the roster is up to date. Raises `ControlPlaneError.Timeout` or `.Failed`."""
