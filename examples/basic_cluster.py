@@ -6,6 +6,7 @@ Run it: `python examples/basic_cluster.py`
 from __future__ import annotations
 
 import asyncio
+import logging
 import secrets
 import tempfile
 from pathlib import Path
@@ -40,4 +41,5 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
+    logging.basicConfig(level=logging.WARNING)  # The node logs through `logging`. INFO shows more.
     asyncio.run(main())

@@ -11,6 +11,7 @@ Run it: `python examples/iroh_discovery.py`
 from __future__ import annotations
 
 import asyncio
+import logging
 import secrets
 import tempfile
 import time
@@ -75,4 +76,5 @@ async def publish_and_resolve(relay: PkarrRelayClient, dns: DnsSource) -> None:
 
 
 if __name__ == "__main__":
+    logging.basicConfig(level=logging.WARNING)  # The node logs through `logging`. INFO shows more.
     asyncio.run(main())

@@ -6,6 +6,7 @@ Run it: `python examples/kv_operations.py`
 from __future__ import annotations
 
 import asyncio
+import logging
 import secrets
 import tempfile
 from pathlib import Path
@@ -59,4 +60,5 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
+    logging.getLogger("aspen").addHandler(logging.NullHandler())  # Discard the node's log.
     asyncio.run(main())

@@ -9,6 +9,7 @@ Run it: `python examples/multi_node_cluster.py`
 from __future__ import annotations
 
 import asyncio
+import logging
 import secrets
 import socket
 import tempfile
@@ -82,4 +83,7 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
+    # Print the nodes' warnings, and what Raft does, to standard error. Each line names its node.
+    logging.basicConfig(level=logging.WARNING)
+    logging.getLogger("aspen.raft").setLevel(logging.INFO)
     asyncio.run(main())

@@ -8,6 +8,7 @@ Run it: `python examples/pkarr_dns.py`
 from __future__ import annotations
 
 import asyncio
+import logging
 import secrets
 import tempfile
 import time
@@ -84,4 +85,5 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
+    logging.basicConfig(level=logging.WARNING)  # The node logs through `logging`. INFO shows more.
     asyncio.run(main())

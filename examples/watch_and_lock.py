@@ -9,6 +9,7 @@ Run it: `python examples/watch_and_lock.py`
 from __future__ import annotations
 
 import asyncio
+import logging
 import secrets
 import tempfile
 from pathlib import Path
@@ -66,4 +67,5 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
+    logging.basicConfig(level=logging.WARNING)  # The node logs through `logging`. INFO shows more.
     asyncio.run(main())

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from aspen.api.calls import acting_on
 from aspen.checks.admin import CheckAdmin
 from aspen.operations.checks import CheckConfig, CheckList, CheckRemoved, CheckStatus, CheckWritten
-from aspen.state.audit.actor import THIS_PROCESS, acting_as
 from aspen.state.ports import Consistency
 
 
 class _CheckingNode(Protocol):
+    @property
+    def node_id(self) -> int: ...
+
     @property
     def check_admin(self) -> CheckAdmin: ...
 
@@ -24,18 +27,19 @@ class CheckClient:
 
     def __init__(self, node: _CheckingNode) -> None:
         self._admin = node.check_admin
+        self._node_id = node.node_id
 
     async def check(self, service: str, config: CheckConfig, *, dry_run: bool = False) -> CheckWritten:
         """Have the voters check a list of addresses, and serve those that pass as instances of `service`.
 
         This replaces the service's previous list, and returns before the first probe.
         """
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             return await self._admin.put(service, config, dry_run=dry_run)
 
     async def uncheck(self, service: str, *, dry_run: bool = False) -> CheckRemoved:
         """Stop checking a service's addresses, and remove them."""
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             return await self._admin.remove(service, dry_run=dry_run)
 
     async def check_status(

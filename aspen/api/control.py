@@ -5,14 +5,14 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from aspen.api.calls import acting_on
 from aspen.api.kv import Handle
 from aspen.base.addresses import split_peer_address
 from aspen.base.z32 import encode_key
 from aspen.config import format_address
-from aspen.errors import ControlPlaneError, IdentityError
+from aspen.errors import NOT_INITIALIZED, ControlPlaneError, IdentityError
 from aspen.identity import parse_endpoint_id
 from aspen.limits import CONTROL_MS
-from aspen.state.audit.actor import THIS_PROCESS, acting_as
 
 # --- requests and results ---------------------------------------------------------------------
 
@@ -105,6 +105,7 @@ class RaftControlClient:
     """The `ClusterController` of a node in this process."""
 
     def __init__(self, node: Handle) -> None:
+        self._node_id = node.control.member.node_id
         self._control = node.control
 
     async def init(self, request: InitRequest) -> ClusterState:
@@ -112,37 +113,39 @@ class RaftControlClient:
 
         `ControlPlaneError.Timeout` means that the cluster was bootstrapped but has not elected a leader yet.
         """
-        await self._control.bootstrap([self._resolve_member(member) for member in request.initial_members])
+        members = [self._resolve_member(member) for member in request.initial_members]
+        with acting_on(self._node_id):
+            await self._control.bootstrap(members)
         return await self.current_state()
 
     async def add_learner(self, request: AddLearnerRequest) -> ClusterState:
         """Add a non-voting member that replicates the log. For an existing member, update its address."""
         node_id, endpoint_id, addresses = self._resolve_member(request.learner)
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             await self._control.add_learner(node_id, endpoint_id, addresses, request.timeout_ms)
         return await self.current_state()
 
     async def change_membership(self, request: ChangeMembershipRequest) -> ClusterState:
         """Replace the set of voters in one atomic change."""
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             await self._control.change_membership(frozenset(request.members), request.timeout_ms)
         return await self.current_state()
 
     async def promote(self, node_id: int) -> ClusterState:
         """Wait for a learner to catch up, and then make it a voter."""
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             await self._control.promote(node_id)
         return await self.current_state()
 
     async def remove(self, node_id: int) -> ClusterState:
         """Remove a member from the cluster."""
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             await self._control.remove(node_id)
         return await self.current_state()
 
     async def transfer_leader(self, node_id: int) -> ClusterState:
         """Transfer leadership to the given voter."""
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             await self._control.transfer_leader(node_id)
         return await self.current_state()
 
@@ -151,7 +154,7 @@ class RaftControlClient:
         local_member = self._control.member
         roster = local_member.roster
         if not roster.members:
-            raise ControlPlaneError.NotInitialized("this node belongs to no cluster yet")
+            raise ControlPlaneError.NotInitialized(NOT_INITIALIZED)
         nodes = []
         for member in roster.members:
             addresses = ",".join(map(format_address, member.addresses))

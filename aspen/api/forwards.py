@@ -5,13 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-from aspen.state.audit.actor import THIS_PROCESS, acting_as
+from aspen.api.calls import acting_on
 from aspen.state.ports import Consistency
 from aspen.state.zones.forward_rules import ForwardRule
 from aspen.zones.forwarding.admin import ForwardAdmin, ForwardDetails
 
 
 class _ForwardingNode(Protocol):
+    @property
+    def node_id(self) -> int: ...
+
     @property
     def forward_admin(self) -> ForwardAdmin: ...
 
@@ -25,15 +28,16 @@ class ForwardClient:
 
     def __init__(self, node: _ForwardingNode) -> None:
         self._admin = node.forward_admin
+        self._node_id = node.node_id
 
     async def set_forward(self, suffix: str, servers: Sequence[str], *, view: str = "") -> ForwardDetails:
         """Forward a domain's names to `servers`, for a view or for all. The result may have `warnings`."""
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             return await self._admin.put(suffix, servers, view)
 
     async def delete_forward(self, suffix: str, *, view: str | None = None) -> ForwardRule:
         """Delete a rule. If the domain has several, give its `view`, which is empty for all clients."""
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             return await self._admin.delete(suffix, view)
 
     async def forwards(self, consistency: Consistency = Consistency.CONSISTENT) -> list[ForwardDetails]:

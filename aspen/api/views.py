@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 import msgspec
 
+from aspen.api.calls import acting_on
 from aspen.api.kv import Handle
 from aspen.dns.zones.views import ViewDefinition
-from aspen.state.audit.actor import THIS_PROCESS, acting_as
 from aspen.state.ports import Consistency
 from aspen.zones.review.views import ReviewedViews
 from aspen.zones.variants.views import ViewAdmin, ViewChange
@@ -22,6 +22,7 @@ class ViewClient:
     """
 
     def __init__(self, node: Handle) -> None:
+        self._node_id = node.control.member.node_id
         self._proposer = node.proposer
         self._admin = ViewAdmin(node.proposer, node.zones, node.intermediaries)
         self._reviewed = ReviewedViews(self._admin, node.proposer, node.zones)
@@ -37,12 +38,12 @@ class ViewClient:
         """Create a view, or replace the given lists of an existing one."""
         lists = {"networks": networks, "keys": keys, "secondaries": secondaries}
         given = {field: tuple(entries) for field, entries in lists.items() if entries is not None}
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             return await self._reviewed.change(name, lambda old: msgspec.structs.replace(old, **given))
 
     async def delete_view(self, name: str) -> tuple[str, ...]:
         """Delete a view that nothing uses, and return warnings about the updaters that it had."""
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             return await self._reviewed.delete(name)
 
     async def views(self, consistency: Consistency = Consistency.CONSISTENT) -> dict[str, ViewDefinition]:

@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 import msgspec
 
+from aspen.api.calls import acting_on
 from aspen.api.kv import Handle
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.zones.annotation import Comment as Comment
@@ -19,7 +20,6 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import InputError, ZoneError
 from aspen.limits import CLIENT_IMPORT_BYTES
-from aspen.state.audit.actor import THIS_PROCESS, acting_as
 from aspen.state.ports import Consistency
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.commands import Author, ChangeChannel, ZoneResult
@@ -92,6 +92,7 @@ class ZoneClient:
     """
 
     def __init__(self, node: Handle) -> None:
+        self._node_id = node.control.member.node_id
         self._node = node
         # A real node has `zone_changes`, which signs each change to a DNSSEC zone. A handle without that
         # attribute proposes its changes unsigned.
@@ -103,7 +104,7 @@ class ZoneClient:
 
     async def create(self, zone: NewZone) -> ChangeResult:
         """Create a primary zone. Raises `ZoneError.Exists` if there already is a zone with that name."""
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             return _change_result(await self._admin.create(zone))
 
     async def configure(self, name: str, **settings: Any) -> ZoneSettings:
@@ -115,17 +116,17 @@ class ZoneClient:
         self, name: str, **settings: Any
     ) -> tuple[ZoneSettings, list[ZoneFinding]]:
         """Like `configure`, but also say how the change may publish private data or break a view."""
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             return await self._admin.configure(apex_from_text(name), settings)
 
     async def delete(self, name: str) -> ChangeResult:
         """Delete a zone with its records and variants, or only one variant."""
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             return _change_result(await self._admin.delete(zone_name_from_text(name)))
 
     async def change(self, name: str, changes: Iterable[RecordChange]) -> ChangeResult:
         """Apply a list of record changes atomically."""
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             return _change_result(await self._admin.change(zone_name_from_text(name), tuple(changes)))
 
     async def change_with_ptr(
@@ -137,7 +138,7 @@ class ZoneClient:
         `publish` lets a reverse zone show the names of a private zone to a wider audience.
         """
         zone = ZoneName(apex_from_text(name))
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             outcome = await self._admin.change(zone, tuple(changes), ptr=True, publish=publish)
         return _change_result(outcome), outcome.ptr
 
@@ -173,7 +174,7 @@ class ZoneClient:
 
         Records that point to a name of the source point to its copy, unless `keep_targets` is set.
         """
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             return await self._admin.copy(
                 zone_name_from_text(source), apex_from_text(name), keep_targets=keep_targets
             )
@@ -196,7 +197,7 @@ class ZoneClient:
         ptr_records = PtrRecords(self._node.zones, publish=publish)
         replacement = AddressReplacement(self._node.zones, request, ptr_records, Access())
         await self._node.proposer.barrier(Consistency.CONSISTENT)
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             return await replacement.dry_run() if dry_run else await replacement.run(self._editor)
 
     async def reverse_zones(
@@ -208,7 +209,7 @@ class ZoneClient:
 
     async def create_reverse_zones(self, zones: NewReverseZones) -> ReverseZonesCreated:
         """Create the missing reverse zones of a network. For example, a /22 has four."""
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             return await create_reverse_zones(self._editor, zones)
 
     async def records(
@@ -261,7 +262,7 @@ class ZoneClient:
         """
         chunks = _split_into_chunks(master_file) if isinstance(master_file, bytes) else master_file
         options = ImportOptions(replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, views=views)
-        with acting_as(THIS_PROCESS):
+        with acting_on(self._node_id):
             return await self._admin.import_zone(zone_name_from_text(name), chunks, options, publish=publish)
 
     async def export_zone(self, name: str, consistency: Consistency = Consistency.CONSISTENT) -> str:

@@ -13,7 +13,7 @@ import asyncio
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from contextvars import Context
+from contextvars import copy_context
 from typing import Any
 
 from aspen import limits
@@ -30,6 +30,7 @@ class LevelGate:
         self._level = FIRST_LEVEL
         self._announced: dict[str, int] | None = None
         self._announced_at_s = 0.0
+        self._node_context = copy_context()
 
     def has(self, level: int) -> bool:
         # The feature level never falls, so it is read again only for a request that needs a higher one.
@@ -58,6 +59,6 @@ class LevelGate:
 
     async def _update_now(self) -> None:
         if self.update_level is not None:
-            # Use an empty context, because this is the cluster's own write and not a part of the request.
+            # Use the node's context, because this is the cluster's own write and not a part of the request.
             with suppress(ProposalError):  # The request itself will report that the cluster is unavailable.
-                await asyncio.create_task(self.update_level(), context=Context())
+                await asyncio.create_task(self.update_level(), context=self._node_context.copy())

@@ -43,6 +43,7 @@ class Started(_Message):
 
 
 class Setup(_Message):
+    node_id: int
     log_format: LogFormat
     log_level: LogLevel
     proxy_from: list[str]

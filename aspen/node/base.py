@@ -15,6 +15,7 @@ import asyncio
 import time
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import AsyncExitStack
+from contextvars import copy_context
 from functools import partial
 from typing import Any
 
@@ -129,6 +130,8 @@ class Parts:
         self.resources = AsyncExitStack()
         self.closed = asyncio.Event()
         self._closing: asyncio.Task[None] | None = None
+        self._context = copy_context()
+        """Names the node in the log during shutdown, whichever task asks for that."""
 
     async def start(self) -> None:
         for part in self.all:
@@ -143,7 +146,7 @@ class Parts:
     def close_soon(self) -> asyncio.Task[None]:
         """Start closing all parts, and return the task that does so. Repeated calls return the same task."""
         if self._closing is None:
-            self._closing = asyncio.create_task(self._drain_and_close())
+            self._closing = asyncio.create_task(self._drain_and_close(), context=self._context)
             self._closing.add_done_callback(lambda _: self.closed.set())
         return self._closing
 

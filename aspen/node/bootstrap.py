@@ -301,8 +301,6 @@ async def join_or_bootstrap(
     write_joined(config.data_path, joined)
     # Delete the bootstrap promise, so that the node doesn't act on it again if it later loses its log.
     (config.data_path / RECORD_FILE).unlink(missing_ok=True)
-    if "node" in structlog.contextvars.get_contextvars():
-        structlog.contextvars.bind_contextvars(node=joined.node_id)
     # Keep the QUIC port that was bound for joining, because the other nodes already know it. It was released
     # only a moment ago, so it should still be free.
     return with_joined(config).replace(quic_port=port)

@@ -64,6 +64,7 @@ class FrontEnd(Part):
         config = self.node.config
         http_limits = self._server.limits
         setup = Setup(
+            node_id=self.node.node_id,
             log_format=config.log_format,
             log_level=config.log_level,
             proxy_from=list(config.proxy_from),

@@ -11,6 +11,9 @@ from __future__ import annotations
 import asyncio
 from typing import Final, NamedTuple, Self
 
+import structlog
+from structlog.contextvars import bind_contextvars, bound_contextvars
+
 from aspen.base.systemd import NO_SOCKETS, ActivatedSockets
 from aspen.cluster.early_start import EarlyStart
 from aspen.config import RENAMED_SETTINGS, ClusterBootstrapConfig, ControlBackend, settings
@@ -51,6 +54,10 @@ from aspen.node.status import NodeStatus
 from aspen.node.tls import EncryptedDns, Tls
 from aspen.node.zones import Zones
 from aspen.raft.core.admission import InitialMember
+from aspen.telemetry.embedded_log import divert_log
+from aspen.telemetry.logs import register_configured_secrets
+
+log = structlog.get_logger("aspen.node")
 
 
 async def bootstrap_node(
@@ -79,12 +86,25 @@ async def bootstrap_node(
     config = with_joined(with_secret_files(config))
     config.validate()
     apply_security_defaults(config)
+    register_configured_secrets(config)
+    divert_log(config.log_format, config.log_level)
+    # The node's tasks, callbacks and threads inherit this context, which tells its log from other nodes'.
+    with bound_contextvars(node=config.node_id):
+        return await start_node(config, sockets, on_join, ground)
+
+
+async def start_node(
+    config: ClusterBootstrapConfig, sockets: ActivatedSockets, on_join: Report, ground: EarlyStart | None
+) -> Node:
+    """Like `bootstrap_node`, for a caller that has loaded and checked the settings, and set up the log."""
     early_start = ground or EarlyStart(config, sockets)
     joining_http = JoiningHttp(config, early_start.sockets)
     node = None
     try:
         identity = load_node_identity(config, early_start.store)
         config = await join_or_bootstrap(config, identity, early_start.store, on_join, joining_http)
+        bind_contextvars(node=config.node_id)
+        early_start.status_page.node_id = config.node_id
         node = Node(config, identity, early_start, on_join, joining_http)
         await node.parts.start()
     except BaseException:

@@ -12,6 +12,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextvars import copy_context
 from typing import Any
 
 import blake3
@@ -68,8 +69,9 @@ class StateHashChecks:
         self.last_active_s = time.monotonic()
         self._aborted = threading.Event()
         txn = self._store.environment.begin()
-        arguments = (index, txn, self._store.tables, self._aborted)
-        thread = threading.Thread(target=self._hash, args=arguments, name="aspen-hash", daemon=True)
+        arguments = (self._hash, index, txn, self._store.tables, self._aborted)
+        context = copy_context()  # It names the node in the log.
+        thread = threading.Thread(target=context.run, args=arguments, name="aspen-hash", daemon=True)
         thread.start()
         self._thread = thread  # Assign this after `start`, because `abort` can't join an unstarted thread.
 

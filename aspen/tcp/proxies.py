@@ -19,6 +19,7 @@ from typing import Any, Protocol, cast
 import structlog
 
 from aspen import limits
+from aspen.base.networks import unmapped
 from aspen.base.ratelimit import ConcurrencyLimiter, Rate, RateLimiter
 from aspen.errors import ProxyHeaderError
 from aspen.tcp.proxy_header import ProxyHeader, client_address, parse_header
@@ -45,7 +46,7 @@ class Proxies:
         """Count and log a missing or invalid header from a packed address."""
         self.rejected += 1
         if self._log_limiter.take(None, time.monotonic()) == 0:
-            log.warning("proxy_header_rejected", proxy=str(ip_address(proxy)), reason=reason)
+            log.warning("proxy_header_rejected", proxy=str(ip_address(unmapped(proxy))), reason=reason)
 
 
 def socket_address(address: bytes, port: int) -> tuple[str, int]:

@@ -17,7 +17,7 @@ from collections.abc import Iterable, Mapping, MutableMapping
 from typing import Any, Final
 from urllib.parse import quote
 
-from aspen.config import LogFormat, LogLevel
+from aspen.config import SECRET_SETTINGS, ClusterBootstrapConfig, LogFormat, LogLevel, settings
 from aspen.limits import LOG_SECRET_CHARS
 
 if "structlog" in sys.modules or "rich" in sys.modules:
@@ -70,6 +70,7 @@ _SECRET_IN_TEXT: Final = re.compile(
 _secrets: set[str] = set()
 """This process's secrets, which are redacted wherever they appear."""
 _member_names: dict[int, str] = {}
+_process_fields: dict[str, int] = {}
 _MAX_DEPTH: Final = 6  # Values that are nested more deeply are redacted without being inspected.
 
 # Below the warning level, these libraries log only internal details, so those levels are suppressed.
@@ -86,6 +87,12 @@ def register_secrets(secrets: Iterable[str]) -> None:
     for text in secrets:
         if len(text) >= LOG_SECRET_CHARS:
             _secrets.update(_escaped_forms(text))
+
+
+def register_configured_secrets(config: ClusterBootstrapConfig) -> None:
+    for path, value, _default in settings(config):
+        if path in SECRET_SETTINGS and value is not None:
+            register_secrets([value] if isinstance(value, str) else value)
 
 
 def _escaped_forms(text: str) -> set[str]:
@@ -138,28 +145,51 @@ def _add_member_name(_logger: Any, _method: str, event: MutableMapping[str, Any]
     return event
 
 
+def set_node_id(node_id: int) -> None:
+    """Name the node that this whole process belongs to. The ID is 0 until a new node has been given one."""
+    _process_fields["node"] = node_id
+
+
+def _add_node_id(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+    if not event.get("node"):
+        event.update(_process_fields)
+    return event
+
+
+def _uses_console(log_format: LogFormat) -> bool:
+    return log_format is LogFormat.CONSOLE or (log_format is LogFormat.AUTO and sys.stderr.isatty())
+
+
+def create_timestamper(log_format: LogFormat) -> structlog.processors.TimeStamper:
+    if _uses_console(log_format):
+        return structlog.processors.TimeStamper(fmt="%H:%M:%S.%f", utc=False)
+    return structlog.processors.TimeStamper(fmt="iso", utc=True)
+
+
+def create_renderer(log_format: LogFormat) -> structlog.typing.Processor:
+    if _uses_console(log_format):
+        return structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty(), pad_event_to=32)
+    return structlog.processors.JSONRenderer(default=str)
+
+
 def configure(log_format: LogFormat, level: LogLevel) -> None:
     """Configure structlog and the standard library's logging. Call this once, when the process starts."""
-    stream = sys.stderr
-    use_console = log_format is LogFormat.CONSOLE or (log_format is LogFormat.AUTO and stream.isatty())
     shared_processors: list[structlog.typing.Processor] = [
         structlog.contextvars.merge_contextvars,
+        _add_node_id,
         _add_member_name,
         structlog.stdlib.add_log_level,
         structlog.stdlib.add_logger_name,
-        structlog.processors.TimeStamper(fmt="%H:%M:%S.%f" if use_console else "iso", utc=not use_console),
+        create_timestamper(log_format),
         structlog.processors.StackInfoRenderer(),
     ]
     rendering: list[structlog.typing.Processor] = [
         structlog.stdlib.ProcessorFormatter.remove_processors_meta,
         structlog.processors.format_exc_info,
         redact_event,
+        create_renderer(log_format),
     ]
-    if use_console:
-        rendering.append(structlog.dev.ConsoleRenderer(colors=stream.isatty(), pad_event_to=32))
-    else:
-        rendering.append(structlog.processors.JSONRenderer(default=str))
-    handler = logging.StreamHandler(stream)
+    handler = logging.StreamHandler(sys.stderr)
     library_processors: list[structlog.typing.Processor] = [*shared_processors, structlog.stdlib.ExtraAdder()]
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(foreign_pre_chain=library_processors, processors=rendering)

@@ -59,6 +59,7 @@ def run_example(example):
     )
     assert (done.returncode, "Traceback" in done.stderr) == (0, False), done.stderr
     assert done.stdout.strip()
+    assert "initial_sync_complete" not in done.stdout, "the log is kept out of the results"
 
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=[path.stem for path in EXAMPLES])

@@ -40,6 +40,7 @@ def _restore_logging() -> Iterator[None]:
         patch.object(root, "handlers", root.handlers.copy()),
         patch.object(logs, "_secrets", logs._secrets.copy()),
         patch.dict(logs._member_names),
+        patch.dict(logs._process_fields),
     ):
         yield
     root.setLevel(level)

@@ -20,6 +20,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
+from aspen.base.networks import unmapped
 from aspen.dns.answer.lookup import AnswerContext, PacketLocation, locate
 from aspen.dns.answer.views import NO_VIEWS, ViewNames
 from aspen.dns.server.query_samples import SAMPLE_BYTES, Sample, read_sample, take_sample
@@ -135,7 +136,7 @@ class QueryLog:
         rcode = reply[RCODE_OFFSET] & RCODE_MASK
         line: dict[str, Any] = {
             "time": datetime.fromtimestamp(now_s, UTC).isoformat(timespec="milliseconds"),
-            "client": str(ip_address(client)) if client else "",
+            "client": str(ip_address(unmapped(client))) if client else "",
             "transport": transport,
             "name": name_to_text(name),
             "type": type_name(int.from_bytes(reply[name_end : name_end + 2], "big")),

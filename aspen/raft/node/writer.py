@@ -24,6 +24,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextvars import copy_context
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
@@ -179,7 +180,10 @@ class StoreWriter:
         self._pending_install: AppendJob | None = None
         """A snapshot to install once all earlier jobs are finished. Until then, no more jobs are dequeued."""
         self._stop_dequeued = False
-        self._writer_thread = threading.Thread(target=self._run, name="aspen-writer", daemon=True)
+        # The context names the node in the log, also in the callbacks that the thread passes to the loop.
+        self._writer_thread = threading.Thread(
+            target=copy_context().run, args=(self._run,), name="aspen-writer", daemon=True
+        )
         self._busy_since: float | None = None
         self.disk_wait = DiskWait()
         self.report_processed = threading.Event()

@@ -49,6 +49,8 @@ PACKET_CUTOFF: Final = 8
 """Packets that were last published before this time have expired."""
 DNS_BEHIND: Final = 9
 """1 while the node is behind a working majority (`cluster.lag`), and otherwise 0."""
+NODE_ID: Final = 10
+"""The node's ID, for the workers' log. A new node may get its ID only after the workers have started."""
 
 _RING_START: Final = 64
 CHANGE_MARK_BYTES: Final = 8
@@ -89,6 +91,7 @@ class StatusPage:
     """The mapped page. For frequent reads, use `words` directly: `page.words[GENERATION]`."""
 
     generation = _word_property(GENERATION)
+    node_id = _word_property(NODE_ID)
     epoch = _word_property(EPOCH)
     dns_staleness = _word_property(DNS_STALENESS)
     dns_behind = _word_property(DNS_BEHIND)
