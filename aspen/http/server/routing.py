@@ -207,9 +207,10 @@ def _attributed(operation: Operation, handler: Handler) -> Handler:
     if operation.right is Permission.PUBLIC or reads_keys:
         return handler
     channel = ChangeChannel.POWERDNS if operation.right is Permission.POWERDNS else ChangeChannel.HTTP
+    channel_name = channel.value
 
     async def handle(call: Call, *arguments: Any) -> object:
-        with acting_as(Actor(call.caller.author_name, channel.value), call.caller.may_read):
+        with acting_as(Actor(call.caller.author_name, channel_name), call.caller.may_read):
             return await handler(call, *arguments)
 
     return handle

@@ -7,10 +7,9 @@ which clients write must use `acting_as`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
-from dataclasses import dataclass
 from typing import Final
 
 from aspen.state.audit.commands import Actor
@@ -22,29 +21,36 @@ THIS_PROCESS: Final = Actor("this process", ChangeChannel.PYTHON.value)
 """The actor of a change that is made through `aspen.api`."""
 
 
-@dataclass(slots=True)
 class _Scope:
-    actor: Actor
-    may_read: Callable[[str], bool] | None
+    """Every write enters one of these. A `contextmanager` generator would be slower."""
+
+    __slots__ = ("_token", "actor", "may_read")
+
+    def __init__(self, actor: Actor, may_read: Callable[[str], bool] | None) -> None:
+        self.actor = actor
+        self.may_read = may_read
+
+    def __enter__(self) -> None:
+        self._token = _SCOPE.set(self)
+
+    def __exit__(self, *_error: object) -> None:
+        _SCOPE.reset(self._token)
+        del self._token  # It refers to the context, which a long-lived task must not keep alive.
+        # Tasks and timers that were started in the block have a copy of its context, and may outlive it.
+        self.actor = AUTOMATIC
 
 
 _SCOPE: Final[ContextVar[_Scope | None]] = ContextVar("aspen_actor", default=None)
 
 
-@contextmanager
-def acting_as(actor: Actor, may_read: Callable[[str], bool] | None = None) -> Iterator[None]:
+def acting_as(
+    actor: Actor, may_read: Callable[[str], bool] | None = None
+) -> AbstractContextManager[None, None]:
     """Attribute the changes that are proposed inside the block to `actor`.
 
     `may_read` tells which resources the actor may read, unless that is all of them.
     """
-    scope = _Scope(actor, may_read)
-    token = _SCOPE.set(scope)
-    try:
-        yield
-    finally:
-        _SCOPE.reset(token)
-        # Tasks and timers that were started in the block have a copy of its context, and may outlive it.
-        scope.actor = AUTOMATIC
+    return _Scope(actor, may_read)
 
 
 def actor_may_read(resource: str) -> bool:
