@@ -1,8 +1,11 @@
 """Compares how many writes Aspen and etcd fail while their leaders change.
 
-Both clusters have three members and their default timings. Three clients at each member write a key every
-20 ms, and never repeat a request. Only the requests to members that stay up are counted. A rolling restart
+Both clusters have three members and their default timings. Three clients at each member write one key after
+another, and never repeat a request. Only the requests to members that stay up are counted. A rolling restart
 moves on as soon as the restarted member says that it is ready.
+
+`longest_ms` is the longest wait for any response, including an error. It isn't the time until a new request
+succeeds, which `bench.failover` measures.
 """
 
 from __future__ import annotations
@@ -30,7 +33,8 @@ from tests.support.e2e.leader_changes import (
 )
 
 CLIENTS_PER_MEMBER = 3
-PAUSE_S = 0.02
+PAUSE_S = 0.001
+"""A transfer takes only a few milliseconds. With a longer pause, it would often meet no request."""
 VALUE = b"x" * 100
 
 
@@ -92,7 +96,6 @@ def measure(servers: Servers, put: Write, event: str) -> list[Attempt]:
 
 def figures(attempts: list[Attempt]) -> dict[str, float]:
     return {
-        "writes": len(attempts),
         "failed": sum(bool(each.error) for each in attempts),
         "longest_ms": max(each.ended_s - each.began_s for each in attempts) * 1_000,
     }
@@ -109,10 +112,11 @@ def bench(folder: Path) -> None:
             succeeded(cluster.nodes[member].request("PUT", f"/v1/kv/{number}", VALUE))
 
         for event in EVENTS:
-            ours = figures(measure(AspenServers(cluster), put, event))
-            theirs = figures(measure(etcd, etcd.put, event))
-            for name in ours:
-                load.report(f"leader_{event}_{name}", ours[name], theirs[name], "etcd")
+            ours = measure(AspenServers(cluster), put, event)
+            theirs = measure(etcd, etcd.put, event)
+            print(f"# {event}, {EVENTS[event]} times: {len(ours):,} writes to Aspen, {len(theirs):,} to etcd")
+            for name, value in figures(ours).items():
+                load.report(f"leader_{event}_{name}", value, figures(theirs)[name], "etcd")
 
 
 def main() -> int:
