@@ -168,12 +168,15 @@ class Installation:
     @classmethod
     def of(cls, program: Path, workers: int) -> Installation:
         list_settings = "from aspen.config import setting_types; print(*setting_types())"
-        python = program.resolve().with_name("python")
-        known = subprocess.check_output([python, "-P", "-c", list_settings], text=True).split()
-        if "http_workers" not in known:
+        if "http_workers" not in _evaluate(program, list_settings).split():
             print(f"# {program} has no front-end workers")
             return cls(program, None)
         return cls(program, workers)
+
+    @property
+    def tree(self) -> Path:
+        """The directory with the installed package, from which a node's feature level is read."""
+        return Path(_evaluate(self.program, "import aspen; print(aspen.__file__)").strip()).parents[1]
 
     @property
     def settings(self) -> dict[str, str]:
@@ -186,6 +189,11 @@ class Installation:
         if self.workers:
             sample = f"\naspen_http_workers {float(self.workers)}\n".encode()
             cluster.wait_each(lambda node: sample in node.probe("/metrics").body, "has all its workers")
+
+
+def _evaluate(program: Path, code: str) -> str:
+    """Runs code with the Python of an `aspen` command, and returns its output."""
+    return subprocess.check_output([program.resolve().with_name("python"), "-P", "-c", code], text=True)
 
 
 class InstalledNode(NodeProcess):
@@ -220,6 +228,7 @@ def https_cluster(
         node.__class__ = InstalledNode
         assert isinstance(node, InstalledNode)
         node.program = installation.program
+        node.tree = installation.tree
         node.settings |= installation.settings
         node.settings |= {
             f"{HTTPS}HOST": HOST,
