@@ -12,6 +12,7 @@ from pathlib import Path
 
 import dns.dnssec
 import dns.flags
+import dns.message
 import dns.rcode
 import dns.rdatatype
 import dns.rrset
@@ -186,6 +187,15 @@ def test_rrsig_can_be_queried(member, dnskey):
     for dnssec_ok in (False, True):
         rrsigs = member.server().ask(name_of("a"), "RRSIG", want_dnssec=dnssec_ok).answer
         assert {each.covers.name: each.ttl for each in rrsigs} == {"A": 300, "TXT": 300, "NSEC": 3}
+
+
+@each_signer
+def test_rfc5155_7_2_6_rrsig_from_a_wildcard_has_the_same_proof_as_its_data(member, dnskey):
+    def authority(rrtype):
+        wire = member.server().octets(query_of(name_of("q.w"), rrtype), TRANSPORTS[0])
+        return dns.message.from_wire(wire, one_rr_per_rrset=True).authority
+
+    assert authority("RRSIG") == authority("TXT") != []
 
 
 async def test_additional_records_and_cname_targets_are_signed_by_their_zones(member, dnskey):

@@ -30,6 +30,7 @@ class Proofs:
         A wildcard match also needs proof that no closer match exists (§3.1.3.3), which is appended to
         `authority`.
         """
+        proven_owner = b""
         for records in rrsets:
             yield records
             owner = records.owner.lower()
@@ -41,8 +42,10 @@ class Proofs:
             dnssec = self._zone.dnssec_node(WILDCARD + self._denial.encloser(owner))
             # A CNAME synthesized from a DNAME has no signature (RFC 6672 §5.3.1).
             signatures = list(self._signatures(records, dnssec))
-            if signatures:
-                yield from signatures
+            yield from signatures
+            # The answer to an RRSIG query isn't signed itself. Its several entries share one proof.
+            if (signatures or records.rrtype == RRSIG) and owner != proven_owner:
+                proven_owner = owner
                 authority += self._signed_links(self._denial.prove_no_closer_match(owner))
 
     def authority(self, rrsets: Iterable[Records], name: bytes, *, exists: bool) -> Iterator[Records]:
