@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
+from aspen import limits
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, WritingNodes, warn
-from aspen.cli.names import zone_argument
-from aspen.errors import InputError
+from aspen.cli.names import domains_argument
+from aspen.errors import ClientError, ClientNotFound, InputError
 
 if TYPE_CHECKING:
     from aspen.client import responses
+    from aspen.client.zones import NodeZones
 
 app = Group(
     "Forward certain domains to their own servers.\n\n"
@@ -20,11 +24,7 @@ app = Group(
 
 Domain = Annotated[
     str,
-    argument(
-        "DOMAIN",
-        "A domain, such as ad.corp.example, or a network for its reverse zone.",
-        parser=zone_argument,
-    ),
+    argument("DOMAIN", "A domain, such as ad.corp.example, or a network for its reverse zones."),
 ]
 
 
@@ -42,13 +42,32 @@ def set_forward(
     """Forward a domain and all names under it.
 
     A domain can have one rule for each view, and one for all clients. Setting a rule replaces its servers.
+    A network such as 10.32.0.0/20 gets a rule for each of its reverse zones.
     """
     addresses = " ".join(servers).replace(",", " ").split()
     view = _single_view(views) or ""
-    rule = nodes.call_zones(lambda zones: zones.set_forward(suffix, addresses, view=view))
-    nodes.show(rule, f"forwarding {_describe(rule)} to {', '.join(rule['servers'])}")
-    for warning in rule["warnings"]:
+    suffixes = domains_argument(suffix)
+
+    async def set_all(zones: NodeZones) -> list[responses.ForwardDetails]:
+        if len(suffixes) > 1:
+            await _require_room(zones, suffixes, view)
+        return [await zones.set_forward(each, addresses, view=view) for each in suffixes]
+
+    rules = nodes.call_zones(set_all)
+    _show_rules(nodes, "forwarding", rules, as_list=len(suffixes) > 1)
+    for warning in dict.fromkeys(warning for rule in rules for warning in rule["warnings"]):
         warn(warning)
+
+
+async def _require_room(zones: NodeZones, suffixes: Sequence[str], view: str) -> None:
+    """Refuse a network before any of its rules is stored, unless all of them fit."""
+    existing = {(rule["suffix"], rule["view"]) for rule in await zones.forwards()}
+    wanted = {(f"{suffix}.", view) for suffix in suffixes}
+    if len(existing | wanted) > limits.FORWARD_RULE_COUNT:
+        raise InputError(
+            f"the network needs {len(wanted - existing)} more rules, but the cluster has {len(existing)} "
+            f"and can have at most {limits.FORWARD_RULE_COUNT}"
+        )
 
 
 @app.command(name="list")
@@ -71,10 +90,38 @@ def delete(
         option("--view VIEW", "The rule's view, or '' for all clients, if the domain has several rules."),
     ] = None,
 ) -> None:
-    """Delete a rule. Exits 3 if it does not exist."""
+    """Delete a rule, or the rules of a network. Exits 3 if there is none."""
     view = _single_view(views)
-    rule = nodes.call_zones(lambda zones: zones.delete_forward(suffix, view=view))
-    nodes.show(rule, f"deleted the rule that forwarded {_describe(rule)} to {', '.join(rule['servers'])}")
+    suffixes = domains_argument(suffix)
+    if len(suffixes) > 1:
+        rules = nodes.call_zones(lambda zones: _delete_network(zones, suffixes, view))
+    else:
+        rules = [nodes.call_zones(lambda zones: zones.delete_forward(suffixes[0], view=view))]
+    _show_rules(nodes, "deleted the rule that forwarded", rules, as_list=len(suffixes) > 1)
+
+
+async def _delete_network(
+    zones: NodeZones, suffixes: Sequence[str], view: str | None
+) -> list[responses.ForwardRule]:
+    """Delete the rules of a network. Some may be missing, as they are after an interrupted command."""
+    views = {rule["view"] for rule in await zones.forwards() if rule["suffix"].removesuffix(".") in suffixes}
+    if view is None and len(views) > 1:
+        reason = "the network has rules for different clients: name the view, or '' for all clients"
+        raise ClientError(409, "forward_conflict", reason)
+    deleted = []
+    for suffix in suffixes:
+        with suppress(ClientNotFound):
+            deleted.append(await zones.delete_forward(suffix, view=view))
+    if not deleted:
+        raise ClientNotFound(
+            404, "not_found", "none of the network's reverse zones has such a forwarding rule"
+        )
+    return deleted
+
+
+def _show_rules(nodes: Nodes, action: str, rules: Sequence[responses.ForwardRule], *, as_list: bool) -> None:
+    lines = (f"{action} {_describe(rule)} to {', '.join(rule['servers'])}" for rule in rules)
+    nodes.show({"rules": rules} if as_list else rules[0], "\n".join(lines))
 
 
 def _single_view(views: list[str] | None) -> str | None:

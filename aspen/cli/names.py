@@ -82,6 +82,11 @@ def zone_argument(text: str) -> str:
     return _read_argument(partial(_keeping_view, lenient.zone_name), text)
 
 
+def domains_argument(text: str) -> list[str]:
+    """Like `zone_argument`, but accept a network that has several reverse zones."""
+    return _read_argument(lenient.zone_names, text) if lenient.is_network(text) else [zone_argument(text)]
+
+
 def zones_argument(text: str) -> list[str]:
     """Parse the name of a new zone, or a network that has one or more reverse zones."""
     _, view = _split_view(text)

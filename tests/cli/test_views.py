@@ -74,6 +74,22 @@ def test_forwarding_guide_commands_succeed(request, empty_node):
     sh(f"forward delete {reverse}", 3)
 
 
+def test_network_gets_a_forwarding_rule_for_each_reverse_zone(empty_node, monkeypatch):
+    sh("view set branch")
+    for _ in range(2):
+        assert len(sh("forward set 10.32.0.0/20 --to 127.0.0.10 --idempotency-key net").splitlines()) == 16
+    assert "15.32.10.in-addr.arpa.\t" in sh("forward list")
+    monkeypatch.setattr("aspen.limits.FORWARD_RULE_COUNT", 17)
+    sh("forward set 10.33.0.0/23 --to 127.0.0.10", 2, "needs 2 more rules")
+    assert "33.10.in-addr" not in sh("forward list")
+
+    sh("forward set 10.32.9.0/24 --to 127.0.0.10 --view branch")
+    sh("forward delete 10.32.0.0/20", 1, "rules for different clients")
+    assert len(sh("forward delete 10.32.0.0/20 --view branch").splitlines()) == 1
+    assert len(sh("forward delete 10.32.0.0/20").splitlines()) == 16
+    sh("forward delete 10.32.0.0/20", 3)
+
+
 def test_private_zone_guide_commands_succeed(request, empty_node):
     ((page, scripts),) = blocks_for(request).items()
     follow_guide(page, scripts)

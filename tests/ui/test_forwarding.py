@@ -46,4 +46,14 @@ def test_rule_is_created_changed_deleted_and_restored(page, ui_node):
     shows(page, "Restored the rule")
     assert stored() == [["192.0.2.10", "192.0.2.11:5353"]]
     api(ui_node, "DELETE", f"/v1/forwards?suffix=ad.corp.example&view={view}")
+
+    button(page, "New rule…").click()
+    dialog.get_by_label("Domain").fill("10.32.0.0/23")
+    dialog.get_by_label("View").select_option(view)
+    dialog.get_by_label("Servers").fill("127.0.0.10")
+    button(page, "Create").click()
+    shows(page, "Saved 2 rules.")
+    assert stored() == [["127.0.0.10"]] * 2
+    for octet in (0, 1):
+        api(ui_node, "DELETE", f"/v1/forwards?suffix={octet}.32.10.in-addr.arpa&view={view}")
     api(ui_node, "DELETE", f"/v1/views/{view}")

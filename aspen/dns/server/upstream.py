@@ -68,6 +68,7 @@ from aspen.dns.wire.splice import (
     only_aliases,
     parse_response,
     relevant_part,
+    soa_moved_to,
     write_reply,
 )
 from aspen.errors import DnsWireError
@@ -162,7 +163,7 @@ class UpstreamAnswers:
             asked.add(question.name)
             outside = await self._ask(question, rule, client)
             outside_names, local = await self._find_crossing(outside, question, rule, client)
-            outside = await self._trusted_part(outside, question, client)
+            outside = await self._trusted_part(outside, question, rule, client)
             if local is None:
                 return join(response, outside)
             response = join(response, only_aliases(outside, outside_names))
@@ -202,7 +203,9 @@ class UpstreamAnswers:
                 return chain[:position], local
         return chain, None
 
-    async def _trusted_part(self, outside: Response, question: Question, client: _Client) -> Response:
+    async def _trusted_part(
+        self, outside: Response, question: Question, rule: Rule | None, client: _Client
+    ) -> Response:
         """Drop the records that don't belong to the answer, or that speak for one of the cluster's zones."""
         chain = _alias_chain(outside, question)
         domains = set()
@@ -210,7 +213,12 @@ class UpstreamAnswers:
             local = await self._ask_cluster(Question(domain, SOA), client)
             if local.upstream_name == domain:
                 domains.add(domain)
-        return relevant_part(outside, chain, question.rrtype, domains)
+        trusted = relevant_part(outside, chain, question.rrtype, domains)
+        if rule is None or any(records.rrtype == SOA for records in trusted.authority):
+            return trusted
+        # The servers of a rule may have their own version of our zone, but speak only for the rule's domain.
+        # Without any SOA record, their negative answers couldn't be cached (RFC 2308 §5).
+        return trusted._replace(authority=[*soa_moved_to(outside, rule.suffix), *trusted.authority])
 
     async def _ask_cluster(self, question: Question, client: _Client) -> Reply:
         query = build_query(0, question.name, question.rrtype, FLAG_RD, dnssec_ok=question.dnssec_ok)

@@ -162,6 +162,14 @@ def relevant_part(
     return response._replace(answer=answer, authority=list(filter(is_authority, response.authority)))
 
 
+def soa_moved_to(response: Response, domain: bytes) -> list[Records]:
+    """Return a response's SOA record with `domain` as its owner, if it is that of a zone above the domain."""
+    for records in response.authority:
+        if records.rrtype == SOA and relative_to(domain, records.owner.lower()):
+            return [records._replace(owner=domain)]
+    return []
+
+
 def _proof_signers(response: Response) -> dict[bytes, bytes]:
     """Return the zone that has signed each NSEC or NSEC3 record, by owner. Both are in lower case."""
     signers = {}

@@ -8,6 +8,7 @@ import { field, fieldError, input, select } from "../form.js";
 import { stripDot, toSentence } from "../format.js";
 import { mayWrite } from "../rights.js";
 import { splitList } from "./hosts.js";
+import { parseInput } from "./parse.js";
 
 /** @typedef {{suffix: string, view: string, servers: string[], warnings: string[]}} Rule */
 
@@ -78,25 +79,41 @@ export async function mount(root, { signal }) {
     const domain = input({ placeholder: "ad.corp.example" });
     const clients = select([ALL_CLIENTS, ...views.map((view) => view.name)]);
     const servers = h("textarea", { class: "mono", rows: 3, spellcheck: "false" }, rule?.servers.join("\n"));
-    const newRule = async () => {
+    const newRules = async () => {
       const suffix = domain.value.trim().toLowerCase();
       const view = clients.value === ALL_CLIENTS ? "" : clients.value;
       if (!suffix) throw fieldError(domain, "Enter a domain");
-      if ((await fetchRules()).some((old) => old.view === view && domainOf(old.suffix) === domainOf(suffix)))
-        throw fieldError(domain, "This domain already has a rule for these clients");
-      return { suffix, view };
+      /** @type {{name: string}[]} */
+      const zones = suffix.includes("/") ? (await parseInput({ zone: suffix }, signal)).zones : [{ name: suffix }];
+      const taken = (await fetchRules()).filter((old) => old.view === view).map((old) => domainOf(old.suffix));
+      const missing = zones.filter(({ name }) => !taken.includes(domainOf(name)));
+      if (!missing.length) throw fieldError(domain, "This domain already has a rule for these clients");
+      return missing.map(({ name }) => ({ suffix: name, view }));
     };
-    const run = async () => store({ ...(rule ?? (await newRule())), servers: splitList(servers.value) });
+    const run = async () => {
+      const stored = [];
+      try {
+        for (const each of rule ? [rule] : await newRules())
+          stored.push(await store({ ...each, servers: splitList(servers.value) }));
+      } catch (error) {
+        if (stored.length) await load(); // Show the part of a network that has its rules.
+        throw error;
+      }
+      return stored;
+    };
     const content = [
-      !rule && field("Domain", domain, "The rule also covers all names under it."),
+      !rule && field("Domain", domain, "The rule also covers all names under it. A network stands for its reverse zones."),
       !rule && field("View", clients, "Clients must also be in the nodes’ forward_for setting."),
       field("Servers", servers, "IP addresses with optional ports, in order of preference."),
     ];
     const title = rule ? `Edit the rule for ${nameOf(rule)}` : "New forwarding rule";
+    /** @type {Rule[] | undefined} */
     const saved = await dialog(title, content, { action: rule ? "Save" : "Create", run, signal });
     if (!saved) return;
-    const sentences = [`Saved the rule for ${nameOf(saved)}.`, ...saved.warnings.map(toSentence)];
-    await finish(sentences.join(" "), { kind: saved.warnings.length ? "warn" : "well" });
+    const warnings = [...new Set(saved.flatMap((each) => each.warnings))];
+    const what = saved.length > 1 ? `${saved.length} rules` : `the rule for ${nameOf(saved[0])}`;
+    const sentences = [`Saved ${what}.`, ...warnings.map(toSentence)];
+    await finish(sentences.join(" "), { kind: warnings.length ? "warn" : "well" });
   }
 
   /** @param {Rule} rule */

@@ -15,6 +15,7 @@ from aspen.base.networks import networks
 from aspen.config import DnsServerConfig
 from aspen.config.values import short_repr
 from aspen.dns.answer.forward_rules import hides_zone_of_same_name
+from aspen.dns.text.lenient import is_network
 from aspen.dns.wire.name import ROOT, name_from_text, name_to_text
 from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.dns.zones.variant_name import check_view_name
@@ -136,6 +137,11 @@ class ForwardAdmin:
         zone = self._zones.find(compiled.suffix, (rule.view,) if rule.view else ())
         if compiled.suffix in origins:
             yield f"the rule has no effect, because the cluster serves {rule.suffix} as a pkarr origin"
+        elif is_network(rule.suffix.removesuffix(".")):
+            yield (
+                f"the rule has no effect, because {rule.suffix} is taken as a domain: "
+                "set a rule for each of the network's reverse zones"
+            )
         elif zone is not None and zone.apex == compiled.suffix:
             if hides_zone_of_same_name(compiled, zone.settings):
                 yield f"the rule hides the zone {rule.suffix} from {_clients(rule.view)}"

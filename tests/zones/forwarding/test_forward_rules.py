@@ -5,6 +5,8 @@ import json
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import dns.edns
+import dns.message
+import dns.rrset
 import pytest
 
 from aspen.api import ForwardClient, ViewClient
@@ -82,6 +84,27 @@ async def test_rule_takes_names_out_of_a_zone_only_for_its_clients(tmp_path, wor
             if has_rule:
                 await site.rules.delete_forward("ad.corp.")
         assert not site.first.queries
+
+
+async def test_negative_answers_for_a_name_taken_out_of_a_zone_can_be_cached(site):
+    soa = "dc.ad.corp. admin.corp. 7 60 60 600 45"
+
+    def from_another_version_of_the_zone(wire):
+        response = dns.message.from_wire(wire)
+        response.authority = [dns.rrset.from_text("corp.", 45, "IN", "SOA", soa)]
+        return [response.to_wire()]
+
+    site.directory.tamper = from_another_version_of_the_zone
+    await forward(site, "host.corp")
+    for name, expected in [("host.corp.", "NOERROR RA"), ("absent.host.corp.", "NXDOMAIN RA")]:
+        reply = await site.ask(name, "AAAA")
+        assert summary(reply) == expected
+        assert [rrset.to_text() for rrset in reply.authority] == [f"host.corp. 45 IN SOA {soa}"]
+
+
+async def test_network_in_place_of_a_domain_is_pointed_out(site):
+    (warning,) = (await forward(site, "10.32.0.0/20")).warnings
+    assert "each of the network's reverse zones" in warning
 
 
 async def test_longest_suffix_wins_and_then_the_view(site):
