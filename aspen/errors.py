@@ -124,7 +124,10 @@ class ConfigError(AspenError):
 class BindError(ConfigError):
     """A listener can't be bound. `is_transient` is true if a retry may succeed with the same settings."""
 
-    def __init__(self, message: str, cause: OSError, remedy: str | None = None) -> None:
+    def __init__(self, message: str, cause: OSError, remedy: str | None = None, *, setting: str = "") -> None:
+        """`setting` is the one that chooses the port."""
+        if not remedy and setting and cause.errno == errno.EADDRINUSE:
+            remedy = f"stop the program that has the port, or change {setting} (port 0 selects any free one)"
         super().__init__(f"{message}: {cause}: {remedy}" if remedy else f"{message}: {cause}")
         self.is_transient = cause.errno in _TRANSIENT_BIND_ERRNOS
 

@@ -25,7 +25,7 @@ from aspen.base.files import DECODE_ERRORS
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.z32 import decode_key, encode_key
 from aspen.discovery.core.gossip import Addresses, Peer
-from aspen.dns.client import DnsClient
+from aspen.dns.client import REFUSED, DnsClient
 from aspen.dns.wire.message import CLASS_IN, SRV, TXT, WireRecord, read_records
 from aspen.dns.wire.name import ROOT, name_from_text, name_to_text, read_name
 from aspen.errors import IdentityError, NetworkError
@@ -36,6 +36,7 @@ from aspen.pkarr.core.records import parse_address, txt_strings
 SERVICE: Final = "_aspen._udp"
 _SRV_FIXED_BYTES: Final = 6  # priority, weight, port
 _SRV_PORT_OFFSET: Final = 4
+_ORIGIN_HINT: Final = "check that iroh.dns_discovery_origin matches the DNS server's origin"
 
 
 def read_nodes(message: bytes) -> list[Peer]:
@@ -265,12 +266,14 @@ class DnsDiscovery:
             # Network errors are tolerated as long as at least one query succeeded.
             is_tolerated = isinstance(answer, NetworkError) and len(results) > 0
             if isinstance(answer, BaseException) and not is_tolerated:
+                if isinstance(answer, NetworkError) and answer.code == REFUSED:
+                    raise NetworkError(REFUSED, f"{answer} for {', '.join(self._origins)}: {_ORIGIN_HINT}")
                 raise answer
         found_nothing = not any(count for count, _ in results)
         if found_nothing and not self._found_nothing:
             log.warning(
                 "dns_discovery_empty",
-                hint="check that iroh.dns_discovery_origin matches the DNS server's origin",
+                hint=_ORIGIN_HINT,
                 server=self._client.host,
                 origins=list(self._service_names),
             )

@@ -116,7 +116,8 @@ class DohDns:
             return _validate_reply(query, reply)
         except (TimeoutError, aiohttp.ClientError, OSError, DnsWireError) as error:
             reason = f"{self._url}: {str(error) or 'timed out'}"
-            raise NetworkError("dns_unreachable", reason) from None
+            code = REFUSED if isinstance(error, _ErrorResponse) else "dns_unreachable"
+            raise NetworkError(code, reason) from None
 
     async def close(self) -> None:
         if self._session is not None:

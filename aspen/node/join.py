@@ -83,7 +83,8 @@ async def bind_quic(endpoint: Endpoint, config: ClusterBootstrapConfig) -> Addre
     try:
         return await endpoint.start(config.quic_host, config.quic_port)
     except OSError as error:
-        raise BindError(f"QUIC can't bind {config.quic_host}:{config.quic_port}", error) from None
+        message = f"QUIC can't bind {config.quic_host}:{config.quic_port}"
+        raise BindError(message, error, setting="quic_port") from None
 
 
 def clusterless_hello_factory() -> Callable[[], Hello]:

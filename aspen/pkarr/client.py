@@ -171,6 +171,8 @@ class PkarrRelayClient:
         reason = f"{self.name} responded with status {status}"
         if detail:
             reason += f": {detail}"
+        if status == 404 and self.url.path == "/":
+            reason += f". If the relay is an iroh-dns-server, use the URL {self.url / 'pkarr'}"
         if status == 429:
             return NetworkError("relay_busy", reason)
         return NetworkError("relay_refused" if 400 <= status < 500 else "relay_unreachable", reason)

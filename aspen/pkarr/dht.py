@@ -126,7 +126,8 @@ class DhtClient(asyncio.DatagramProtocol):
             )
         except OSError as error:
             host, port = self._bind_address
-            raise BindError(f"the DHT client can't bind {host}:{port}", error) from None
+            message = f"the DHT client can't bind {host}:{port}"
+            raise BindError(message, error, setting="dns_server.dht_port") from None
         # The buffer must absorb the responses to many concurrent lookups while the event loop is busy.
         udp = self._transport.get_extra_info("socket")
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, limits.DHT_RECEIVE_BUFFER_BYTES)

@@ -71,6 +71,12 @@ async def test_srv_targets_other_than_the_root_are_probed_for_keys():
         await found.by_dns(server, ORIGIN)
 
 
+async def test_server_with_another_origin_gets_a_hint():
+    server = Mock(query=AsyncMock(side_effect=NetworkError("dns_refused", "the server returned REFUSED")))
+    with pytest.raises(NetworkError, match=f"REFUSED for {ORIGIN}: check that iroh.dns_discovery_origin"):
+        await Discovered().by_dns(server, ORIGIN)
+
+
 def test_member_addresses_are_cached_across_restarts(tmp_path):
     one, two = (key.endpoint_id for key in KEYS)
     first, second, third = (((f"192.0.2.{n}", 7300),) for n in (1, 2, 3))

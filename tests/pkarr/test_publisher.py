@@ -156,6 +156,15 @@ async def test_unexpected_relay_response_is_reported(relay):
                 await action(argument)
 
 
+async def test_relay_url_without_irohs_path_gets_a_hint():
+    async def handle(_request: web.BaseRequest) -> web.Response:
+        return web.Response(status=404)
+
+    async with RawTestServer(handle) as server, PkarrRelayClient(str(server.make_url(""))) as client:
+        with refused(NetworkError, "relay_refused", f"use the URL {server.make_url('/pkarr')}"):
+            await client.publish(NEW)
+
+
 async def test_invalid_or_oversized_relay_response_is_rejected(relay):
     for relay.body in (b"", b"x" * 72, bytes(2_000_000), packet(by=BOB).payload):
         with refused(NetworkError, "relay_lied"):

@@ -148,7 +148,10 @@ def parse_ticket(text_untrusted: str) -> Ticket | SignedTicket:
     if len(text) > limits.TICKET_CHARS:
         raise _malformed(f"a ticket can have at most {limits.TICKET_CHARS} characters")
     if not text.startswith(PREFIX):
-        raise _malformed(f'a ticket must start with "{PREFIX}" or "{SIGNED_PREFIX}"')
+        raise _malformed(
+            f'a ticket must start with "{PREFIX}" or "{SIGNED_PREFIX}": '
+            "get one by running `aspen cluster ticket` on a member"
+        )
     is_signed = text.startswith(SIGNED_PREFIX)
     reader = _Reader(_decode_base32(text.removeprefix(SIGNED_PREFIX if is_signed else PREFIX)))
     ticket = reader.signed_ticket() if is_signed else reader.ticket()
