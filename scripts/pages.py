@@ -57,6 +57,7 @@ from aspen.config import (
     SsoConfig,
     expected,
 )
+from aspen.config.listen_addresses import LISTEN_SETTINGS
 from aspen.config.sections import PkarrConfig
 from aspen.config.sources import NODE_DEFAULTS, option_settings
 from aspen.config.values import struct_setting_types
@@ -396,6 +397,8 @@ def _setting_rows(section: str, struct: type[msgspec.Struct]) -> Iterator[tuple[
         path = prefix + field.name
         if path in types and path not in RENAMED_SETTINGS:
             value_type = re.sub(r"^an? ", "", expected(types[path]))
+            if path in LISTEN_SETTINGS:
+                value_type += " or [list](cluster.md#several-addresses)"
             default = _setting_default(path, field)
             yield f"`{field.name}`", value_type, default, flags.get(path, ""), docs.get(field.name, "")
 

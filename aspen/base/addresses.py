@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from ipaddress import IPv6Address
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
 _HOST_AND_PORT: Final = re.compile(r"(?:\[([^][]+)\]|([^][:]+))(?::0*([0-9]{1,5}))?")
@@ -41,3 +41,32 @@ def split_peer_address(text_untrusted: str) -> tuple[str, int] | None:
     except ValueError:
         return split_host_port(text_untrusted)
     return split_host_port(f"[{host}]:{port}")
+
+
+def unmapped_ip(host: str) -> IPv4Address | IPv6Address:
+    """Parse an IP address, and convert it to IPv4 if it is IPv4-mapped. Raises `ValueError`."""
+    address = ip_address(host)
+    if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
+        return address.ipv4_mapped
+    return address
+
+
+def includes_host(bound_host: str, host: str) -> bool:
+    """Return True if a socket that is bound to `bound_host` occupies `host`. Names are not resolved."""
+    try:
+        bound = unmapped_ip(bound_host)
+        address = unmapped_ip(host)
+    except ValueError:
+        return bound_host == "::" or bound_host.lower() == host.lower()
+    return bound == address or (bound.is_unspecified and bound.version >= address.version)
+
+
+def describe_overlap(first: str, second: str) -> str | None:
+    """Explain why two hosts can't be bound with the same port, or return None if they can."""
+    if includes_host(first, second) and includes_host(second, first):
+        return f"{first} is listed twice"
+    for wildcard, host in ((first, second), (second, first)):
+        if includes_host(wildcard, host):
+            families = "IPv4" if unmapped_ip(wildcard).version == 4 else "IPv4 and IPv6"
+            return f"{wildcard} means all {families} addresses, which includes {host}: remove one of the two"
+    return None

@@ -16,7 +16,7 @@ from __future__ import annotations
 import os
 import socket
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, MutableMapping
 from contextlib import suppress
 from typing import Final
@@ -56,8 +56,8 @@ class ActivatedSockets:
 
     def __init__(self, sockets: Iterable[tuple[str, socket.socket]] = ()) -> None:
         """Index the sockets by name. Raises `ConfigError` for a socket that no listener can use."""
-        self._streams: dict[str, socket.socket] = {}
-        """The TCP socket of each listener."""
+        self._streams: defaultdict[str, list[socket.socket]] = defaultdict(list)
+        """The TCP sockets of each listener."""
         self._datagrams: defaultdict[str, list[socket.socket]] = defaultdict(list)
         """The UDP sockets of each listener."""
         self._taken: set[str] = set()
@@ -73,14 +73,8 @@ class ActivatedSockets:
                 raise ConfigError(
                     f"the socket for {name!r} is of the wrong kind: {_describe_socket_type(is_stream)}"
                 )
-            if not is_stream:
-                self._datagrams[name].append(sock)
-            # `setdefault` stores the socket, unless the name already has one, which it then returns.
-            elif self._streams.setdefault(name, sock) is not sock:
-                raise ConfigError(
-                    f"systemd passed two {_describe_socket_type(is_stream)} sockets for {name!r}; "
-                    "listen on a single address or on the wildcard address"
-                )
+            by_name = self._streams if is_stream else self._datagrams
+            by_name[name].append(sock)
         if ("dns" in self._streams) != ("dns" in self._datagrams):
             raise ConfigError(
                 "systemd passed only one of the UDP and TCP sockets for DNS, which needs both (RFC 7766 §5)"
@@ -103,10 +97,10 @@ class ActivatedSockets:
                 ) from None
         return cls(sockets)
 
-    def take_tcp(self, name: str) -> socket.socket | None:
-        """Take a listener's TCP socket, if systemd passed one."""
+    def take_tcp(self, name: str) -> list[socket.socket]:
+        """Take a listener's TCP sockets, if systemd passed any."""
         self._taken.add(name)
-        return self._streams.get(name)
+        return list(self._streams.get(name, ()))
 
     def take_udp(self, name: str) -> list[socket.socket]:
         """Take a listener's UDP sockets. There can be several that share a port (ReusePort=)."""
@@ -114,20 +108,17 @@ class ActivatedSockets:
         return list(self._datagrams.get(name, ()))
 
     def udp_count(self, name: str) -> int:
-        """Return the number of UDP sockets for a listener, without taking them."""
-        return len(self._datagrams.get(name, ()))
+        """Return the largest number of a listener's UDP sockets that share one address."""
+        counts = Counter(sock.getsockname() for sock in self._datagrams.get(name, ()))
+        return max(counts.values(), default=0)
 
-    def address(self, name: str) -> tuple[str, int] | None:
-        """Return the address of a listener's TCP socket, which overrides the configured address."""
-        sock = self._streams.get(name)
-        if sock is None:
-            return None
-        host, port = sock.getsockname()[:2]
-        return str(host), int(port)
+    def addresses(self, name: str) -> list[tuple[str, int]]:
+        """Return the addresses of a listener's TCP sockets, which override the configured addresses."""
+        return [sock.getsockname()[:2] for sock in self._streams.get(name, ())]
 
     def all_addresses(self) -> dict[str, list[tuple[str, int]]]:
         """Return the addresses of each listener's TCP and UDP sockets."""
-        addresses = {name: [sock.getsockname()[:2]] for name, sock in self._streams.items()}
+        addresses = {name: self.addresses(name) for name in self._streams}
         for name, sockets in self._datagrams.items():
             addresses.setdefault(name, []).extend(sock.getsockname()[:2] for sock in sockets)
         return addresses

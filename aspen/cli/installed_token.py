@@ -64,9 +64,8 @@ def _is_admin_listener(addr: str, config: ClusterBootstrapConfig, unit: Unit) ->
     from aspen.client.calls import parse_url
 
     url = parse_url(addr)
-    host, port = config.admin_listen or config.http_listen
-    if url.scheme != "http" or (url.port or _HTTP_PORT) != port:
-        return False
-    if url.host != host and url.host not in _LOOPBACK_HOSTS.get(host, ()):
-        return False
-    return is_listening(unit, url.host, port)
+    for host, port in config.admin_addresses or config.http_addresses:
+        is_same_port = url.scheme == "http" and (url.port or _HTTP_PORT) == port
+        if is_same_port and url.host is not None and url.host in (host, *_LOOPBACK_HOSTS.get(host, ())):
+            return is_listening(unit, url.host, port)
+    return False

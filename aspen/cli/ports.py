@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from aspen.cli.findings import DoctorFinding, ok, problem
 from aspen.config import ClusterBootstrapConfig, format_address
+from aspen.config.listeners import Listeners
 from aspen.dns.server.sockets import port_53_remedy
 
 _MIN_USER_PORT: Final = 1024
@@ -23,6 +24,17 @@ _UDP: Final = socket.SOCK_DGRAM
 _TCP: Final = socket.SOCK_STREAM
 _SYSTEMD: Final = "process 1 (systemd)"
 """How `port_holder` describes the holder of a socket unit's port."""
+
+_LISTENERS: Final = (
+    ("http", "HTTP", "http_addr", _TCP),
+    ("admin", "admin HTTP", "admin_addr", _TCP),
+    ("dns", "DNS", "dns_port", _UDP),
+    ("dns", "DNS", "dns_port", _TCP),
+    ("https", "HTTPS", "https_config.port", _TCP),
+    ("dot", "DoT", "https_config.dot_port", _TCP),
+    ("doq", "DoQ", "https_config.doq_port", _UDP),
+)
+"""The name of each listener, its service, the setting for its port, and its type of socket."""
 
 # Columns of /proc/net/tcp and /proc/net/udp; see proc_net(5).
 _LOCAL_ADDRESS_COLUMN: Final = 1
@@ -52,20 +64,10 @@ class _Socket(NamedTuple):
 
 def listen_ports(config: ClusterBootstrapConfig) -> Iterator[ListenPort]:
     yield ListenPort("QUIC", "quic_port", config.quic_host, config.quic_port, _UDP)
-    yield ListenPort("HTTP", "http_addr", *config.http_listen, _TCP)
-    if config.admin_listen is not None:
-        yield ListenPort("admin HTTP", "admin_addr", *config.admin_listen, _TCP)
-    if not config.dns_server.enable:
-        return
-    yield ListenPort("DNS", "dns_port", config.dns_host, config.dns_port, _UDP)
-    yield ListenPort("DNS", "dns_port", config.dns_host, config.dns_port, _TCP)
-    https = config.dns_server.https_config
-    if https is not None:
-        yield ListenPort("HTTPS", "https_config.port", config.https_host, https.port, _TCP)
-        if https.enable_dot:
-            yield ListenPort("DoT", "https_config.dot_port", config.encrypted_dns_host, https.dot_port, _TCP)
-        if https.enable_doq:
-            yield ListenPort("DoQ", "https_config.doq_port", config.encrypted_dns_host, https.doq_port, _UDP)
+    listeners = Listeners(config, sockets={})
+    for name, service, setting, socket_type in _LISTENERS:
+        for address in listeners.named(name):
+            yield ListenPort(service, setting, address.host, address.port, socket_type)
 
 
 def bind_error(host: str, port: int, socket_type: socket.SocketKind) -> OSError | None:
@@ -85,7 +87,7 @@ def bind_error(host: str, port: int, socket_type: socket.SocketKind) -> OSError 
 
 def check_port(listener: ListenPort) -> DoctorFinding:
     protocol = "UDP" if listener.socket_type is _UDP else "TCP"
-    description = f"{listener.service}, {protocol} {listener.host}:{listener.number}"
+    description = f"{listener.service}, {protocol} {format_address((listener.host, listener.number))}"
     error = bind_error(listener.host, listener.number, listener.socket_type)
     if error is None:
         return ok("ports", f"{description} is free")

@@ -493,6 +493,7 @@ class DnsStatus(TypedDict):
     origins: list[str]
     port: int
     host: str
+    addresses: list[str]
 
 
 class Replacement(TypedDict):

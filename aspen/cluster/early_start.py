@@ -6,7 +6,6 @@ already answering DNS queries while the main process imports the rest.
 
 from __future__ import annotations
 
-import errno
 import socket
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -19,7 +18,7 @@ from aspen.config import ClusterBootstrapConfig, ControlBackend
 from aspen.config.joined import read_joined
 from aspen.config.sections import DnsServerConfig
 from aspen.dns.answer.settings import CookiePolicy, DnsSettings, RrlSettings, Staleness
-from aspen.dns.server.sockets import adopt_udp, bind_udp_and_tcp, port_53_remedy
+from aspen.dns.server.sockets import adopt_udp, bind_each, bind_udp_and_tcp, port_53_remedy
 from aspen.dns.server.udp import UdpWorkers
 from aspen.errors import BindError, StorageError
 from aspen.state.level import check_level
@@ -71,7 +70,7 @@ class EarlyStart:
         self.sockets = sockets
         self.workers: UdpWorkers | None = None
         """The DNS UDP workers, once they have been started."""
-        self.tcp_socket: socket.socket | None = None
+        self.tcp_sockets: list[socket.socket] = []
         with ExitStack() as stack:
             stack.callback(_lock_data_directory(config.data_path).release)
             finish_archiving(config.data_path)
@@ -93,9 +92,9 @@ class EarlyStart:
                 self.status_page.dns_staleness = Staleness.NO_DATA.value
             self._stack = stack.pop_all()
 
-    async def start_dns(self, config: ClusterBootstrapConfig) -> socket.socket:
-        """Start the UDP workers and return the TCP socket. Raises `ConfigError` if a port can't be bound."""
-        udp, self.tcp_socket = bind_dns_sockets(config, self.sockets, self.status_page.worker_count)
+    async def start_dns(self, config: ClusterBootstrapConfig) -> list[socket.socket]:
+        """Start the UDP workers and return the TCP sockets. Raises `ConfigError` if a port can't be bound."""
+        udp, self.tcp_sockets = bind_dns_sockets(config, self.sockets, self.status_page.worker_count)
         self.workers = UdpWorkers(
             config.data_path,
             udp,
@@ -106,13 +105,13 @@ class EarlyStart:
             on_crash=self.store.forget_dead_readers,
         )
         await self.workers.start()
-        return self.tcp_socket
+        return self.tcp_sockets
 
     async def close(self) -> None:
         if self.workers is not None:
             await self.workers.close()
-        if self.tcp_socket is not None:
-            self.tcp_socket.close()
+        for sock in self.tcp_sockets:
+            sock.close()
         self._stack.close()
 
 
@@ -132,7 +131,7 @@ async def start_dns_early(config: ClusterBootstrapConfig, sockets: ActivatedSock
 
 
 def _worker_count(dns: DnsServerConfig, sockets: ActivatedSockets) -> int:
-    """Return the number of UDP workers: 0 if they are disabled, else at least one per socket from systemd."""
+    """Return the number of UDP workers: 0 if they are disabled, else enough for all sockets from systemd."""
     if not dns.enable or not dns.workers:
         return 0
     return max(dns.workers, sockets.udp_count("dns"))
@@ -140,15 +139,20 @@ def _worker_count(dns: DnsServerConfig, sockets: ActivatedSockets) -> int:
 
 def bind_dns_sockets(
     config: ClusterBootstrapConfig, sockets: ActivatedSockets, count: int
-) -> tuple[list[socket.socket], socket.socket]:
-    """Bind or adopt the UDP sockets for `count` workers, and the TCP socket. Raises `ConfigError`."""
-    inherited_tcp = sockets.take_tcp("dns")
-    host = config.dns_host
-    port = config.dns_port
-    try:
-        if inherited_tcp is not None:
+) -> tuple[list[socket.socket], list[socket.socket]]:
+    """Bind or adopt the UDP sockets for `count` workers, and the TCP sockets. Raises `ConfigError`."""
+    if inherited_tcp := sockets.take_tcp("dns"):
+        try:
             return adopt_udp(sockets.take_udp("dns"), count), inherited_tcp
-        return bind_udp_and_tcp(host, port, count)
-    except OSError as error:
-        remedy = port_53_remedy(host, port) if error.errno == errno.EADDRINUSE else None
-        raise BindError(f"DNS can't bind {host}:{port}", error, remedy) from None
+        except OSError as error:
+            raise BindError("DNS can't use the sockets from systemd", error) from None
+
+    def bind(host: str, port: int) -> list[socket.socket]:
+        udp, tcp = bind_udp_and_tcp(host, port, count)
+        return [*udp, tcp]
+
+    bound = bind_each("DNS can't bind", config.dns_addresses, bind, port_53_remedy)
+    return (
+        [sock for sock in bound if sock.type == socket.SOCK_DGRAM],
+        [sock for sock in bound if sock.type == socket.SOCK_STREAM],
+    )

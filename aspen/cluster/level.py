@@ -46,7 +46,8 @@ class Process(ProcessLabel, frozen=True):
     admin_https: str = ""
     """The address of the member's HTTPS listener (`0.0.0.0:8443`), if that serves the admin routes."""
     dns_address: str = ""
-    """The address of the member's DNS listener, as configured (`0.0.0.0:53`), if it has one."""
+    """The first address of the member's DNS listener, as configured (`0.0.0.0:53`), if it has one."""
+    other_dns_addresses: tuple[str, ...] = ()
 
 
 PROCESSES: Final = SettingKind(PROCESS_LABELS.prefix, json_codec(Process))

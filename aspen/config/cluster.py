@@ -36,6 +36,15 @@ from aspen.config.client_addresses import (
     proxy_warnings,
 )
 from aspen.config.forwarding import forwarding_errors, forwarding_warnings
+from aspen.config.listen_addresses import (
+    address_list_errors,
+    advertised_address,
+    distinct_hosts,
+    host_list_errors,
+    is_loopback_only,
+    parse_addresses,
+    split_entries,
+)
 from aspen.config.sso import SsoConfig, sso_errors
 from aspen.config.values import (
     RENAMED_SETTINGS,
@@ -58,7 +67,7 @@ from aspen.config.values import (
     wrong_type_message,
 )
 from aspen.errors import ConfigError, IdentityError
-from aspen.identity import ClusterSecret, EndpointId, Identity
+from aspen.identity import Address, ClusterSecret, EndpointId, Identity, format_address
 
 Milliseconds = Annotated[int, msgspec.Meta(ge=0, le=3_600_000)]
 NodeId = Annotated[int, msgspec.Meta(ge=0, le=limits.RAFT_NODE_ID)]
@@ -93,7 +102,8 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     `aspen-node` if the node is assigned its ID when it joins."""
     host: str = NOT_GIVEN
     """Address to listen on for DNS and QUIC. By default, DNS listens on 127.0.0.1, and QUIC listens on all
-    addresses. QUIC is safe to expose, because peers must authenticate with the cluster secret."""
+    addresses. QUIC is safe to expose, because peers must authenticate with the cluster secret. If you give
+    several addresses, separated by commas, DNS listens on each, and QUIC on the first that isn't loopback."""
     cluster_secret: str = ""
     """The shared secret with which nodes authenticate each other. It must be the same on every node and has
     no default."""
@@ -105,11 +115,11 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     dns_port: sections.Port = DEFAULT_DNS_PORT
     """UDP and TCP port for DNS. 0 selects any free port. The standard port is 53."""
     http_addr: str = DEFAULT_HTTP_ADDR
-    """Address of the HTTP listener, which serves the pkarr relay. It also serves the admin routes if this is
-    a loopback address or `admin_token` is set."""
+    """One or more addresses of the HTTP listener, which serves the pkarr relay. It also serves the admin
+    routes if all of them are loopback addresses, or if `admin_token` is set."""
     admin_addr: str | None = None
-    """Address of a separate listener for the admin routes (key-value store, zones and cluster). An empty
-    string means no separate listener, which overrides the default of the container image."""
+    """One or more addresses of a separate listener for the admin routes (key-value store, zones and cluster).
+    An empty string means no separate listener, which overrides the default of the container image."""
     admin_token: str | None = None
     """Bearer token for the admin routes. Without it, they are served only on loopback addresses."""
     admin_token_file: str | None = None
@@ -214,7 +224,9 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
         self.control_backend = ControlBackend(self.control_backend)
         self.log_format = LogFormat(self.log_format)
         self.log_level = LogLevel(self.log_level)
-        self.quic_host = self.quic_host or self.host or ALL_ADDRESSES
+        if not self.quic_host:
+            hosts = split_entries(str(self.host or ALL_ADDRESSES))  # `validate` reports a wrong type.
+            self.quic_host, _port = advertised_address([(host, self.quic_port) for host in hosts])
         self.host = self.host or DEFAULT_HOST
         for name, from_profile in zip(TIMINGS, _PROFILE_TIMINGS[self.profile], strict=True):
             if getattr(self, name) == FROM_PROFILE:
@@ -264,13 +276,13 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
         return tuple(dict.fromkeys([*current, *self.admin_token_accepted]))
 
     @property
-    def http_listen(self) -> tuple[str, int]:
-        return parse_address("http_addr", self.http_addr)
+    def http_addresses(self) -> tuple[Address, ...]:
+        return parse_addresses("http_addr", self.http_addr)
 
     @property
-    def admin_listen(self) -> tuple[str, int] | None:
-        """The address of the separate admin listener, if there is one."""
-        return parse_address("admin_addr", self.admin_addr) if self.admin_addr is not None else None
+    def admin_addresses(self) -> tuple[Address, ...]:
+        """The addresses of the separate admin listener, if there is one."""
+        return parse_addresses("admin_addr", self.admin_addr) if self.admin_addr is not None else ()
 
     @property
     def publishes_to_dht(self) -> bool:
@@ -280,19 +292,48 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
         return self.iroh.enable_pkarr and self.iroh.enable_pkarr_dht
 
     @property
+    def dns_hosts(self) -> tuple[str, ...]:
+        return split_entries(self.dns_server.host if self.dns_server.host is not None else self.host)
+
+    @property
+    def dns_addresses(self) -> tuple[Address, ...]:
+        return tuple((host, self.dns_port) for host in self.dns_hosts)
+
+    @property
+    def https_hosts(self) -> tuple[str, ...]:
+        return self._tls_hosts or distinct_hosts(self.http_addresses)
+
+    @property
+    def encrypted_dns_hosts(self) -> tuple[str, ...]:
+        """The hosts on which DoT and DoQ listen."""
+        return self._tls_hosts or self.dns_hosts
+
+    @property
+    def _tls_hosts(self) -> tuple[str, ...]:
+        https = self.dns_server.https_config
+        return split_entries(https.host) if https is not None and https.host is not None else ()
+
+    # The first address of each listener. To decide who can reach a listener, use all of its addresses.
+
+    @property
+    def http_listen(self) -> Address:
+        return self.http_addresses[0]
+
+    @property
+    def admin_listen(self) -> Address | None:
+        return next(iter(self.admin_addresses), None)
+
+    @property
     def dns_host(self) -> str:
-        return self.dns_server.host if self.dns_server.host is not None else self.host
+        return self.dns_hosts[0]
 
     @property
     def https_host(self) -> str:
-        https = self.dns_server.https_config
-        return https.host if https is not None and https.host is not None else self.http_listen[0]
+        return self.https_hosts[0]
 
     @property
     def encrypted_dns_host(self) -> str:
-        """The address on which DoT and DoQ listen."""
-        https = self.dns_server.https_config
-        return https.host if https is not None and https.host is not None else self.dns_host
+        return self.encrypted_dns_hosts[0]
 
     @property
     def manual_peers(self) -> tuple[ManualPeer, ...]:
@@ -446,7 +487,8 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
         yield f"data_dir: its parent directory {shortened(str(parent))} does not exist"
     if config.control_backend is not ControlBackend.RAFT:
         yield "control_backend: only raft can run a node"
-    yield from _address_errors(config)
+    yield from _listen_errors(config)
+    yield from _peer_errors(config)
     yield from sso_errors(config.sso, has_admin_token=bool(config.admin_token))
     for origin in config.dns_server.all_origins:
         if not _is_domain_name(origin):
@@ -466,7 +508,7 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
             yield f"dns_server.{setting}: longer than the DNS limit of {limits.DNS_STRING_BYTES} bytes"
     if config.dns_server.https_config is not None:
         yield from _https_errors(config.dns_server.https_config)
-    yield from forwarding_errors(dns, (config.dns_host, config.dns_port))
+    yield from forwarding_errors(dns, config.dns_addresses)
     yield from client_address_errors(config.proxy_from, dns.subnet_from)
     yield from _pkarr_errors(config)
     yield from _discovery_errors(config)
@@ -516,15 +558,25 @@ def _secret_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
         yield "admin_token_accepted contains an empty token"
 
 
-def _address_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
-    try:
-        _ = config.http_listen  # Both properties raise if the address is invalid.
-        admin = config.admin_listen
-    except ConfigError as error:
-        yield str(error)
-    else:
-        if admin is not None and not is_loopback(admin[0]) and not config.admin_token:
-            yield f"admin_addr {config.admin_addr} is not loopback: set admin_token, or bind 127.0.0.1"
+def _listen_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
+    dns = config.dns_server
+    yield from host_list_errors("host", config.host)
+    yield from host_list_errors("dns_server.host", dns.host or "")
+    if dns.https_config is not None:
+        yield from host_list_errors("dns_server.https_config.host", dns.https_config.host or "")
+    if "," in config.quic_host:
+        yield 'quic_host takes a single address: for both IPv4 and IPv6, use "::"'
+    yield from address_list_errors("http_addr", config.http_addr)
+    if config.admin_addr is None:
+        return
+    if errors := list(address_list_errors("admin_addr", config.admin_addr)):
+        yield from errors
+    elif not is_loopback_only(config.admin_addresses) and not config.admin_token:
+        exposed = format_address(advertised_address(config.admin_addresses))
+        yield f"admin_addr {exposed} is not loopback: set admin_token, or bind 127.0.0.1"
+
+
+def _peer_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     seen: dict[int, EndpointId] = {}
     for text in config.peers:
         try:
@@ -638,7 +690,7 @@ def _discovery_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
         yield "iroh.include_pkarr_direct_addresses is off and no relay is set: there is nothing to publish"
     if iroh.relay_mode is sections.RelayMode.DISABLED and iroh.relays:
         yield 'iroh.relay_mode is "disabled": the configured relays are not used'
-    if iroh.relay_server and iroh.relay_server_url is None and is_loopback(config.http_listen[0]):
+    if iroh.relay_server and iroh.relay_server_url is None and is_loopback_only(config.http_addresses):
         yield (
             f"iroh.relay_server is on, but http_addr {config.http_addr} is loopback and "
             "iroh.relay_server_url is not set: the relay is not announced to other nodes"
@@ -667,8 +719,7 @@ def _admin_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
         text = getattr(config, name)
         if text is None:
             continue
-        _host, port = parse_address(name, text)
-        if port in (80, 443):
+        if any(port in (80, 443) for _host, port in parse_addresses(name, text)):
             yield (
                 f"{name} uses a well-known port ({text}): binding it requires privileges, and another "
                 "program may already be using it"
@@ -679,9 +730,10 @@ def _admin_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
             f"public requests could pass on a forged {config.sso.user_header}, so set admin_addr"
         )
     if config.admin_addr is None and not config.admin_token:
-        if not is_loopback(config.http_listen[0]):
+        if not is_loopback_only(config.http_addresses):
+            exposed = format_address(advertised_address(config.http_addresses))
             yield (
-                f"http_addr {config.http_addr} is not a loopback address and neither admin_addr nor "
+                f"http_addr {exposed} is not a loopback address and neither admin_addr nor "
                 "admin_token is set: the kv and cluster routes are not served"
             )
         elif config.proxy_networks.overlaps(LOOPBACK):
@@ -711,12 +763,21 @@ def _secret_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
 
 def _public_service_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
     https = config.dns_server.https_config
-    listeners = [("dns_port", config.dns_port, 53, config.dns_host)]
+    listeners = [("dns_port", config.dns_port, 53, config.dns_hosts)]
     if https is not None:
-        listeners.append(("dns_server.https_config.port", https.port, 443, config.https_host))
-    for name, port, standard_port, host in listeners:
-        if port == standard_port and is_loopback(host):
-            yield f"{name} is {port}, but only this machine can reach {host}: set host as well"
+        listeners.append(("dns_server.https_config.port", https.port, 443, config.https_hosts))
+    for name, port, standard_port, hosts in listeners:
+        if port == standard_port and all(map(is_loopback, hosts)):
+            yield f"{name} is {port}, but only this machine can reach {' and '.join(hosts)}: set host as well"
+    if (
+        config.dns_port != 53
+        and _has_default_dns_host(config)
+        and not is_loopback_only(config.http_addresses)
+    ):
+        yield (
+            f"http_addr is open to the network, but by default DNS listens only on {DEFAULT_HOST}: "
+            "set host or dns_server.host, unless a socket unit provides the DNS port"
+        )
     if https is None or https.mode is not sections.CertMode.LETS_ENCRYPT:
         return
     if not https.letsencrypt_prod and https.acme_directory is None:
@@ -724,6 +785,12 @@ def _public_service_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
             "dns_server.https_config: certificates from the Let's Encrypt staging CA are only for testing: "
             "set letsencrypt_prod to get trusted ones"
         )
+
+
+def _has_default_dns_host(config: ClusterBootstrapConfig) -> bool:
+    # If `host` had been given, QUIC would use it too.
+    is_host_unset = config.host == DEFAULT_HOST and config.quic_host != DEFAULT_HOST
+    return config.dns_server.enable and config.dns_server.host is None and is_host_unset
 
 
 # Settings that are accepted for compatibility but ignored, each with a hint for the warning.

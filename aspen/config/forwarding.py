@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
 from aspen import limits
+from aspen.base.addresses import unmapped_ip
 from aspen.base.networks import Networks, is_negated
 from aspen.config.client_addresses import describe_networks, own_network_errors
 from aspen.config.sections import DnsServerConfig
@@ -22,8 +23,8 @@ def parse_resolver(text_untrusted: str) -> tuple[str, int]:
     return parse_host_and_optional_port("dns_server.resolvers", text_untrusted, _DNS_PORT)
 
 
-def forwarding_errors(dns: DnsServerConfig, listen: tuple[str, int]) -> Iterator[str]:
-    """Yield the errors in both settings. `listen` is the address on which the node answers DNS queries."""
+def forwarding_errors(dns: DnsServerConfig, listen: Sequence[tuple[str, int]]) -> Iterator[str]:
+    """Yield the errors in both settings. `listen` has the addresses on which the node answers DNS queries."""
     yield from own_network_errors(
         "dns_server.forward_for", dns.forward_for, "would make this node an open resolver"
     )
@@ -41,14 +42,14 @@ def forwarding_errors(dns: DnsServerConfig, listen: tuple[str, int]) -> Iterator
             yield f"dns_server.resolvers: {short_repr(text)} {error}"
 
 
-def _resolver_error(resolver: tuple[str, int], listen: tuple[str, int]) -> str | None:
+def _resolver_error(resolver: tuple[str, int], listen: Sequence[tuple[str, int]]) -> str | None:
     host, _ = resolver
     if not is_address(host):
         return "must be an IP address for forwarding, because looking up a name may lead to this node"
-    address = _unmapped(host)
+    address = unmapped_ip(host)
     if address.is_unspecified or address.is_multicast:
         return "is not the address of a single host"
-    if is_own_address(resolver, listen):
+    if any(is_own_address(resolver, own) for own in listen):
         return "is this node's own DNS address, so forwarded queries would loop: name a recursive resolver"
     return None
 
@@ -59,8 +60,8 @@ def is_own_address(resolver: tuple[str, int], listen: tuple[str, int]) -> bool:
     listen_host, listen_port = listen
     if port != listen_port or not is_address(listen_host):
         return False
-    address = _unmapped(host)
-    bound = _unmapped(listen_host)
+    address = unmapped_ip(host)
+    bound = unmapped_ip(listen_host)
     if not bound.is_unspecified:
         return address == bound
     if address.version > bound.version:  # An IPv6 wildcard accepts IPv4 too, but not the other way round.
@@ -81,13 +82,6 @@ def is_on_this_machine(address: IPv4Address | IPv6Address) -> bool:
     except OSError:
         return False
     return ip_address(source_host).packed == address.packed
-
-
-def _unmapped(host: str) -> IPv4Address | IPv6Address:
-    address = ip_address(host)
-    if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
-        return address.ipv4_mapped
-    return address
 
 
 def forwarding_warnings(dns: DnsServerConfig) -> Iterator[str]:

@@ -31,8 +31,7 @@ class ListenAddress(NamedTuple):
 
 class Listeners:
     def __init__(self, config: ClusterBootstrapConfig, sockets: SocketAddresses) -> None:
-        configured = {name: [address] for name, address in _configured_addresses(config).items()}
-        self._addresses = {**configured, **sockets}
+        self._addresses = {**_configured_addresses(config), **sockets}
 
     def named(self, *names: str) -> list[ListenAddress]:
         return [
@@ -47,19 +46,17 @@ class Listeners:
         return self.named("http", "https", "admin")
 
 
-def _configured_addresses(config: ClusterBootstrapConfig) -> dict[str, tuple[str, int]]:
-    addresses = {"http": config.http_listen}
-    if config.admin_listen is not None:
-        addresses["admin"] = config.admin_listen
+def _configured_addresses(config: ClusterBootstrapConfig) -> SocketAddresses:
+    addresses = {"http": config.http_addresses, "admin": config.admin_addresses}
     dns = config.dns_server
     if dns.enable:
-        addresses["dns"] = (config.dns_host, config.dns_port)
+        addresses["dns"] = config.dns_addresses
     if (https := dns.https_config) is not None:
-        addresses["https"] = (config.https_host, https.port)
+        addresses["https"] = tuple((host, https.port) for host in config.https_hosts)
         if dns.enable and https.enable_dot:
-            addresses["dot"] = (config.encrypted_dns_host, https.dot_port)
+            addresses["dot"] = tuple((host, https.dot_port) for host in config.encrypted_dns_hosts)
         if dns.enable and https.enable_doq:
-            addresses["doq"] = (config.encrypted_dns_host, https.doq_port)
+            addresses["doq"] = tuple((host, https.doq_port) for host in config.encrypted_dns_hosts)
     return addresses
 
 

@@ -64,8 +64,8 @@ class HttpsConfig(msgspec.Struct, kw_only=True):
     port: Port = DEFAULT_HTTPS_PORT
     """TCP port for HTTPS."""
     host: str | None = None
-    """Address to listen on. By default, HTTPS uses the host of `http_addr`, and DoT and DoQ use the same
-    address as plain DNS."""
+    """One or more addresses to listen on. By default, HTTPS uses the hosts of `http_addr`, and DoT and DoQ
+    use the same addresses as plain DNS."""
     domains: list[str] = []
     """Domain names and IP addresses to include in the certificate."""
     cert_mode: CertMode | None = None
@@ -143,7 +143,7 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     port: Port | None = None
     """Alias of the top-level `dns_port`."""
     host: str | None = None
-    """Address to listen on for DNS. Defaults to the top-level `host`."""
+    """One or more addresses to listen on for DNS. Defaults to the top-level `host`."""
     http_addr: str | None = None
     """Alias of the top-level `http_addr`."""
     https_config: HttpsConfig | None = None

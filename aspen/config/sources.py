@@ -24,6 +24,7 @@ import msgspec
 from aspen.base.files import describe_os_error, read_bounded
 from aspen.config.cluster import TIMINGS, ClusterBootstrapConfig, check, setting_types
 from aspen.config.joined import JOINED_FILE, JOINED_SETTINGS, with_joined
+from aspen.config.listen_addresses import LISTEN_SETTINGS
 from aspen.config.sections import DnsServerConfig, HttpsConfig, IrohConfig, PkarrConfig
 from aspen.config.sso import SsoConfig
 from aspen.config.values import RENAMED_SETTINGS, TomlError, read_toml, shortened, wrong_type_message
@@ -376,6 +377,11 @@ def _add_setting(
     setting_type = setting_types()[path]
     if is_text and setting_type == list[str]:
         value = [part.strip() for part in value.split(",") if part.strip()]
+    if path in LISTEN_SETTINGS and isinstance(value, list):
+        if not value or not all(isinstance(entry, str) and entry for entry in value):
+            errors.append((path, f"{source}: {path}: the list must have one or more non-empty strings"))
+            return
+        value = ",".join(value)
     items = value if isinstance(value, list) else [value]
     if any(isinstance(item, str) and len(item) > CONFIG_TEXT_CHARS for item in items):
         errors.append((path, f"{source}: {path}: a string is longer than {CONFIG_TEXT_CHARS} characters"))

@@ -19,7 +19,7 @@ from aspen.tls.listener import TlsListener
 
 
 class Port(NamedTuple):
-    """One of the node's listeners, whose socket the workers share."""
+    """One of the node's listeners, whose sockets the workers share."""
 
     acceptor: Acceptor
     http: Listener | None
@@ -93,7 +93,7 @@ class Link:
     def _open_tunnel(self, message: messages.OpenTunnel, sock: socket.socket | None) -> None:
         listener = self._ports[message.port].tls
         assert listener is not None
-        is_stopping = listener.acceptor.listening_socket is None
+        is_stopping = not listener.acceptor.listening_sockets
         if sock is None or is_stopping:
             self.channel.send(messages.Close(message.tunnel_id, is_abort=True))
             if sock is not None:

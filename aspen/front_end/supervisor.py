@@ -24,7 +24,7 @@ from aspen.front_end import messages
 from aspen.front_end.handover import hand_over
 from aspen.front_end.link import Link, Port
 from aspen.http.server.listeners import HttpServer
-from aspen.tcp.gate import open_gate
+from aspen.tcp.gate import open_gates
 from aspen.tcp.proxies import Proxies
 from aspen.tcp.transport import TcpTransport
 from aspen.tls.certificates import Certificates
@@ -152,7 +152,7 @@ class Supervisor:
         if link in self._ready:
             self._ready.remove(link)
         for port in self._ports.values():
-            open_gate(port.acceptor)  # The worker may have ended while it had the gate shut.
+            open_gates(port.acceptor)  # The worker may have ended while it had a gate shut.
             if not self._ready:
                 port.acceptor.resume(_WORKERS_ACCEPT)
 
@@ -163,10 +163,10 @@ class Supervisor:
         link.channel.send(self._setup)
         self._send_certificate(link)
         for name, port in self._ports.items():
-            assert port.acceptor.listening_socket is not None
             has_challenges = port.tls is not None and port.tls.challenge_context is not None
             listen = messages.Listen(name, port.http is not None, port.alpn, has_challenges)
-            link.channel.send(listen, port.acceptor.listening_socket.dup())
+            for sock in port.acceptor.listening_sockets:
+                link.channel.send(listen, sock.dup())
         self._poll(link)
 
     def _on_new_certificate(self) -> None:

@@ -50,7 +50,7 @@ class Worker:
         self._proxies: Proxies | None = None
         self._contexts: dict[tuple[str, ...], ssl.SSLContext] = {}
         self._acceptors: dict[str, Acceptor] = {}
-        self._tls_listeners: list[TlsListener] = []
+        self._tls_listeners: dict[str, TlsListener] = {}
         self._https: TlsListener | None = None
         self._tasks = Tasks()
         self._reported_errors = 0
@@ -94,10 +94,16 @@ class Worker:
         self._service = PutService(self.channel, self._splices, clients, setup, self._count_handshakes)
 
     def _listen(self, listen: messages.Listen, sock: socket.socket) -> None:
+        """Listen on a socket. The addresses of a port share one listener, and therefore its limits."""
+        if listen.port not in self._acceptors:
+            self._add_listener(listen)
+        listener = self._tls_listeners.get(listen.port) or self._acceptors[listen.port]
+        listener.start(sock)
+
+    def _add_listener(self, listen: messages.Listen) -> None:
         if not listen.alpn:
             acceptor = Acceptor(partial(PutConnection, self._service, listen.port), self._proxies)
             self._acceptors[listen.port] = acceptor
-            acceptor.start(sock)
             return
         self._context(listen.alpn)  # If this fails, the worker must not accept any connection.
         listener = TlsListener(
@@ -110,9 +116,8 @@ class Worker:
             listener.pass_on_challenge = partial(hand_over, self.channel, listen.port)
         if listen.is_http:
             self._https = listener
-        self._tls_listeners.append(listener)
+        self._tls_listeners[listen.port] = listener
         self._acceptors[listen.port] = listener.acceptor
-        listener.start(sock)
 
     def _context(self, alpn: tuple[str, ...]) -> ssl.SSLContext:
         if alpn not in self._contexts:
@@ -152,7 +157,7 @@ class Worker:
         return report
 
     async def _drain(self) -> None:
-        for listener in self._tls_listeners:
+        for listener in self._tls_listeners.values():
             listener.close()
         for acceptor in self._acceptors.values():
             acceptor.close()

@@ -91,6 +91,8 @@ SERVICE_STATUS_MS: Final = 1_000
 SERVICE_EXTEND_MS: Final = 5_000
 # Maximum total extension for a start or a stop.
 SERVICE_MAX_EXTENSION_MS: Final = 1_800_000
+# Maximum number of addresses in one setting, such as `host` or `http_addr`.
+LISTEN_ADDRESSES: Final = 16
 # Maximum total extension while waiting for a listen address to be assigned to the machine.
 ADDRESS_MAX_EXTENSION_MS: Final = 120_000
 # While a listen address is missing, the node polls for it and logs a warning at these intervals.

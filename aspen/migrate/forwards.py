@@ -59,12 +59,15 @@ async def _dns_addresses(client: NodeClient) -> set[tuple[str, int]]:
     dns = status.get("dns")
     if dns is None:
         return set()
-    hosts = {dns["host"]}
-    if dns["host"] in ("0.0.0.0", "::"):  # noqa: S104  They are recognized, not bound.
-        own = (member for member in status["members"] if member["node_id"] == status["node_id"])
-        endpoints = _endpoints(address for member in own for address in member["addresses"])
-        hosts = {"127.0.0.1", *(host for host, _ in filter(None, endpoints))}
-    return {(host, dns["port"]) for host in hosts}
+    own = (member for member in status["members"] if member["node_id"] == status["node_id"])
+    endpoints = _endpoints(address for member in own for address in member["addresses"])
+    own_hosts = {"127.0.0.1", *(host for host, _ in filter(None, endpoints))}
+    bound = {(dns["host"], dns["port"]), *filter(None, _endpoints(dns.get("addresses", ())))}
+    addresses: set[tuple[str, int]] = set()
+    for bound_host, port in bound:
+        is_wildcard = bound_host in ("0.0.0.0", "::")  # noqa: S104  They are recognized, not bound.
+        addresses.update((host, port) for host in (own_hosts if is_wildcard else [bound_host]))
+    return addresses
 
 
 def _warnings(texts: Iterable[str]) -> list[Finding]:

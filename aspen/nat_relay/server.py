@@ -21,6 +21,7 @@ from aiohttp import WSMsgType, web
 from prometheus_client.metrics_core import Metric
 
 from aspen import __version__, limits
+from aspen.base.addresses import includes_host
 from aspen.base.ratelimit import ConcurrencyLimiter, client_key
 from aspen.base.tasks import start_task
 from aspen.base.z32 import encode_key
@@ -90,7 +91,7 @@ class RelayServer:
         """Create a relay. `certificate_names` returns the names in the current TLS certificate."""
         self.hub = core.Hub(relay_limits or core.RelayLimits())
         self.refusals = Refusals()
-        self._probe_transport: asyncio.DatagramTransport | None = None
+        self._probe_transports: list[asyncio.DatagramTransport] = []
         self._access = access
         self._certificate_names = certificate_names
         self._sessions_by_token: dict[bytes, core.RelaySession] = {}
@@ -111,9 +112,10 @@ class RelayServer:
         """Listen for UDP probes, so that clients can learn their public addresses. Failure is only logged."""
         bind = asyncio.get_running_loop().create_datagram_endpoint
         try:
-            self._probe_transport, _ = await bind(
+            transport, _ = await bind(
                 lambda: ProbeListener(self.hub, self._sessions_by_token), local_addr=(host, port)
             )
+            self._probe_transports.append(transport)
         except OSError as error:
             log.warning(
                 "relay_probe_port_unavailable",
@@ -124,9 +126,15 @@ class RelayServer:
             )
 
     def stop_listening_for_probes(self) -> None:
-        if self._probe_transport is not None:
-            self._probe_transport.close()
-            self._probe_transport = None
+        while self._probe_transports:
+            self._probe_transports.pop().close()
+
+    def _probe_port(self, request: Request) -> int:
+        """Return the UDP port at the address that a client has connected to. 0 tells it not to probe."""
+        bound: list[Address] = [each.get_extra_info("sockname")[:2] for each in self._probe_transports]
+        local = None if request.transport is None else request.transport.get_extra_info("sockname")
+        matching = [(host, port) for host, port in bound if local and includes_host(host, local[0])]
+        return next((port for _host, port in matching or bound), 0)
 
     def recheck(self) -> None:
         """Disconnect the clients that are no longer allowed to use the relay."""
@@ -191,10 +199,7 @@ class RelayServer:
         log.info("relay_client_connected", endpoint_id=encoded_id, clients=len(self.hub))
         stop_writing = start_task(_write(socket, session, wakeup), "relay writer")
         try:
-            udp_port = 0  # This tells the client not to send probes.
-            if self._probe_transport is not None:
-                udp_port = self._probe_transport.get_extra_info("sockname")[1]
-            await socket.send_bytes(core.encode_frame(core.Welcome(udp_port, token)))
+            await socket.send_bytes(core.encode_frame(core.Welcome(self._probe_port(request), token)))
             while isinstance(frame := await _receive_frame(socket), core.Datagram):
                 self.hub.forward(session, frame, time.monotonic())
             raise RelayError("malformed", "the client sent a frame that isn't a datagram")
@@ -363,7 +368,7 @@ class StandaloneRelay(MetricsPage):
         self, address: Address, router: Router, context: _ContextFactory, *, admin: bool
     ) -> None:
         listener = Listener(router, self._guard, self._limits, context, admin=admin)
-        await listener.start(address)
+        await listener.start([address])
         self._listeners.append(listener)
 
     async def close(self) -> None:

@@ -76,9 +76,9 @@ class NodeDns(Part):
     """Serves DNS over UDP, TCP and HTTPS, and keeps the answer context up to date."""
 
     # These depend on the sockets that `start` binds.
-    address: Address
-    local_host: str | None = None
-    """The source address for NOTIFY and transfers, or None if DNS is bound to the wildcard address."""
+    addresses: list[Address]
+    local_hosts: Sequence[str] = ()
+    """The source addresses for NOTIFY and transfers: those that DNS is bound to, except for wildcards."""
     udp: UdpWorkers | InProcessUdp
     notifier: Notifier
 
@@ -143,18 +143,22 @@ class NodeDns(Part):
         """The status page's generation and change count when this process last read them."""
         self._last_contact_at_ms = node.clock.monotonic_ms()
 
+    @property
+    def address(self) -> Address:
+        return self.addresses[0]
+
     async def start(self) -> None:
         node = self.node
         early_start = node.early_start
         config = node.config
         udp_sockets: list[socket.socket] = []
         if self._page.worker_count:
-            tcp_socket = early_start.tcp_socket or await early_start.start_dns(config)
+            tcp_sockets = early_start.tcp_sockets or await early_start.start_dns(config)
         else:
-            udp_sockets, tcp_socket = bind_dns_sockets(config, node.sockets, count=1)
-        self.local_host = None if is_wildcard(tcp_socket) else tcp_socket.getsockname()[0]
+            udp_sockets, tcp_sockets = bind_dns_sockets(config, node.sockets, count=1)
+        self.local_hosts = [sock.getsockname()[0] for sock in tcp_sockets if not is_wildcard(sock)]
         leading_term = node.consensus.leading_term
-        self.notifier = Notifier(node.zones, node.tsig_keys, leading_term, node.now_s, self.local_host)
+        self.notifier = Notifier(node.zones, node.tsig_keys, leading_term, node.now_s, self.local_hosts)
         self.notifier.start()
         self.resources.push_async_callback(self.notifier.close)
         upstream_datagrams = None
@@ -163,7 +167,7 @@ class NodeDns(Part):
             upstream_datagrams = self._upstream.datagrams
             self.run_in_background(self._upstream.retire_rules_forever(), "forwarding rules")
         self.resources.push_async_callback(self.tcp.close)
-        self.address = await self.tcp.start_on(tcp_socket)
+        self.addresses = [await self.tcp.start_on(sock) for sock in tcp_sockets]
         handle_deferred = (self._dht_answers or self.primary).datagram
         if early_start.workers is not None:
             self.udp = early_start.workers
@@ -193,7 +197,7 @@ class NodeDns(Part):
             if upstream_datagrams is not None:
                 upstream_datagrams.on_answer = partial(_log_upstream_reply, self._query_log, "udp")
         if self._upstream is not None:
-            self._upstream.check_listen_address(self.address)
+            self._upstream.check_listen_addresses(self.addresses)
         self.add_transport("tcp", self.tcp)
         self.add_transport("https", self._doh)
         self._refresh()

@@ -29,16 +29,15 @@ class ForwardRules(Part):
 
     def _is_member(self, server: Address) -> bool:
         """Return True if this node or another member is known to answer DNS queries at an address."""
-        if self._dns is not None and is_own_address(server, self._dns.address):
+        if self._dns is not None and any(is_own_address(server, own) for own in self._dns.addresses):
             return True
         for member in self.node.consensus.roster.members:
-            listen = split_host_port(member_process(self.node.settings, member.node_id).dns_address)
-            if listen is None:
-                continue
-            host, port = listen
-            hosts = [host]
-            if host in ("0.0.0.0", "::"):  # noqa: S104 -- nothing is bound here
-                hosts = [known for known, _ in self._addresses_of(member.endpoint_id)]
-            if any(is_own_address(server, (known, port)) for known in hosts):
-                return True
+            process = member_process(self.node.settings, member.node_id)
+            addresses = map(split_host_port, (process.dns_address, *process.other_dns_addresses))
+            for host, port in filter(None, addresses):
+                hosts = [host]
+                if host in ("0.0.0.0", "::"):  # noqa: S104 -- nothing is bound here
+                    hosts = [known for known, _ in self._addresses_of(member.endpoint_id)]
+                if any(is_own_address(server, (known, port)) for known in hosts):
+                    return True
         return False

@@ -64,8 +64,8 @@ class Http(Part):
             response_budget_bytes=response_budget_bytes(),
         )
         self.server = HttpServer(
-            listen=config.http_listen,
-            admin_listen=config.admin_listen,
+            listen=config.http_addresses,
+            admin_listen=config.admin_addresses,
             admin_token=config.admin_token,
             https=tls.https(),
             limits=http_limits,

@@ -47,17 +47,16 @@ class JoiningHttp:
         router.no_route_error = lambda: HttpError(503, NotReady.code, self._reason(), close=True)
         http_limits = HttpLimits(unlimited_clients=config.proxy_networks)
         public_proxies = Proxies(Networks(config.proxy_from)) if config.proxy_from else None
-        for name, configured_address, proxies in (
-            ("http", config.http_listen, public_proxies),
-            ("admin", config.admin_listen, None),
+        for name, addresses, proxies in (
+            ("http", config.http_addresses, public_proxies),
+            ("admin", config.admin_addresses, None),
         ):
-            address = self._sockets.address(name) or configured_address
-            if address is None:
+            # The sockets from systemd must stay open for the node's own listener.
+            inherited = [sock.dup() for sock in self._sockets.take_tcp(name)]
+            if not (addresses or inherited):
                 continue
             listener = Listener(router, AdminGuard(), http_limits, admin=False, proxies=proxies)
-            # A socket from systemd must stay open for the node's own listener.
-            inherited = self._sockets.take_tcp(name)
-            await listener.start(address, None if inherited is None else inherited.dup())
+            await listener.start(addresses, inherited)
             self._listeners.append(listener)
 
     async def close(self) -> None:

@@ -12,6 +12,7 @@ from aspen.base.tasks import start_task
 from aspen.cluster.level import Process
 from aspen.config import format_address
 from aspen.config.joined import read_joined
+from aspen.config.listen_addresses import advertised_address
 from aspen.errors import ControlPlaneError
 from aspen.http.server.listeners import HttpServer
 from aspen.limits import JOIN_REPORT_MS, LEADERLESS_MS, RAFT_MEMBERS, RAFT_REMOVED_GRACE_MS
@@ -48,16 +49,17 @@ class Membership(Part):
             self._target_voters = config.auto_cluster or RAFT_MEMBERS
         name = config.node_name or "-".join(socket.gethostname().split())
         certificate = requested_certificate(config.dns_server.https_config)
+        admin_https = http.admin_https_listen
+        dns_addresses = tuple(map(format_address, config.dns_addresses)) if config.dns_server.enable else ()
         self.process = Process(
             name=name,
             version=__version__,
             incarnation=network.incarnation.hex(),
             wants_vote=self._target_voters > 0,
             certificate=certificate,
-            admin_https="" if http.admin_https_listen is None else format_address(http.admin_https_listen),
-            dns_address=format_address((config.dns_host, config.dns_port))
-            if config.dns_server.enable
-            else "",
+            admin_https=format_address(advertised_address(admin_https)) if admin_https else "",
+            dns_address=dns_addresses[0] if dns_addresses else "",
+            other_dns_addresses=dns_addresses[1:],
         )
         """The description of this process that is published to the other members."""
 

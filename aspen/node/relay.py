@@ -19,6 +19,7 @@ from prometheus_client.metrics_core import Metric
 
 from aspen.base.internal_errors import log_internal_error
 from aspen.config import RelayMode, format_address, is_loopback
+from aspen.config.listen_addresses import advertised_address, is_loopback_only
 from aspen.discovery.core.gossip import GossipCore
 from aspen.errors import ConfigError
 from aspen.http.server.listeners import HttpServer
@@ -117,7 +118,8 @@ class NodeRelays(Part):
         """
         if self.server is not None and self._http.is_open and not self._is_answering_probes:
             self._is_answering_probes = True
-            await self.server.listen_for_probes(*self._http.address)
+            for host, port in self._http.addresses:
+                await self.server.listen_for_probes(host, port)
         public_addresses = tuple(
             address for address in self.pool.observed_addresses if not is_loopback(address[0])
         )
@@ -158,9 +160,9 @@ class NodeRelays(Part):
             return None
         if configured_url is not None:
             return parse_relay_url("iroh.relay_server_url", configured_url)
-        if is_loopback(self.node.config.http_listen[0]):
+        if is_loopback_only(self.node.config.http_addresses):
             return None
-        address = reachable_addresses(self._http.address)[0]
+        address = reachable_addresses(advertised_address(self._http.addresses))[0]
         return parse_relay_url("http_addr", f"http://{format_address(address)}")
 
 

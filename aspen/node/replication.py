@@ -11,6 +11,8 @@ from aspen.cluster.divergence import Divergence, PeriodicHashCheck
 from aspen.cluster.duties import LeaderTask
 from aspen.cluster.hash_check import HashCheckRunner
 from aspen.cluster.level import PROCESSES, MemberSettingsUpdater, Process, member_process
+from aspen.config import format_address
+from aspen.config.listen_addresses import advertised_address
 from aspen.http.admin.health import Check, HealthState
 from aspen.net.endpoint import ALPN_RAFT
 from aspen.node.base import NodeBase, Part
@@ -39,7 +41,7 @@ class Replication(Part):
         super().__init__(node)
         self._network = network
         config = node.config
-        dashboard = config.admin_addr if config.admin_addr is not None else config.http_addr
+        dashboard = format_address(advertised_address(config.admin_addresses or config.http_addresses))
         self._level = MemberSettingsUpdater(
             node.cluster_proposer,
             LEVEL,

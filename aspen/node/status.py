@@ -138,7 +138,9 @@ class NodeStatus(Part):
         dns_status = None
         if dns is not None:
             host, port = dns.address
-            dns_status = DnsStatus(dns.settings.origins, port, host)
+            dns_status = DnsStatus(
+                dns.settings.origins, port, host, tuple(map(format_address, dns.addresses))
+            )
         return ClusterStatus(
             node_id=self.node.node_id,
             endpoint_id=self.node.identity.z32,

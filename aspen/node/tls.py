@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final, Literal
@@ -18,7 +19,7 @@ from aspen.config import CertMode, ClusterBootstrapConfig, HttpsConfig, is_addre
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.server.connection_answers import MessageAnswers, Padding
 from aspen.dns.server.dht_fallback import UnknownKey
-from aspen.dns.server.sockets import adopt_udp, bind_tcp, bind_udp
+from aspen.dns.server.sockets import adopt_udp, bind_each, bind_tcp, bind_udp
 from aspen.dns.server.stream import TcpServer
 from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import name_from_text
@@ -92,7 +93,8 @@ class Tls(Part):
             return None
         uses_tls_alpn = https.mode is CertMode.LETS_ENCRYPT and https.acme_challenge == "tls-alpn-01"
         challenge_context = AlpnResponder(node.settings, node.proposer).context if uses_tls_alpn else None
-        return Https((node.config.https_host, https.port), self.certificates.context, challenge_context)
+        addresses = [(host, https.port) for host in node.config.https_hosts]
+        return Https(addresses, self.certificates.context, challenge_context)
 
     async def start(self) -> None:
         node = self.node
@@ -200,7 +202,7 @@ class Tls(Part):
 
 def _default_names(config: ClusterBootstrapConfig) -> list[str]:
     """Return the default names for a self-signed certificate."""
-    hosts = [config.https_host, config.encrypted_dns_host]
+    hosts = [*config.https_hosts, *config.encrypted_dns_hosts]
     return ["localhost", "127.0.0.1", "::1", *(host for host in hosts if host not in ("", "0.0.0.0", "::"))]  # noqa: S104
 
 
@@ -306,12 +308,10 @@ class EncryptedDns(Part):
         await asyncio.gather(*(server.drain() for server in self._servers))
 
     def _start_dot(self, port: int, certificates: Certificates) -> None:
-        host = self.node.config.encrypted_dns_host
+        addresses = [(host, port) for host in self.node.config.encrypted_dns_hosts]
         dns = self._dns
-        try:
-            sock = self.node.sockets.take_tcp("dot") or bind_tcp(host, port)
-        except OSError as error:
-            raise BindError(f"DoT can't bind {host}:{port}", error) from None
+        inherited = self.node.sockets.take_tcp("dot")
+        sockets = inherited or bind_each("DoT can't bind", addresses, lambda *address: [bind_tcp(*address)])
         dot = TcpServer(dns.context, defer=dns.defer, encrypted=True)
         dns.add_transport("tls", dot)
         self.resources.push_async_callback(dot.close)
@@ -323,20 +323,18 @@ class EncryptedDns(Part):
             proxies=self.node.proxies,
         )
         self.resources.callback(listener.close)
-        listener.start(sock)
+        for sock in sockets:
+            listener.start(sock)
         self._servers.append(dot)
 
     def _start_doq(self, port: int, certificates: Certificates) -> None:
-        host = self.node.config.encrypted_dns_host
+        addresses = [(host, port) for host in self.node.config.encrypted_dns_hosts]
         dns = self._dns
         try:
-            inherited = self.node.sockets.take_udp("doq")
-            if inherited:
-                (sock,) = adopt_udp(inherited, count=1)
-            else:
-                (sock,) = bind_udp(host, port, count=1)
+            inherited = adopt_udp(self.node.sockets.take_udp("doq"), count=1)
         except OSError as error:
-            raise BindError(f"DoQ can't bind {host}:{port}", error) from None
+            raise BindError("DoQ can't use the sockets from systemd", error) from None
+        sockets = inherited or bind_each("DoQ can't bind", addresses, partial(bind_udp, count=1))
         answers = MessageAnswers(dns.context, Padding.ALWAYS, defer=dns.defer)
         dns.add_transport("quic", answers)
         # Derive a separate key. With the node's own key, this port could be used to obtain the stateless
@@ -344,5 +342,6 @@ class EncryptedDns(Part):
         seed = blake3.blake3(self.node.identity.seed, derive_key_context=_RESET_CONTEXT).digest()
         doq = DoqServer(answers, certificates, Identity.from_seed(seed), self.node.proxies)
         self.resources.callback(doq.stop)
-        doq.listen(sock)
+        for sock in sockets:
+            doq.listen(sock)
         self._servers.append(doq)

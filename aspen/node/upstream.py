@@ -83,12 +83,12 @@ class NodeUpstream:
         reason = "; ".join(reasons[: limits.FORWARD_REPORTED_FAULTS])
         return Check("forward_rules", HealthState.DEGRADED, reason, resource=ALL_ZONES)
 
-    def check_listen_address(self, address: Address) -> None:
+    def check_listen_addresses(self, addresses: list[Address]) -> None:
         """Raise `ConfigError` if this node is one of its own resolvers.
 
-        Validation has checked the configured address, but a socket from systemd may be bound to another one.
+        Validation has checked the configured addresses, but sockets from systemd may be bound to others.
         """
-        errors = list(forwarding_errors(self._config, address))
+        errors = list(forwarding_errors(self._config, addresses))
         if errors:
             raise ConfigError(*errors)
 

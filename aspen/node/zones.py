@@ -59,7 +59,7 @@ class Zones(Part):
         self.views.log_intermediaries()
         folder = str(node.config.data_path)
         self._transfers = TransferClient(
-            node.tsig_keys, node.now_s, lambda: dns.local_host if dns else None, folder
+            node.tsig_keys, node.now_s, lambda: dns.local_hosts if dns else (), folder
         )
         self._aliases = aliases
         self._refresher = ZoneRefresher(

@@ -27,26 +27,27 @@ _NO_RESOURCES: Final = "out of file descriptors or memory"
 
 
 class Acceptor:
-    """Accepts connections on one listening socket, and creates a protocol and a transport for each."""
+    """Accepts connections on the sockets of one listener, and creates a protocol and a transport for each."""
 
     def __init__(self, make_protocol: Callable[[], Any], proxies: Proxies | None = None) -> None:
         """A connection from one of the `proxies` gets its protocol after it has sent its PROXY header."""
         self._make_protocol = make_protocol
         self._header_readers = None if proxies is None else HeaderReaders(proxies, make_protocol)
-        self.listening_socket: socket.socket | None = None
-        """The listening socket, between `start` and `close`."""
+        self.listening_sockets: list[socket.socket] = []
+        """One socket for each address, between `start` and `close`."""
         self._pause_reasons: set[str] = set()
         self._poller: Poller | None = None
         self._retry_timer: asyncio.TimerHandle | None = None
 
     def start(self, sock: socket.socket) -> tuple[str, int]:
-        """Listen on a bound socket and return its address. `close` closes the socket."""
-        self.listening_socket = sock
+        """Listen on one more bound socket and return its address. `close` closes the socket."""
+        self.listening_sockets.append(sock)
         sock.setblocking(False)
         _set_inherited_options(sock)
         sock.listen(limits.TCP_BACKLOG)
-        self._poller = Poller()
-        self._poller.acquire()
+        if self._poller is None:
+            self._poller = Poller()
+            self._poller.acquire()
         self._update_reader()
         host, port = sock.getsockname()[:2]
         return host, port
@@ -57,10 +58,10 @@ class Acceptor:
             self._header_readers.close()
         if self._retry_timer is not None:
             self._retry_timer.cancel()
-        if self.listening_socket is not None:
-            asyncio.get_running_loop().remove_reader(self.listening_socket.fileno())
-            self.listening_socket.close()
-            self.listening_socket = None
+        for sock in self.listening_sockets:
+            asyncio.get_running_loop().remove_reader(sock.fileno())
+            sock.close()
+        self.listening_sockets = []
         if self._poller is not None:
             self._poller.release()
             self._poller = None
@@ -74,15 +75,19 @@ class Acceptor:
     def resume(self, reason: str) -> None:
         if reason in self._pause_reasons:
             self._pause_reasons.remove(reason)
+            if not self._pause_reasons:
+                # The first socket's clients may cause the next pause, so the sockets take turns being first.
+                self.listening_sockets = self.listening_sockets[1:] + self.listening_sockets[:1]
             self._update_reader()
 
     def _update_reader(self) -> None:
-        if self.listening_socket is None or self._poller is None:
+        if self._poller is None:
             return
-        if self._pause_reasons:
-            self._poller.loop.remove_reader(self.listening_socket.fileno())
-        else:
-            self._poller.loop.add_reader(self.listening_socket.fileno(), self._accept_batch)
+        for sock in self.listening_sockets:
+            if self._pause_reasons:
+                self._poller.loop.remove_reader(sock.fileno())
+            else:
+                self._poller.loop.add_reader(sock.fileno(), self._accept_batch, sock)
 
     def adopt(self, sock: socket.socket, peer: Any, proxy: Any, received: bytes) -> None:
         """Serve a connection that another process has accepted, and from which it has read `received`.
@@ -97,24 +102,22 @@ class Acceptor:
             transport.set_client(peer)
         transport.start(received)
 
-    def _accept_batch(self) -> None:
+    def _accept_batch(self, listener: socket.socket) -> None:
         for _ in range(limits.TCP_ACCEPT_BATCH):
-            if self._pause_reasons or not self.accept_one():
+            if self._pause_reasons or not self.accept_one(listener):
                 return
 
-    def accept_one(
-        self, only_from: Container[str] | None = None, sibling: socket.socket | None = None
-    ) -> bool:
+    def accept_one(self, listener: socket.socket, only_from: Container[str] | None = None) -> bool:
         """Accept a connection, even while paused. Return False if there is no point in trying again now.
 
-        With `only_from`, a connection from any other host is closed unread. With a `sibling` from
-        `open_sibling`, the connection is taken from its backlog.
+        `listener` is one of `listening_sockets`, or comes from `open_sibling`. With `only_from`, a connection
+        from any other host is closed unread.
         """
         poller = self._poller
-        if self.listening_socket is None or poller is None or _NO_RESOURCES in self._pause_reasons:
+        if poller is None or _NO_RESOURCES in self._pause_reasons:
             return False
         try:
-            sock, peer = (sibling or self.listening_socket).accept()
+            sock, peer = listener.accept()
         except BlockingIOError:
             return False
         except ConnectionError:

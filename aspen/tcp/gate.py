@@ -44,9 +44,12 @@ _BACKLOG_LENGTH: Final = struct.Struct("=24xI")
 
 
 class Gate:
+    """The gate of one listening socket. The gates of a listener with several addresses watch one queue."""
+
     def __init__(
         self,
         acceptor: Acceptor,
+        listener: socket.socket,
         queue_length: Callable[[], int],
         max_length: int,
         clients: Clients,
@@ -56,6 +59,7 @@ class Gate:
         The queue is full at `TCP_GATE_QUEUE`. Emptying the backlog may extend it to `max_length`.
         """
         self._acceptor = acceptor
+        self._listener = listener
         self._queue_length = queue_length
         self._max_length = max_length
         self._full_length = min(limits.TCP_GATE_QUEUE, max_length)
@@ -77,7 +81,7 @@ class Gate:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-            open_gate(self._acceptor)
+            bpf.detach_filter(self._listener)
             self._close_side_door()
             self._has_tried_side_door = False
 
@@ -102,9 +106,9 @@ class Gate:
             self.stop()
 
     def _open_further(self) -> None:
-        listener = self._acceptor.listening_socket
-        was_restricted = open_gate(self._acceptor)
-        if listener is None or not was_restricted or self._next_share >= 1:
+        listener = self._listener
+        was_restricted = bpf.detach_filter(listener)
+        if not was_restricted or self._next_share >= 1:
             return
         try:
             bpf.attach_filter(listener, self._clients.likely_health_checkers(), self._next_share)
@@ -117,9 +121,7 @@ class Gate:
         self._has_filter = False
 
     def _make_way_for_health_checks(self) -> None:
-        listener = self._acceptor.listening_socket
-        if listener is None:
-            return
+        listener = self._listener
         if self._has_filter:
             self._shut_with_filter(listener)
         if self._has_filter or not self._clients.health_checkers:
@@ -138,7 +140,7 @@ class Gate:
             self._give_up_filter(error)
             return
         for _ in range(min(waiting, self._room())):
-            if not self._acceptor.accept_one():
+            if not self._acceptor.accept_one(listener):
                 break
 
     def _open_side_door(self, listener: socket.socket) -> None:
@@ -152,7 +154,7 @@ class Gate:
 
     def _serve_side_door(self, side_door: socket.socket) -> None:
         for _ in range(max(1, self._room())):
-            if not self._acceptor.accept_one(sibling=side_door):
+            if not self._acceptor.accept_one(side_door):
                 return
         if _backlog_length(side_door) >= limits.TCP_GATE_SIDE_BACKLOG:
             # The storm itself comes from a health checker, such as a proxy. All processes must share it.
@@ -170,16 +172,17 @@ class Gate:
         for _ in range(limits.TCP_GATE_SHED_BATCH):
             room = self._room()
             only_from = health_checkers if room <= reserved else None
-            if room <= 0 or not self._acceptor.accept_one(only_from):
+            if room <= 0 or not self._acceptor.accept_one(self._listener, only_from):
                 break
 
     def _room(self) -> int:
         return self._max_length - self._queue_length()
 
 
-def open_gate(acceptor: Acceptor) -> bool:
-    """Open the gate completely. Return False if it was open already."""
-    return acceptor.listening_socket is not None and bpf.detach_filter(acceptor.listening_socket)
+def open_gates(acceptor: Acceptor) -> None:
+    """Open the gates of all addresses completely."""
+    for listener in acceptor.listening_sockets:
+        bpf.detach_filter(listener)
 
 
 def _backlog_length(listener: socket.socket) -> int:

@@ -14,7 +14,9 @@ keep-alives do not extend the idle timeout.
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from enum import IntEnum
 from typing import Final
@@ -31,8 +33,8 @@ from aspen.dns.server.connection_answers import MessageAnswers
 from aspen.dns.server.forward import needs_deferring
 from aspen.dns.server.sockets import reply_source
 from aspen.dns.wire.padding import TCP_KEEPALIVE, option_codes
-from aspen.identity import Identity
-from aspen.net.driver import Ancillary, Connection, Driver, State
+from aspen.identity import Address, Identity
+from aspen.net.driver import Ancillary, Connection, Datagram, Driver, State
 from aspen.net.quic_internals import ExtendedQuicConnection, configuration
 from aspen.net.udp import SocketAddress
 from aspen.tcp.proxies import Proxies
@@ -227,7 +229,17 @@ def _framed(message: bytes) -> bytes:
     return len(message).to_bytes(_LENGTH_BYTES, "big") + message
 
 
+class _ReturnPath(list[tuple[int, int, bytes]]):
+    """The ancillary data for the replies to a datagram, together with the socket that must send them."""
+
+    def __init__(self, sock: socket.socket, received: Ancillary) -> None:
+        super().__init__(reply_source(list(received)))
+        self.sock = sock
+
+
 class DoqServer(Driver[DoqConnection]):
+    """Serves any number of sockets, which share the connection IDs and the limits."""
+
     def __init__(
         self,
         answers: MessageAnswers,
@@ -246,6 +258,18 @@ class DoqServer(Driver[DoqConnection]):
         self.proxies = proxies
         self._certificates = certificates
         self._is_stopping = False
+        self._sockets: list[socket.socket] = []
+
+    def listen(self, sock: socket.socket) -> Address:
+        self._sockets.append(sock)
+        return super().listen(sock)
+
+    def stop(self) -> None:
+        super().stop()  # This closes the connections, and the last of the sockets.
+        for sock in self._sockets[:-1]:
+            self._loop.remove_reader(sock.fileno())
+            sock.close()
+        self._sockets.clear()
 
     async def drain(self) -> None:
         """Take no more requests, and wait until those in progress have been answered."""
@@ -293,5 +317,13 @@ class DoqServer(Driver[DoqConnection]):
         for task in connection.deferred_tasks:
             task.cancel()
 
+    def _read(self, sock: socket.socket) -> Iterator[Datagram]:
+        for data_untrusted, sender, ancillary in super()._read(sock):
+            yield Datagram(data_untrusted, sender, _ReturnPath(sock, ancillary))
+
     def _send(self, datagram: bytes, address: SocketAddress, ancillary: Ancillary) -> None:
-        super()._send(datagram, address, reply_source(list(ancillary)))
+        assert isinstance(ancillary, _ReturnPath)  # A server only ever replies.
+        # If a client switches to the other address family, what is still sent to its old address is lost.
+        # `sendmsg` raises `TypeError` for an IPv6 address on an IPv4 socket.
+        with suppress(OSError, TypeError):
+            ancillary.sock.sendmsg((datagram,), ancillary, 0, address)

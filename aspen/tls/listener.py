@@ -34,7 +34,7 @@ from aspen.base.internal_errors import log_internal_error
 from aspen.base.ratelimit import ConcurrencyLimiter
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.clients import Clients
-from aspen.tcp.gate import Gate, open_gate
+from aspen.tcp.gate import Gate, open_gates
 from aspen.tcp.proxies import Proxies
 from aspen.tcp.transport import TcpTransport
 from aspen.telemetry.descriptors import file_limit
@@ -84,17 +84,21 @@ class TlsListener:
         self._is_turn_scheduled = False
         self._sweep_timer: asyncio.TimerHandle | None = None
         self.acceptor = Acceptor(lambda: _Handshake(self), proxies)
-        self._gate = Gate(self.acceptor, self._new_count, capacity // 2, self.clients)
+        self._max_queued = capacity // 2
+        self._gates: list[Gate] = []
 
     def start(self, sock: socket.socket) -> tuple[str, int]:
-        """Listen on a bound socket and return its address. `close` closes the socket."""
+        """Listen on one more bound socket and return its address. `close` closes the socket."""
         address = self.acceptor.start(sock)
-        open_gate(self.acceptor)  # A socket from systemd may have outlived a node that was killed in a storm.
+        self._gates.append(Gate(self.acceptor, sock, self._new_count, self._max_queued, self.clients))
+        # A socket from systemd may have outlived a node that was killed in a storm.
+        open_gates(self.acceptor)
         return address
 
     def close(self) -> None:
         """Stop accepting and abort all handshakes. Established connections stay open."""
-        self._gate.stop()
+        while self._gates:
+            self._gates.pop().stop()
         if self._sweep_timer is not None:
             self._sweep_timer.cancel()
         self.acceptor.close()
@@ -132,7 +136,8 @@ class TlsListener:
             queue = self._normal_queue
         queue[handshake] = None
         handshake.queue = queue
-        self._gate.on_enqueued()
+        for gate in self._gates:
+            gate.on_enqueued()
         self._schedule_turn()
 
     def _new_count(self) -> int:

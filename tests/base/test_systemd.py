@@ -82,8 +82,8 @@ def test_sockets_are_selected_by_name_and_type(bound):
     tcp = bound(SOCK_STREAM)
     doq = bound(SOCK_DGRAM)
     inherited = ActivatedSockets([("dns", udp), ("dns", tcp), ("doq", doq)])
-    assert (inherited.udp_count("dns"), inherited.address("dns")) == (1, tcp.getsockname())
-    assert (inherited.take_tcp("dns"), inherited.take_udp("dns")) == (tcp, [udp])
+    assert (inherited.udp_count("dns"), inherited.addresses("dns")) == (1, [tcp.getsockname()])
+    assert (inherited.take_tcp("dns"), inherited.take_udp("dns")) == ([tcp], [udp])
     with pytest.raises(ConfigError, match="doq, which this node's settings don't enable"):
         inherited.check_all_taken()
     assert inherited.take_udp("doq") == [doq]
@@ -97,7 +97,6 @@ def test_unusable_sockets_are_rejected(bound):
         ("http", [SOCK_DGRAM], "wrong kind"),
         ("dns", [SOCK_DGRAM], "needs both"),
         ("dns", [SOCK_STREAM], "needs both"),
-        ("http", [SOCK_STREAM, SOCK_STREAM], "two stream"),
     ):
         with pytest.raises(ConfigError, match=says):
             ActivatedSockets((name, bound(kind)) for kind in kinds)
@@ -174,6 +173,26 @@ def test_socket_activation_and_status_notifications(service, bound):
     wait_notified(r"^READY=1$")
     node.terminate()
     wait_notified(r"^STOPPING=1$")
+    assert node.wait(60) == 0
+
+
+@pytest.mark.slow
+def test_socket_activation_with_several_addresses(service, bound):
+    port = free_port()
+    hosts = ("127.0.0.1", "127.0.0.2")
+    sockets = [("dns", bound(kind, port, host)) for host in hosts for kind in (SOCK_DGRAM, SOCK_STREAM)]
+    http = [bound(SOCK_STREAM), bound(SOCK_STREAM, host="0.0.0.0")]
+    node, wait_notified = service([*sockets, *(("http", sock) for sock in http)], "--workers", "2")
+    wait_notified(r"^READY=1$")
+    query = dns.message.make_query("version.bind", "TXT", "CH")
+    for host in hosts:
+        for ask in (dns.query.udp, dns.query.tcp):
+            assert ask(query, host, port=port, timeout=30).answer
+    for sock in http:  # One public socket is enough to turn off the admin routes.
+        for path, status in (("/healthz", 200), ("/v1/cluster/status", 404)):
+            assert http_request(sock.getsockname()[1], "GET", path).status == status
+    assert len(children(node.pid)) == 2
+    node.terminate()
     assert node.wait(60) == 0
 
 

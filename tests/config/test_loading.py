@@ -269,7 +269,7 @@ WARNINGS = {
     "election_timeout_max_ms = 10001": "election_timeout_max_ms (10001) is above 10000: writes will be unavailable for a long time if the leader fails",
     'http_addr = "127.0.0.1:80"': "http_addr uses a well-known port (127.0.0.1:80): binding it requires privileges, and another program may already be using it",
     'admin_addr = "127.0.0.1:443"': "admin_addr uses a well-known port (127.0.0.1:443): binding it requires privileges, and another program may already be using it",
-    'http_addr = "0.0.0.0:8080"': "http_addr 0.0.0.0:8080 is not a loopback address and neither admin_addr nor admin_token is set: the kv and cluster routes are not served",
+    'host = "0.0.0.0"\nhttp_addr = "0.0.0.0:8080"': "http_addr 0.0.0.0:8080 is not a loopback address and neither admin_addr nor admin_token is set: the kv and cluster routes are not served",
     'trusted_proxies = ["192.0.2.1", "::/0"]': 'a proxy on this machine forwards to the port that also serves the admin routes: set admin_addr = "127.0.0.1:8081"',
     'admin_token = "short"': "admin_token is shorter than 16 characters",
     'admin_token = "long enough for a token"\nadmin_token_accepted = ["short"]': "admin_token_accepted is shorter than 16 characters",

@@ -260,7 +260,7 @@ async def test_early_start_serves_the_existing_store(tmp_path):
         await create(node, "kept.test", "")
     config = bootstrap_config(tmp_path, workers=1)
     first = await start_early_dns(config)
-    address = first.tcp_socket.getsockname()
+    address = first.tcp_sockets[0].getsockname()
     pids = first.workers.pids
     assert len((await exchange(address[1], query_for("kept.test", "SOA"))).answer) == 1
     change = dns.update.UpdateMessage("kept.test")

@@ -170,7 +170,7 @@ import json, os, socket, subprocess, sys
 _, pair = ends = socket.socketpair(type=socket.SOCK_DGRAM)
 options = json.loads(sys.argv[1]) | {"parent_pid": os.getpid(), "forward_descriptor": pair.fileno()}
 worker = [sys.executable, "-m", "aspen.dns.server.worker", json.dumps(options)]
-print(subprocess.Popen(worker, pass_fds=[options["descriptor"], pair.fileno()]).pid, flush=True)
+print(subprocess.Popen(worker, pass_fds=[*options["descriptors"], pair.fileno()]).pid, flush=True)
 sys.stdin.read()
 """
 

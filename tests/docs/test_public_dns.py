@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.cli.documented import blocks_for
 from tests.support.lab.guide_settings import configure
-from tests.support.lab.machines import Machine, on_one_lan
+from tests.support.lab.machines import Machine, add_ipv6, on_one_lan
 from tests.support.lab.public_dns import NODE_COMMAND, RESOLVER_ADDRESS, Registry
 from tests.support.programs import needs
 from tests.support.waiting import wait_until
@@ -38,14 +38,16 @@ def test_public_domain_is_delegated_and_validates(request, tmp_path):
     assert enable_service == "systemctl enable --now aspen.service"
 
     with on_one_lan(tmp_path, 4, ASPEN_CLUSTER_SECRET=CLUSTER_SECRET, **NO_WORKERS) as machines:
+        add_ipv6(machines)
         *servers, outside = machines
         first = servers[0]
         registry = Registry(outside.host)
         for machine in machines:
             machine.host.set_resolver(RESOLVER_ADDRESS)
 
-        for server in servers:
-            server.write(CONFIG_FILE, config.replace("192.0.2.1", server.host.address, 1))
+        for number, server in enumerate(servers, start=1):
+            own_config = config.replace("192.0.2.1", server.host.address, 1).replace("::1", f"::{number}")
+            server.write(CONFIG_FILE, own_config)
             server.run(check_config)
             server.start(NODE_COMMAND, until="")
         wait_for_replication(first)
@@ -53,14 +55,15 @@ def test_public_domain_is_delegated_and_validates(request, tmp_path):
         first.run(create_zone)
         wait_for_replication(first)
         responses = outside.run(query_servers)
-        assert responses.count("status: NOERROR") == 6
-        assert response_flags(responses) == [{"qr", "aa"}] * 6
+        assert responses.count("status: NOERROR") == 12
+        assert response_flags(responses) == [{"qr", "aa"}] * 12
         assert outside.run(resolve) == ""
 
         for number, server in enumerate(servers, start=1):
             name = f"ns{number}.example.com."
             registry.publish(f"example.com. 60 NS {name}", f"{name} 60 A {server.host.address}")
-        assert "ANSWER: 0, AUTHORITY: 3, ADDITIONAL: 4" in outside.run(query_parent)  # glue and EDNS
+            registry.publish(f"{name} 60 AAAA 2001:db8::{number}")
+        assert "ANSWER: 0, AUTHORITY: 3, ADDITIONAL: 7" in outside.run(query_parent)  # glue and EDNS
         wait_until(lambda: outside.run(resolve) == "198.51.100.80\n", "the domain resolves", 30, 0.5)
 
         first.run(sign)

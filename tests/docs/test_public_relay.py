@@ -17,7 +17,7 @@ from aspen.base.z32 import encode_key
 from aspen.identity import Identity
 from tests.support import SUPPORT
 from tests.support.cli.documented import ROOT, blocks, blocks_for
-from tests.support.lab.machines import Machine, Running, on_one_lan
+from tests.support.lab.machines import Machine, Running, add_ipv6, on_one_lan
 from tests.support.lab.public_dns import NODE_COMMAND, REGISTRY_ADDRESS, RESOLVER_ADDRESS, Registry
 from tests.support.packaging.containers import IMAGE, fake_engines, kubernetes_objects, pod_container
 from tests.support.programs import needs
@@ -87,8 +87,9 @@ class Internet:
         )
         return node
 
-    def delegate(self) -> None:
-        self._registry.publish(*block_with(" NS ").splitlines())
+    def delegate(self, *, ipv6: bool) -> None:
+        records = block_with(" NS ").splitlines()
+        self._registry.publish(*(record for record in records if ipv6 or " AAAA " not in record))
         lookup = "dig dns.example.com +short"
         wait_until(lambda: self.client.run(lookup) == "192.0.2.1\n", "the domain resolves", 60, 0.2)
 
@@ -104,6 +105,7 @@ class Internet:
 @pytest.fixture
 def internet(tmp_path) -> Iterator[Internet]:
     with on_one_lan(tmp_path, 4) as machines:
+        add_ipv6(machines)
         yield Internet(machines)
 
 
@@ -140,19 +142,22 @@ with_each_endpoint = pytest.mark.parametrize(
 @with_each_endpoint
 def test_relay_on_a_machine(request, internet, assert_endpoints_connect):
     config, start, https_config, _check = blocks_for(request)[PAGE]
-    enable_service, create_zone = start.splitlines()
+    enable_service, create_zone = start.split("\n", 1)
     assert enable_service == "systemctl enable --now aspen.service"
     server = internet.server
     server.environment = {"ASPEN_CLUSTER_SECRET": ADMIN_TOKEN[::-1], "ASPEN_ADMIN_TOKEN": ADMIN_TOKEN}
     server.write("/etc/aspen/aspen.toml", config)
     node = internet.start_node(NODE_COMMAND)
     server.run(create_zone)
-    internet.delegate()
+    internet.delegate(ipv6=True)
 
     server.write("/etc/aspen/aspen.toml", with_redirect(config) + https_config)
     node.stop()
     internet.start_node(NODE_COMMAND, **internet.ca_settings)
     internet.assert_serves_only_public_routes(ADMIN_TOKEN)
+    for family in ("-4", "-6"):
+        assert internet.client.succeeds(f"curl {family} -f {URL}/healthz")
+    assert internet.client.run("dig @2001:db8::1 dns.example.com AAAA +short") == "2001:db8::1\n"
     assert_endpoints_connect(internet)
 
 
@@ -190,7 +195,7 @@ def test_relay_on_kubernetes(request, tmp_path, internet, assert_endpoints_conne
     forward_ports(server, kubernetes_objects(state)["Service", "aspen-public"], pod)
     node = internet.start_node(entrypoint)
     server.run(create_zone.removeprefix("kubectl exec aspen-0 -- "))
-    internet.delegate()
+    internet.delegate(ipv6=False)
 
     server.write("certificate.yaml", certificate_values)
     deploy(upgrade)

@@ -290,11 +290,11 @@ def test_doctor_explains_a_failed_socket_unit(resolver_lab):
     assert "DNSStubListener=no" in report
 
 
-def test_node_binds_one_address_beside_the_stub(request, resolver_lab):
+def test_node_binds_its_addresses_beside_the_stub(request, resolver_lab):
     (settings,) = blocks_for(request)[PAGE]
     resolver_lab.resolver.write(NODE_CONFIG, SINGLE_NODE + settings)
     resolver_lab.resolver.systemctl("start aspen.service")
-    assert_both_serve(resolver_lab, RESOLVER_ADDRESS)
+    assert_both_serve(resolver_lab, RESOLVER_ADDRESS, RESOLVER_IPV6_ADDRESS)
 
 
 def test_socket_unit_works_beside_the_stub(request, resolver_lab):
@@ -302,7 +302,7 @@ def test_socket_unit_works_beside_the_stub(request, resolver_lab):
     resolver_lab.resolver.write(NODE_CONFIG, SINGLE_NODE)
     resolver_lab.resolver.write(SOCKET_OVERRIDE, override)
     resolver_lab.resolver.block("systemctl daemon-reload; systemctl start aspen-dns.socket aspen.service")
-    assert_both_serve(resolver_lab, RESOLVER_ADDRESS)
+    assert_both_serve(resolver_lab, RESOLVER_ADDRESS, RESOLVER_IPV6_ADDRESS)
 
 
 def test_node_binds_all_addresses_without_the_stub(request, resolver_lab):

@@ -69,6 +69,13 @@ def test_node_waits_for_a_late_address(host, unstarted_node, settings):
     wait_started(unstarted_node)
 
 
+def test_node_waits_for_the_last_of_its_addresses(host, unstarted_node):
+    unstarted_node.bind = f"{host.address},{LATE}"
+    start_waiting(unstarted_node)
+    host.ip(f"addr add {LATE}/24 dev lan")
+    wait_started(unstarted_node)
+
+
 def test_node_waits_for_a_tentative_address(host, unstarted_node):
     """RFC 4862 §5.4: duplicate address detection doesn't begin before the link has a carrier."""
     host.ip("link add near type veth peer name far", "link set near up", "addr add fd00::7/64 dev near")

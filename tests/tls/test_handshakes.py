@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from aspen.config import HttpsConfig
 from tests.support.http.http_fakes import Connection, get
 from tests.support.waiting import eventually
 
@@ -20,13 +21,13 @@ def trusting_context(node) -> ssl.SSLContext:
     return ssl.create_default_context(cafile=node.node.config.data_path / "tls" / "self-signed.pem")
 
 
-async def first_flight(node, source: str) -> Connection:
+async def first_flight(node, source: str, address_index: int = 0) -> Connection:
     """Return a connection from `source` that has sent its ClientHello."""
     outgoing = ssl.MemoryBIO()
     client = ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="localhost")
     with suppress(ssl.SSLWantReadError):
         client.do_handshake()
-    conn = await Connection.open(node.https_address, local_addr=(source, 0))
+    conn = await Connection.open(node.node.http.https_addresses[address_index], local_addr=(source, 0))
     await conn.send(outgoing.read())
     return conn
 
@@ -61,7 +62,7 @@ async def test_a_full_listener_makes_clients_wait_but_admits_health_checkers(nod
 
     def is_gate_shut() -> bool:
         option = socket.SOL_SOCKET, SO_GET_FILTER, 1_024
-        return bool(listener.acceptor.listening_socket.getsockopt(*option))
+        return bool(listener.acceptor.listening_sockets[0].getsockopt(*option))
 
     nodes.limit(TLS_NEW_BATCH=0)
     queued = [await first_flight(node, f"127.1.0.{number}") for number in (1, 2)]
@@ -78,6 +79,24 @@ async def test_a_full_listener_makes_clients_wait_but_admits_health_checkers(nod
     for conn in (*queued, await latecomer):
         assert await conn.reader.read(1)
     assert listener.handshakes.refused == 0
+
+
+async def test_a_queue_that_one_address_has_filled_shuts_the_gate_of_another(nodes):
+    nodes.limit(TCP_GATE_QUEUE=2, TLS_HANDSHAKE_MS=600_000, TLS_NEW_BATCH=0)
+    https = HttpsConfig(host="127.0.0.1,127.0.0.2", port=0, enable_dot=False, enable_doq=False)
+    node = await nodes.start(dns={"https_config": https})
+    listener = node.node.http.tls
+    _first, second = listener.acceptor.listening_sockets
+
+    clients = [await first_flight(node, f"127.1.0.{number}") for number in (1, 2)]
+    await eventually(lambda: sum(handshake.queue is not None for handshake in listener.handshakes) == 2)
+    clients.append(await first_flight(node, "127.1.0.3", address_index=1))
+    await eventually(lambda: second.getsockopt(socket.SOL_SOCKET, SO_GET_FILTER, 1_024))
+
+    nodes.limit(TLS_NEW_BATCH=1)
+    clients.append(await first_flight(node, "127.1.0.4", address_index=1))
+    for conn in clients:
+        assert await conn.reader.read(1)
 
 
 def forbid(*_: object, **__: object) -> None:

@@ -240,7 +240,9 @@ async def _check_running_node(
         replace(f, message=add_member_names(f.message, names)) for f in node_findings(status, peers, health)
     ]
     if dns := status.get("dns"):
-        findings.append(await _check_dns(client.base.host or "127.0.0.1", dns))
+        origin = (dns.get("origins") or ["."])[0]
+        for host, port in _dns_targets(client.base.host or "127.0.0.1", dns):
+            findings.append(await _check_dns(host, port, origin))
     return status, findings + await _check_zones(client)
 
 
@@ -265,23 +267,29 @@ async def _check_zones(client: NodeClient) -> list[DoctorFinding]:
     return [warning("zones", f"unsigned updates are accepted from any address in {names}", hint)]
 
 
-async def _check_dns(host: str, dns: responses.DnsStatus) -> DoctorFinding:
-    """Query the node for the SOA record of its first pkarr origin.
+def _dns_targets(api_host: str, dns: responses.DnsStatus) -> list[tuple[str, int]]:
+    """Return the addresses at which to query the node, whose HTTP API was reached at `api_host`.
 
-    The query goes to the node's DNS address. If that is a wildcard or loopback address, it goes to `host`,
-    the host at which the node's HTTP API was reached.
+    That host stands in for a wildcard address. Loopback addresses count only if the node has no others.
     """
-    from ipaddress import ip_address
+    from aspen.config import is_loopback, parse_address
 
+    bound = [parse_address("DNS address", text) for text in dns.get("addresses", ())]
+    bound = bound or [(dns.get("host") or "::", dns["port"])]
+    targets = [
+        (api_host if host in ("0.0.0.0", "::") else host, port)  # noqa: S104  compared, not bound
+        for host, port in bound
+        if not is_loopback(host)
+    ]
+    return targets or [(api_host, dns["port"])]
+
+
+async def _check_dns(host: str, port: int, origin: str) -> DoctorFinding:
+    """Query the node for the SOA record of a pkarr origin."""
     from aspen.cli.doctor.external import dns_error
     from aspen.dns.client import PlainDns
     from aspen.dns.wire.message import SOA
 
-    listen_ip = ip_address(dns.get("host") or "::")
-    if not (listen_ip.is_unspecified or listen_ip.is_loopback):
-        host = str(listen_ip)
-    port = dns["port"]
-    origin = (dns.get("origins") or ["."])[0]
     if (error := await dns_error(PlainDns([(host, port)]), origin, SOA)) is not None:
         hint = "allow UDP and TCP to dns_port in the firewall, and see the `workers` check"
         return problem("DNS", f"no answer for {origin} at {host} port {port}: {error}", hint)

@@ -12,12 +12,11 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import re
 import socket
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import structlog
 
@@ -25,11 +24,9 @@ from aspen import limits
 from aspen.base.systemd import ActivatedSockets
 from aspen.cli.ports import bind_error
 from aspen.config import ClusterBootstrapConfig, is_address, is_loopback
+from aspen.config.listen_addresses import HOST_NAME, split_entries
 
 log = structlog.get_logger("aspen.cli")
-
-_HOST_NAME: Final = re.compile(r"([\w-]{1,63}\.)*(?!\d+\.?$)[\w-]{1,63}\.?", re.ASCII)
-"""Matches a host name. Its last label must not be numeric (RFC 1123 §2.1), which excludes `192.0.2.444`."""
 
 
 class ListenHost(NamedTuple):
@@ -45,27 +42,28 @@ def listen_hosts(config: ClusterBootstrapConfig, sockets: ActivatedSockets) -> l
 
     Raft over TCP, the DHT and the built-in NAT relay need no entry, because they use the QUIC or HTTP host.
     """
-    hosts = [ListenHost("host" if config.quic_host == config.host else "quic_host", config.quic_host)]
-    if sockets.address("http") is None:
-        hosts.append(ListenHost("http_addr", config.http_listen[0], binds_all=True))
-    if config.admin_listen is not None and sockets.address("admin") is None:
-        hosts.append(ListenHost("admin_addr", config.admin_listen[0], binds_all=True))
+    quic_setting = "host" if config.quic_host in split_entries(config.host) else "quic_host"
+    hosts = [ListenHost(quic_setting, config.quic_host)]
+    if not sockets.addresses("http"):
+        hosts += [ListenHost("http_addr", host, binds_all=True) for host, _port in config.http_addresses]
+    if not sockets.addresses("admin"):
+        hosts += [ListenHost("admin_addr", host, binds_all=True) for host, _port in config.admin_addresses]
 
     dns = config.dns_server
     dns_setting = "host" if dns.host is None else "dns_server.host"
-    if dns.enable and sockets.address("dns") is None:
-        hosts.append(ListenHost(dns_setting, config.dns_host))
+    if dns.enable and not sockets.addresses("dns"):
+        hosts += [ListenHost(dns_setting, host) for host in config.dns_hosts]
 
     https = dns.https_config
     if https is None:
         return hosts
     https_setting = None if https.host is None else "dns_server.https_config.host"
-    if sockets.address("https") is None:
-        hosts.append(ListenHost(https_setting or "http_addr", config.https_host))
-    binds_dot = https.enable_dot and sockets.address("dot") is None
+    if not sockets.addresses("https"):
+        hosts += [ListenHost(https_setting or "http_addr", host) for host in config.https_hosts]
+    binds_dot = https.enable_dot and not sockets.addresses("dot")
     binds_doq = https.enable_doq and not sockets.udp_count("doq")
     if dns.enable and (binds_dot or binds_doq):
-        hosts.append(ListenHost(https_setting or dns_setting, config.encrypted_dns_host))
+        hosts += [ListenHost(https_setting or dns_setting, host) for host in config.encrypted_dns_hosts]
     return hosts
 
 
@@ -81,7 +79,7 @@ def _problems(listen: ListenHost) -> Iterator[str]:
     setting, host, binds_all = listen
     if is_address(host):
         addresses = [host]
-    elif _HOST_NAME.fullmatch(host):
+    elif HOST_NAME.fullmatch(host):
         try:
             results = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)
         except socket.gaierror as error:

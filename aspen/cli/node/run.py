@@ -58,7 +58,8 @@ def run(
     node_id: Annotated[int | None, option(help="ID of this node in the cluster, starting at 1.")] = None,
     data_dir: Annotated[Path | None, option("DIR", "Directory for the node's data.")] = None,
     host: Annotated[
-        str | None, option(help="Address to bind for DNS and QUIC. [DNS: 127.0.0.1, QUIC: all]")
+        str | None,
+        option(help="Address to bind for DNS and QUIC. Use commas for several. [DNS: 127.0.0.1, QUIC: all]"),
     ] = None,
     cluster_secret: Annotated[
         str | None, option(help="The cluster secret. ASPEN_CLUSTER_SECRET keeps it out of the process list.")
@@ -72,10 +73,12 @@ def run(
     cookie_file: Annotated[Path | None, option(hidden=True)] = None,
     dns_port: Annotated[int | None, option(help="DNS port, UDP and TCP. [5300]")] = None,
     http_addr: Annotated[
-        str | None, option("HOST:PORT", "Address of the HTTP listener. [127.0.0.1:8080]")
+        str | None,
+        option("HOST:PORT", "Address of the HTTP listener. Use commas for several. [127.0.0.1:8080]"),
     ] = None,
     admin_addr: Annotated[
-        str | None, option("HOST:PORT", "Address of a separate listener for the admin API.")
+        str | None,
+        option("HOST:PORT", "Address of a separate listener for the admin API. Use commas for several."),
     ] = None,
     admin_token: Annotated[
         str | None,
@@ -439,15 +442,21 @@ async def _wait_for_start(
 def _announce_start(node: Node, config: ClusterBootstrapConfig, show_joining: bool) -> None:
     import structlog
 
+    from aspen.config import format_address
+
     log = structlog.get_logger("aspen.cli")
     dns = _format_listener(node.dns_address)
     http = _format_listener(node.http.address)
+    dns_addresses = [] if node.dns is None else node.dns.addresses
     log.info(
         "node_started",
         pid=os.getpid(),
         dns=dns,
         http=http,
         https=_format_listener(node.http.https_address),
+        dns_addresses=[format_address(address) for address in dns_addresses],
+        http_addresses=[format_address(address) for address in node.http.addresses],
+        https_addresses=[format_address(address) for address in node.http.https_addresses],
         quic=f"{config.quic_host}:{config.quic_port}",
         data_dir=str(config.data_path),
     )

@@ -81,8 +81,9 @@ _sendmmsg.argtypes = (ctypes.c_int, ctypes.c_void_p, ctypes.c_uint, ctypes.c_int
 class Datagrams:
     """The buffers for a batch of up to `DNS_UDP_BATCH` datagrams, with one slot of `area` for each."""
 
-    def __init__(self, sock: socket.socket, proxy_from: Sequence[str] = ()) -> None:
+    def __init__(self, sock: socket.socket, proxy_from: Sequence[str] = (), socket_index: int = 0) -> None:
         """`proxy_from` lists the networks whose datagrams must start with a PROXY header."""
+        self._socket_index = socket_index
         self._proxies = Proxies(Networks(proxy_from)) if proxy_from else None
         self._proxied_clients: dict[int, tuple[bytes, int]] = {}
         """The client's packed address and port, for each slot of this batch that came from a proxy."""
@@ -239,8 +240,9 @@ class Datagrams:
         query = self.area[slot * SLOT_BYTES : slot * SLOT_BYTES + size]
         if slot in self._proxied_clients:
             address, client_port = self._proxied_clients[slot]
-            return ForwardedDatagram(query, socket_address(address, client_port), source, proxy=sender)
-        return ForwardedDatagram(query, sender, source)
+            client = socket_address(address, client_port)
+            return ForwardedDatagram(query, client, source, sender, self._socket_index)
+        return ForwardedDatagram(query, sender, source, None, self._socket_index)
 
     def _clear_interface(self, slot: int) -> None:
         """Clear the interface in a slot's control message, so that the reply is routed normally.

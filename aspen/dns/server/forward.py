@@ -70,6 +70,8 @@ class ForwardedDatagram(NamedTuple):
     """The ancillary data that sets the reply's source address (see `reply_source`)."""
     proxy: tuple[Any, ...] | None = None
     """The socket address of the load balancer that sent the datagram for the client, and gets the reply."""
+    socket_index: int = 0
+    """Which of the worker's sockets received the datagram, and must send the reply."""
 
 
 DatagramHandler = Callable[[bytes, Any], Awaitable[bytes | None]]
@@ -214,10 +216,10 @@ class ForwardedQueries:
     def __init__(
         self,
         answer: DatagramHandler,
-        sockets: Sequence[tuple[socket.socket, socket.socket]] = (),
+        sockets: Sequence[tuple[socket.socket, Sequence[socket.socket]]] = (),
         upstream: UpstreamHandler | None = None,
     ) -> None:
-        """`sockets` has one tuple per worker: the node's end of the socket pair, and the worker's UDP socket.
+        """`sockets` has a tuple per worker: the node's end of the socket pair, and the worker's UDP sockets.
 
         The sockets are read until `close` is called, but the caller remains responsible for closing them.
         `answer` handles every datagram that `upstream` doesn't accept.
@@ -265,13 +267,14 @@ class ForwardedQueries:
         lane.tasks.admit(task, client)
         task.add_done_callback(lane.tasks.release)
 
-    def _on_readable(self, pair: socket.socket, udp: socket.socket) -> None:
+    def _on_readable(self, pair: socket.socket, udp: Sequence[socket.socket]) -> None:
         for _ in range(limits.DNS_UDP_BATCH):
             try:
                 data = pair.recv(limits.DNS_FORWARD_BYTES)
             except OSError:  # BlockingIOError means that there are no more datagrams.
                 return
-            self.submit(udp, _DECODER.decode(data))
+            forwarded = _DECODER.decode(data)
+            self.submit(udp[forwarded.socket_index], forwarded)
 
     async def _reply(self, answer: DatagramHandler, udp: socket.socket, forwarded: ForwardedDatagram) -> None:
         started_ns = time.perf_counter_ns()

@@ -1,7 +1,7 @@
 """Creates and configures the sockets of the DNS server.
 
-Each UDP worker has its own socket, and all of them share one port through SO_REUSEPORT. The node process
-binds the sockets, so the port and any queued queries survive a worker crash.
+Each UDP worker has its own socket for each address, and the workers share the port through SO_REUSEPORT. The
+node process binds the sockets, so the port and any queued queries survive a worker crash.
 
 Clients ignore a reply that doesn't come from the address they queried. A socket bound to a wildcard address
 therefore asks for each datagram's destination address (IP_PKTINFO, or RFC 3542 §6.1 for IPv6), which becomes
@@ -13,11 +13,16 @@ from __future__ import annotations
 import errno
 import socket
 import time
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack, suppress
+from ipaddress import ip_address
+from itertools import combinations
 from typing import Any, Final
 
+from aspen.base.addresses import describe_overlap
 from aspen.base.linux import IP_PKTINFO
+from aspen.errors import BindError, ConfigError
+from aspen.identity import Address, format_address
 from aspen.limits import DNS_BIND_MS, DNS_UDP_BUFFER_BYTES
 
 Ancillary = list[tuple[int, int, bytes]]
@@ -59,12 +64,62 @@ def bind_udp(host: str, port: int, count: int) -> list[socket.socket]:
 def adopt_udp(inherited: Sequence[socket.socket], count: int) -> list[socket.socket]:
     """Configure sockets inherited from systemd in the same way as `bind_udp`. Raises `OSError`.
 
-    If there are fewer than `count` sockets, they are duplicated so that several workers share one.
+    If an address has fewer than `count` sockets, they are duplicated so that several workers share one.
     """
     for sock in inherited:
         _configure_udp(sock, sock.getsockname())
-    duplicates = [inherited[index % len(inherited)].dup() for index in range(len(inherited), count)]
+    duplicates = [
+        group[index % len(group)].dup()
+        for group in group_by_address(inherited)
+        for index in range(len(group), count)
+    ]
     return [*inherited, *duplicates]
+
+
+def group_by_address(sockets: Iterable[socket.socket]) -> list[list[socket.socket]]:
+    groups: dict[Any, list[socket.socket]] = {}
+    for sock in sockets:
+        groups.setdefault(sock.getsockname(), []).append(sock)
+    return list(groups.values())
+
+
+def bind_each(
+    failure: str,
+    addresses: Sequence[Address],
+    bind: Callable[[str, int], Iterable[socket.socket]],
+    remedy_if_in_use: Callable[[str, int], str | None] = lambda _host, _port: None,
+) -> list[socket.socket]:
+    """Call `bind` for each address of a listener, and return all the sockets.
+
+    If one address fails, close the others, and raise a `ConfigError` whose message starts with `failure`.
+    """
+    if len(addresses) > 1:
+        _reject_overlap(failure, addresses)
+    sockets: list[socket.socket] = []
+    with ExitStack() as cleanup:
+        for address in addresses:
+            try:
+                sockets += [cleanup.enter_context(sock) for sock in bind(*address)]
+            except OSError as error:
+                remedy = remedy_if_in_use(*address) if error.errno == errno.EADDRINUSE else None
+                raise BindError(f"{failure} {format_address(address)}", error, remedy) from None
+        cleanup.pop_all()
+    return sockets
+
+
+def _reject_overlap(failure: str, addresses: Sequence[Address]) -> None:
+    """Find the overlaps that validation can't see, because they only show once host names are resolved."""
+    ips: dict[Address, str] = {}
+    for address in addresses:
+        with suppress(OSError):  # Binding the address will report this.
+            _family, resolved = _resolve(*address)
+            ips[address], _port = socket.getnameinfo(resolved, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)
+    for first, second in combinations(ips, 2):
+        shares_port = first[1] == second[1] != 0
+        if shares_port and (overlap := describe_overlap(ips[first], ips[second])):
+            raise ConfigError(
+                f"{failure} both {format_address(first)} and {format_address(second)}: {overlap}"
+            )
 
 
 def bind_udp_and_tcp(host: str, port: int, count: int) -> tuple[list[socket.socket], socket.socket]:
@@ -105,13 +160,13 @@ def port_53_remedy(host: str, port: int) -> str | None:
     """
     if port != _STANDARD_PORT:
         return None
-    use_one_address = "set dns_server.host to one address of this machine"
+    name_addresses = "list this machine's own addresses in dns_server.host"
     overlaps_stub = host in ("", _ANY_IPV4, "::", _RESOLVED_STUB)
     if overlaps_stub and is_resolved_stub_listening():
-        return f"systemd-resolved has port 53, so either {use_one_address}, or {RESOLVED_STUB_REMEDY}"
+        return f"systemd-resolved has port 53, so either {name_addresses}, or {RESOLVED_STUB_REMEDY}"
     return (
         "this machine may depend on the name server that has port 53, so give each server its own address "
-        f"(for Aspen, {use_one_address}), or choose another dns_port"
+        f"(for Aspen, {name_addresses}), or choose another dns_port"
     )
 
 
@@ -134,6 +189,24 @@ def _has_name_server(address: str) -> bool:
 def is_wildcard(sock: socket.socket) -> bool:
     """Return True if a socket is bound to all local addresses."""
     return sock.getsockname()[0] in (_ANY_IPV4, "::")
+
+
+def request_source(local_hosts: Sequence[str], server: Address) -> Address | None:
+    """Choose one of the DNS server's own IP addresses as the source of a NOTIFY or a transfer request.
+
+    The routing table decides between several addresses of the server's family. If there is none, return None,
+    which leaves the choice to the kernel.
+    """
+    is_ipv6 = ":" in server[0]
+    candidates = [host for host in local_hosts if (":" in host) == is_ipv6]
+    if len(candidates) > 1:
+        family = socket.AF_INET6 if is_ipv6 else socket.AF_INET
+        with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect(server)  # This sends nothing.
+            if (routed := probe.getsockname()[0]) in candidates:
+                return routed, 0
+        candidates.sort(key=lambda host: ip_address(host).is_loopback or ip_address(host).is_link_local)
+    return (candidates[0], 0) if candidates else None
 
 
 def reply_source(received: Ancillary) -> Ancillary:

@@ -1,6 +1,6 @@
 """Runs DNS over UDP on behalf of the node process.
 
-`UdpWorkers` starts one worker process per socket and restarts it if it crashes. `InProcessUdp` answers on the
+`UdpWorkers` starts the worker processes, and restarts any of them that crashes. `InProcessUdp` answers on the
 event loop instead. It is slower but needs no subprocesses, which suits tests and embedded nodes.
 """
 
@@ -31,6 +31,7 @@ from aspen.dns.server.forward import (
     create_forward_sockets,
 )
 from aspen.dns.server.query_samples import QuerySampler
+from aspen.dns.server.sockets import group_by_address
 from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.server.worker import WorkerOptions
 from aspen.dns.wire.cookies import CookieMaker
@@ -52,7 +53,7 @@ def create_sample_sockets(sample_interval: int) -> tuple[socket.socket, socket.s
 
 
 class UdpWorkers:
-    """Supervises one worker process per bound socket.
+    """Supervises the worker processes. Each of them gets one of the sockets of every address.
 
     The node process keeps the sockets open, so queries that arrive while a worker restarts aren't lost.
     `close` stops the workers and closes the sockets.
@@ -75,7 +76,8 @@ class UdpWorkers:
         """
         self._on_crash = on_crash
         self._sockets = list(sockets)
-        self._forward_pairs = [create_forward_sockets() for _ in self._sockets]
+        self._sockets_by_worker = list(zip(*group_by_address(sockets), strict=True))
+        self._forward_pairs = [create_forward_sockets() for _ in self._sockets_by_worker]
         """One socket pair per worker: the node's end and the worker's end."""
         self.forwarded: ForwardedQueries | None = None
         """Answers and counts the queries that workers forward."""
@@ -85,7 +87,7 @@ class UdpWorkers:
         self._options = [
             WorkerOptions(
                 index=index,
-                descriptor=sock.fileno(),
+                descriptors=tuple(sock.fileno() for sock in own_sockets),
                 forward_descriptor=self._forward_pairs[index][1].fileno(),
                 samples_descriptor=samples_descriptor,
                 parent_pid=os.getpid(),
@@ -95,7 +97,7 @@ class UdpWorkers:
                 log_format=log_format,
                 log_level=log_level,
             )
-            for index, sock in enumerate(self._sockets)
+            for index, own_sockets in enumerate(self._sockets_by_worker)
         ]
         self._processes: dict[int, asyncio.subprocess.Process] = {}
         self._sent_keys: dict[int, Sequence[bytes]] = {}
@@ -122,9 +124,8 @@ class UdpWorkers:
 
     def serve_forwarded(self, answer: DatagramHandler, upstream: UpstreamHandler | None = None) -> None:
         """Start answering forwarded queries with `upstream` if it accepts them, or else with `answer`."""
-        ends = [
-            (node_end, sock) for (node_end, _), sock in zip(self._forward_pairs, self._sockets, strict=True)
-        ]
+        node_ends = [node_end for node_end, _ in self._forward_pairs]
+        ends = list(zip(node_ends, self._sockets_by_worker, strict=True))
         self.forwarded = ForwardedQueries(answer, ends, upstream)
 
     def send_signing_keys(self, messages: Sequence[bytes]) -> None:
@@ -151,7 +152,7 @@ class UdpWorkers:
             sock.close()
 
     async def _spawn(self, options: WorkerOptions) -> asyncio.subprocess.Process:
-        descriptors = options.descriptor, options.forward_descriptor, options.samples_descriptor
+        descriptors = *options.descriptors, options.forward_descriptor, options.samples_descriptor
         return await asyncio.create_subprocess_exec(
             sys.executable,
             "-P",  # Don't import anything from the working directory.

@@ -1,6 +1,6 @@
 """The UDP worker, a process that does nothing but answer DNS queries (`python -m aspen.dns.server.worker`).
 
-The node process binds the socket and starts the worker, which exits when the node process does. `Worker.run`
+The node process binds the sockets and starts the worker, which exits when the node process does. `Worker.run`
 is a blocking loop that receives a batch of datagrams, invalidates outdated cache entries, and has
 `UdpAnswers` answer the batch from the replica.
 
@@ -16,11 +16,14 @@ from __future__ import annotations
 import ctypes
 import gc
 import os
+import select
 import signal
 import socket
 import struct
 import sys
 import time
+from collections.abc import Iterator, Sequence
+from itertools import repeat
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -67,6 +70,8 @@ from aspen.telemetry.logs import configure
 log = structlog.get_logger("aspen.dns.worker")
 
 _TICK_S: Final = DNS_TICK_MS / 1_000
+_WAIT_MS: Final = DNS_TICK_MS // 2
+"""Waiting for a query times out, so that `_tick` also runs when none arrive."""
 _TIMEVAL: Final = struct.Struct("@ll")  # Seconds and microseconds.
 _NEVER_READ: Final = -1
 """The initial value of a version number. It matches no real version, which forces the first load."""
@@ -78,8 +83,8 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     """The worker's configuration, passed as JSON in its only command-line argument."""
 
     index: int
-    descriptor: int
-    """The inherited file descriptor of the bound UDP socket."""
+    descriptors: tuple[int, ...]
+    """The inherited file descriptors of the bound UDP sockets, one for each address."""
     forward_descriptor: int
     """The inherited file descriptor of the socket pair that connects the worker to the node process."""
     samples_descriptor: int = -1
@@ -90,6 +95,37 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     settings: DnsSettings
     log_format: LogFormat = LogFormat.AUTO
     log_level: LogLevel = LogLevel.INFO
+
+
+def _only_socket(sock: socket.socket, proxy_from: Sequence[str]) -> Iterator[Datagrams]:
+    """Yield the buffers of one socket forever. `receive` itself waits, which saves a system call."""
+    sock.setblocking(True)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, _TIMEVAL.pack(0, _WAIT_MS * 1_000))
+    return repeat(Datagrams(sock, proxy_from))
+
+
+def _readable_sockets(sockets: Sequence[socket.socket], proxy_from: Sequence[str]) -> Iterator[Datagrams]:
+    """Yield the buffers of each readable socket in turn, so that a flood at one can't starve the others.
+
+    After a timeout or a signal, yield those of the first socket, to give the caller's loop a turn.
+    """
+    poller = select.poll()
+    buffers = {}
+    for index, sock in enumerate(sockets):
+        sock.setblocking(False)
+        poller.register(sock, select.POLLIN)
+        buffers[sock.fileno()] = Datagrams(sock, proxy_from, index)
+    first = buffers[sockets[0].fileno()]
+    # Python restarts `poll` after a signal. The pipe is never read, because the only signal ends the worker.
+    signal_reader, signal_writer = os.pipe2(os.O_NONBLOCK)
+    signal.set_wakeup_fd(signal_writer)
+    poller.register(signal_reader, select.POLLIN)
+    while True:
+        events = poller.poll(_WAIT_MS)
+        if not events:
+            yield first
+        for descriptor, _ in events:
+            yield buffers.get(descriptor, first)
 
 
 class Worker:
@@ -117,13 +153,11 @@ class Worker:
         self._signing_keys = ReceivedKeys(self._online, self._node_socket)
         self._refresh()
         self._reload_members()
-        self._socket = socket.socket(fileno=options.descriptor)
-        self._socket.setblocking(True)
-        # Make `receive` time out, so that `_tick` also runs when no queries arrive.
-        timeout_us = int(_TICK_S * 1e6 / 2)
-        timeout = _TIMEVAL.pack(0, timeout_us)
-        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeout)
-        self._datagrams = Datagrams(self._socket, options.settings.proxy_from)
+        self._sockets = [socket.socket(fileno=descriptor) for descriptor in options.descriptors]
+        if len(self._sockets) == 1:
+            self._turns = _only_socket(self._sockets[0], options.settings.proxy_from)
+        else:
+            self._turns = _readable_sockets(self._sockets, options.settings.proxy_from)
         self._sampler: QuerySampler | None = None
         if options.samples_descriptor >= 0:
             samples = socket.socket(fileno=options.samples_descriptor)
@@ -134,7 +168,6 @@ class Worker:
 
     def run(self) -> None:
         """Answer queries until `stop` is called. A batch that has been received is always answered."""
-        datagrams = self._datagrams
         answers = self._answers
         shared_counters = self._status_page.words
         sampler = self._sampler
@@ -142,7 +175,9 @@ class Worker:
         self._counters.add(HEARTBEAT_COUNTER, 1)  # The first heartbeat signals that the worker is ready.
         next_tick_s = time.monotonic() + _TICK_S
         try:
-            while not self._is_stopping:
+            for datagrams in self._turns:
+                if self._is_stopping:
+                    break
                 sizes = datagrams.receive()
                 if is_waiting_for_data and self._status_page.dns_staleness != Staleness.NO_DATA.value:
                     is_waiting_for_data = False
@@ -296,7 +331,7 @@ def _stop(_signal: int, _frame: object) -> NoReturn:
 
 def main() -> None:
     options = msgspec.json.decode(sys.argv[1], type=WorkerOptions)
-    close_inherited(keep=(options.descriptor, options.forward_descriptor, options.samples_descriptor))
+    close_inherited(keep=(*options.descriptors, options.forward_descriptor, options.samples_descriptor))
     signal.signal(signal.SIGTERM, _stop)
     # Ctrl-C goes to the whole process group. Leave it to the parent to stop the workers.
     signal.signal(signal.SIGINT, signal.SIG_IGN)

@@ -29,16 +29,6 @@ class NotifyTarget(NamedTuple):
     key: str | None
     """The name of the TSIG key to sign with."""
 
-    def source_address(self, host: str | None) -> tuple[str, int] | None:
-        """Return the local address for sending to this target from `host`, with an ephemeral port.
-
-        Return None if `host` is unset, or if its IP version differs from the target's.
-        """
-        if host is None:
-            return None
-        is_same_family = (":" in host) == (":" in self.host)
-        return (host, 0) if is_same_family else None
-
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 

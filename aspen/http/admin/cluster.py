@@ -72,11 +72,13 @@ class MemberStatus(msgspec.Struct, frozen=True):
 
 
 class DnsStatus(msgspec.Struct, frozen=True):
-    """The pkarr origins and the address of this node's DNS server."""
+    """The pkarr origins and the addresses of this node's DNS server."""
 
     origins: tuple[str, ...]
     port: int
     host: str
+    addresses: tuple[str, ...] = ()
+    """Every address that the server listens on, as `host:port`. `host` and `port` are those of the first."""
 
 
 class Replacement(msgspec.Struct, frozen=True):

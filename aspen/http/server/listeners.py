@@ -3,8 +3,8 @@
 The public listener serves the unauthenticated routes: the pkarr relay, DoH and health checks.
 
 If there is a separate admin listener, only that listener serves the admin routes. Otherwise the public
-listener serves them too, provided that it is bound to loopback or an admin token is set. The HTTPS listener
-is like the public listener, but serves the admin routes only if an admin token is set.
+listener serves them too, provided that all of its addresses are loopback or an admin token is set. The HTTPS
+listener is like the public listener, but serves the admin routes only if an admin token is set.
 
 Load balancers send a PROXY header to the public and HTTPS listeners. The admin listener never reads one, so
 it stays reachable from a balancer's machine.
@@ -18,7 +18,7 @@ import re
 import socket
 import ssl
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import lru_cache, partial
 from typing import Final, NamedTuple
@@ -31,7 +31,7 @@ from aspen import __version__
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.ratelimit import Rate, RateLimiter
 from aspen.base.systemd import NO_SOCKETS, ActivatedSockets
-from aspen.dns.server.sockets import bind_tcp
+from aspen.dns.server.sockets import bind_each, bind_tcp
 from aspen.errors import AspenError, BindError, ConfigError, HttpError, InvariantViolation
 from aspen.http.server.admin_access import AdminGuard, is_loopback_host
 from aspen.http.server.connection import Exchange, HttpConnection, get_exchange, serialize_response
@@ -51,6 +51,7 @@ from aspen.http.server.service import (
     Request,
     create_pool,
 )
+from aspen.identity import format_address
 from aspen.limits import HTTP_CONNECTIONS, TRACES_BURST, TRACES_PER_S
 from aspen.operations import JSON, Operation, Permission
 from aspen.operations.pkarr import INVALID_ITEM_SEQUENCE, STORED_NODES
@@ -113,7 +114,7 @@ _PATH_CHARS: Final = 200  # Paths are truncated to this length in the log.
 class Https(NamedTuple):
     """Settings of the HTTPS listener. `context` builds a TLS context for the given ALPN protocols."""
 
-    address: Address
+    addresses: Sequence[Address]
     context: Callable[..., ssl.SSLContext]
     challenge_context: ChallengeContext | None = None
     """Creates the TLS context for a CA's ACME validation connection, which only inspects the certificate."""
@@ -164,7 +165,7 @@ class Tracing:
 
 
 class Listener:
-    """One listening socket and the routes that it serves. It uses TLS if `context` is given."""
+    """Serves a set of routes on one or more addresses. It uses TLS if `context` is given."""
 
     def __init__(
         self,
@@ -197,16 +198,25 @@ class Listener:
                 partial(context, *HTTP_ALPN), self._create_protocol, challenge_context, clients, proxies
             )
         self.acceptor = Acceptor(self._create_protocol, proxies) if self.tls is None else self.tls.acceptor
-        self.address: Address = ("", 0)
+        self.addresses: list[Address] = []
 
-    async def start(self, address: Address, bound_socket: socket.socket | None = None) -> None:
-        """Listen on `bound_socket`, or on a new socket at the address. Raises `ConfigError` if that fails."""
-        host, port = address
-        try:
-            self.address = (self.tls or self.acceptor).start(bound_socket or bind_tcp(host, port))
-        except OSError as error:
-            scheme = "HTTP" if self.tls is None else "HTTPS"
-            raise BindError(f"{scheme} can't listen on {host}:{port}", error) from None
+    @property
+    def address(self) -> Address:
+        return self.addresses[0]
+
+    async def start(self, addresses: Sequence[Address], inherited: Sequence[socket.socket] = ()) -> None:
+        """Listen on the `inherited` sockets, or else at the addresses. Raises `ConfigError` if that fails."""
+        failure = "HTTP can't listen on" if self.tls is None else "HTTPS can't listen on"
+        sockets = inherited or bind_each(failure, addresses, lambda *address: [bind_tcp(*address)])
+        for sock in sockets:
+            try:
+                self.addresses.append((self.tls or self.acceptor).start(sock))
+            except OSError as error:  # Another program has bound the port too, and was first to listen.
+                message = f"{failure} {format_address(sock.getsockname()[:2])}"
+                self.acceptor.close()
+                for unused in sockets:
+                    unused.close()
+                raise BindError(message, error) from None
         self.service.sweep()
 
     async def drain(self) -> None:
@@ -420,8 +430,8 @@ class HttpServer:
     def __init__(
         self,
         *,
-        listen: Address,
-        admin_listen: Address | None = None,
+        listen: Sequence[Address],
+        admin_listen: Sequence[Address] = (),
         admin_token: str | None = None,
         https: Https | None = None,
         limits: HttpLimits,
@@ -433,23 +443,23 @@ class HttpServer:
 
         Raises `ConfigError` if a separate admin listener would be exposed to the network without a token.
         """
-        listen = sockets.address("http") or listen
-        admin_listen = sockets.address("admin") or admin_listen
-        if admin_listen is not None and not is_loopback_host(admin_listen[0]) and not admin_token:
-            raise ConfigError(
-                f"admin_addr {admin_listen[0]} is not loopback: set admin_token, or bind 127.0.0.1"
-            )
+        listen = sockets.addresses("http") or listen
+        admin_listen = sockets.addresses("admin") or admin_listen
+        for host, _port in admin_listen:
+            if not is_loopback_host(host) and not admin_token:
+                raise ConfigError(f"admin_addr {host} is not loopback: set admin_token, or bind 127.0.0.1")
         self.router = Router()
         self._listen = listen
         self._admin_listen = admin_listen
         self.guard = AdminGuard([admin_token] if admin_token else [])
-        self._admin_on_public = admin_listen is None and (bool(admin_token) or is_loopback_host(listen[0]))
+        is_local = all(is_loopback_host(host) for host, _port in listen)
+        self._admin_on_public = not admin_listen and (bool(admin_token) or is_local)
         self._https = https
-        self.admin_https_listen: Address | None = None
-        """The address of the HTTPS listener, if it serves the admin routes."""
+        self.admin_https_listen: Sequence[Address] = ()
+        """The addresses of the HTTPS listener, if it serves the admin routes."""
         # A loopback address isn't enough here: HTTPS listeners are meant for other machines.
-        if https is not None and admin_listen is None and admin_token:
-            self.admin_https_listen = sockets.address("https") or https.address
+        if https is not None and not admin_listen and admin_token:
+            self.admin_https_listen = sockets.addresses("https") or https.addresses
         self.limits = limits
         self.pool = create_pool(limits)
         """The connections of the public listeners. The admin listener has a separate pool."""
@@ -471,18 +481,18 @@ class HttpServer:
         )
         new_public_listener = partial(new_listener, pool=self.pool, proxies=self._proxies)
         listeners = [("http", self._listen, new_public_listener(admin=self._admin_on_public))]
-        if self._admin_listen is not None:
+        if self._admin_listen:
             admin_pool = create_pool(replace(self.limits, connections=HTTP_CONNECTIONS))
             listeners.append(("admin", self._admin_listen, new_listener(admin=True, pool=admin_pool)))
         if (https := self._https) is not None:
-            admin = self.admin_https_listen is not None
+            admin = bool(self.admin_https_listen)
             https_listener = new_public_listener(
                 https.context, challenge_context=https.challenge_context, admin=admin
             )
-            listeners.append(("https", https.address, https_listener))
+            listeners.append(("https", https.addresses, https_listener))
         try:
-            for name, address, listener in listeners:
-                await listener.start(address, self._sockets.take_tcp(name))
+            for name, addresses, listener in listeners:
+                await listener.start(addresses, self._sockets.take_tcp(name))
                 self._listeners.append(listener)
         except ConfigError:
             await self.close()
@@ -498,7 +508,7 @@ class HttpServer:
         return self.guard.identify(request, operation) if self._serves_admin_routes(request) else None
 
     def is_on_admin_listener(self, request: Request) -> bool:
-        return self._admin_listen is not None and self._serves_admin_routes(request)
+        return bool(self._admin_listen) and self._serves_admin_routes(request)
 
     def _serves_admin_routes(self, request: Request) -> bool:
         service = get_exchange(request).service
@@ -510,13 +520,21 @@ class HttpServer:
 
     @property
     def address(self) -> Address:
-        """The address that the public listener is bound to."""
+        """The first address that the public listener is bound to."""
         return self._listeners[0].address
 
     @property
+    def addresses(self) -> list[Address]:
+        return self._listeners[0].addresses
+
+    @property
+    def https_addresses(self) -> list[Address]:
+        return self._listeners[-1].addresses if self._https is not None else []
+
+    @property
     def admin_address(self) -> Address | None:
-        """The address that serves the admin routes, or None if they are disabled."""
-        if self._admin_listen is not None:
+        """The first address that serves the admin routes, or None if they are disabled."""
+        if self._admin_listen:
             return self._listeners[1].address
         return self._listeners[0].address if self._admin_on_public else None
 

@@ -71,10 +71,11 @@ function localFacts({ status, health, metrics }) {
     const hasEnded = status.recent_refusals?.includes(reason) === false;
     return `${reason} ${formatCount(total)}${hasEnded ? " (none in the last minute)" : ""}`;
   });
+  const { dns } = status;
   return [
     ["Name", [member && memberName(member), aside(`node ${status.node_id}, Aspen ${status.version}`)]],
     ["Health checks", h("ul", { class: "state" }, health.checks.map(checkItem))],
-    ["DNS", status.dns ? `port ${status.dns.port}; origins ${status.dns.origins.join(", ")}` : "disabled"],
+    ["DNS", dns ? `${dns.addresses?.join(", ") ?? `port ${dns.port}`}; origins ${dns.origins.join(", ")}` : "disabled"],
     ["Data", `zones ${formatted("aspen_zones")}, keys ${keys}, packets ${formatted("aspen_packets")}`],
     [
       "Store",

@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -29,6 +29,7 @@ from aspen import limits
 from aspen.base.tasks import FairSlots, Pace, Tasks
 from aspen.dns.answer.transfer import get_soa_record
 from aspen.dns.exchange import sign_request, udp_exchange, udp_socket
+from aspen.dns.server.sockets import request_source
 from aspen.dns.wire.message import Rcode, is_reply
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.notification import NotifyTarget, notify_message, parse_target
@@ -57,8 +58,8 @@ class Notifier:
     _leading_term: Callable[[], int | None]
     """Returns the current Raft term if this node is the leader, and None otherwise."""
     _now_s: Callable[[], float]
-    _local_host: str | None
-    """The source address for NOTIFY messages. Secondaries use it to recognize their primaries."""
+    _local_hosts: Sequence[str]
+    """The source addresses for NOTIFY messages. Secondaries use them to recognize their primaries."""
 
     def __post_init__(self) -> None:
         self._state_changed = asyncio.Event()
@@ -201,7 +202,8 @@ class Notifier:
                 return None
         message, verifier = sign_request(message, key, self._now_s())
         try:
-            sock = udp_socket((target.host, target.port), target.source_address(self._local_host))
+            secondary = (target.host, target.port)
+            sock = udp_socket(secondary, request_source(self._local_hosts, secondary))
         except OSError as error:
             log.info("notify_not_sent", zone=name_to_text(apex), target=str(target), error=str(error))
             await asyncio.sleep(wait_s)

@@ -28,6 +28,7 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.transfer import TransferKind, may_be_newer
 from aspen.dns.exchange import TcpSession, sign_request
+from aspen.dns.server.sockets import request_source
 from aspen.dns.wire.message import (
     AXFR,
     CLASS_IN,
@@ -81,8 +82,8 @@ class TransferClient:
 
     keys: KnownTsigKeys
     now_s: Callable[[], float]
-    local_host: Callable[[], str | None] = lambda: None
-    """Returns the source address for transfers. Primaries use it to recognize their secondaries."""
+    local_hosts: Callable[[], Sequence[str]] = lambda: ()
+    """Returns the source addresses for transfers. Primaries use them to recognize their secondaries."""
     folder: str | None = None
     """The directory in which large zones are spooled."""
     parse_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -131,7 +132,7 @@ class IncomingTransfer:
         """How long to wait for the next message. Time spent waiting is deducted from this budget, and each
         received byte adds to it. A primary that sends only a trickle therefore eventually times out."""
         self._primary = primary
-        self._source_address = primary.source_address(client.local_host())
+        self._source_address = request_source(client.local_hosts(), (primary.host, primary.port))
         self._soa = soa
         self._query = b""
         self._expire_option_s: int | None = None

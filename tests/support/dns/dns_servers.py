@@ -243,7 +243,7 @@ class Replica:
     def worker_options(self, descriptor: int) -> str:
         """Return a worker process's argument, with placeholders for `parent_pid` and `forward_descriptor`."""
         paths = {"data_dir": str(self.data_dir), "status_page": str(self.page_path)}
-        numbers = {"index": 0, "descriptor": descriptor, "forward_descriptor": 0, "parent_pid": 0}
+        numbers = {"index": 0, "descriptors": (descriptor,), "forward_descriptor": 0, "parent_pid": 0}
         return msgspec.json.encode(WorkerOptions(settings=DnsSettings(), **paths, **numbers)).decode()
 
     @asynccontextmanager

@@ -77,7 +77,7 @@ class NotifyingLeader(Leader):
         """Start the notifier. The limits stay patched until `patch.stopall`."""
         patch.multiple(limits, NOTIFY_DELAY_MS=delay_ms, NOTIFY_RETRY_MIN_MS=retry_min_ms).start()
         known = {key.name: key for key in keys}
-        self.start(notifier := Notifier(self.zones, known, self.leading_term, time.time, None))
+        self.start(notifier := Notifier(self.zones, known, self.leading_term, time.time, ()))
         self.sent_and_answered = lambda: (notifier.sent, notifier.answered)
         self.tasks = asyncio.all_tasks()
 

@@ -43,7 +43,7 @@ def workers_of(node: NodeHandle) -> Supervisor:
 
 def dot_address(node: NodeHandle) -> tuple[str, int]:
     listener = _part(node.node, EncryptedDns).dot_listener
-    return listener.acceptor.listening_socket.getsockname()
+    return listener.acceptor.listening_sockets[0].getsockname()
 
 
 def doq_address(node: NodeHandle) -> tuple[str, int]:

@@ -140,6 +140,12 @@ class Machine:
         self._holder.communicate()
 
 
+def add_ipv6(machines: list[Machine]) -> None:
+    """Give the machines from `on_one_lan` IPv6 addresses too, starting at 2001:db8::1."""
+    for number, machine in enumerate(machines, start=1):
+        machine.host.ip(f"address add 2001:db8::{number}/64 dev lan nodad")
+
+
 @contextmanager
 def on_one_lan(folder: Path, count: int, **environment: str) -> Iterator[list[Machine]]:
     """Yield machines on one LAN in a new lab, with addresses starting at 192.0.2.1."""
