@@ -22,6 +22,7 @@ from aspen.state.zones.variant_reader import VariantZone, in_view
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.review.checks import all_findings
 from aspen.zones.review.subject import Reader, Subject
+from aspen.zones.secondary.catalog_state import public_catalog_warnings
 
 Checkpoint = Callable[[], Awaitable[None]]
 """Called between batches of names. It raises an exception if nobody waits for the result any more."""
@@ -74,38 +75,37 @@ class ZoneChecker:
                 subject = Subject(
                     zone, self._zones, Audiences(self._zones), reader, names, trusts_subnets, self._origins
                 )
-                others = chain(alias_findings, all_findings(subject))
+                acl_findings = _acl_findings(self._zones, zone) if name is None else []
+                findings = chain(acl_findings, check_zone(zone, name), alias_findings, all_findings(subject))
                 async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
                     now_s = int(self._now_s())
                     return await _run_checks(
-                        zone, name, others, now_s, checkpoint, signatures=signatures and name is None
+                        zone, findings, now_s, checkpoint, signatures=signatures and name is None
                     )
         except TimeoutError:
             reason = f"the zone check didn't finish within {limits.ZONE_CHECK_MS // 1_000} seconds"
             raise HttpError(503, "timeout", reason) from None
 
 
-def _acl_findings(zone: LmdbZone) -> list[ZoneFinding]:
+def _acl_findings(zones: LmdbZones, zone: LmdbZone) -> list[ZoneFinding]:
     name = name_to_text(zone.apex)
     return [
         ZoneFinding("warning", name, "", warning.rule, warning.reason, summary=warning.summary)
-        for warning in acl_warnings(zone.settings)
+        for warning in (*acl_warnings(zone.settings), *public_catalog_warnings(zones, zone))
     ]
 
 
 async def _run_checks(
     zone: LmdbZone,
-    name: bytes | None,
-    others: Iterable[ZoneFinding | None],
+    findings: Iterable[ZoneFinding | None],
     now_s: int,
     checkpoint: Checkpoint,
     *,
     signatures: bool,
 ) -> ZoneChecked:
-    """Check a zone or one name in it, and merge the findings with `others`."""
+    """Collect `findings`, which run their checks as they are read."""
     counts: Counter[Level] = Counter()
     by_level: dict[Level, list[ZoneFinding]] = {"problem": [], "warning": []}
-    findings = chain(_acl_findings(zone) if name is None else (), check_zone(zone, name), others)
     if signatures and zone.signatures_id:
         is_renewed_by_aspen = zone.presigned is None
         findings = chain(findings, check_signatures(zone, now_s, is_renewed_by_aspen=is_renewed_by_aspen))

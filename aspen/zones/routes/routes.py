@@ -62,7 +62,7 @@ from aspen.zones.routes.types import (
 from aspen.zones.routes.variants import match_client
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.catalog_admin import CatalogAdmin
-from aspen.zones.secondary.catalog_state import ConsumedCatalogs
+from aspen.zones.secondary.catalog_state import ConsumedCatalogs, public_catalog_warnings
 from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
 from aspen.zones.signing.previous_nsec3 import inherit_nsec3param
 from aspen.zones.user_zone import export_zone, read_owner, read_user_type
@@ -452,7 +452,7 @@ class ZoneRoutes:
             _secondary_details(zone.secondary_status),
             presigned,
             zone.apex == catalog,
-            acl_warnings(zone.settings),
+            (*acl_warnings(zone.settings), *public_catalog_warnings(self._zones, zone)),
             variants=tuple(variant.view for variant in zone.variants) or msgspec.UNSET,
         )
         consumer = self._consumed_catalogs.status(zone.zone_id) or msgspec.UNSET

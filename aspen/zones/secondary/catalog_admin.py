@@ -35,7 +35,6 @@ from aspen.zones.secondary.catalog_state import (
     require_restricted_members,
 )
 from aspen.zones.transaction.downgrade import propose_change
-from aspen.zones.transaction.proposing import check_result, propose_zone
 
 _LOOPBACK: Final = ("127.0.0.0/8", "::1/128")
 
@@ -74,6 +73,9 @@ class CatalogAdmin:
                 raise ZoneError.Limit(f"a cluster can consume at most {limits.CATALOGS_CONSUMED} catalogs")
             if info is None:
                 await self._create(apex, primaries, author)
+            elif require_secondary(self._zones, apex).awaits_first_transfer:  # `_create` was interrupted.
+                await self._secondaries.make_secondary(apex, primaries or info.primaries, author)
+                await self._secondaries.retransfer(apex, author)
             config = await self._new_config(apex)
         if info is not None and primaries:
             await self._secondaries.make_secondary(apex, primaries, author)
@@ -115,16 +117,13 @@ class CatalogAdmin:
 
     async def _create(self, apex: bytes, primaries: Sequence[str], author: Author) -> None:
         """Transfer a new catalog, and delete it again if it is broken."""
-        await self._secondaries.make_secondary(apex, primaries, author)
+        # A catalog reveals which zones a server has, and isn't meant to be queried (RFC 9432 §7).
+        await self._secondaries.make_secondary(apex, primaries, author, settings={"query_acl": _LOOPBACK})
         try:
             await self._check_catalog(apex)
         except ZoneError.RuleBroken:
             await propose_change(self._proposer, ZoneChange(ZoneDelete(apex), author))
             raise
-        # A catalog reveals which zones a server has, and isn't meant to be queried (RFC 9432 §7).
-        with self._zones.existing(apex) as zone:
-            settings = msgspec.structs.replace(zone.settings, query_acl=_LOOPBACK)
-        check_result(await propose_zone(self._proposer, ZoneConfigure(apex, settings)))
 
     async def _check_catalog(self, apex: bytes) -> None:
         with self._zones.existing(apex) as zone:
