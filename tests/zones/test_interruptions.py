@@ -1,0 +1,74 @@
+"""Interrupts every operation of several commands after each of them.
+
+In between, no outsider may get a record that they get neither before nor after the operation. Repeating the
+request must then lead to the same state as an uninterrupted run. Where the leader repairs the operation, it
+must reach either that state or the original one.
+"""
+
+import pytest
+
+from tests.support.dns.scripted_primary import scripted
+from tests.zones.interruptions.cases import CASES, CHILD, COMMON_SETUP, DELEGATIONS, GRANDCHILD
+from tests.zones.interruptions.site import Request, copy_of_site, running_site, serve_any_zone
+
+KEY = {"Idempotency_Key": "the request"}
+
+
+@pytest.fixture(autouse=True)
+def narrow_loopback(monkeypatch):
+    """The outsiders have loopback addresses too, which a consumed catalog would admit."""
+    monkeypatch.setattr("aspen.zones.secondary.catalog_admin._LOOPBACK", ("127.0.0.1/32",))
+
+
+@pytest.fixture
+async def primary():
+    async with scripted(serve_any_zone) as address:
+        yield address
+
+
+async def outcome(site):
+    state = await site.state()
+    return state | {f"without children, {line}" for line in await site.state_without(GRANDCHILD, CHILD)}
+
+
+def differences(actual, expected):
+    return [f"{'extra' if line in actual else 'missing'}: {line}" for line in sorted(actual ^ expected)]
+
+
+@pytest.mark.parametrize("name", CASES)
+async def test_interrupted_operation(name, primary, tmp_path, request):
+    if name in DELEGATIONS:  # Run with --runxfail to see the differences.
+        request.applymarker(pytest.mark.xfail(reason="a resumed request skips the delegations"))
+    case = CASES[name]
+    folder = tmp_path / "original"
+    async with running_site(folder, primary) as site:
+        for step in (*COMMON_SETUP, *case.setup):
+            await (site.require(step) if isinstance(step, Request) else step(site))
+        original = await site.state()
+        public = await site.exposure()
+    async with copy_of_site(folder, primary) as site:
+        await site.require(case.request, **KEY)
+        # The last command only stores the response.
+        commands = [type(command).__name__ for command in site.handle.commands[:-1]]
+        public |= await site.exposure()
+        assert await site.state() != original
+        expected = await outcome(site)
+
+    problems = {}
+    for count in range(1, len(commands) + 1):
+        async with copy_of_site(folder, primary) as site:
+            await site.interrupt(case.request, count, **KEY)
+            problems[count, "exposed"] = sorted(await site.exposure() - public)
+            response = await site.send(case.request, **KEY)
+            if response.status < 300 or response.json["error"] == "already_applied":
+                problems[count, "repeated"] = differences(await outcome(site), expected)
+            elif not (case.may_stay_incomplete and b"only a part of this write" in response.body):
+                problems[count, "refused"] = [response.body]
+        if case.is_repaired:
+            async with copy_of_site(folder, primary) as site:
+                await site.interrupt(case.request, count, **KEY)
+                await site.repair()
+                if await site.state() != original:
+                    problems[count, "repaired"] = differences(await outcome(site), expected)
+    report = [f"{kind} after {count}: {line}" for (count, kind), lines in problems.items() for line in lines]
+    assert not report, "\n".join([f"The commands are {commands}.", *report])
