@@ -192,6 +192,8 @@ class Operation(msgspec.Struct, frozen=True, eq=False):
     """True if the write is idempotent, so a client that gets no response may retry it on another node."""
     idempotency: Idempotency | Exempt | None = None
     """Every operation other than a GET must declare this."""
+    is_dry_run: bool = False
+    """True if the operation only previews another one."""
     returns_secret: bool = False
     """True if the response may contain a secret, and so must not be stored under an idempotency key."""
     monitored: bool = False

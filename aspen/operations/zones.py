@@ -439,14 +439,13 @@ _CHECK_RESULT: Final = Parameter(
     default=True,
 )
 
-DRY_RUN_PREFIX: Final = "/v1/dry-run/"
-
 
 def dry_run_of(operation: Operation) -> Operation:
     """Declare the dry run of an operation."""
     return replace(
         operation,
-        route=operation.route.replace("/v1/", DRY_RUN_PREFIX),
+        route=operation.route.replace("/v1/", "/v1/dry-run/"),
+        is_dry_run=True,
         summary=f"Preview the effect of `{operation.route}`",
         response_description="The diff that the request would apply. Nothing was changed.",
         answer=_TYPES + "DryRun",

@@ -1,4 +1,4 @@
-"""The transaction through which every change to a primary zone passes.
+"""The transaction through which changes to a zone's records, settings and primaries pass.
 
 A caller fills a `ZoneDraft`, and these stages follow:
 
@@ -14,6 +14,10 @@ Once it has succeeded, `edit.delegations` moves any delegations that now belong 
 
 An unconditional edit of an unsigned zone depends on nothing that was read. It needs no read barrier, and
 never conflicts.
+
+Two kinds of commands stay outside. Signing, unsigning and renewing signatures change none of the user's
+records. The leader's upkeep of secondary zones and catalog members only copies what a primary has decided.
+An import contract in `pyproject.toml` lists the modules that may propose them.
 """
 
 from __future__ import annotations
@@ -24,7 +28,7 @@ from collections.abc import Callable, Collection
 import msgspec
 
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.errors import CommandTooLarge, LevelTooLow, ZoneError
+from aspen.errors import CommandTooLarge, ZoneError
 from aspen.state.idempotency.attempt import current_attempt, skip_applied_change
 from aspen.state.ports import Proposer
 from aspen.state.zones.apply import Refused
@@ -38,7 +42,7 @@ from aspen.zones.edit.rewrite import rewrite_zone
 from aspen.zones.signing.incremental import Encryptor, NoClusterSecret
 from aspen.zones.signing.stage import SigningStage
 from aspen.zones.transaction.conflicts import ZoneLocks, retry_conflicts
-from aspen.zones.transaction.downgrade import to_strict_update
+from aspen.zones.transaction.downgrade import submit_edit
 from aspen.zones.transaction.draft import Build, ZoneDraft
 from aspen.zones.transaction.proposing import check_result
 from aspen.zones.variants.stage import VariantStage
@@ -141,17 +145,10 @@ class ZoneChanges:
 
     async def _submit_to_zone(self, draft: ZoneDraft) -> ZoneResult:
         try:
+            if draft.is_edit:
+                return await submit_edit(self.signing.submit, self.zones, draft.to_change())
             return await self.signing.submit(draft.to_change(), draft.content)
         except CommandTooLarge:
             if not draft.may_rewrite:
                 raise
             return await rewrite_zone(draft, self.signing)
-        except LevelTooLow:  # Some members may be too old to apply `ZoneEdit`.
-            with self.zones.reading(draft.apex) as zone:
-                update = (
-                    to_strict_update(draft.to_edit(), zone) if zone is not None and draft.is_edit else None
-                )
-            if update is None or draft.annotations is not None:
-                raise
-            draft.command = update
-            return await self.signing.submit(draft.to_change())

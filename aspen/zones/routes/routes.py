@@ -143,7 +143,7 @@ class ZoneRoutes:
         return await handler(call, name, *body)
 
     def _admin_for(self, call: Call) -> ZoneAdmin:
-        is_dry_run = operations.DRY_RUN_PREFIX in call.route.operation.route
+        is_dry_run = call.route.operation.is_dry_run
         return ZoneAdmin(self._changes, user_for(call.caller), self._aliases, is_dry_run=is_dry_run)
 
     def _read(self, name: ZoneName) -> LmdbZone:

@@ -11,6 +11,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+
 import msgspec
 
 from aspen import limits
@@ -36,6 +38,7 @@ from aspen.state.zones.commands import (
     ZoneStatus,
     ZoneUpdate,
 )
+from aspen.state.zones.reader import LmdbZones
 from aspen.zones.transaction.proposing import propose_zone
 
 
@@ -55,6 +58,23 @@ async def propose_change(proposer: Proposer, change: ZoneChange) -> ZoneResult:
         for alias in change.aliases:
             await propose_setting(proposer, alias)
     return result
+
+
+async def submit_edit(
+    submit: Callable[[ZoneChange], Awaitable[ZoneResult]], zones: LmdbZones, change: ZoneChange
+) -> ZoneResult:
+    """Pass a `ZoneEdit` to `submit`, or its older form, which depends on the zone's TTLs."""
+    try:
+        return await submit(change)
+    except LevelTooLow:
+        edit = change.command
+        if not isinstance(edit, ZoneEdit) or change.annotations is not None:
+            raise
+        with zones.reading(edit.apex) as zone:
+            update = None if zone is None else to_strict_update(edit, zone)
+        if update is None:
+            raise
+    return await submit(change._replace(command=update))
 
 
 async def require_atomic_changes(proposer: Proposer) -> None:
