@@ -206,6 +206,16 @@ async def test_additional_records_and_cname_targets_are_signed_by_their_zones(me
     validate(address, rrsig, "other.test", other.dnskey)
 
 
+@pytest.mark.parametrize("signer", ["Aspen", "Aspen with NSEC3"])
+async def test_rfc9077_negative_answers_follow_a_lower_minimum_at_once(member, dnskey):
+    await member.change(f"set @ 3600 SOA ns1 hostmaster {member.serial() + 1} 7200 900 777600 1")
+    for name in ("a", "aa", "c.d", "q.w", "zz"):
+        authority = member.server().ask(name_of(name), "AAAA").authority
+        assert {rrset.ttl for rrset in authority} == {1}
+        validate(*authority[-2:], ZONE, dnskey)
+    check_templates(member)
+
+
 async def test_nsec_reflects_a_change(member, dnskey):
     await member.change("delete a")
     await member.change("set a TXT anew")

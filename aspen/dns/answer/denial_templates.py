@@ -31,6 +31,7 @@ _POINTER_FLAGS: Final = 0xC000
 _NSEC3_TYPE_AND_CLASS: Final = b"\x00\x32\x00\x01"
 _RRSIG_TYPE_AND_CLASS: Final = b"\x00\x2e\x00\x01"
 _HASH_LENGTH: Final = bytes((HASH_LABEL_BYTES,))
+_TTL_BYTES: Final = 4
 _TTL_AND_LENGTH_BYTES: Final = 6
 _ALL_GAPS: Final = b""
 
@@ -85,6 +86,7 @@ class _Nsec3Prefix(_Section):
         self._is_usable = has_link and len(self.wire) < DNS_UDP_EDNS_BYTES
         soa = rrsets[0].rdatas[0]
         self._earlier_names = parent + soa
+        self._ttl = rrsets[0].ttl.to_bytes(_TTL_BYTES, "big")
 
         name_end = HEADER_BYTES + len(qname)
         apex = ROOT if zone.apex == ROOT else _pointer(name_end - len(zone.apex))
@@ -107,6 +109,8 @@ class _Nsec3Prefix(_Section):
         for index in range(1, len(records)):
             if seconds_left(records[index][_TTL_AND_LENGTH_BYTES:], now_s) < 0:
                 return None
+        if not records[0].startswith(self._ttl):  # As in `Proofs`, the SOA's TTL is the maximum.
+            records = [min(self._ttl, record[:_TTL_BYTES]) + record[_TTL_BYTES:] for record in records]
         pieces = [self.wire, label, self._after_hash, self._rrsig_start.join(records)]
         return self.count + len(records), b"".join(pieces)
 

@@ -61,9 +61,11 @@ class Proofs:
             owner = records.owner.lower()
             if records.rrtype == SOA:
                 yield from self._signatures(records, zone.dnssec_node(owner))
-                yield from self._signed_links(
-                    denial.prove_no_data(name) if exists else denial.prove_no_name(name)
-                )
+                links = denial.prove_no_data(name) if exists else denial.prove_no_name(name)
+                # After the SOA has changed, links keep their old TTL until they are signed again. A proof
+                # must not outlive the negative answer (RFC 9077 §3), and a lower TTL still validates.
+                for proof in self._signed_links(links):
+                    yield proof if proof.ttl <= records.ttl else proof._replace(ttl=records.ttl)
             elif records.rrtype == NS:
                 ds = (zone.node(owner) or {}).get(DS)
                 if ds is None:
