@@ -5,7 +5,7 @@ records refer to. A change can therefore only affect:
 
 - the changed names, the apex, and the names that a changed CNAME leads to;
 - the names below a delegation that it adds or removes;
-- the names that refer to a name whose lookup it alters.
+- the names that refer to a name whose lookup it alters, or describe one as `_443._tcp.www` does.
 
 The last two groups are empty unless a name gains or loses a record type. If one does, they are found by a
 scan, which takes a fraction of the time of a check.
@@ -22,6 +22,7 @@ from aspen.dns.answer.zone_check import (
     check_expire,
     check_spf_allows_sending,
     check_zone,
+    described_host,
     follow_cnames,
 )
 from aspen.dns.text.lint_types import NULL_MX
@@ -119,6 +120,9 @@ class _Effects:
     def reach(self, owner: bytes, node: Node) -> bool:
         """Return True if the change may alter the findings about an unchanged name."""
         if self._cuts and _is_within(owner, self._cuts):
+            return True
+        host = described_host(owner, self._after.apex)
+        if host is not None and (_is_within(host, self.names) or self._alters(host)):
             return True
         for rrtype in node.keys() & TARGET_OFFSETS.keys():
             for rdata in node[rrtype].rdatas:

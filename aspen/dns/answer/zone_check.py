@@ -17,7 +17,7 @@ from typing import Final, Literal, NamedTuple
 
 import msgspec
 
-from aspen.dns.answer.lookup import Verdict, search
+from aspen.dns.answer.lookup import Verdict, get_parent_name, search
 from aspen.dns.dnssec.records import RRSIG
 from aspen.dns.dnssec.signer import check_soa_expire
 from aspen.dns.dnssec.verify import VerifiableZone, ZoneVerifier
@@ -37,7 +37,7 @@ from aspen.dns.zones.entry_checks import (
     check_placement,
 )
 from aspen.dns.zones.rules import ZoneRecord, check_delegation, check_node, check_target
-from aspen.dns.zones.zone import Node, ZoneReader
+from aspen.dns.zones.zone import WILDCARD, Node, ZoneReader
 from aspen.errors import Message, ZoneRuleError
 from aspen.limits import DNSSEC_WARN_S, ZONE_CHECK_CNAMES, ZONE_CHECK_DATA_CHARS, ZONE_CHECK_TARGETS
 
@@ -187,6 +187,8 @@ def _check_owner(
     elif NS in node and owner != apex and (hidden := sorted(node.keys() - _TYPES_AT_DELEGATION)):
         reason = f"the name is delegated, so its {type_name(hidden[0])} records are never served"
         yield ZoneFinding("warning", name_to_text(owner), "", "below-delegation", reason)
+    if node and cut is None:
+        yield from _check_hidden_wildcard(zone, owner)
     if not owner.isascii():
         reason = "the name is not ASCII, but clients will query its xn-- form (RFC 5890)"
         yield ZoneFinding("warning", name_to_text(owner), "", "not-ascii", reason)
@@ -204,6 +206,37 @@ def _check_owner(
         yield ZoneFinding("warning", name_to_text(owner), type_name(ZONEMD), "zonemd", _STALE_DIGEST)
     if lint_warning := lint_txt_rrset(owner, texts):
         yield ZoneFinding("warning", name_to_text(owner), type_name(TXT), _LINT_RULE, lint_warning)
+
+
+def described_host(owner: bytes, apex: bytes) -> bytes | None:
+    """Return the host that an underscored name describes (RFC 8552), such as `www` for `_443._tcp.www`."""
+    if b"_" not in owner:
+        return None
+    host = None
+    for offset in label_offsets(owner):
+        if len(owner) - offset > len(apex) and owner.startswith(b"_", offset + 1):
+            host = owner[offset + 1 + owner[offset] :]
+    return host
+
+
+def _check_hidden_wildcard(zone: ZoneReader, owner: bytes) -> Iterator[ZoneFinding]:
+    """Report a name that describes a host, and thereby keeps a wildcard from answering for that host.
+
+    Every empty non-terminal has this effect, but nothing suggests that the others are meant to be hosts.
+    """
+    host = described_host(owner, zone.apex)
+    if host is None:
+        return
+    name = host
+    while name != zone.apex and not zone.node(name):
+        name = get_parent_name(name)
+        if zone.node(WILDCARD + name):
+            reason = (
+                f"this name makes {name_to_text(host)} exist, so {name_to_text(WILDCARD + name)} doesn't "
+                "answer for it (RFC 4592 §2.2.2): give it records of its own"
+            )
+            yield ZoneFinding("warning", name_to_text(owner), "", "hidden-wildcard", reason)
+            return
 
 
 def _check_mx(_zone: ZoneReader, owner: bytes, _rrtype: int, node: Node) -> Iterator[ZoneFinding]:

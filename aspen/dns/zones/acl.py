@@ -27,6 +27,7 @@ from aspen.errors import ConfigError, InputError
 from aspen.limits import ZONE_ACLS_CACHED
 
 OPEN_UPDATES: Final = "open-updates"
+OPEN_TRANSFERS: Final = "open-transfers"
 ADDRESS_OR_KEY: Final = "address-or-key"
 _ALL_IPV4: Final = Networks(["0.0.0.0/0"])
 _GLOBAL_IPV6: Final = Networks(["2000::/3"])
@@ -134,7 +135,7 @@ class AclWarning(msgspec.Struct, frozen=True):
     setting: str
     """It is empty for a finding of the zone check."""
     rule: str
-    """`open-updates`, `address-or-key`, or the rule of a finding."""
+    """`open-updates`, `open-transfers`, `address-or-key`, or the rule of a finding."""
     reason: str
     summary: str = ""
     """`reason` without the names that the settings have in the API and on the command line."""
@@ -153,9 +154,26 @@ def acl_warnings(settings: ZoneSettings) -> tuple[AclWarning, ...]:
     """Return warnings about who may update and transfer a zone, most serious first."""
     updates = _AccessLists("update", stored_acl(settings.update_acl), settings.update_keys)
     transfers = _AccessLists("transfer", stored_acl(settings.transfer_acl), settings.transfer_keys)
+    warnings: list[AclWarning] = []
     if updates.acl.is_open:
-        return (_open_updates_warning(updates), *_address_or_key_warnings(transfers))
-    return (*_address_or_key_warnings(updates), *_address_or_key_warnings(transfers))
+        warnings.append(_open_updates_warning(updates))
+    else:
+        warnings += _address_or_key_warnings(updates)
+    # Some zones are meant to be transferred by anybody, so an explicit `0.0.0.0/0` gets no warning.
+    if transfers.acl.is_open and has_only_negations(settings.transfer_acl):
+        warnings.append(_open_transfers_warning())
+    warnings += _address_or_key_warnings(transfers)
+    return tuple(warnings)
+
+
+def _open_transfers_warning() -> AclWarning:
+    explanation = (
+        "only excludes networks, so everybody else can transfer this zone without a key. "
+        "Add the networks that may transfer it, or 0.0.0.0/0 and ::/0 if you mean everybody"
+    )
+    return AclWarning(
+        "transfer_acl", OPEN_TRANSFERS, f"transfer_acl {explanation}", f"the list for transfers {explanation}"
+    )
 
 
 def _open_updates_warning(updates: _AccessLists) -> AclWarning:

@@ -11,7 +11,7 @@ from tests.support.tiers import scaled, seeds
 pytestmark = pytest.mark.both_loops
 
 DRY_RUN = "/v1/dry-run/zones/example.com"
-NAMES = ["a", "b", "c.a", "d.c.a", "*", "*.a", "e.b"]
+NAMES = ["a", "b", "c.a", "d.c.a", "*", "*.a", "e.b", "_x.b", "_x._y.c.a"]
 
 
 @pytest.fixture
@@ -53,6 +53,25 @@ async def test_new_delegation_reports_the_names_it_hides(zone_node):
     await change_records(zone_node, op("add", "deep.sub", "TXT", "t"))
     (finding,) = await warnings(zone_node, op("add", "sub", "NS", "ns.example.net."))
     assert (finding["name"], finding["rule"]) == ("deep.sub.example.com.", "below-delegation")
+
+
+@pytest.mark.parametrize("prefix", ["_443._tcp", "_acme-challenge", "key._domainkey"])
+async def test_name_that_takes_its_host_from_a_wildcard_is_reported(zone_node, prefix):
+    async def reported(change):
+        findings = await warnings(zone_node, change)
+        await change_records(zone_node, change)
+        return [finding["name"] for finding in findings if finding["rule"] == "hidden-wildcard"]
+
+    shop = f"{prefix}.shop.example.com."
+    deeper = f"{prefix}.shop.eu.example.com."
+    assert await reported(op("add", shop, "TXT", "t")) == []
+    assert await reported(op("add", "*", "A", "192.0.2.1")) == [shop]
+    assert await reported(op("add", deeper, "TXT", "t")) == [deeper]
+    assert await reported(op("add", prefix, "TXT", "t")) == []
+    assert await reported(op("add", "shop", "A", "192.0.2.1")) == []
+    findings = (await zone_node.get_json(f"{ZONE}/check"))["findings"]
+    assert [finding["name"] for finding in findings if finding["rule"] == "hidden-wildcard"] == [deeper]
+    assert await reported(op("delete", "shop")) == [shop]
 
 
 async def test_null_mx_beside_a_mail_server_comes_with_fixes(zone_node):
