@@ -31,7 +31,7 @@ from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.clients import Clients
 from aspen.tcp.proxies import Proxies
 from aspen.telemetry.descriptors import close_inherited
-from aspen.telemetry.logs import configure
+from aspen.telemetry.logs import configure, set_node_id
 from aspen.tls.contexts import create_context
 from aspen.tls.listener import TlsListener
 
@@ -88,6 +88,7 @@ class Worker:
 
     def _set_up(self, setup: messages.Setup) -> None:
         configure(setup.log_format, setup.log_level)
+        set_node_id(setup.node_id)
         self.channel.socket_window = setup.socket_window
         self._proxies = Proxies(Networks(setup.proxy_from)) if setup.proxy_from else None
         clients = Clients(Networks(setup.trusted_proxies))

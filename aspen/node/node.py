@@ -84,12 +84,13 @@ async def bootstrap_node(
     if config.control_backend is ControlBackend.DETERMINISTIC:
         return _InMemory(config)
     config = with_joined(with_secret_files(config))
-    config.validate()
-    apply_security_defaults(config)
+    warnings = [*config.validate(), *apply_security_defaults(config).values()]
     register_configured_secrets(config)
     divert_log(config.log_format, config.log_level)
     # The node's tasks, callbacks and threads inherit this context, which tells its log from other nodes'.
     with bound_contextvars(node=config.node_id):
+        for text in warnings:
+            log.warning("configuration", says=text)
         return await start_node(config, sockets, on_join, ground)
 
 

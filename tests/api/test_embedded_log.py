@@ -42,6 +42,13 @@ async def test_log_goes_to_standard_error_and_names_each_node(aspen_logger, tmp_
     assert views == {"unnumbered": 1, "seventh": 7}
 
 
+async def test_settings_apply_and_their_warnings_are_logged(aspen_logger, tmp_path, capsys):
+    async with real_node(tmp_path, settle=False, log_level="warning", log_format="console", ractor_port=0):
+        printed = capsys.readouterr().err
+    assert "says='ractor_port has no effect" in printed
+    assert "[info" not in printed
+
+
 async def test_log_can_be_silenced(aspen_logger, tmp_path, capsys):
     aspen_logger.setLevel(logging.CRITICAL + 1)
     async with real_node(tmp_path, settle=False, ractor_port=0):

@@ -13,7 +13,7 @@ import os
 import shutil
 import signal
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
@@ -200,7 +200,7 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
 
     def load() -> LoadedConfig:
         loaded = load_config(config_file=config_file, environment=os.environ, flags=flags, defaults=defaults)
-        logs.register_secrets(_secrets(loaded.config))
+        logs.register_configured_secrets(loaded.config)
         return loaded
 
     loaded = load()
@@ -210,10 +210,10 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
     if show_joining and not directory_contents(loaded.config.data_path):
         _check_ports(loaded.config)
     logs.configure(loaded.config.log_format, loaded.config.log_level)
+    logs.set_node_id(loaded.config.node_id)
 
     import structlog
 
-    structlog.contextvars.bind_contextvars(node=loaded.config.node_id)
     log = structlog.get_logger("aspen.cli")
     for text in warnings:
         log.warning("configuration", says=text)
@@ -259,14 +259,6 @@ def _check_ports(config: ClusterBootstrapConfig) -> None:
     problems = [finding for finding in map(check_port, listen_ports(config)) if finding.level == "problem"]
     if problems:
         raise ConfigError(*(f"{finding.message}: {finding.hint}" for finding in problems))
-
-
-def _secrets(config: ClusterBootstrapConfig) -> Iterator[str]:
-    from aspen.config import SECRET_SETTINGS, settings
-
-    for path, value, _default in settings(config):
-        if path in SECRET_SETTINGS and value is not None:
-            yield from [value] if isinstance(value, str) else value
 
 
 def _was_not_added(error: Exception, data_dir: Path) -> bool:
@@ -344,8 +336,9 @@ async def _run_until_stopped(
     from aspen.cli.node.garbage import collect_garbage_periodically, tune_garbage_collector
     from aspen.cli.node.service import exit_deadline, report_to_manager, wait_until_removed
     from aspen.cluster.rejoin import archive_data
-    from aspen.node import bootstrap_node
     from aspen.node.bootstrap import log_report, should_rejoin
+    from aspen.node.node import start_node
+    from aspen.telemetry.logs import set_node_id
 
     log = structlog.get_logger("aspen.cli")
     tune_garbage_collector()
@@ -355,11 +348,12 @@ async def _run_until_stopped(
     remove_handlers = _install_handlers(stop, reloadable, reread_config, manager)
 
     on_join = _print_progress if show_joining else log_report
-    starting = asyncio.ensure_future(bootstrap_node(config, sockets, on_join, early_start))
+    starting = asyncio.ensure_future(start_node(config, sockets, on_join, early_start))
     stopping = asyncio.ensure_future(stop.wait())
     node = await _wait_for_start(starting, stopping, manager)
     if node is None:
         return False
+    set_node_id(node.node_id)  # A new node has only now been given its ID.
 
     async with node:
         pid_file = config.data_path / PID_FILE
@@ -413,9 +407,12 @@ def _install_handlers(
     """Handle stop and reload requests. Return a function that removes the SIGINT and SIGTERM handlers."""
     import asyncio
 
+    from aspen.base.linux import set_parent_death_signal
+
     loop = asyncio.get_running_loop()
     remove_handlers = stop_on_signals(stop)
     if os.environ.get(PARENT_VARIABLE):
+        set_parent_death_signal(signal.SIGCONT)  # A paused node must wake up to see the end of its input.
         loop.add_reader(sys.stdin.fileno(), _stop_at_end_of_input, loop, stop)
     loop.add_signal_handler(signal.SIGHUP, _make_sighup_handler(reloadable, reread_config, stop, manager))
     return remove_handlers
@@ -433,7 +430,7 @@ async def _wait_for_start(
         await asyncio.wait({starting, stopping}, return_when=asyncio.FIRST_COMPLETED)
     if starting.done():
         return await starting
-    starting.cancel()  # `bootstrap_node` then stops the components that it has already started.
+    starting.cancel()  # `start_node` then stops the components that it has already started.
     await asyncio.gather(starting, return_exceptions=True)
     stopping.cancel()
     return None
@@ -457,7 +454,7 @@ def _announce_start(node: Node, config: ClusterBootstrapConfig, show_joining: bo
         dns_addresses=[format_address(address) for address in dns_addresses],
         http_addresses=[format_address(address) for address in node.http.addresses],
         https_addresses=[format_address(address) for address in node.http.https_addresses],
-        quic=f"{config.quic_host}:{config.quic_port}",
+        quic=f"{config.quic_host}:{node.quic_address[1]}",
         data_dir=str(config.data_path),
     )
     if show_joining:

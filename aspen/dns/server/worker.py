@@ -13,7 +13,6 @@ One read transaction serves many queries. It is released after every change, and
 
 from __future__ import annotations
 
-import ctypes
 import gc
 import os
 import select
@@ -27,12 +26,12 @@ from itertools import repeat
 from pathlib import Path
 from typing import Final, NoReturn
 
+from aspen.base.linux import set_parent_death_signal
+
 if __name__ == "__main__":
-    if sys.platform == "linux":
-        # Have the kernel terminate this process when its parent dies. Do this before the imports, which take
-        # up to a second. Otherwise, a node killed during that time would leave this worker holding the port.
-        PR_SET_PDEATHSIG: Final = 1
-        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
+    # Have the kernel kill this process when its parent dies. Do this before the imports, which take up to a
+    # second. Otherwise, a node killed during that time would leave this worker holding the port.
+    set_parent_death_signal(signal.SIGKILL)
     # Keep structlog from importing rich for colored tracebacks, which would cost 4 MB per worker.
     sys.modules["rich"] = None  # type: ignore[assignment]
     gc.disable()  # The imports create little garbage, and `main` collects it once.
@@ -65,7 +64,7 @@ from aspen.state.store.status_page import CHANGES, EPOCH, HEARTBEAT_COUNTER, Sta
 from aspen.state.zones.reader import SharedSnapshotZones
 from aspen.state.zones.view_reader import ViewReader
 from aspen.telemetry.descriptors import close_inherited
-from aspen.telemetry.logs import configure
+from aspen.telemetry.logs import configure, set_node_id
 
 log = structlog.get_logger("aspen.dns.worker")
 
@@ -135,6 +134,7 @@ class Worker:
         self._options = options
         self._is_stopping = False
         self._status_page = StatusPage.open(Path(options.status_page))
+        set_node_id(self._status_page.node_id)
         self._counters = self._status_page.worker(options.index)
         self._published_totals = [0] * COUNTER_COUNT
         self._epoch = _NEVER_READ
@@ -287,6 +287,7 @@ class Worker:
 
     def _tick(self) -> None:
         """Do the periodic work. This runs once per second."""
+        set_node_id(self._status_page.node_id)
         self._release_readers()
         self._publish_counters()
         self._answers.tick()
@@ -335,7 +336,7 @@ def main() -> None:
     signal.signal(signal.SIGTERM, _stop)
     # Ctrl-C goes to the whole process group. Leave it to the parent to stop the workers.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    if os.getppid() != options.parent_pid:  # The parent died before PR_SET_PDEATHSIG took effect.
+    if os.getppid() != options.parent_pid:  # The parent died before its death signal was set.
         raise SystemExit(0)
     configure(options.log_format, options.log_level)
     try:
