@@ -88,6 +88,7 @@ class EarlyStart:
             self.status_page = StatusPage.create(config.data_path / STATUS_PAGE_FILE, worker_count)
             """The status page in shared memory, through which the node and its DNS workers communicate."""
             stack.callback(self.status_page.close)
+            self.status_page.node_id = config.node_id
             if self.initial_sync.is_pending:
                 self.status_page.dns_staleness = Staleness.NO_DATA.value
             self._stack = stack.pop_all()
@@ -151,7 +152,7 @@ def bind_dns_sockets(
         udp, tcp = bind_udp_and_tcp(host, port, count)
         return [*udp, tcp]
 
-    bound = bind_each("DNS can't bind", config.dns_addresses, bind, port_53_remedy)
+    bound = bind_each("DNS can't bind", config.dns_addresses, bind, port_53_remedy, setting="dns_port")
     return (
         [sock for sock in bound if sock.type == socket.SOCK_DGRAM],
         [sock for sock in bound if sock.type == socket.SOCK_STREAM],

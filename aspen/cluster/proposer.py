@@ -11,7 +11,7 @@ from aspen import limits
 from aspen.audit.auditor import AUDITED_TYPES, Auditor, Housekeeping
 from aspen.base.internal_errors import log_internal_error
 from aspen.cluster.level_gate import LevelGate
-from aspen.errors import NOT_INITIALIZED, CommandError, NotLeader, NotReady, invariant
+from aspen.errors import CommandError, NotLeader, invariant
 from aspen.raft.core.admission import read_marker
 from aspen.raft.node.cluster import Consensus
 from aspen.state.audit.actor import is_requested
@@ -96,12 +96,7 @@ class ClusterProposer:
         Raises `NotLeader`, `NoLeader`, `NotReady` or `Overloaded`.
         """
         if consistency is Consistency.STALE:
-            try:
-                require_data(self)
-            except NotReady:
-                if self.consensus.initialised:
-                    raise
-                raise NotReady(NOT_INITIALIZED) from None
+            require_data(self)
             return
         consensus = self.consensus
         if consistency is Consistency.LEADER and not consensus.is_leader:

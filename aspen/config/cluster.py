@@ -484,7 +484,7 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
             yield "iroh.secret_key must be 64 hexadecimal digits"
     parent = config.data_path.absolute().parent
     if not parent.is_dir():
-        yield f"data_dir: its parent directory {shortened(str(parent))} does not exist"
+        yield f"data_dir: its parent directory {shortened(str(parent))} does not exist: create it first"
     if config.control_backend is not ControlBackend.RAFT:
         yield "control_backend: only raft can run a node"
     yield from _listen_errors(config)
@@ -684,6 +684,15 @@ def _discovery_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
     iroh = config.iroh
     if iroh.dns_discovery_url is not None and not iroh.enable_dns_discovery:
         yield "iroh.dns_discovery_url has no effect: iroh.enable_dns_discovery is off"
+    if iroh.pkarr_relays and not (iroh.enable_pkarr and iroh.enable_pkarr_relay):
+        setting = "pkarr_relay_url" if iroh.pkarr_relay_url else "pkarr_relay_urls"
+        switch = "enable_pkarr_relay" if iroh.enable_pkarr else "enable_pkarr"
+        yield f"iroh.{setting} has no effect: iroh.{switch} is off"
+    if config.manual_peers and not _can_locate_a_peer(config):
+        yield (
+            "peers: no entry has an address, and no discovery method that could find one is on: "
+            "write <node id>@<endpoint id>@host:port"
+        )
     if iroh.enable_pkarr and not (iroh.enable_pkarr_relay or iroh.enable_pkarr_dht):
         yield "iroh.enable_pkarr_relay and enable_pkarr_dht are both off: enable_pkarr has no effect"
     if iroh.enable_pkarr and not iroh.include_pkarr_direct_addresses and not iroh.relays:
@@ -695,6 +704,15 @@ def _discovery_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
             f"iroh.relay_server is on, but http_addr {config.http_addr} is loopback and "
             "iroh.relay_server_url is not set: the relay is not announced to other nodes"
         )
+
+
+def _can_locate_a_peer(config: ClusterBootstrapConfig) -> bool:
+    """Gossip doesn't count, because it needs a first connection."""
+    iroh = config.iroh
+    has_address = any(peer.address for peer in config.manual_peers) or iroh.bootstrap_nodes or config.ticket
+    has_discovery = iroh.enable_mdns or iroh.enable_dns_discovery or iroh.enable_pkarr
+    has_relay = iroh.relays and iroh.relay_mode is not sections.RelayMode.DISABLED
+    return bool(has_address or has_discovery or has_relay)
 
 
 def _timing_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:

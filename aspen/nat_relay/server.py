@@ -350,11 +350,11 @@ class StandaloneRelay(MetricsPage):
             )
         shares_listener = admin is None and (has_token or is_loopback_host(address[0]))
         context = None if self._certificates is None else self._certificates.context
-        await self._listen(address, self._router, context, admin=shares_listener)
+        await self._listen("--listen", address, self._router, context, admin=shares_listener)
         if admin is not None:
             try:
                 admin_router = self._router.only(public=False, admin=True)
-                await self._listen(admin, admin_router, context=None, admin=True)
+                await self._listen("--admin-addr", admin, admin_router, context=None, admin=True)
             except ConfigError:
                 await self._listeners[0].close()
                 raise
@@ -365,10 +365,10 @@ class StandaloneRelay(MetricsPage):
         log.info("relay_started", address="{}:{}".format(*self.address), called=names, metrics=metrics)
 
     async def _listen(
-        self, address: Address, router: Router, context: _ContextFactory, *, admin: bool
+        self, option: str, address: Address, router: Router, context: _ContextFactory, *, admin: bool
     ) -> None:
         listener = Listener(router, self._guard, self._limits, context, admin=admin)
-        await listener.start([address])
+        await listener.start([address], setting=option)
         self._listeners.append(listener)
 
     async def close(self) -> None:

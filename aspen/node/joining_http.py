@@ -20,7 +20,7 @@ from aspen.config import ClusterBootstrapConfig
 from aspen.errors import HttpError, NotReady
 from aspen.http.admin.health import PUBLIC, Check, Health, HealthState, add_health
 from aspen.http.server.admin_access import AdminGuard
-from aspen.http.server.listeners import Listener
+from aspen.http.server.listeners import PORT_SETTINGS, Listener
 from aspen.http.server.routing import Router
 from aspen.http.server.service import HttpLimits
 from aspen.operations.admin import JOINING_CHECK
@@ -56,7 +56,7 @@ class JoiningHttp:
             if not (addresses or inherited):
                 continue
             listener = Listener(router, AdminGuard(), http_limits, admin=False, proxies=proxies)
-            await listener.start(addresses, inherited)
+            await listener.start(addresses, inherited, setting=PORT_SETTINGS[name])
             self._listeners.append(listener)
 
     async def close(self) -> None:

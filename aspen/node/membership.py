@@ -13,7 +13,7 @@ from aspen.cluster.level import Process
 from aspen.config import format_address
 from aspen.config.joined import read_joined
 from aspen.config.listen_addresses import advertised_address
-from aspen.errors import ControlPlaneError
+from aspen.errors import NOT_INITIALIZED, ControlPlaneError
 from aspen.http.server.listeners import HttpServer
 from aspen.limits import JOIN_REPORT_MS, LEADERLESS_MS, RAFT_MEMBERS, RAFT_REMOVED_GRACE_MS
 from aspen.net.endpoint import ALPN_RAFT
@@ -73,6 +73,8 @@ class Membership(Part):
                 addresses = (peer.address,) if peer.address else ()
                 members.append((peer.node_id, peer.endpoint_id, addresses))
             consensus.initialise(members)
+        elif not consensus.initialised and self._joined is None:
+            log.info("waiting_for_cluster", says=NOT_INITIALIZED)
         self._network.transport.connect_to(list(consensus.known_peers))
         self.run_in_background(self._own_addresses.run_forever(), "own addresses")
         if self._joined is not None:

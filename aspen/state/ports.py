@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from aspen.errors import InvariantViolation, KeyValueStoreError, NotReady
+from aspen.errors import NOT_INITIALIZED, InvariantViolation, KeyValueStoreError, NotReady
 from aspen.state.commands import Command, Result
 from aspen.state.kv.commands import KvOnce, KvPlainCommand, KvRefused, KvReplayed
 from aspen.state.settings import SettingCommand, SettingResult
@@ -82,7 +82,10 @@ def require_data(proposer: Proposer) -> None:
 
     Call this before reading the replica without a barrier.
     """
-    if not proposer.freshness().has_data:
+    freshness = proposer.freshness()
+    if not freshness.has_data:
+        if not freshness.applied_index and not freshness.leader_id:
+            raise NotReady(NOT_INITIALIZED)
         raise NotReady("this node has not received the cluster's data yet; try another node")
 
 

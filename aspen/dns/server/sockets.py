@@ -88,10 +88,13 @@ def bind_each(
     addresses: Sequence[Address],
     bind: Callable[[str, int], Iterable[socket.socket]],
     remedy_if_in_use: Callable[[str, int], str | None] = lambda _host, _port: None,
+    *,
+    setting: str = "",
 ) -> list[socket.socket]:
     """Call `bind` for each address of a listener, and return all the sockets.
 
     If one address fails, close the others, and raise a `ConfigError` whose message starts with `failure`.
+    If the port is in use, the message suggests changing `setting`.
     """
     if len(addresses) > 1:
         _reject_overlap(failure, addresses)
@@ -102,7 +105,9 @@ def bind_each(
                 sockets += [cleanup.enter_context(sock) for sock in bind(*address)]
             except OSError as error:
                 remedy = remedy_if_in_use(*address) if error.errno == errno.EADDRINUSE else None
-                raise BindError(f"{failure} {format_address(address)}", error, remedy) from None
+                raise BindError(
+                    f"{failure} {format_address(address)}", error, remedy, setting=setting
+                ) from None
         cleanup.pop_all()
     return sockets
 

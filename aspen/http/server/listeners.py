@@ -107,6 +107,8 @@ _PUBLIC_HEADERS: Final = {
     "Access-Control-Allow-Origin": "*",
     "Access-Control-Expose-Headers": _CORS_EXPOSED_HEADERS,
 }
+PORT_SETTINGS: Final = {"http": "http_addr", "admin": "admin_addr", "https": "dns_server.https_config.port"}
+"""The setting that chooses a listener's port, by the listener's name."""
 HTTP_ALPN: Final = ("h2", "http/1.1")
 _PATH_CHARS: Final = 200  # Paths are truncated to this length in the log.
 
@@ -204,10 +206,14 @@ class Listener:
     def address(self) -> Address:
         return self.addresses[0]
 
-    async def start(self, addresses: Sequence[Address], inherited: Sequence[socket.socket] = ()) -> None:
+    async def start(
+        self, addresses: Sequence[Address], inherited: Sequence[socket.socket] = (), *, setting: str
+    ) -> None:
         """Listen on the `inherited` sockets, or else at the addresses. Raises `ConfigError` if that fails."""
         failure = "HTTP can't listen on" if self.tls is None else "HTTPS can't listen on"
-        sockets = inherited or bind_each(failure, addresses, lambda *address: [bind_tcp(*address)])
+        sockets = inherited or bind_each(
+            failure, addresses, lambda *address: [bind_tcp(*address)], setting=setting
+        )
         for sock in sockets:
             try:
                 self.addresses.append((self.tls or self.acceptor).start(sock))
@@ -216,7 +222,7 @@ class Listener:
                 self.acceptor.close()
                 for unused in sockets:
                     unused.close()
-                raise BindError(message, error) from None
+                raise BindError(message, error, setting=setting) from None
         self.service.sweep()
 
     async def drain(self) -> None:
@@ -492,7 +498,7 @@ class HttpServer:
             listeners.append(("https", https.addresses, https_listener))
         try:
             for name, addresses, listener in listeners:
-                await listener.start(addresses, self._sockets.take_tcp(name))
+                await listener.start(addresses, self._sockets.take_tcp(name), setting=PORT_SETTINGS[name])
                 self._listeners.append(listener)
         except ConfigError:
             await self.close()
