@@ -88,15 +88,16 @@ class DnssecRoutes:
         await require_nsec3(self._dnssec_admin.changes.proposer, apex)
         return requested
 
-    async def set_signing(self, apex: bytes, requested: PowerDnsZone) -> None:
+    async def set_signing(self, apex: bytes, requested: PowerDnsZone, *, is_resumed: bool) -> None:
         """Apply the fields `dnssec` and `nsec3param` of a request that `check_nsec3param` has returned."""
+        may_be_half_done = is_resumed and self._dnssec_admin.keys_of(apex) is not None
         if requested.nsec3param:
             await self._dnssec_admin.secure(apex, PolicyChange(nsec3param=requested.nsec3param))
         elif requested.nsec3param == "":
             await self._dnssec_admin.secure(apex, PolicyChange(denial="nsec"))
-        elif requested.dnssec and not self.stays_signed(apex):
+        elif requested.dnssec and (may_be_half_done or not self.stays_signed(apex)):
             await self._dnssec_admin.secure(apex)
-        elif requested.dnssec is False and self.stays_signed(apex):
+        elif requested.dnssec is False and (may_be_half_done or self.stays_signed(apex)):
             await self._dnssec_admin.unsecure(apex, force=False)
 
     def _keys_by_tag(self, apex: bytes) -> dict[str, dict[str, object]]:
@@ -130,6 +131,8 @@ class DnssecRoutes:
 
     async def delete_key(self, call: Call, apex: bytes, tag: str) -> None:
         if has_taken_effect() and tag not in self._keys_by_tag(apex):
+            if not self.stays_signed(apex):  # Otherwise, somebody has signed the zone again.
+                await self._dnssec_admin.unsecure(apex, force=False)
             return
         await self.key(call, apex, tag)
         key_types = sorted(str(key["keytype"]) for key in self._keys_by_tag(apex).values())

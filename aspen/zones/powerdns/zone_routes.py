@@ -65,7 +65,7 @@ class ZoneRoutes:
         self._now_s = changes.now_s
         self._editor = ZoneEditor(changes)
         self._ignored_log = ignored_log
-        self._secondary_zones = SecondaryZoneAdmin(changes.proposer, changes.zones, transfers)
+        self._secondary_zones = SecondaryZoneAdmin(changes, transfers)
         self._dnssec = dnssec
         self._aliases = aliases
         self._defaults = defaults
@@ -125,13 +125,14 @@ class ZoneRoutes:
 
         requested_serial = new.serial or _FIRST_SERIAL
         serial = serials.newest_serial(requested_serial, bounds_for(requested_serial))
-        if skip_applied_change() is None:
+        is_resumed = skip_applied_change() is not None
+        if not is_resumed:
             await self._import_records(call, apex, new, settings, serial)
         imported_serial = self._zones.existing(apex).serial
         if imported_serial != serial:  # The request had its own SOA record.
             bounds = [serial] if new.serial else bounds_for(imported_serial)
             await self._raise_serial(call, apex, bounds)
-        await self._dnssec.set_signing(apex, new)
+        await self._dnssec.set_signing(apex, new, is_resumed=is_resumed)
 
     async def _create_secondary(
         self, call: Call, apex: bytes, new: PowerDnsZone, settings: ZoneSettings
@@ -184,7 +185,7 @@ class ZoneRoutes:
                 await self._set_primaries(call, apex, primaries if is_secondary else None)
         if requested.has_records and not is_resumed:
             await self._import_records(call, apex, requested)
-        await self._dnssec.set_signing(apex, requested)
+        await self._dnssec.set_signing(apex, requested, is_resumed=is_resumed)
         if settings != old_settings:
             await self._editor.reconfigure(apex, change_settings)
         bounds = [requested.serial] if requested.serial else []

@@ -12,24 +12,28 @@ from collections.abc import Callable, Collection
 from typing import Any, Final
 
 import structlog
+from msgspec.structs import replace
 
 from aspen.base.backlog import Backlog
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import PTR
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.record_input import NewZone, RecordSet, apex_from_text, apply_setting_changes
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.errors import ZoneError, with_advice
 from aspen.limits import CATALOG_CHANGES, CATALOG_CHECK_MS, ZONE_CHECK_NAMES, ZONE_TTL_DEFAULT_S
+from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.ports import Consistency, propose_setting
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.catalog_apex import CATALOG_APEX
 from aspen.state.zones.catalog_copy import ACCESS_MARK, ACCESS_MARK_PREFIX, ZONES_LABEL
-from aspen.state.zones.commands import Author, ChangeKind, RecordUpdate, ZoneEdit, ZoneStatus
+from aspen.state.zones.commands import Author, ChangeKind, RecordUpdate, ZoneEdit, ZoneReconfigure, ZoneStatus
 from aspen.state.zones.secondary_access import SecondaryAccess
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.editor import ZoneEditor
+from aspen.zones.transaction.draft import ZoneDraft
 from aspen.zones.transaction.proposing import check_result
 
 log = structlog.get_logger("aspen.dns.catalog")
@@ -41,8 +45,9 @@ _PLACEHOLDER_NAME: Final = "invalid."
 async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, Any], author: Author) -> None:
     """Create the catalog zone. Raises `ZoneError` or `ProposalError`."""
     await changes.proposer.barrier(Consistency.CONSISTENT)
+    apex = apex_from_text(name)
     catalog = changes.zones.catalog()
-    if catalog is not None:
+    if catalog is not None and not (catalog == apex and has_taken_effect()):
         raise ZoneError.Exists(
             with_advice(
                 f"the catalog is {name_to_text(catalog)}: remove it first", " with `aspen zone delete`"
@@ -50,10 +55,18 @@ async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, An
         )
     version = RecordSet("version", "TXT", ZONE_TTL_DEFAULT_S, ("2",))
     zone_settings = apply_setting_changes(ZoneSettings(), settings)
-    apex = apex_from_text(name)
-    new = NewZone(name, (_PLACEHOLDER_NAME,), _PLACEHOLDER_NAME, records=(version,), settings=zone_settings)
+    # Until it is the catalog, the zone would answer everyone.
+    disabled = replace(zone_settings, enabled=False)
+    new = NewZone(name, (_PLACEHOLDER_NAME,), _PLACEHOLDER_NAME, records=(version,), settings=disabled)
     await ZoneEditor(changes, author).create(new)
     await propose_setting(changes.proposer, CATALOG_APEX.put(apex))
+
+    async def enable(draft: ZoneDraft) -> None:
+        old = draft.read().settings
+        draft.command = ZoneReconfigure(apex, replace(old, enabled=zone_settings.enabled), expected=old)
+        draft.is_cancelled = old.enabled == zone_settings.enabled
+
+    await changes.commit(ZoneName(apex), enable)
 
 
 class CatalogTask:

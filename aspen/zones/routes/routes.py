@@ -88,8 +88,8 @@ class ZoneRoutes:
         self._aliases = aliases
         self._changes = dnssec_admin.changes
         self._checker = ZoneChecker(zones, aliases, self._changes.origins, self._changes.now_s)
-        self._secondary_zones = SecondaryZoneAdmin(proposer, zones, transfers)
-        self._catalog_admin = CatalogAdmin(proposer, zones, self._secondary_zones)
+        self._secondary_zones = SecondaryZoneAdmin(self._changes, transfers)
+        self._catalog_admin = CatalogAdmin(self._changes, self._secondary_zones)
         self._consumed_catalogs = ConsumedCatalogs(proposer, zones)
         self._dnssec_admin = dnssec_admin
 
@@ -298,8 +298,7 @@ class ZoneRoutes:
         return self._zone_response(call, apex, findings)
 
     async def promote(self, call: Call, apex: bytes) -> ZoneDetails:
-        if skip_applied_change() is None:
-            await self._secondary_zones.promote(apex)
+        await self._secondary_zones.promote(apex)
         return self._zone_response(call, apex)
 
     async def retransfer(self, call: Call, apex: bytes) -> ZoneDetails:

@@ -6,52 +6,55 @@ Scheduled transfers, and their failures, are handled by `aspen.zones.secondary.r
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
+from collections.abc import Sequence
+from functools import partial
 from typing import Any, Final
 
 from aspen.dns.wire.message import NS, SOA
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.import_checks import ImportValidator
 from aspen.dns.zones.record_input import apply_setting_changes, read_record
-from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.errors import LevelTooLow, Message, ZoneError, with_advice
+from aspen.errors import ZoneError, with_advice
 from aspen.limits import ZONE_FIRST_TRANSFER_RETRY_S
-from aspen.state.ports import Consistency, Proposer
-from aspen.state.zones.change import ZoneChange
+from aspen.state.idempotency.attempt import has_taken_effect, warn_if_interrupted
+from aspen.state.level import LEVELS, cluster_level
+from aspen.state.ports import Consistency
+from aspen.state.settings import LmdbSettings
+from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.commands import (
     Author,
     StagedZone,
     ZoneAddSecondary,
-    ZoneConfirm,
+    ZoneAttributed,
     ZoneReconfigure,
     ZoneRefresh,
     ZoneResult,
     ZoneSetPrimaries,
 )
-from aspen.state.zones.reader import LmdbZones, SecondaryZone
+from aspen.state.zones.tables import ZoneInfo
 from aspen.zones.aliases.stage import alias_deletions
-from aspen.zones.edit.importing import ZoneImport
+from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.secondary.catalog_state import active_membership
-from aspen.zones.secondary.sharing import check_free_space
-from aspen.zones.secondary.transfer_client import IncomingTransfer, TransferClient, parse_primary
+from aspen.zones.secondary.full_transfer import FullTransfers, require_secondary
+from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
 from aspen.zones.transaction.attributes import ZoneAttributes
-from aspen.zones.transaction.conflicts import is_conflict, repeat_after_conflicts
-from aspen.zones.transaction.downgrade import propose_change
-from aspen.zones.transaction.proposing import check_result, propose_zone
+from aspen.zones.transaction.conflicts import TooManyConflicts
+from aspen.zones.transaction.draft import ZoneDraft
 from aspen.zones.transaction.settings import require_settings
 
 _PLACEHOLDER_NAME: Final = "invalid."
+_AUDIENCE_SETTINGS: Final = ("views", "query_acl", "enabled")
 
 
 class SecondaryZoneAdmin:
     """Manages secondary zones. Every method can raise `ZoneError` or `ProposalError`."""
 
-    def __init__(self, proposer: Proposer, zones: LmdbZones, transfers: TransferClient) -> None:
-        self._proposer = proposer
-        self._zones = zones
-        self._transfers = transfers
+    def __init__(self, changes: ZoneChanges, transfers: TransferClient) -> None:
+        self._changes = changes
+        self._proposer = changes.proposer
+        self._zones = changes.zones
+        self._transfers = FullTransfers(changes.proposer, changes.zones, transfers)
 
     async def make_secondary(
         self,
@@ -61,30 +64,29 @@ class SecondaryZoneAdmin:
         *,
         replace: bool = False,
         settings: dict[str, Any] | None = None,
+        resume: bool = False,
     ) -> ZoneResult:
         """Make a zone a secondary of `primaries`, or replace the primaries of an existing secondary zone.
 
         A new secondary zone is transferred first. It overwrites a primary zone only if `replace` is set.
-        `settings` are changed before any transferred record is served.
+        No transferred record is served to a client that `settings` exclude.
+
+        The first transfer of a pending zone is left to the leader, except in a repeat or with `resume`.
         """
         check_primaries(primaries)
+        is_resumed = resume or has_taken_effect()
         await self._proposer.barrier(Consistency.CONSISTENT)
         zone = self._zones.info(apex)
         old_settings = ZoneSettings() if zone is None else zone.settings
         new_settings = apply_setting_changes(old_settings, settings) if settings else old_settings
         await require_settings(self._proposer, self._zones, new_settings)
 
-        async def configure() -> None:
-            if not settings or new_settings == old_settings:
-                return
-            if zone is None:
-                await self.add_pending(apex, primaries, new_settings, author)
-            else:
-                await self._change_settings(apex, settings)
-
         if zone is not None and zone.primaries:
-            await configure()
-            return await self._set_primaries(apex, primaries)
+            await self._configure(apex, zone, settings)
+            result = await self._set_primaries(apex, zone.zone_id, primaries)
+            if is_resumed and require_secondary(self._zones, apex).awaits_first_transfer:
+                return await self.retransfer(apex, author)
+            return result
         if zone is not None and not replace:
             raise ZoneError.Exists(
                 with_advice(
@@ -94,22 +96,83 @@ class SecondaryZoneAdmin:
             )
 
         async def commit(content: StagedZone) -> ZoneResult:
-            await configure()
             command = ZoneSetPrimaries(apex, tuple(primaries), content, replace)
-            return await self._propose(self._without_aliases(command, author))
+            if zone is not None and settings:
+                return await self._replace_primary_zone(command, author, zone, settings)
+            if zone is None and new_settings != old_settings:
+                await self.add_pending(apex, primaries, new_settings, author)
+                return await self._activate(command, author, self._zones.existing(apex).zone_id)
+            return await self._activate(command, author, None if zone is None else zone.zone_id)
 
-        return await self.transfer_in_full(apex, primaries, commit)
+        return await self._transfers.run(apex, primaries, commit)
 
-    async def _change_settings(self, apex: bytes, changes: dict[str, Any]) -> None:
+    async def _replace_primary_zone(
+        self, command: ZoneSetPrimaries, author: Author, zone: ZoneInfo, changes: dict[str, Any]
+    ) -> ZoneResult:
+        """Replace both the records and the settings, which no single command can do.
+
+        The old records must not reach the new clients, nor the new records the old ones. So the narrower
+        audience applies in between. If neither includes the other, the zone is disabled for that moment.
+        """
+        apex = command.apex
+        old = self._zones.existing(apex).settings
+        new = apply_setting_changes(old, changes)
+        early = changes
+        late = {}
+        if not self._serves_all_clients(old, new):
+            early = {name: value for name, value in changes.items() if name not in _AUDIENCE_SETTINGS}
+            late = changes
+        is_paused = bool(late) and not self._serves_all_clients(new, old)
+        if is_paused:
+            warn_if_interrupted("the zone may have been left disabled")
+            early = early | {"enabled": False}
+            late = late | {"enabled": True}
+        await self._configure(apex, zone, early)
+        try:
+            result = await self._activate(command, author, zone.zone_id)
+        except ZoneError:
+            if is_paused:
+                await self._configure(apex, zone, {"enabled": True})
+            raise
+        await self._configure(apex, zone, late)
+        return result
+
+    def _serves_all_clients(self, settings: ZoneSettings, other: ZoneSettings) -> bool:
+        if not (settings.enabled and other.enabled):
+            return not other.enabled
+        audiences = Audiences(self._zones)
+        return audiences.with_settings(settings).includes(audiences.with_settings(other))
+
+    async def _configure(self, apex: bytes, zone: ZoneInfo, changes: dict[str, Any] | None) -> None:
         """Apply `changes` to the zone's current settings, which its catalog may change at any time."""
+        if not changes:
+            return
 
-        async def attempt() -> ZoneResult:
-            with self._zones.existing(apex) as zone:
-                old = zone.settings
-            command = ZoneReconfigure(apex, apply_setting_changes(old, changes), expected=old)
-            return await propose_change(self._proposer, ZoneChange(command))
+        async def build(draft: ZoneDraft) -> None:
+            await draft.catch_up()
+            _require_same_zone(draft, zone.zone_id)
+            old = draft.read().settings
+            new = apply_setting_changes(old, changes)
+            draft.command = ZoneReconfigure(apex, new, expected=old)
+            draft.is_cancelled = new == old
 
-        check_result(await repeat_after_conflicts(attempt))
+        await self._changes.commit(ZoneName(apex), build)
+
+    async def _activate(self, command: ZoneSetPrimaries, author: Author, zone_id: int | None) -> ZoneResult:
+        """Serve a transfer, in the zone with this ID if there is one. Another zone may be more public."""
+
+        async def build(draft: ZoneDraft) -> None:
+            if zone_id is not None:
+                await draft.catch_up()
+                _require_same_zone(draft, zone_id)
+                if cluster_level(LmdbSettings(self._zones.store)) >= LEVELS[ZoneAttributed]:
+                    # Without a precondition, the command would create a deleted zone again, for everyone.
+                    draft.serial = draft.read().serial
+            draft.command = command
+            # ALIAS records would overwrite the primary's addresses.
+            draft.aliases = alias_deletions(self._zones, command.apex)
+
+        return await self._changes.commit(ZoneName(command.apex), build, author)
 
     async def add_pending(
         self, apex: bytes, primaries: Sequence[str], settings: ZoneSettings, author: Author
@@ -122,12 +185,11 @@ class SecondaryZoneAdmin:
             read_record("@", SOA, settings.default_ttl_s, soa, apex),
             read_record("@", NS, settings.default_ttl_s, _PLACEHOLDER_NAME, apex),
         )
-        command = ZoneAddSecondary(apex, tuple(primaries), settings, records)
-        return await self._propose(ZoneChange(command, author))
 
-    def _without_aliases(self, command: ZoneSetPrimaries, author: Author | None = None) -> ZoneChange:
-        """Add the deletion of the zone's ALIAS records, which would overwrite the primary's addresses."""
-        return ZoneChange(command, author, aliases=alias_deletions(self._zones, command.apex))
+        async def build(draft: ZoneDraft) -> None:
+            draft.command = ZoneAddSecondary(apex, tuple(primaries), settings, records)
+
+        return await self._changes.commit(ZoneName(apex), build, author)
 
     async def retransfer(self, apex: bytes, author: Author) -> ZoneResult:
         """Replace a secondary zone's records with those of the first primary that responds.
@@ -138,84 +200,50 @@ class SecondaryZoneAdmin:
         await self._proposer.barrier(Consistency.CONSISTENT)
         zone = require_secondary(self._zones, apex)
 
-        async def attempt(content: StagedZone) -> ZoneResult:
-            with self._zones.existing(apex) as current:
+        async def build(content: StagedZone, draft: ZoneDraft) -> None:
+            with draft.read() as current:
                 serial = current.serial
                 status = current.secondary_status
             if status is None or status.zone_id != zone.zone_id:
                 raise ZoneError.ImportLost("the zone was promoted or recreated during the transfer")
-            command = ZoneRefresh(apex, zone.zone_id, serial, zone.state.handled_notify_count, content)
-            return await propose_change(self._proposer, ZoneChange(command, author))
+            draft.command = ZoneRefresh(apex, zone.zone_id, serial, zone.state.handled_notify_count, content)
 
         async def commit(content: StagedZone) -> ZoneResult:
-            # A scheduled refresh can change the serial at any time.
-            result = await repeat_after_conflicts(lambda: attempt(content))
-            if is_conflict(result):
-                raise ZoneError.ImportLost("the zone changed while the transfer was being stored: try again")
-            return check_result(result)
+            try:
+                return await self._changes.commit(ZoneName(apex), partial(build, content), author)
+            except TooManyConflicts:  # A scheduled refresh can change the serial at any time.
+                reason = "the zone changed while the transfer was being stored: try again"
+                raise ZoneError.ImportLost(reason) from None
 
         is_member = active_membership(self._zones, zone) is not None
-        return await self.transfer_in_full(apex, zone.primaries, commit, is_member=is_member)
-
-    async def transfer_in_full(
-        self,
-        apex: bytes,
-        primaries: Sequence[str],
-        commit: Callable[[StagedZone], Awaitable[ZoneResult]],
-        store_slot: Callable[[], AbstractAsyncContextManager[object]] = nullcontext,
-        *,
-        is_member: bool = False,
-    ) -> ZoneResult:
-        """Transfer a zone from the first primary that delivers it, and call `commit` to activate it.
-
-        `store_slot()` is held while the zone is being stored, but not while it is being received.
-        `is_member` is True if a catalog manages the zone.
-        """
-        failures = []
-        for primary in primaries:
-            try:
-                async with self._transfers.transfer(apex, parse_primary(primary)) as transfer:
-                    await transfer.finish()
-                    async with (
-                        store_slot(),
-                        stage_transfer(self._proposer, self._zones, transfer, is_member=is_member) as content,
-                    ):
-                        result = await commit(content)
-            except ZoneError.TransferFailed as error:
-                failures.append(error.message)
-                continue
-            if transfer.expire_s is not None:
-                await self._shorten_lifetime(apex, result.serial, transfer.expire_s)
-            return result
-        reason = "; ".join(failure.reason for failure in failures)
-        summary = "; ".join(failure.summary for failure in failures)
-        raise ZoneError.TransferFailed(Message(reason, summary))
-
-    async def _shorten_lifetime(self, apex: bytes, serial: int, expire_s: int) -> None:
-        """Apply a transfer's EXPIRE option. This has no effect if a refresh has changed the serial since."""
-        zone = require_secondary(self._zones, apex)
-        command = ZoneConfirm(apex, zone.zone_id, serial, zone.state.handled_notify_count, expire_s)
-        with suppress(LevelTooLow):  # Until all members are upgraded, the SOA's EXPIRE applies.
-            await propose_zone(self._proposer, command)
+        return await self._transfers.run(apex, zone.primaries, commit, is_member=is_member)
 
     async def promote(self, apex: bytes) -> ZoneResult:
         """Promote a secondary zone to a primary zone, keeping its current records."""
         await self._proposer.barrier(Consistency.CONSISTENT)
-        if require_secondary(self._zones, apex).awaits_first_transfer:
+        zone_id = self._zones.existing(apex).zone_id
+        if not has_taken_effect() and require_secondary(self._zones, apex).awaits_first_transfer:
             reason = (
                 "the zone has never been transferred, so it has no records: delete it and create it again"
             )
             raise ZoneError.RuleBroken(reason, rule="not-transferred")
-        return await self._set_primaries(apex, ())
+        return await self._set_primaries(apex, zone_id, ())
 
-    async def _set_primaries(self, apex: bytes, primaries: Sequence[str]) -> ZoneResult:
-        # A zone that an older version has made a secondary zone may still have ALIAS records.
-        result = await self._propose(self._without_aliases(ZoneSetPrimaries(apex, tuple(primaries))))
+    async def _set_primaries(self, apex: bytes, zone_id: int, primaries: Sequence[str]) -> ZoneResult:
+        async def build(draft: ZoneDraft) -> None:
+            _require_same_zone(draft, zone_id)
+            draft.command = ZoneSetPrimaries(apex, tuple(primaries))
+            # A zone that an older version has made a secondary zone may still have ALIAS records.
+            draft.aliases = alias_deletions(self._zones, apex)
+
+        result = await self._changes.commit(ZoneName(apex), build)
         await ZoneAttributes(self._proposer, self._zones, apex).mark_reconfigured()
         return result
 
-    async def _propose(self, change: ZoneChange) -> ZoneResult:
-        return check_result(await propose_change(self._proposer, change))
+
+def _require_same_zone(draft: ZoneDraft, zone_id: int) -> None:
+    if draft.read().zone_id != zone_id:
+        raise ZoneError.ImportLost("the zone was recreated during the request: try again")
 
 
 def check_primaries(primaries: Sequence[str]) -> None:
@@ -223,34 +251,3 @@ def check_primaries(primaries: Sequence[str]) -> None:
     servers = [parse_primary(text) for text in primaries]
     if not servers:
         raise ZoneError.RuleBroken("specify at least one primary", rule="primary")
-
-
-def require_secondary(zones: LmdbZones, apex: bytes) -> SecondaryZone:
-    """Return the status of a secondary zone. Raises `ZoneError` if there is no such secondary zone."""
-    with zones.existing(apex) as zone:
-        status = zone.secondary_status
-    if status is None:
-        raise ZoneError.RuleBroken(f"{name_to_text(apex)} is not a secondary zone", rule="not-followed")
-    return status
-
-
-@asynccontextmanager
-async def stage_transfer(
-    proposer: Proposer, zones: LmdbZones, transfer: IncomingTransfer, *, is_member: bool
-) -> AsyncIterator[StagedZone]:
-    """Upload a full transfer to the cluster, so that a command in the `async with` block can activate it.
-
-    Raises `ZoneError` or `ProposalError`.
-    """
-
-    async def batches() -> AsyncIterator[Sequence[ZoneRecord]]:
-        async for records in transfer.batches():
-            check_free_space(zones.store, is_member=is_member)
-            yield records
-
-    apex = transfer.apex
-    validator = ImportValidator(apex, presigned=True)
-    async with ZoneImport(proposer, apex, ZoneSettings().default_ttl_s, validator) as zone_import:
-        await zone_import.receive(batches(), may_be_unsigned=True)
-        await zone_import.annotations.stage_comments(zones)
-        yield zone_import.staged

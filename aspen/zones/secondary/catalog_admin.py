@@ -16,16 +16,17 @@ from aspen.base.tasks import Pace
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.acl import AclWarning
 from aspen.dns.zones.record_input import validate_zone_settings
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneError
 from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.level import LEVELS
-from aspen.state.ports import Consistency, Proposer
-from aspen.state.zones.change import ZoneChange
-from aspen.state.zones.commands import Author, ZoneCatalogMember, ZoneConfigure, ZoneDelete
-from aspen.state.zones.reader import LmdbZones
+from aspen.state.ports import Consistency
+from aspen.state.zones.commands import Author, ZoneCatalogMember, ZoneConfigure
 from aspen.state.zones.validation import validate_zone_command
-from aspen.zones.secondary.admin import SecondaryZoneAdmin, check_primaries, require_secondary
+from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.editor import ZoneEditor
+from aspen.zones.secondary.admin import SecondaryZoneAdmin, check_primaries
 from aspen.zones.secondary.catalog_state import (
     ConsumedCatalogs,
     ConsumerConfig,
@@ -34,7 +35,7 @@ from aspen.zones.secondary.catalog_state import (
     read_catalog,
     require_restricted_members,
 )
-from aspen.zones.transaction.downgrade import propose_change
+from aspen.zones.secondary.full_transfer import require_secondary
 
 _LOOPBACK: Final = ("127.0.0.0/8", "::1/128")
 
@@ -42,11 +43,12 @@ _LOOPBACK: Final = ("127.0.0.0/8", "::1/128")
 class CatalogAdmin:
     """Manages consumed catalogs. Every method can raise `ZoneError` or `ProposalError`."""
 
-    def __init__(self, proposer: Proposer, zones: LmdbZones, secondaries: SecondaryZoneAdmin) -> None:
-        self._proposer = proposer
-        self._zones = zones
+    def __init__(self, changes: ZoneChanges, secondaries: SecondaryZoneAdmin) -> None:
+        self._changes = changes
+        self._proposer = changes.proposer
+        self._zones = changes.zones
         self._secondaries = secondaries
-        self._catalogs = ConsumedCatalogs(proposer, zones)
+        self._catalogs = ConsumedCatalogs(changes.proposer, changes.zones)
 
     async def consume(
         self, apex: bytes, primaries: Sequence[str], author: Author, query_acl: tuple[str, ...] | None = None
@@ -74,8 +76,7 @@ class CatalogAdmin:
             if info is None:
                 await self._create(apex, primaries, author)
             elif require_secondary(self._zones, apex).awaits_first_transfer:  # `_create` was interrupted.
-                await self._secondaries.make_secondary(apex, primaries or info.primaries, author)
-                await self._secondaries.retransfer(apex, author)
+                await self._secondaries.make_secondary(apex, primaries or info.primaries, author, resume=True)
             config = await self._new_config(apex)
         if info is not None and primaries:
             await self._secondaries.make_secondary(apex, primaries, author)
@@ -122,7 +123,7 @@ class CatalogAdmin:
         try:
             await self._check_catalog(apex)
         except ZoneError.RuleBroken:
-            await propose_change(self._proposer, ZoneChange(ZoneDelete(apex), author))
+            await ZoneEditor(self._changes, author).delete(ZoneName(apex))
             raise
 
     async def _check_catalog(self, apex: bytes) -> None:

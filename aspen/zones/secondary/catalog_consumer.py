@@ -42,7 +42,6 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.backlog import zone_backlog
-from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.catalog_plan import CatalogPlan, CatalogPlanner, MemberChange
 from aspen.zones.secondary.catalog_state import (
     ConsumedCatalogs,
@@ -53,6 +52,7 @@ from aspen.zones.secondary.catalog_state import (
     read_catalog,
     require_restricted_members,
 )
+from aspen.zones.secondary.full_transfer import FullTransfers
 from aspen.zones.secondary.sharing import check_free_space
 from aspen.zones.secondary.transfer_client import TransferClient
 from aspen.zones.transaction.proposing import check_result, propose_zone
@@ -97,7 +97,7 @@ class CatalogConsumer:
         self._leading_term = leading_term
         self._origins = origins
         self._catalogs = ConsumedCatalogs(proposer, zones)
-        self._admin = SecondaryZoneAdmin(proposer, zones, transfers)
+        self._full_transfers = FullTransfers(proposer, zones, transfers)
         self._versions: dict[bytes, _CatalogVersion] = {}
         self._clashing_parents: set[bytes] = set()
         self._wanted_transfers: dict[MemberChange, None] = {}
@@ -316,7 +316,7 @@ class CatalogConsumer:
         is_retry = change in self._transfers.due  # Retries get separate slots, so they can't starve others.
         async with self._transfer_slots.hold((catalog, is_retry)):
             self._check_room(change)
-            await self._admin.transfer_in_full(change.apex, primaries, commit, store_slot, is_member=True)
+            await self._full_transfers.run(change.apex, primaries, commit, store_slot, is_member=True)
         self._transfers.mark_done(change)
         self._wanted_transfers.pop(change, None)
 

@@ -24,16 +24,20 @@ _VERSION_RULES: Final = ("serial", "revision", "settings")
 """The preconditions that the node adds itself, unlike the prerequisites of a dynamic update."""
 
 
+class TooManyConflicts(Overloaded):
+    """Other changes kept being committed first."""
+
+
 def is_conflict(result: ZoneResult) -> bool:
     is_outdated = result.status is ZoneStatus.PREREQUISITE and result.rule in _VERSION_RULES
     return is_outdated or result.status is ZoneStatus.CONFLICT
 
 
 async def retry_conflicts(attempt: Callable[[], Awaitable[ZoneResult]]) -> ZoneResult:
-    """Call `attempt` until it doesn't conflict. Raises `Overloaded` if that takes too long."""
+    """Call `attempt` until it doesn't conflict. Raises `TooManyConflicts` if that takes too long."""
     result = await repeat_after_conflicts(attempt)
     if is_conflict(result):
-        raise Overloaded("this zone or its parent is being changed too often: try again")
+        raise TooManyConflicts("this zone or its parent is being changed too often: try again")
     return result
 
 

@@ -1,5 +1,6 @@
 """The operations that take several commands."""
 
+from base64 import b64encode
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, NamedTuple
 
@@ -8,9 +9,12 @@ from tests.zones.interruptions.site import GUEST, OUTSIDER, PRIMARY, Request, Si
 PARENT = "example.com"
 CHILD = "corp.example.com"
 GRANDCHILD = "hr.corp.example.com"
+ORIGIN = "aspen.test"
 CATALOG = "catalog.example"
 CONSUMED = "consumed.example"
 INTERNAL = ["internal"]
+POWERDNS = "/api/v1/servers/localhost"
+ZONE_FILE = "$TTL 300\n@ SOA dc1 h 1 7200 900 1209600 300\n@ NS dc1\ndc1 A 10.40.0.1\n"
 
 
 class Case(NamedTuple):
@@ -53,6 +57,18 @@ def set_view(name: str, *networks: str, **more: Any) -> Request:
     return Request("PUT", f"/v1/views/{name}", {"networks": networks, **more})
 
 
+def follow(zone: str, **settings: Any) -> Request:
+    return post(f"{zone}/primaries", {"primaries": [PRIMARY], "replace": True, "settings": settings})
+
+
+def powerdns(method: str, path: str, **body: Any) -> Request:
+    return Request(method, f"{POWERDNS}/{path}", body or None)
+
+
+def base64(data: bytes) -> str:
+    return b64encode(data).decode()
+
+
 COMMON_SETUP = (
     set_view("internal", "127.1.0.0/16"),
     set_view("office", "127.1.1.0/24"),
@@ -83,10 +99,104 @@ DELEGATIONS = {
     "delete a zone in the middle": Case((*PUBLIC_CHILD, create(GRANDCHILD)), delete(CHILD)),
 }
 
-CASES = {
-    **{name: case._replace(is_repaired=True) for name, case in DELEGATIONS.items()},
+CONSUME = post(f"{CONSUMED}/consumer", {"primaries": [PRIMARY]})
+PRIVATE_ZONE = (create(PARENT, views=INTERNAL),)
+
+SECONDARY_ZONES = {
+    "create a private secondary zone": Case((), follow(PARENT, views=INTERNAL)),
+    "replace a public zone with a private one": Case((create(PARENT),), follow(PARENT, views=INTERNAL)),
+    "replace a private zone with a public one": Case(PRIVATE_ZONE, follow(PARENT, views=[])),
+    "replace a zone with one in another view": Case(
+        PRIVATE_ZONE, follow(PARENT, views=["guests"]), may_stay_incomplete=True
+    ),
+    "retransfer": Case((follow(PARENT),), post(f"{PARENT}/retransfer")),
+    "promote": Case((follow(PARENT),), delete(f"{PARENT}/primaries")),
+    "publish a catalog": Case(
+        (delete(CATALOG), create(PARENT)), post(f"{CATALOG}/catalog", {"settings": {}})
+    ),
+    "consume a catalog": Case((), CONSUME),
+    "stop consuming": Case((CONSUME,), delete(f"{CONSUMED}/consumer")),
+}
+
+IMPORT_KEY = post(f"{PARENT}/dnssec/keys", {"keys": [{"private_key": base64(bytes(range(32)))}]})
+IMPORTED_KEY_TAG = 24401
+NSEC3_ZONE = (create(PARENT), sign(PARENT, denial="nsec3"))
+
+SIGNING = {
     "sign a parent": Case(
         (create(PARENT), create(CHILD, views=INTERNAL), create(f"shop.{PARENT}")), sign(PARENT)
     ),
-    "consume a catalog": Case((), post(f"{CONSUMED}/consumer", {"primaries": [PRIMARY]})),
+    "sign an origin": Case((create(ORIGIN), create(f"corp.{ORIGIN}", views=INTERNAL)), sign(ORIGIN)),
+    "switch to NSEC3": Case(SIGNED_PARENT, sign(PARENT, denial="nsec3")),
+    "start a rollover": Case(PUBLIC_CHILD, post(f"{CHILD}/dnssec", {"step": "rollover"})),
+    "unsign a child": Case(PRIVATE_CHILD, delete(f"{CHILD}/dnssec")),
+    "unsign by force": Case(NSEC3_ZONE, delete(f"{PARENT}/dnssec?force=true")),
+    "import keys": Case((create(PARENT),), IMPORT_KEY),
+}
+
+REVERSE_ZONES = Request("POST", "/v1/reverse-zones", {"network": "192.0.2.0/23", "nameservers": ["ns.test."]})
+WITH_PTR = (REVERSE_ZONES, create(PARENT), set_address(PARENT, "192.0.2.1", ptr=True))
+IMPORT = post(f"{PARENT}/import", ZONE_FILE.encode())
+FOLDER = tuple(Request("PUT", f"/v1/kv/app/{name}", b"value") for name in "ab")
+
+BULK_CHANGES = {
+    "import into a signed zone": Case(SIGNED_PARENT, IMPORT),
+    "import a private child": Case(SIGNED_PARENT, post(f"{CHILD}/import?views=internal", ZONE_FILE.encode())),
+    "undo an import": Case((create(PARENT), IMPORT), post(f"{PARENT}/undo")),
+    "copy a zone": Case(NSEC3_ZONE, post(f"example.net/copy?source={PARENT}", b"")),
+    "create reverse zones": Case((), REVERSE_ZONES),
+    "change an address and its PTR": Case(
+        WITH_PTR, set_address(PARENT, "192.0.3.1", ptr=True), may_stay_incomplete=True
+    ),
+    "paste an address with its PTR": Case(WITH_PTR, post(f"{PARENT}/paste?ptr=true", b"mail A 192.0.3.1")),
+    "replace an address": Case(
+        (create(PARENT), create(CHILD, views=INTERNAL)),
+        Request("POST", "/v1/replace-address", {"old": "10.20.0.1", "new": "10.20.0.2"}),
+    ),
+    "copy a folder": Case(
+        FOLDER,
+        Request("POST", "/v1/folders/copy", {"prefix": base64(b"app/"), "to": base64(b"new/")}),
+        may_stay_incomplete=True,
+    ),
+    "delete a folder": Case(
+        FOLDER, Request("POST", "/v1/folders/delete", {"prefix": base64(b"app/")}), may_stay_incomplete=True
+    ),
+}
+
+POWERDNS_REQUESTS = {
+    "create a signed zone": Case(
+        (), powerdns("POST", "zones", name=f"{PARENT}.", kind="Native", nameservers=["ns.test."], dnssec=True)
+    ),
+    "replace a zone": Case(
+        (create(PARENT),),
+        powerdns("PUT", f"zones/{PARENT}.", zone=ZONE_FILE, account="ann"),
+        may_stay_incomplete=True,
+    ),
+    "turn signing off": Case(PUBLIC_CHILD, powerdns("PUT", f"zones/{CHILD}.", dnssec=False)),
+    "delete the NS records": Case(
+        (create(PARENT),),
+        powerdns(
+            "PATCH", f"zones/{PARENT}.", rrsets=[{"name": f"{PARENT}.", "type": "NS", "changetype": "DELETE"}]
+        ),
+    ),
+    "delete a private child": Case(PRIVATE_CHILD, powerdns("DELETE", f"zones/{CHILD}.")),
+    "retransfer": Case((follow(PARENT),), powerdns("PUT", f"zones/{PARENT}./axfr-retrieve")),
+    "add a key": Case(
+        (create(PARENT),), powerdns("POST", f"zones/{PARENT}./cryptokeys", keytype="csk", active=True)
+    ),
+    "delete a key": Case(
+        (create(PARENT), IMPORT_KEY, sign(PARENT)),
+        powerdns("DELETE", f"zones/{PARENT}./cryptokeys/{IMPORTED_KEY_TAG}"),
+    ),
+    "add a variant to a new view": Case(
+        (create(PARENT),), powerdns("POST", "views/lab", name=f"{PARENT}..lab")
+    ),
+}
+
+CASES = {
+    **{name: case._replace(is_repaired=True) for name, case in DELEGATIONS.items()},
+    **SECONDARY_ZONES,
+    **SIGNING,
+    **BULK_CHANGES,
+    **{f"PowerDNS: {name}": case for name, case in POWERDNS_REQUESTS.items()},
 }

@@ -12,6 +12,7 @@ import dns.message
 import dns.query
 import dns.xfr
 
+from aspen.api import KvClient
 from aspen.errors import NoLeader
 from aspen.node.zones import Zones
 from aspen.state.audit.actor import is_requested
@@ -99,7 +100,7 @@ class Site:
     async def state(self) -> set[str]:
         """Describe what the operator sees, in lines that are the same for every complete run."""
         await self._update_catalog()
-        lines = set()
+        lines = {f"there is the key {entry.key}" for entry in (await KvClient(self.node).scan("")).entries}
         for apex, zone in (await self._zones()).items():
             facts = zone["settings"] | {
                 "primaries": zone["secondary"] and zone["secondary"]["primaries"],
@@ -107,13 +108,15 @@ class Site:
                 "catalog": zone["catalog"],
                 "variants": sorted(zone.get("variants", ())),
             }
-            if zone["signed"]:
-                status = await self.handle.get_json(f"/v1/zones/{apex}/dnssec")
-                facts["signing"] = (status["denial"], len(status["keys"]), len(status["steps"]))
+            status = await self.handle.get_json(f"/v1/zones/{apex}/dnssec")
+            facts |= {name: status[name] for name in ("signed", "denial", "had_nsec3")}
+            facts |= {name: len(status[name]) for name in ("keys", "steps")}
             lines.update(f"{apex} has {name} = {value}" for name, value in facts.items())
             for layer in (apex, *(f"{apex}.{view}" for view in facts["variants"])):
                 for rrset in (await self.handle.get_json(f"/v1/zones/{layer}/records"))["records"]:
                     record = _describe(rrset["name"], rrset["type"], str(sorted(rrset["data"])))
+                    if rrset["type"] == "SOA":
+                        record += f" with the timers {rrset['data'][0].split()[3:]}"
                     lines.add(f"{layer} has {record}")
         return lines
 

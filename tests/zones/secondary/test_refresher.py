@@ -22,6 +22,7 @@ from aspen.state.zones.commands import (
     ZoneRefresh,
     ZoneResult,
     ZoneSecondaryStatus,
+    ZoneSetPrimaries,
     ZoneStatus,
 )
 from tests.support.dns.loopback import exchange
@@ -457,6 +458,38 @@ async def test_retransfer_spares_a_zone_that_was_recreated_meanwhile(secondary, 
     assert response.status == 409, response
     assert "promoted or recreated" in response.json["reason"]
     assert (await secondary.get_json(PATH))["serial"] == 5
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+async def test_private_transfer_is_not_served_by_another_zone(secondary, server, is_recreated):
+    await secondary.send("DELETE", PATH)
+    body = {"primaries": [server.address]}
+    recreation = [("POST", PATH + "/primaries", body)] if is_recreated else []
+    overtake_next(secondary, ZoneSetPrimaries, ("DELETE", PATH), *recreation)
+    private = {**body, "settings": {"query_acl": ["10.0.0.0/8"]}}
+    response = await secondary.send("POST", PATH + "/primaries", private)
+    assert response.status == (409 if is_recreated else 404), response
+    assert (await secondary.send("GET", PATH)).status == (200 if is_recreated else 404)
+
+
+async def test_setting_that_was_lifted_during_the_transfer_is_applied(secondary, server):
+    private = {"settings": {"query_acl": ["10.0.0.0/8"]}}
+    await secondary.send("DELETE", PATH + "/primaries")
+    await secondary.send("PATCH", PATH, private)
+    overtake_next(secondary, ZoneChunk, ("PATCH", PATH, {"settings": {"query_acl": []}}))
+    body = {"primaries": [server.address], "replace": True, **private}
+    response = await secondary.send("POST", PATH + "/primaries", body)
+    assert response.json["settings"]["query_acl"] == ["10.0.0.0/8"]
+
+
+@pytest.mark.parametrize("query_acl", [[], ["192.0.2.0/24"]])
+async def test_refused_replacement_keeps_the_audience(secondary, server, query_acl):
+    await secondary.send("DELETE", PATH + "/primaries")
+    before = (await secondary.send("PATCH", PATH, {"settings": {"query_acl": ["10.0.0.0/8"]}})).json
+    await secondary.send("POST", PATH + "/dnssec", {})
+    body = {"primaries": [server.address], "replace": True, "settings": {"query_acl": query_acl}}
+    assert (await secondary.send("POST", PATH + "/primaries", body)).json["rule"] == "signed"
+    assert (await secondary.get_json(PATH))["settings"] == before["settings"]
 
 
 async def test_failed_retransfer_changes_nothing(secondary, server):
