@@ -221,7 +221,8 @@ def _republish(remotes: RemoteOptions, nodes: Nodes, sign: SignPacket) -> str:
         else:
             nodes.call_repeatable(lambda client: publish_to_node(client, sign))
     except (errors.ClientError, errors.NetworkError) as error:
-        return str(error)
+        is_denied = isinstance(error, errors.ClientError) and error.code == "denied"
+        return f"the relay refuses to publish: {error}" if is_denied else str(error)
     return "; ".join(f"{name}: {reason}" for name, reason in problems.items() if reason)
 
 
@@ -383,8 +384,9 @@ def _publish_and_report(
         return
     if out is None:
 
-        async def action(client: NodeCalls) -> tuple[SignedPacket, str | None, responses.DnsStatus | None]:
-            return await publish_to_node(client, sign), client.base.host, await _dns_status(client)
+        async def action(client: NodeCalls) -> tuple[SignedPacket, str, responses.DnsStatus | None]:
+            api_host = client.base.host or "127.0.0.1"
+            return await publish_to_node(client, sign), api_host, await _dns_status(client)
 
         packet, host, dns_status = nodes.call_repeatable(action)
         dig = _dig_command(packet.z32, parsed[0], host, dns_status)
@@ -520,14 +522,15 @@ async def _dns_status(client: NodeCalls) -> responses.DnsStatus | None:
 
 
 def _dig_command(
-    z32: str, record: ParsedRecord, host: str | None, dns_status: responses.DnsStatus | None
+    z32: str, record: ParsedRecord, api_host: str, dns_status: responses.DnsStatus | None
 ) -> str:
     """Return a `dig` command that queries the node for the record."""
+    from aspen.cli.dns_address import choose_dns_address
     from aspen.config import DEFAULT_DNS_PORT, DEFAULT_ORIGIN
 
     name = z32 if record.owner == "@" else f"{record.owner}.{z32}"
     origins = dns_status.get("origins") if dns_status else None
-    port = dns_status["port"] if dns_status else DEFAULT_DNS_PORT
+    host, port = choose_dns_address(api_host, dns_status) if dns_status else (api_host, DEFAULT_DNS_PORT)
     origin = (origins or [DEFAULT_ORIGIN])[0].strip(".")
     full_name = f"{name}.{origin}" if origin else f"{name}."
     return f"dig @{host} -p {port} {full_name} {record.type.upper()}"

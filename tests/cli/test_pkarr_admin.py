@@ -92,11 +92,20 @@ def test_key_lists_decide_who_publishes(node):
     for group, blocked, accepted in (("deny", "alice", "bob"), ("allow", "bob", "alice")):
         pkarr(group, "add", alice, "--reason", "Grüße [b]")
         assert pkarr(group, "list") == {"keys": {alice: "Grüße [b]"}}
-        aspen("pkarr", "publish", "--key", blocked, "@ A 192.0.2.2", code=Exit.FAILED)
+        refusal = aspen("pkarr", "publish", "--key", blocked, "@ A 192.0.2.2", code=Exit.FAILED).stderr
+        assert f"{group} list" in refusal
+        assert "token" not in refusal
         publish(accepted, "@ A 192.0.2.2")
         pkarr(group, "remove", alice)
         publish(blocked, "@ A 192.0.2.2")
         aspen("pkarr", group, "remove", alice, code=Exit.NOT_FOUND)
+
+
+def test_suggested_query_goes_to_an_address_that_serves_dns(tmp_path):
+    with node_in_thread(tmp_path / "node", dns={"workers": 0, "host": "127.0.0.2,127.0.0.3"}) as running:
+        published = pkarr("publish", "--key", "key", "@ A 192.0.2.1", "--addr", url_of(running.node))
+        assert published["dig"].startswith("dig @127.0.0.2 ")
+        assert aspen(*published["dig"].split(), "+short").stdout == "192.0.2.1\n"
 
 
 def test_zone_file_is_published(node):
@@ -143,9 +152,9 @@ def test_republishing_follows_the_file_and_outlasts_failures(node, tmp_path):
     process = ForkedAspen([*arguments, "--addr", url_of(node)], {}, stdout=log, stderr=log)
     try:
         wait_until(lambda: listed() == [key], "the first packet is published")
-        pkarr("deny", "add", key)
+        pkarr("deny", "add", key, "--reason", "abuse")
         file.write_text("@ A nonsense")
-        for warning in ("keeping the previous records", "trying again in 1 s"):
+        for warning in ("keeping the previous records", "refuses to publish: abuse; trying again in 1 s"):
             wait_until(lambda warning=warning: warning in log.read_text(), warning)
         file.write_text("@ A 192.0.2.2")
         pkarr("deny", "remove", key)
