@@ -3,6 +3,7 @@
 import asyncio
 import json
 import socket
+from functools import partial
 
 import pytest
 
@@ -10,6 +11,7 @@ from aspen.config import HttpsConfig
 from aspen.dns.server.sockets import bind_udp_and_tcp, request_source
 from aspen.errors import ConfigError
 from tests.support.e2e.ports import free_port
+from tests.support.lab.lab import in_namespace
 from tests.support.lab.machines import add_ipv6, on_one_lan
 from tests.support.programs import needs
 from tests.support.real_node import real_node, set_limit
@@ -124,9 +126,30 @@ async def test_name_that_repeats_an_address_is_explained(tmp_path):
     [
         (["192.0.2.1", "2001:db8::1"], "::1", ("2001:db8::1", 0)),
         (["192.0.2.1"], "::1", None),
+        (["127.0.0.1", "::1"], "192.0.2.2", ("127.0.0.1", 0)),
         (["192.0.2.1", "127.0.0.1"], "127.0.0.1", ("127.0.0.1", 0)),
         (["127.0.0.2", "192.0.2.1"], "127.0.0.1", ("192.0.2.1", 0)),
     ],
 )
 def test_notify_and_transfers_leave_from_a_suitable_address(hosts, server, source):
     assert request_source(hosts, (server, 53)) == source
+
+
+@pytest.mark.root
+def test_loopback_is_the_source_only_for_servers_on_this_machine(machines):
+    server, _client = machines
+
+    def source_for(hosts: list[str], target: str) -> str:
+        with socket.socket(socket.AF_INET6 if ":" in target else socket.AF_INET, socket.SOCK_DGRAM) as sock:
+            sock.bind(request_source(hosts, (target, 53)) or ("", 0))
+            sock.connect((target, 53))
+            return sock.getsockname()[0]
+
+    for hosts, target, source in (
+        (["127.0.0.1", "2001:db8::1"], "192.0.2.2", "192.0.2.1"),
+        (["::1", "192.0.2.1"], "2001:db8::2", "2001:db8::1"),
+        (["127.0.0.1", "192.0.2.101"], "192.0.2.2", "192.0.2.101"),
+        (["127.0.0.2", "2001:db8::1"], "127.0.0.53", "127.0.0.2"),
+        (["127.0.0.2", "2001:db8::1"], "192.0.2.102", "127.0.0.2"),
+    ):
+        assert in_namespace(server.host.namespace, partial(source_for, hosts, target)) == source

@@ -19,8 +19,10 @@ from ipaddress import ip_address
 from itertools import combinations
 from typing import Any, Final
 
-from aspen.base.addresses import describe_overlap
+from aspen.base.addresses import describe_overlap, unmapped_ip
 from aspen.base.linux import IP_PKTINFO
+from aspen.config.forwarding import is_on_this_machine
+from aspen.config.values import is_loopback
 from aspen.errors import BindError, ConfigError
 from aspen.identity import Address, format_address
 from aspen.limits import DNS_BIND_MS, DNS_UDP_BUFFER_BYTES
@@ -201,9 +203,16 @@ def request_source(local_hosts: Sequence[str], server: Address) -> Address | Non
 
     The routing table decides between several addresses of the server's family. If there is none, return None,
     which leaves the choice to the kernel.
+
+    Loopback addresses can't reach another machine, so they are skipped for such a server. The exception is a
+    node that listens only on loopback, whose requests never leave the machine.
     """
     is_ipv6 = ":" in server[0]
     candidates = [host for host in local_hosts if (":" in host) == is_ipv6]
+    target = unmapped_ip(server[0])
+    is_mixed = any(map(is_loopback, candidates)) and not all(map(is_loopback, local_hosts))
+    if is_mixed and not (target.is_loopback or is_on_this_machine(target)):
+        candidates = [host for host in candidates if not is_loopback(host)]
     if len(candidates) > 1:
         family = socket.AF_INET6 if is_ipv6 else socket.AF_INET
         with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
