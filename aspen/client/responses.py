@@ -266,6 +266,12 @@ class StepStatus(TypedDict):
     parent_server: str
 
 
+class ChainStatus(TypedDict):
+    state: Literal["bogus", "insecure", "secure", "unknown"]
+    reason: str
+    since_ms: int
+
+
 class SigningStatus(TypedDict):
     zone: str
     serial: int
@@ -286,6 +292,8 @@ class SigningStatus(TypedDict):
     denial: Literal["", "nsec", "nsec3"]
     nsec3param: str
     had_nsec3: bool
+    chain: ChainStatus | None
+    is_paused: bool
 
 
 class SigningKeyDetails(TypedDict):

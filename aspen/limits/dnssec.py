@@ -65,6 +65,9 @@ DNSSEC_PARENT_SERVERS: Final = 32
 # The parents of this many zones can be queried concurrently.
 DNSSEC_PARENT_ZONES: Final = 16
 
+# A node asks for the DS records of at most this many zones per second, after an initial burst.
+DNSSEC_PARENT_CHECKS_PER_S: Final = 20
+
 # At this interval, the leader checks whether any rollover can advance.
 DNSSEC_ROLLOVER_MS: Final = 60_000
 

@@ -16,6 +16,7 @@ from aspen.state.zones.forward_rules import FORWARD_RULES
 from aspen.state.zones.tsig_keys import STORED_TSIG_KEYS
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.zones.aliases.failures import FAILURE_REPORT
+from aspen.zones.dnssec.chain_status import BOGUS_CHAINS, CHAINS
 from aspen.zones.edit.delegations import KEPT_DELEGATIONS
 from aspen.zones.routes.defaults import DEFAULT_NAMESERVERS
 from aspen.zones.secondary.catalog_state import CONSUMER_CONFIGS, CONSUMER_STATUSES
@@ -23,7 +24,9 @@ from aspen.zones.transaction.attributes import ZONE_ATTRIBUTES
 
 AUDITED_SETTINGS: Final[tuple[Declaration[Any], ...]] = (
     ALLOWED,
+    BOGUS_CHAINS,
     CATALOG_APEX,
+    CHAINS,
     CHECK_CONFIGS,
     CONSUMER_CONFIGS,
     CONSUMER_STATUSES,

@@ -251,11 +251,15 @@ class NodeBase:
         # Zone editing and DNSSEC.
         origins = {name: origin.zone for name, origin in compile_origins(dns_settings(config)).items()}
         resolvers = [parse_resolver(text) for text in config.dns_server.resolvers]
-        server_checker = ServerChecker(PlainDns(resolvers))
+        server_checker = ServerChecker(PlainDns(resolvers), keys=self.tsig_keys, now_s=self.now_s)
         changes = ZoneChanges(self.proposer, self.zones, encryptor, self.now_s, origins)
-        self.dnssec = DnssecAdmin(changes, origins, server_checker)
+        self.dnssec = DnssecAdmin(changes, origins, server_checker, self.is_clock_settled)
         """Manages DNSSEC for zones and pkarr origins."""
         self.zone_changes = changes
+
+    def is_clock_settled(self) -> bool:
+        """Return True if the clock is reliable enough for the waits of a key rollover."""
+        return self.cluster_clock.has_settled(1_000 * limits.DNSSEC_CLOCK_SKEW_S)
 
     def now_s(self) -> float:
         return self.clock.wall_ms() / 1_000

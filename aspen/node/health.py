@@ -56,6 +56,7 @@ _CHECK_ORDER: Final = (
     "files",
     "certificate",
     "signatures",
+    "chains",
     "followed",  # secondary zones
     "catalogs",
     "aliases",

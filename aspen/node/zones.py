@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
-from functools import partial
 from heapq import nsmallest
 from typing import Any
 
@@ -32,6 +31,7 @@ from aspen.state.zones.reader import LmdbZones, SecondaryZone
 from aspen.telemetry.metrics import counters, gauge
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.dnssec.admin import DnssecAdmin
+from aspen.zones.dnssec.chain_status import ChainStatuses
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.history.expiry import HistoryExpiry
@@ -58,9 +58,8 @@ class Zones(Part):
         self.views = ViewAdmin(node.proposer, node.zones, node.intermediaries)
         self.views.log_intermediaries()
         folder = str(node.config.data_path)
-        self._transfers = TransferClient(
-            node.tsig_keys, node.now_s, lambda: dns.local_hosts if dns else (), folder
-        )
+        self._transfers = TransferClient(node.tsig_keys, node.now_s, self._local_hosts, folder)
+        node.dnssec.server_checker.local_hosts = self._local_hosts
         self._aliases = aliases
         self._refresher = ZoneRefresher(
             node.zones,
@@ -83,12 +82,16 @@ class Zones(Part):
             node.proposer, node.zones.store, node.cluster_clock.expiry_cutoff_ms
         )
 
+    def _local_hosts(self) -> Sequence[str]:
+        return () if self._dns is None else self._dns.local_hosts
+
     async def start(self) -> None:
         self._refresher.start()
         self.resources.push_async_callback(self._refresher.close)
 
     def on_progress(self) -> None:
         self._refresher.on_progress()
+        self.node.dnssec.chains.follow_leadership(self.node.consensus.leading_term())
 
     def routes(self, http: HttpServer) -> None:
         node = self.node
@@ -123,7 +126,8 @@ class Zones(Part):
         zones = LmdbZones(store)
         encryptor = KeyEncryptor(node.cluster_secrets)
         changes = ZoneChanges(dry_run, zones, encryptor, node.now_s, node.zone_changes.origins)
-        dnssec = DnssecAdmin(changes, {}, node.dnssec.server_checker)  # A dry run signs no pkarr origins.
+        # A dry run signs no pkarr origins.
+        dnssec = DnssecAdmin(changes, {}, node.dnssec.server_checker, node.is_clock_settled)
         aliases = Aliases(LmdbSettings(store), dry_run, self._aliases.served, self._aliases.resolver)
         ZoneRoutes(dry_run, zones, node.tsig_keys, self._transfers, dnssec, aliases).add_routes(router)
         return DryRunParts(dry_run, router, aliases)
@@ -140,10 +144,8 @@ class Zones(Part):
         yield ConditionalLeaderTask(
             node.dnssec.renewal, lambda: clock.uncertainty_ms < 1_000 * limits.DNSSEC_INCEPTION_S
         )
-        # Pause key rollovers after a clock jump, which would otherwise cut their waiting periods short.
-        yield ConditionalLeaderTask(
-            node.dnssec.rollovers, partial(clock.has_settled, 1_000 * limits.DNSSEC_CLOCK_SKEW_S)
-        )
+        yield ConditionalLeaderTask(node.dnssec.rollovers, node.is_clock_settled)
+        yield node.dnssec.chains
         yield node.dnssec.reencryption
         yield ZoneGarbageCollection(node.proposer, node.zones)
         yield self._history_expiry
@@ -154,6 +156,7 @@ class Zones(Part):
         dnssec = self.node.dnssec
         yield from dnssec.renewal.backlogs
         yield from dnssec.rollovers.backlogs
+        yield from dnssec.chains.backlogs
         yield from dnssec.reencryption.backlogs
         yield from self._history_expiry.backlogs
         yield from self._catalog_producer.backlogs
@@ -171,6 +174,7 @@ class Zones(Part):
     def checks(self) -> Iterator[Check]:
         without_keys = () if self._dns is None else self._dns.context.online.without_keys()
         yield check_signatures(self.node.zones, self.node.now_s(), without_keys, self._renewal_failures())
+        yield check_chains(self.node.dnssec.chains.statuses)
         yield check_secondary_zones(self.node.zones, self.node.clock.wall_ms())
         yield from check_catalogs(self._consumed_catalogs)
 
@@ -190,6 +194,8 @@ class Zones(Part):
             "Signed zones waiting for the parent to replace, remove or restore the DS (leader only).",
             node.dnssec.rollovers.waiting if node.consensus.is_leader else 0,
         )
+        help_text = "Signed zones and origins that validators reject because of the parent's DS records."
+        yield gauge("aspen_zones_bogus", help_text, len(node.dnssec.chains.statuses.bogus()))
         yield gauge("aspen_zones", "Zones, whether enabled or not.", node.zones.count())
         yield gauge("aspen_views", "Views for split-horizon DNS.", len(self.views.all()))
         yield from _secondary_zone_metrics(node.zones.secondary_zones(), node.now_s())
@@ -232,6 +238,22 @@ def check_signatures(
         )
         return Check(name, HealthState.DEGRADED, reason, zones=(apex,))
     return Check(name)
+
+
+def check_chains(statuses: ChainStatuses) -> Check:
+    """Check for signed zones whose parent has only DS records of other keys."""
+    name = "chains"
+    try:
+        bogus = statuses.bogus()
+    except (StorageError, lmdb.Error):
+        return Check(name)  # The store is switching to a new LMDB environment.
+    if not bogus:
+        return Check(name)
+    named = tuple(bogus[: limits.HEALTH_ZONES])
+    names = ", ".join(map(name_to_text, named))
+    more = f", and {len(bogus) - len(named)} more" if len(bogus) > len(named) else ""
+    reason = f"bogus zones, whose parent has a wrong DS record (see `aspen zone dnssec`): {names}{more}"
+    return Check(name, HealthState.DEGRADED, reason, zones=named)
 
 
 def check_secondary_zones(zones: LmdbZones, wall_ms: int) -> Check:

@@ -96,6 +96,8 @@ LAG_REPORT_LEVEL: Final = 8
 """From this level on, members report their progress. Older members would log the request as malformed."""
 CURRENCY_LEVEL: Final = 9
 """From this level on, members announce whether they are current. Older ones would log that as malformed."""
+CHAIN_STATUS_LEVEL: Final = 9
+"""From this level on, the chain status of signed zones is replicated."""
 OVERDUE_WORK_LEVEL: Final = 8
 """From this level on, the leader replicates its report of overdue work."""
 BOUND_PROPOSALS_LEVEL: Final = 9

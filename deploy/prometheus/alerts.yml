@@ -347,6 +347,14 @@ groups:
           summary: "{{ $labels.instance }} can't renew the signatures of {{ $value }} zones."
           description: Check the node's log for the reason. The signatures start to expire after ten days, and validating resolvers then reject the zones.
 
+      - alert: AspenZonesBogus
+        expr: max by (job) (aspen_zones_bogus{job="aspen"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "Validating resolvers reject {{ $value }} signed zones, whose parent has a wrong DS record."
+          description: Run aspen health to see the zones. Replace each DS record with the one that aspen zone ds prints.
+
       - alert: AspenAliasesFailing
         expr: aspen_aliases_failing{job="aspen"} > 0
         labels:

@@ -41,7 +41,7 @@ from aspen.state.settings import SettingPut
 NOW_MS = 1_800_000_000_000
 FIRST_INDEX = 40
 """Revisions are log indexes, so the operations must start at the same one."""
-NEW_FIELDS = {"query_acl": ("include_generated",)}
+NEW_FIELDS = {"steps": ("chain", "is_paused"), "query_acl": ("include_generated",)}
 """The fields that the latest release doesn't send, by a field that identifies the objects that have them."""
 FIELDS_SINCE_714F7384 = {
     "secondaries": ("private_zones",),

@@ -30,6 +30,7 @@ tests:
       - {series: 'aspen_zones_presigned_not_after_timestamp_seconds{job="aspen", instance="a"}', values: "7776000x240"}
       - {series: 'aspen_work_overdue{task="delegations", job="aspen", instance="a"}', values: "0x240"}
       - {series: 'aspen_zones_not_renewed{job="aspen", instance="a"}', values: "0x240"}
+      - {series: 'aspen_zones_bogus{job="aspen", instance="a"}', values: "0x240"}
       - {series: 'aspen_aliases_failing{job="aspen", instance="a"}', values: "0x240"}
       - {series: 'aspen_catalogs_failing{job="aspen", instance="a"}', values: "0x240"}
       - {series: 'aspen_state_diverged{job="aspen", instance="a", member="2"}', values: "0x240"}
@@ -180,6 +181,7 @@ tests:
       - {series: 'aspen_zones_presigned_not_after_timestamp_seconds{job="aspen", instance="a"}', values: "86400x240"}
       - {series: 'aspen_work_overdue{task="delegations", job="aspen", instance="a"}', values: "1x240"}
       - {series: 'aspen_zones_not_renewed{job="aspen", instance="a"}', values: "1x240"}
+      - {series: 'aspen_zones_bogus{job="aspen", instance="a"}', values: "1x240"}
       - {series: 'aspen_aliases_failing{job="aspen", instance="a"}', values: "1x240"}
       - {series: 'aspen_catalogs_failing{job="aspen", instance="a"}', values: "1x240"}
       - {series: 'aspen_state_diverged{job="aspen", instance="a", member="2"}', values: "1x240"}
@@ -217,6 +219,7 @@ tests:
           - {labels: '{alertname="AspenSignaturesExpire"}', value: 1}
           - {labels: '{alertname="AspenWorkOverdue"}', value: 1}
           - {labels: '{alertname="AspenSignaturesNotRenewed"}', value: 1}
+          - {labels: '{alertname="AspenZonesBogus"}', value: 1}
           - {labels: '{alertname="AspenAliasesFailing"}', value: 1}
           - {labels: '{alertname="AspenCatalogFails"}', value: 1}
           - {labels: '{alertname="AspenRelayDown"}', value: 1}

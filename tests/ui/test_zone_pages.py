@@ -102,6 +102,13 @@ def test_web_server_mail_and_signed_delegation_of_a_bakery(page, ui_node, regist
     expect(page.locator(".steps .done")).to_have_count(4)
     assert {each["state"] for each in api(ui_node, "GET", f"/v1/zones/{name}/dnssec")["steps"]} == {"done"}
 
+    shows(page, "The chain of trust is secure")
+    registry.records[f"{name}.", "DS"] = [f"12345 13 2 {'ab' * 32}"]
+    button(page, "Ask the parent").click()
+    shows(page, "signed, but bogus")
+    shows(page, "Bogus: validators reject this zone")
+    look(page, "signing-bogus")
+
     choose(page, "Actions", "Delete")
     shows(page, "may still have a DS record")
     look(page, "delete")
@@ -142,6 +149,21 @@ def test_signing_waits_for_caches_if_the_domain_is_known(page, ui_node, registry
     button(page, "Disable DNSSEC now").click()
     expect(button(page, "Enable DNSSEC")).to_be_visible()
     assert not answers(ui_node, name, "DNSKEY")
+
+
+def test_private_zones_get_no_registrar_advice(page, ui_node, name):
+    api(ui_node, "PUT", "/v1/views/office", {"networks": ["10.0.0.0/8"]})
+    for private, views in ((f"{name}.lan", []), (name, ["office"])):
+        new = {"name": private, "nameservers": ["ns.example."], "settings": {"views": views}}
+        api(ui_node, "POST", "/v1/zones", new)
+        api(ui_node, "POST", f"/v1/zones/{private}/dnssec", {})
+        for part, text in (("registrar", "is a private zone"), ("signing", "your parent zone or resolver")):
+            visit(page, f"zones/{private}/{part}")
+            shows(page, text)
+            expect(page.locator("main")).not_to_contain_text("registrar", ignore_case=True)
+            look(page, f"private-{part}")
+        api(ui_node, "DELETE", f"/v1/zones/{private}")
+    api(ui_node, "DELETE", "/v1/views/office")
 
 
 def test_zone_is_signed_with_nsec3_and_switches(page, ui_node, registry, name):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
@@ -122,12 +123,15 @@ def dnssec(
         bool, option("--check-parent", "Query the parent zone for its DS first.")
     ] = False,
 ) -> None:
-    """Show a zone's DNSSEC status, including the next step and what it is waiting for."""
+    """Show a zone's DNSSEC status: its chain of trust, the next step and what that is waiting for."""
     if check_parent:
         status = nodes.call_zones(lambda zones: zones.check_parent(name))
     else:
         status = nodes.call_zones(lambda zones: zones.dnssec(name))
     _show_status(nodes, status)
+    # The piped table has no row for the chain, because scripts don't expect one.
+    if check_parent and not sys.stdout.isatty() and (chain := _describe_chain(status)):
+        nodes.note(f"chain: {chain}")
 
 
 def ds(nodes: Nodes, name: Name) -> None:
@@ -167,11 +171,21 @@ def _show_status(nodes: Nodes, status: responses.SigningStatus) -> None:
         if status["signed"]:
             ds = [("ds", status["ds"])] if status["ds"] else []
             nsec3 = [("nsec3", status["nsec3param"])] if status.get("nsec3param") else []
-            print_table(None, (status["zone"], ""), [*ds, *map(_key_row, status["keys"]), *nsec3])
+            chain = [("chain", text)] if sys.stdout.isatty() and (text := _describe_chain(status)) else []
+            print_table(None, (status["zone"], ""), [*chain, *ds, *map(_key_row, status["keys"]), *nsec3])
         for warning in status["warnings"]:
             print(f"warning: {warning}", file=sys.stderr)
 
     nodes.show(status, print_text)
+
+
+def _describe_chain(status: responses.SigningStatus) -> str:
+    chain = status.get("chain")
+    if chain is None:
+        return ""
+    since_s = chain["since_ms"] / 1_000
+    since = time.strftime(" since %Y-%m-%d %H:%M UTC", time.gmtime(since_s)) if since_s else ""
+    return f"{chain['state']}{since} ({chain['reason']})"
 
 
 def _key_row(key: responses.KeyStatus) -> tuple[str, str]:

@@ -42,7 +42,7 @@ export function zoneMenu(zone, { go, reload }) {
     ["Export zone file", () => exportZone(zone)],
     mayWrite("zone", "*") && ["Copy zone…", () => copyZone(zone, go)],
     ["Check zone", () => showZoneCheck(zone)],
-    [delegationTitle(zone.name), () => go(zonePage(zone.name, "/registrar"))],
+    [delegationTitle(zone), () => go(zonePage(zone.name, "/registrar"))],
     mayWrite("admin") && ["Create access token…", () => go(access)],
     mayChange && [zone.settings.enabled ? "Disable" : "Enable", () => enable(!zone.settings.enabled)],
     mayChange && ["Delete…", () => deleteZone(zone, go)],
@@ -190,7 +190,7 @@ async function deleteZone(zone, go) {
     zone.variants &&
       callout("warn", `Its variants are deleted too, and aren’t in the export: ${zone.variants.join(", ")}.`),
     mayHaveDs(signing) &&
-      callout("warn", wordedFor(zone.name, "Your registrar may still have a DS record for this zone."), risk),
+      callout("warn", wordedFor(zone, "Your registrar may still have a DS record for this zone."), risk),
     field(`Type ${name} to confirm`, confirmation),
   ];
   const run = async (dismissed) => {

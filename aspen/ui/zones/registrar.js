@@ -1,5 +1,5 @@
 // The Registrar setup page, which lists the name servers, glue records and DS record for a delegation. A
-// reverse zone has no registrar: the provider of its addresses delegates it.
+// reverse zone has no registrar: the provider of its addresses delegates it. Nor has a private zone.
 
 import { json } from "../api.js";
 import { breadcrumbs, h, heading, note, show } from "../dom.js";
@@ -10,7 +10,7 @@ import { parseInput } from "./parse.js";
 import { toUnicode } from "./records/names.js";
 import { mount as signing } from "./signing.js";
 import { copyableFields } from "./steps.js";
-import { callout, delegationTitle } from "./wording.js";
+import { callout, delegationTitle, isPrivateZone } from "./wording.js";
 
 const IMPORTED_NS_WARNING = [
   "These name servers were imported.",
@@ -27,6 +27,13 @@ function delegationWarnings(servers, fields) {
     servers.length < 2 && "Most registrars require a second name server (a member or a secondary).",
   ].filter(Boolean);
   return problems.length > 0 && callout("warn", "Check with your administrator first.", problems.join(" "));
+}
+
+function privateInstructions(name) {
+  return [
+    h("h2", null, "No delegation needed"),
+    h("p", null, `${name} is a private zone. Have your resolvers forward it to the cluster.`),
+  ];
 }
 
 /** Explain how resolvers come to use the reverse zone of a network. */
@@ -97,11 +104,12 @@ export async function mount(root, zoneName, { signal, go, query }) {
       note("If the registrar has a DS record from a previous provider, remove it two days beforehand."),
     delegationWarnings(servers, fields),
   ];
-  const instructions = network ? reverseInstructions(network, fields) : registrarInstructions;
+  const publicInstructions = network ? reverseInstructions(network, fields) : registrarInstructions;
+  const instructions = isPrivateZone(zone) ? privateInstructions(name) : publicInstructions;
   const recordsLink = h("a", { class: "button", href: page }, "View records");
   const top = [
     breadcrumbs(["Zones", "#/zones"], [name, page]),
-    heading(delegationTitle(zone.name), null, recordsLink),
+    heading(delegationTitle(zone), null, recordsLink),
   ];
   show(
     root,

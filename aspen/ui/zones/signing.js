@@ -4,13 +4,13 @@
 import { json, send } from "../api.js";
 import { button, notify } from "../changes.js";
 import { dialog } from "../dialog.js";
-import { announce, detailList, errorState, h, loadingState, note, redraw, show } from "../dom.js";
+import { announce, badge, detailList, errorState, h, loadingState, note, redraw, show } from "../dom.js";
 import { labelledCheck } from "../form.js";
 import { stripDot, toSentence } from "../format.js";
 import { mayWriteIn } from "../rights.js";
 import { zonePage, zoneRoute } from "./hosts.js";
 import { describeSteps, dsFields, needsRegistrar } from "./steps.js";
-import { callout, formatDay, wordedFor } from "./wording.js";
+import { callout, formatDay, formatRelativeTime, wordedFor } from "./wording.js";
 
 const POLL_INTERVAL_MS = 20_000;
 const SIGNING_TIMEOUT_MS = 1_800_000;
@@ -48,6 +48,20 @@ const FORCE_DISABLE = [
   "Disable DNSSEC now",
   ["DELETE", undefined, "?force=true"],
 ];
+const PAUSED = "The next step is paused until the cluster’s clock has settled.";
+/** The kind and text of the badge for each state of the chain of trust. */
+const CHAIN_BADGES = {
+  secure: ["well", "The chain of trust is secure."],
+  insecure: ["off", "Insecure: validators treat this zone as unsigned."],
+  bogus: ["bad", "Bogus: validators reject this zone."],
+  unknown: ["off", "The chain of trust is unknown."],
+};
+
+function chainNotice({ state, reason, since_ms: since }, checkButton) {
+  const details = since ? `Since ${formatRelativeTime(since)}, ${reason}.` : toSentence(reason);
+  const text = h("p", null, badge(...CHAIN_BADGES[state]), " ", details);
+  return h("div", { class: "callout chain" }, text, checkButton);
+}
 
 function denialFact({ denial, nsec3param }) {
   return denial && ["Denial of existence", denial === "nsec3" ? `NSEC3 (${nsec3param})` : "NSEC"];
@@ -103,7 +117,7 @@ export async function sign({ name }, denial) {
 export async function mount(root, { zone, signal, reload, isBrief }) {
   const name = stripDot(zone.name);
   const route = zoneRoute(zone.name, "/dnssec");
-  const advice = (text) => h("p", null, wordedFor(zone.name, text));
+  const advice = (text) => h("p", null, wordedFor(zone, text));
   let status;
   const currentStage = () => status?.steps.find(({ state }) => state === "now")?.stage;
   const change = (method, body, part = "") =>
@@ -115,11 +129,14 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
   };
   const checkParent = async () => {
     const stage = currentStage();
+    const wasBogus = status.chain?.state === "bogus";
     const result = await send("POST", route, { step: "check-parent" });
     actions.checkedAt = Date.now();
     draw(result);
-    if (currentStage() === stage)
-      announce(root.querySelector(".callout:has(button) p")?.textContent ?? "Checked.");
+    const notice = root.querySelector(".step .callout:has(button) p") ?? root.querySelector(".chain p");
+    const isBogus = status.chain?.state === "bogus";
+    if (currentStage() === stage && isBogus === wasBogus) announce(notice?.textContent ?? "Checked.");
+    else if (!stage || isBogus || wasBogus) reload();
     else
       done(stage === "settle" ? "The domain is new, so you can add its DS record now." : "Step completed.");
   };
@@ -160,7 +177,7 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
       const details = !isBrief && h("div", null, detailList([denialFact(status)]), end);
       return block("Signed", h("p", null, status.next), ds, details);
     }
-    const steps = describeSteps(status, actions);
+    const steps = describeSteps(status, actions, zone);
     const { title, body } = steps.find(({ state }) => state === "now") ?? steps.at(-1);
     const all = note(h("a", { href: zonePage(zone.name, "/signing") }, "All steps"));
     const isEarly = currentStage() === "settle" && !status.parent;
@@ -172,7 +189,13 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
     status = result;
     const hasExpired = status.expires_at_ms > 0 && status.expires_at_ms < Date.now();
     const warnings = [...(status.warning_summaries ?? status.warnings), ...(hasExpired ? [status.next] : [])];
-    const render = () => [warnings.map((warning) => callout("warn", toSentence(warning))), content()];
+    const checkButton = actions && button("Ask the parent", checkParent, { class: "small" });
+    const render = () => [
+      warnings.map((warning) => callout("warn", toSentence(warning))),
+      status.is_paused && callout("warn", PAUSED),
+      status.chain && !isBrief && chainNotice(status.chain, checkButton),
+      content(),
+    ];
     redraw(root, [{ ...status, serial: 0 }, actions], render);
   }
   const read = () => json(route, { signal }).then(draw);

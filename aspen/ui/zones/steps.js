@@ -4,7 +4,7 @@ import { button } from "../changes.js";
 import { aside, badge, copyButton, detailList, h, note } from "../dom.js";
 import { stripDot, toSentence } from "../format.js";
 import { isReverseZone } from "./hosts.js";
-import { formatRelativeTime, wordedFor } from "./wording.js";
+import { formatRelativeTime, isPrivateZone, wordedFor } from "./wording.js";
 
 const ALGORITHMS = {
   8: "RSA with SHA-256",
@@ -67,8 +67,14 @@ function describeParentProblem({ parent_problem: problem, parent_server: server,
   return waitsFor && toSentence(server ? `the server ${waitsFor}` : waitsFor);
 }
 
+function whereToChangeDs(zone) {
+  if (isPrivateZone(zone)) return "In the parent zone, or in the trust anchors of your resolvers, ";
+  if (isReverseZone(zone.name)) return "Ask the provider of these addresses to ";
+  return `Sign in to the registrar of ${stripDot(zone.name)}, open its DNSSEC settings, and `;
+}
+
 /** Describe the current step. `actions` is `{checkParent, confirmStep, checkedAt}`, or false if read-only. */
-function describeCurrentStep(step, status, actions) {
+function describeCurrentStep(step, status, actions, zone) {
   const { stage, until_ms: until, waits_for: waitsFor } = step;
   const checkButton =
     actions && button("Check now", actions.checkParent, { class: "small", "data-key": "check-parent" });
@@ -81,14 +87,12 @@ function describeCurrentStep(step, status, actions) {
     const isUnreachable = ["no-servers", "unreachable"].includes(step.parent_problem);
     const title = isUnreachable
       ? "Can’t query the parent zone."
-      : wordedFor(status.zone, "Waiting for your registrar.");
-    const intro = isReverseZone(status.zone)
-      ? "Ask the provider of these addresses to "
-      : `Sign in to the registrar of ${stripDot(status.zone)}, open its DNSSEC settings, and `;
+      : wordedFor(zone, "Waiting for your registrar.");
     return [
-      p(intro, REGISTRAR_INSTRUCTIONS[stage]),
+      p(whereToChangeDs(zone), REGISTRAR_INSTRUCTIONS[stage]),
       status.ds && dsFields(status),
       stage === "join" &&
+        !isPrivateZone(zone) &&
         note("If you are migrating the domain, wait two days after changing its name servers."),
       waitNotice(
         step.parent_problem === "foreign-ds" ? "bad" : "warn",
@@ -102,6 +106,11 @@ function describeCurrentStep(step, status, actions) {
   }
   if (stage in REGISTRAR_INSTRUCTIONS && !until)
     return p(`Aspen updates the DS record in ${stripDot(status.parent)} once that zone is signed.`);
+  if (step.parent_problem)
+    return [
+      waitNotice("warn", "The parent zone must confirm its change again.", describeParentProblem(step)),
+      stage !== "leave" && confirmButton("Confirm that the DS record is published", "ds-seen"),
+    ];
   const other =
     stage === "publish" && !until && confirmButton("Confirm that the server has the new key", "key-seen");
   if (waitsFor) return [waitNotice("warn", "Waiting for another server.", toSentence(waitsFor)), other];
@@ -112,7 +121,7 @@ function describeCurrentStep(step, status, actions) {
   if (status.keys.some((key) => !key.since_ms))
     return p(
       waitText,
-      wordedFor(status.zone, `If your registrar already has a DS record for key ${status.key_tag}, `),
+      wordedFor(zone, `If your registrar already has a DS record for key ${status.key_tag}, `),
       "leave it in place.",
     );
   const answer = actions.checkedAt
@@ -123,16 +132,16 @@ function describeCurrentStep(step, status, actions) {
       waitText,
       "Come back then for the DS record. Adding it earlier would make validation fail for some resolvers.",
     ),
-    actions && waitNotice("off", "A new domain can skip this wait.", answer),
+    actions && !isPrivateZone(zone) && waitNotice("off", "A new domain can skip this wait.", answer),
   ];
 }
 
 /** Return all steps as `{state, title, body}`. */
-export function describeSteps(status, actions) {
+export function describeSteps(status, actions, zone) {
   const steps = status.steps.map((step) => ({
     state: step.state,
-    title: wordedFor(status.zone, TITLES[step.stage].at(step.state === "done" ? -1 : 0)),
-    body: step.state === "now" && describeCurrentStep(step, status, actions),
+    title: wordedFor(zone, TITLES[step.stage].at(step.state === "done" ? -1 : 0)),
+    body: step.state === "now" && describeCurrentStep(step, status, actions, zone),
   }));
   const [{ stage }] = status.steps;
   if (stage === "leave") return [...steps, { state: "later", title: "Done: the zone is unsigned" }];

@@ -7,11 +7,25 @@ import { toUnicode } from "./records/names.js";
 
 const NOTIFIED_FINDINGS = 3;
 
-export const delegationTitle = (zoneName) => (isReverseZone(zoneName) ? "Delegation" : "Registrar setup");
+/** The domains that are reserved or commonly used for private networks (RFC 6762, RFC 8375). */
+const PRIVATE_DOMAIN = /(^|\.)(corp|home|home\.arpa|internal|intranet|lan|local|localdomain|private)\.?$/i;
 
-/** Adapt advice to a zone. A reverse zone has no registrar, but a provider that assigned its addresses. */
-export function wordedFor(zoneName, text) {
-  return isReverseZone(zoneName) ? text.replace("registrar", "address provider") : text;
+/**
+ * Return true if no registrar delegates a zone. A query ACL doesn't count: a hidden primary has one too.
+ * @param {{name: string, settings: {views: string[]}}} zone
+ */
+export function isPrivateZone({ name, settings }) {
+  return settings.views.length > 0 || PRIVATE_DOMAIN.test(name);
+}
+
+export function delegationTitle(zone) {
+  return isReverseZone(zone.name) || isPrivateZone(zone) ? "Delegation" : "Registrar setup";
+}
+
+/** Adapt advice to a zone that has no registrar. A reverse zone has the provider of its addresses instead. */
+export function wordedFor(zone, text) {
+  if (isPrivateZone(zone)) return text.replace("registrar", "parent zone or resolver");
+  return isReverseZone(zone.name) ? text.replace("registrar", "address provider") : text;
 }
 
 /** Format a zone's name. An internationalized name also gets its xn-- form, because letters can look alike. */

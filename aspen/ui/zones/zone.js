@@ -40,18 +40,23 @@ const REGISTRAR_STATUS = {
   leave: "DS removal pending",
 };
 
+function signedBadge(status) {
+  if (status?.chain?.state === "bogus") return badge("bad", "signed, but bogus", status.chain.reason);
+  const pendingStep = status?.steps.find((step) => needsRegistrar(step, status));
+  if (pendingStep) return badge("warn", `signed, ${REGISTRAR_STATUS[pendingStep.stage]}`);
+  return badge("well", "signed");
+}
+
 function badges(zone, status) {
   const { secondary, signed } = zone;
   const { enabled } = zone.settings;
-  const pendingStep = status?.steps.find((step) => needsRegistrar(step, status));
   const secondaryLabel = secondary && `secondary of ${secondary.primaries.join(", ")}`;
   const availability = enabled ? badge("well", "active") : badge("off", "disabled");
   return [
     secondary?.expired ? badge("bad", "expired") : availability,
     privateBadge(zone),
     secondaryLabel && badge(secondary.error ? "warn" : "well", secondaryLabel, secondary.error),
-    signed && pendingStep && badge("warn", `signed, ${REGISTRAR_STATUS[pendingStep.stage]}`),
-    signed ? !pendingStep && badge("well", "signed") : badge("off", "unsigned"),
+    signed ? signedBadge(status) : badge("off", "unsigned"),
     openUpdatesBadge(zone),
   ];
 }

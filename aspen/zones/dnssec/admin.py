@@ -1,12 +1,13 @@
 """DNSSEC operations for operators: enabling and disabling signing, key rollovers, and key import and export.
 
 Related modules: `signers` hides the differences between zones and pkarr origins, `maintenance` carries out
-rollovers on the leader, and `status` reports on them. `aspen.dns.dnssec.rollover` describes their stages.
+rollovers on the leader, `chain_checks` watches the parents' DS records, and `status` reports on both.
+`aspen.dns.dnssec.rollover` describes the stages of a rollover.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -18,7 +19,6 @@ from aspen.dns.dnssec.key_files import check_key, with_roles
 from aspen.dns.dnssec.keys import ALGORITHMS, Role, StoredKey, ZoneKey, build_ds
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.dnssec.rollover import (
-    PARENT_STAGES,
     UNCHANGED,
     KeyRing,
     PolicyChange,
@@ -39,13 +39,16 @@ from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.level import LEVELS, SIGNING_ALGORITHM_LEVELS
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import ZoneSign
-from aspen.zones.dnssec.maintenance import KeyReencryption, KeyRollovers, SignatureRenewal
+from aspen.zones.dnssec.chain_checks import ChainChecks
+from aspen.zones.dnssec.maintenance import KeyReencryption, KeyRollovers, SignatureRenewal, awaits_parent
 from aspen.zones.dnssec.parent_checks import ServerChecker
+from aspen.zones.dnssec.parents import find_parents, serving_ancestor
 from aspen.zones.dnssec.signers import Signers
 from aspen.zones.dnssec.status import SigningStatus, signing_status
 from aspen.zones.edit.commit import ZoneChanges
-from aspen.zones.signing.delegation import child_ds_records, local_parent
+from aspen.zones.signing.delegation import child_ds_records
 from aspen.zones.signing.incremental import KeyRingUpdate, new_keys
+from aspen.zones.signing.placement import stores_delegation
 from aspen.zones.signing.previous_keys import forget_previous_keys, key_warnings, previous_keys
 from aspen.zones.signing.previous_nsec3 import default_nsec3param, remember_nsec3param
 from aspen.zones.signing.whole_zone import PRESIGNED
@@ -86,22 +89,28 @@ class DnssecAdmin:
     """The entry point to DNSSEC on a node.
 
     The node makes all zone changes through `changes`. While it is the leader, it runs the periodic tasks
-    `renewal`, `rollovers` and `reencryption`. Every method can raise `ZoneError` or `ProposalError`.
+    `renewal`, `rollovers`, `chains` and `reencryption`. Every method can raise `ZoneError` or
+    `ProposalError`.
     """
 
     def __init__(
-        self, changes: ZoneChanges, origins: Mapping[bytes, ZoneReader], server_checker: ServerChecker
+        self,
+        changes: ZoneChanges,
+        origins: Mapping[bytes, ZoneReader],
+        server_checker: ServerChecker,
+        is_clock_settled: Callable[[], bool],
     ) -> None:
         self.changes = changes
         self.server_checker = server_checker
         self._zones = changes.zones
         self._signers = Signers(changes, origins)
         self.renewal = SignatureRenewal(changes)
-        self.rollovers = KeyRollovers(self._signers, server_checker)
+        self.chains = ChainChecks(self._signers, server_checker)
+        self.rollovers = KeyRollovers(self._signers, server_checker, self.chains, is_clock_settled)
         self.reencryption = KeyReencryption(changes)
 
     async def status(self, apex: bytes) -> SigningStatus:
-        return await signing_status(self._signers, apex)
+        return await signing_status(self._signers, apex, is_paused=not self.rollovers.is_clock_settled())
 
     async def secure(self, apex: bytes, requested: PolicyChange = UNCHANGED) -> SigningStatus:
         """Sign a zone or origin. If it is already signed, start the rollovers that the new policy needs."""
@@ -136,9 +145,18 @@ class DnssecAdmin:
         nsec3param = default_nsec3param(self.changes.proposer, self._zones, apex)
         await remember_nsec3param(self.changes.proposer, self._zones, apex, nsec3param)
         await signer.start_unsigning(force=force)
+        if force and signer.is_signed():
+            await signer.change(lambda keys: self._without_outside_check(apex, keys.ring))
         await self.rollovers.advance(signer, self._now_s())
         await ZoneAttributes(self.changes.proposer, self.changes.zones, apex).mark_reconfigured()
         return await self.status(apex)
+
+    def _without_outside_check(self, apex: bytes, ring: KeyRing) -> KeyRing | None:
+        """Let a forced `LEAVE` stage wait only for caches, even if the zone also has an outside parent."""
+        leaving = ring.rollover_at(Stage.LEAVE)
+        if leaving is None or not find_parents(self._zones, apex, ring.policy.parents).has_outside:
+            return None
+        return replace_rollover(ring, leaving, msgspec.structs.replace(leaving, is_confirmed=True))
 
     async def roll_over(self, apex: bytes, role: Role = Role.CSK) -> SigningStatus:
         """Start a rollover of the keys with this role. The default, `Role.CSK`, selects all keys."""
@@ -158,7 +176,7 @@ class DnssecAdmin:
         return await self._change_keys(apex, change)
 
     async def check_parent(self, apex: bytes) -> SigningStatus:
-        """Immediately query the servers that the next rollover step is waiting for."""
+        """Immediately query the parent, and any other servers that the next rollover step is waiting for."""
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
         await self.rollovers.check_parent(self._signers.get_active(apex), self._now_s())
         return await self.status(apex)
@@ -177,11 +195,7 @@ class DnssecAdmin:
                     ),
                     rule="rollover",
                 )
-            waiting = [
-                rollover
-                for rollover in ring.rollovers
-                if rollover.stage in PARENT_STAGES and not rollover.until_s
-            ]
+            waiting = list(filter(awaits_parent, ring.rollovers))
             if not waiting:
                 earlier_stage = ring.rollover_at(Stage.SETTLE, Stage.PRESIGN, Stage.PUBLISH)
                 if earlier_stage is None:
@@ -190,8 +204,8 @@ class DnssecAdmin:
                     f" before {format_utc_time(earlier_stage.until_s)}" if earlier_stage.until_s else " yet"
                 )
                 raise ZoneError.RuleBroken(f"caches aren't ready for a new DS{until}", rule="too-early")
-            parent = local_parent(self._zones, apex)
-            if parent is not None:
+            parent = serving_ancestor(self._zones, apex)
+            if parent is not None and stores_delegation(parent, apex):
                 new_ds = build_ds(apex, keys.ds_keys[0].dnskey)
                 if new_ds not in child_ds_records(parent, apex):
                     raise ZoneError.RuleBroken("the parent zone doesn't have the new DS", rule="no-ds")

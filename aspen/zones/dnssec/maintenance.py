@@ -10,8 +10,9 @@ All progress is recorded in the replicated state, so a new leader continues wher
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import nullcontext, suppress
+from ipaddress import ip_address
 from itertools import chain
 from typing import ClassVar, Final, NamedTuple
 
@@ -23,7 +24,6 @@ from aspen.base.backlog import Backlog
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.chains import find_link
 from aspen.dns.dnssec.keys import Role, ZoneKey, build_ds, ds_matches_key
-from aspen.dns.dnssec.parent_problems import UNKNOWN_SERVERS
 from aspen.dns.dnssec.records import DNSKEY, RRSIG, seconds_left, seconds_since_inception, type_covered
 from aspen.dns.dnssec.rollover import (
     PARENT_STAGES,
@@ -38,16 +38,13 @@ from aspen.dns.dnssec.rollover import (
     with_rollover,
 )
 from aspen.dns.dnssec.signer import needs_renewal
-from aspen.dns.wire.message import DS, NS, SOA
+from aspen.dns.wire.message import AAAA, DS, NS, SOA, A
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.wire.notification import parse_target
-from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.wire.notification import NotifyTarget, parse_target
 from aspen.dns.zones.zone import negative_ttl, soa_timers
 from aspen.errors import (
     CannotSign,
     CommandTooLarge,
-    NetworkError,
     ProposalError,
     SigningKeyUnusable,
     ZoneError,
@@ -56,14 +53,18 @@ from aspen.state.settings import SettingPut
 from aspen.state.zones.apply import SEALED_RINGS
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.secondary_access import SecondaryAccess
-from aspen.state.zones.tables import LayeredDifference
+from aspen.state.zones.tables import LayeredDifference, is_newer
+from aspen.state.zones.variant_reader import first_variant
 from aspen.zones.backlog import zone_backlog
+from aspen.zones.dnssec.chain_checks import ChainChecks, log_standstill
+from aspen.zones.dnssec.chain_status import trusted_tags
 from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
+from aspen.zones.dnssec.parents import find_parents, is_in_views, local_delegations, name_parent
 from aspen.zones.dnssec.signers import Signer, Signers
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.signing.delegation import child_ds_records, local_parent, replace_ds
 from aspen.zones.signing.incremental import new_keys
-from aspen.zones.signing.placement import Placement, stores_delegation
+from aspen.zones.signing.placement import Placement
 from aspen.zones.signing.stage import require_success
 
 log = structlog.get_logger("aspen.dnssec")
@@ -259,28 +260,32 @@ class KeyRollovers:
     name: Final = "rollovers of zone keys"
     has_long_runs: Final = True
 
-    def __init__(self, signers: Signers, checker: ServerChecker) -> None:
+    def __init__(
+        self,
+        signers: Signers,
+        checker: ServerChecker,
+        chains: ChainChecks,
+        is_clock_settled: Callable[[], bool],
+    ) -> None:
         self._signers = signers
         self._changes = signers.changes
         self._zones = signers.changes.zones
         self._checker = checker
+        self._chains = chains
+        self.is_clock_settled = is_clock_settled
+        """Rollovers pause while this returns False, because a clock jump would cut their waits short."""
         self._query_backoff: dict[tuple[bytes, Stage], tuple[KeyRing, int, int]] = {}
         """The backoff state for queries to other servers, keyed by zone and stage: the key ring at the last
         query, the time of the next query, and the current interval."""
         self._has_run = False
         self._waiting: set[bytes] = set()
-        self._next_ds_check_ms = 0
-        self._zones_with_ds: set[bytes] = set()
-        """The zones without a rollover whose parent had the correct DS at this node's last check."""
         self._slots = asyncio.Semaphore(limits.DNSSEC_PARENT_ZONES)
         """Limits the steps that operators request."""
-        self._ds_check_slots = asyncio.Semaphore(limits.DNSSEC_PARENT_ZONES)
-        self._rollovers = zone_backlog(self.name, _log_standstill)
-        self._ds_checks = zone_backlog("DS checks", _log_standstill)
+        self._rollovers = zone_backlog(self.name, log_standstill)
         self._delegations = zone_backlog(
             "delegations", lambda zone, reason: log.error("zone_not_delegated", zone=zone, reason=reason)
         )
-        self.backlogs = (self._rollovers, self._ds_checks, self._delegations)
+        self.backlogs = (self._rollovers, self._delegations)
 
     @property
     def waiting(self) -> int:
@@ -314,7 +319,6 @@ class KeyRollovers:
         await self._rollovers.work_through(
             busy, lambda apex: self._roll(busy[apex], now_s), concurrency=limits.DNSSEC_PARENT_ZONES
         )
-        self._start_ds_checks(idle, now_ms)
         return False
 
     async def _repair_delegations(self, parents: Collection[bytes]) -> None:
@@ -342,101 +346,17 @@ class KeyRollovers:
                 self._waiting.add(signer.apex)
         self._rollovers.mark_done(signer.apex)
 
-    def _start_ds_checks(self, signers: dict[bytes, Signer], now_ms: int) -> None:
-        """Check DS records in the background, so that silent parents don't delay the next rollover step."""
-
-        async def check(apex: bytes) -> None:
-            async with self._ds_check_slots:
-                self._ds_checks.extend(apex, limits.WORK_LONG_STEP_MS)
-                with suppress(SigningKeyUnusable):  # `SignatureRenewal` reports this error.
-                    await self._check_ds(signers[apex])
-            self._ds_checks.mark_done(apex)
-
-        self._ds_checks.keep_only(signers)
-        apexes = list(self._ds_checks.errors())
-        # Check all zones when the interval has passed, or if the clock has jumped backwards.
-        if not 0 < self._next_ds_check_ms - now_ms <= limits.DNSSEC_DS_CHECK_MS:
-            self._next_ds_check_ms = now_ms + limits.DNSSEC_DS_CHECK_MS
-            apexes = list(signers)
-        for apex in apexes:
-            self._ds_checks.start(apex, check)
-
     async def _run_step(self, signer: Signer, step: Awaitable[None]) -> None:
         async with self._slots:
             try:
                 await step
             except (CannotSign, ProposalError, ZoneError) as error:
-                _log_standstill(signer.name, str(error))
-
-    async def _check_ds(self, signer: Signer) -> None:
-        """Check that the parent zone still has the DS. If not, return to the `JOIN` stage.
-
-        The `JOIN` stage restores the DS if the parent is in this cluster, and otherwise waits for the DS to
-        reappear. If an external parent never had a DS, nothing happens: resolvers may have been configured
-        with a trust anchor for the zone instead.
-        """
-        apex = signer.apex
-        keys = signer.keys()
-        if keys is None or keys.ring.rollovers:  # One may have begun while this check was queued.
-            return
-        is_local = self._editable_parent(apex) is not None
-        if is_local:
-            answers = [
-                ServerAnswer(name_to_text(layer.apex), ds) for layer, ds in self._local_ds(apex).items()
-            ]
-            self._zones_with_ds.add(apex)
-        else:
-            try:
-                answers = await self._query_parent_ds(apex, keys.ring)
-            except NetworkError:
-                return
-        problems = [
-            describe_ds_problem(keys, apex, answer.server, answer.rdatas)
-            for answer in answers
-            if not answer.failure
-        ]
-        if is_local and any(problems):  # Each layer has clients that get no other.
-            problems = list(filter(None, problems))
-        some_server_has_ds = any(not problem for problem in problems)
-        if some_server_has_ds:
-            self._zones_with_ds.add(apex)
-        elif problems and apex in self._zones_with_ds:
-            log.warning("ds_lost", zone=name_to_text(apex), reason=problems[0])
-            lost = Rollover(Stage.JOIN, remote_ttl_s=limits.DNSSEC_DS_TTL_S, waits_for=problems[0])
-            await _compare_and_swap(signer, keys.ring, msgspec.structs.replace(keys.ring, rollovers=(lost,)))
-            self._zones_with_ds.discard(apex)
-
-    def _editable_parent(self, apex: bytes) -> bytes | None:
-        """Return the apex of the parent zone if it is in this cluster and editable."""
-        parent = local_parent(self._zones, apex)
-        return parent.apex if parent is not None and _is_editable(parent) else None
-
-    def _local_ds(self, apex: bytes) -> dict[ZoneName, RRset | None]:
-        """Return a zone's DS records in each of the editable zones and variants that delegate it."""
-        placement = Placement(self._zones)
-        found = {}
-        for layer in placement.of(apex).layers:
-            with placement.read(layer) as parent:
-                node = parent.node(apex) or {}
-                if _is_editable(parent) and stores_delegation(parent, apex):
-                    found[layer] = node.get(DS)
-        return found
-
-    def _is_in_views(self, apex: bytes) -> bool:
-        """Return True if a query to the resolver or to public servers would reveal the zone's name."""
-        info = self._zones.info(apex)
-        return info is not None and not info.settings.exists_in(())
-
-    async def _query_parent_ds(self, apex: bytes, ring: KeyRing) -> list[ServerAnswer]:
-        """Raises `NetworkError`."""
-        if self._is_in_views(apex) and not ring.policy.parents:
-            raise NetworkError("dns_unreachable", "for a zone in views, only listed parent servers are asked")
-        return await self._checker.query_parent_ds(apex, ring.policy.parents)
+                log_standstill(signer.name, str(error))
 
     async def start(self, signer: Signer, now_s: int) -> None:
         """Start the first stage of a rollover now, instead of waiting minutes for the leader's next run."""
         keys = signer.keys()
-        if keys is not None and keys.online:
+        if (keys is not None and keys.online) or not self.is_clock_settled():
             await self.advance(signer, now_s)
             return
         if keys is not None and keys.ring.rollover_at(Stage.PRESIGN) is not None:
@@ -446,38 +366,40 @@ class KeyRollovers:
                 await self._run_step(signer, self.advance(signer, now_s))
 
     async def check_parent(self, signer: Signer, now_s: int) -> None:
-        """Query the servers that the rollover is waiting for now, ignoring the backoff."""
+        """Query the parent, and any other servers that a rollover is waiting for, ignoring the backoff."""
         self._query_backoff = {
             (apex, stage): backoff
             for (apex, stage), backoff in self._query_backoff.items()
             if apex != signer.apex
         }
         async with self._slots:
+            self._chains.make_due(signer.apex)
             keys = signer.keys()
             settle = None if keys is None else keys.ring.rollover_at(Stage.SETTLE)
             if (
                 keys is not None
                 and settle is not None
-                and await self._is_unregistered(signer.apex, keys.ring)
+                and self.is_clock_settled()
+                and await self._is_unregistered(signer, keys.ring)
             ):
-                await _compare_and_swap(signer, keys.ring, with_next_stage(keys.ring, settle, now_s))
+                await signer.compare_and_swap(keys.ring, with_next_stage(keys.ring, settle, now_s))
             await self.advance(signer, now_s)
+            if self._chains.is_due(signer):
+                await self._chains.observe(signer)
 
-    async def _is_unregistered(self, apex: bytes, ring: KeyRing) -> bool:
+    async def _is_unregistered(self, signer: Signer, ring: KeyRing) -> bool:
         """Return True if the parent zone answers NXDOMAIN for the zone.
 
         In that case, no resolver can have reached the zone and cached unsigned answers. This doesn't hold for
         a private zone, which resolvers reach without going through its parent. The check therefore runs only
         at an operator's request.
         """
+        apex = signer.apex
         has_secondaries = SecondaryAccess(self._zones).notify_targets(apex)
         with local_parent(self._zones, apex) or nullcontext() as parent:
             if parent is not None or ring.may_have_ds or has_secondaries:
                 return False
-        try:
-            answers = await self._query_parent_ds(apex, ring)
-        except NetworkError:
-            return False
+        answers = await self._chains.observe(signer)
         return bool(answers) and all(answer.is_nxdomain for answer in answers)
 
     async def advance(self, signer: Signer, now_s: int) -> None:
@@ -499,7 +421,7 @@ class KeyRollovers:
                 # No rollover can advance. Start a new one if a key has reached the end of its lifetime.
                 # With several providers, the operators have to coordinate a ZSK rollover and start it.
                 old = keys.ring.find_expired_key(now_s)
-                if old is None or (old.role & Role.ZSK and signer.is_shared()):
+                if old is None or not self.is_clock_settled() or (old.role & Role.ZSK and signer.is_shared()):
                     return
                 new = new_keys([(old.role, old.algorithm)], now_s, keys)
                 ring = with_rollover(keys.ring, new, now_s, online=keys.online)
@@ -509,7 +431,7 @@ class KeyRollovers:
                 # re-enabled signing in the meantime.
                 await signer.unsign(serial)
                 return
-            if await _compare_and_swap(signer, keys.ring, ring):
+            if await signer.compare_and_swap(keys.ring, ring):
                 stages = [rollover.stage.name.lower() for rollover in ring.rollovers]
                 log.info("rollover_goes_on", zone=signer.name, stages=stages)
 
@@ -518,6 +440,9 @@ class KeyRollovers:
         apex = signer.apex
         ring = keys.ring
         stage = rollover.stage
+        needs_clock = stage is not Stage.JOIN or not rollover.is_confirmed
+        if needs_clock and not self.is_clock_settled():
+            return ring
         if rollover.until_s > now_s + limits.DNSSEC_LONGEST_WAIT_S + limits.DNSSEC_CLOCK_SKEW_S:
             # This deadline was set by a clock that was ahead. Restart the wait.
             return replace_rollover(
@@ -531,6 +456,8 @@ class KeyRollovers:
             return ring
         if stage in PARENT_STAGES:
             return await self._change_parents(signer, keys, rollover, now_s)
+        if rollover.until_s and stage is Stage.RESIGN and rollover.roles & Role.KSK:
+            return await self._retire_csk(signer, keys, rollover, now_s)
         if rollover.until_s:
             return with_next_stage(ring, rollover, now_s)
         # The stage has no deadline yet. Compute one from the TTL of the records that caches must drop.
@@ -607,28 +534,43 @@ class KeyRollovers:
 
         A secondary that lacks the change delays the rollover, at most until its copy of the zone expires.
         """
-        changed_apex = apex if self._zones.has(apex) else None
-        if rollover.stage in PARENT_STAGES:
-            with local_parent(self._zones, apex) or nullcontext() as parent:
-                changed_apex = None if parent is None else parent.apex
-        if changed_apex is not None and now_s < rollover.expires_s:
-            targets = [
-                parse_target(text) for text in SecondaryAccess(self._zones).notify_targets(changed_apex)
-            ]
-            checks = [
-                self._checker.has_serial(changed_apex, rollover.serial, (target.host, target.port))
-                for target in targets
-            ]
-            for target, has_change in zip(targets, await asyncio.gather(*checks), strict=True):
-                if not has_change:
+        changed = self._local_parents(apex) if rollover.stage in PARENT_STAGES else [apex]
+        for changed_apex in changed:
+            if now_s >= rollover.expires_s or not self._zones.has(changed_apex):
+                continue
+            # A rollover has room for one serial. The secondaries of any further parent must be up to date.
+            serial = rollover.serial if changed_apex == changed[0] else self._serial(changed_apex)
+            targets = list(map(parse_target, SecondaryAccess(self._zones).notify_targets(changed_apex)))
+            lags = await asyncio.gather(*(self._describe_lag(changed_apex, serial, each) for each in targets))
+            for target, lag in zip(targets, lags, strict=True):
+                if lag:
+                    name = (
+                        name_to_text(apex) if changed_apex == apex else name_parent(self._zones, changed_apex)
+                    )
                     problem = (
-                        f"the secondary {target} lacks the last change of {name_to_text(changed_apex)}, and "
+                        f"the secondary {target} {lag} the last change of {name}, and "
                         f"may serve the old version until {format_utc_time(rollover.expires_s)}"
                     )
                     return msgspec.structs.replace(rollover, waits_for=problem)
         cache_wait_s = rollover.until_s - rollover.propagated_by_s  # The wait for caches starts now.
         until_s = now_s + cache_wait_s
         return msgspec.structs.replace(rollover, until_s=until_s, propagated_by_s=0, waits_for="")
+
+    async def _describe_lag(self, apex: bytes, serial: int, target: NotifyTarget) -> str:
+        """Return "" if every view of a secondary has the change with this serial, and otherwise a verb."""
+        copies = await self._checker.query_serials(apex, target, is_public=not is_in_views(self._zones, apex))
+        if copies is None:
+            return "doesn't confirm"
+        # A copy that is ahead of the zone dates from before a restore, and its secondary ignores all changes.
+        latest = self._serial(apex)
+        return "lacks" if any(is_newer(serial, copy) or is_newer(copy, latest) for copy in copies) else ""
+
+    def _serial(self, apex: bytes) -> int:
+        with self._zones.existing(apex) as zone:
+            return zone.serial
+
+    def _local_parents(self, apex: bytes) -> list[bytes]:
+        return list(dict.fromkeys(each.layer.apex for each in local_delegations(self._zones, apex)))
 
     def _try_reserve_query(self, apex: bytes, ring: KeyRing, stage: Stage, now_s: int) -> bool:
         """Return True if the backoff allows another query to other servers, and if so, extend the backoff."""
@@ -662,47 +604,30 @@ class KeyRollovers:
             return rollover
         ttl_s = rollover.remote_ttl_s
         problem = ""
-        for server, dnskeys, failure, _ in await self._checker.query_dnskeys(apex, names):
+        for server, dnskeys, failure, _ in await self._query_dnskeys(apex, names):
             if dnskeys is not None:
                 ttl_s = max(ttl_s, dnskeys.ttl)
                 missing = [key.tag for key in required_keys if key.dnskey not in dnskeys.rdatas]
                 if missing and not problem:
                     problem = f"{server} doesn't publish key {missing[0]}"
-            elif is_shared and not problem:
+            elif (is_shared or failure) and not problem:
                 problem = f"{server} {failure or 'has no DNSKEY records'}"
         return msgspec.structs.replace(rollover, waits_for=problem, remote_ttl_s=ttl_s)
 
-    async def _check_parent_ds(self, apex: bytes, keys: ZoneKeys, rollover: Rollover, now_s: int) -> KeyRing:
-        """Query an external parent zone for the DS records, and return the updated key ring."""
-        ring = keys.ring
-        if not self._try_reserve_query(apex, ring, rollover.stage, now_s):
-            return ring
-        try:
-            answers = [] if rollover.is_confirmed else await self._query_parent_ds(apex, ring)
-        except NetworkError as error:
-            answers = [ServerAnswer(UNKNOWN_SERVERS, failure=f"can't be found: {error}")]
-        # If the wait for caches has just ended, ignore servers that fail. The wait restarts only if a server
-        # shows that the DS was changed back.
-        if rollover.until_s:
-            answers = [answer for answer in answers if not answer.failure]
-        ds_ttls_s = [answer.found.ttl for answer in answers if answer.found is not None]
-        ttl_s = max([rollover.remote_ttl_s, *ds_ttls_s])
-        problem = ""
-        for answer in answers:
-            if answer.failure:
-                problem = f"{answer.server} {answer.failure}"
-            else:
-                problem = describe_ds_problem(keys, apex, answer.server, answer.rdatas)
-            if problem:
-                break
-        if not problem and (rollover.until_s or rollover.stage is Stage.JOIN):
-            return with_next_stage(ring, rollover, now_s)
-        cached_s = (
-            min(ttl_s or limits.DNSSEC_DS_TTL_S, limits.DNSSEC_MAX_CACHE_TTL_S) + limits.DNSSEC_CLOCK_SKEW_S
-        )
-        until_s = 0 if problem else now_s + cached_s
-        updated = msgspec.structs.replace(rollover, waits_for=problem, remote_ttl_s=ttl_s, until_s=until_s)
-        return replace_rollover(ring, rollover, updated)
+    async def _query_dnskeys(self, apex: bytes, servers: Collection[bytes]) -> list[ServerAnswer]:
+        """The resolver mustn't learn of a private zone, so only stored records can locate its servers."""
+        if not is_in_views(self._zones, apex):
+            return await self._checker.query_dnskeys(apex, servers)
+        with self._zones.existing(apex) as zone:
+            views = zone.settings.views
+        hosts = {name: self._stored_addresses(name, views) for name in map(bytes.lower, servers)}
+        return await self._checker.query_dnskeys_at(apex, hosts)
+
+    def _stored_addresses(self, name: bytes, views: tuple[str, ...]) -> list[str]:
+        zone = self._zones.find(name, views)
+        node = {} if zone is None else first_variant(zone, views).node(name) or {}
+        rrsets = [node[rrtype] for rrtype in (A, AAAA) if rrtype in node]
+        return [str(ip_address(rdata)) for rrset in rrsets for rdata in rrset.rdatas]
 
     async def _change_parents(
         self, signer: Signer, keys: ZoneKeys, rollover: Rollover, now_s: int
@@ -710,38 +635,92 @@ class KeyRollovers:
         """Update the DS records in this cluster, check any external parent, and return the new key ring."""
         apex = signer.apex
         ring = keys.ring
-        old_ds = self._local_ds(apex)
-        old_ttl_s = max((ds.ttl for ds in old_ds.values() if ds is not None), default=0)
+        parents = find_parents(self._zones, apex, ring.policy.parents)
+        old_ttl_s = max((each.ds.ttl for each in parents.local if each.ds is not None), default=0)
         if old_ttl_s > rollover.remote_ttl_s:
             # Record the TTL before replacing the DS, so that the next leader knows how long to wait.
             return replace_rollover(ring, rollover, msgspec.structs.replace(rollover, remote_ttl_s=old_ttl_s))
         has_changed = False
-        for layer in old_ds:
+        for layer, _, _ in parents.local:
             with Placement(self._zones).read(layer) as parent:
                 edit = replace_ds(parent, apex, _desired_ds(signer, keys, child_ds_records(parent, apex)))
             if edit is not None:
                 require_success(await self._changes.submit(edit, layer.view))
                 has_changed = True
-        parent_apex = self._editable_parent(apex)
-        if parent_apex is None:
-            return await self._check_parent_ds(apex, keys, rollover, now_s)
-        if not old_ds:
-            # A signed parent delegates its children automatically, so this parent must be unsigned. The DS
-            # will be added once the delegation exists.
-            return ring if rollover.stage is Stage.JOIN else with_next_stage(ring, rollover, now_s)
-        if rollover.stage is Stage.JOIN or (rollover.until_s and not has_changed):
+        if has_changed and rollover.until_s:  # The DS was changed back, so the wait starts again.
+            return replace_rollover(ring, rollover, msgspec.structs.replace(rollover, until_s=0))
+        answers: list[ServerAnswer] = []
+        if not rollover.is_confirmed:
+            if parents.has_outside and not self._try_reserve_query(apex, ring, rollover.stage, now_s):
+                return ring
+            answers = await self._chains.observe(signer)
+        checked = _with_answers(apex, keys, rollover, answers)
+        if checked.waits_for:
+            return replace_rollover(ring, rollover, checked)
+        if rollover.stage is Stage.JOIN or rollover.until_s:
+            ring = with_next_stage(ring, rollover, now_s)
+            following = ring.rollover(rollover.roles)
+            if rollover.is_confirmed and following is not None:  # The operator needn't confirm the DS twice.
+                return replace_rollover(
+                    ring, following, msgspec.structs.replace(following, is_confirmed=True)
+                )
+            return ring
+        ttl_s = checked.remote_ttl_s or (limits.DNSSEC_DS_TTL_S if parents.has_outside else 0)
+        return replace_rollover(ring, rollover, await self._with_ds_deadlines(apex, checked, ttl_s, now_s))
+
+    async def _retire_csk(self, signer: Signer, keys: ZoneKeys, rollover: Rollover, now_s: int) -> KeyRing:
+        """Remove the old key. If the parent has gone back to that key's DS, repeat `SUBMIT` instead."""
+        apex = signer.apex
+        ring = keys.ring
+        if rollover.is_confirmed:
             return with_next_stage(ring, rollover, now_s)
-        return replace_rollover(
-            ring, rollover, await self._with_deadlines(parent_apex, rollover, rollover.remote_ttl_s, now_s)
+        for answer in await self._chains.observe(signer):
+            trusted = trusted_tags(apex, [key.dnskey for key in keys.key_signers], answer)
+            if trusted and not any(key.tag in trusted for key in keys.ds_keys):
+                submit = Rollover(Stage.SUBMIT, rollover.new_keys, zsk=rollover.zsk)
+                return replace_rollover(ring, rollover, submit)
+        return with_next_stage(ring, rollover, now_s)
+
+    async def _with_ds_deadlines(self, apex: bytes, rollover: Rollover, ttl_s: int, now_s: int) -> Rollover:
+        """Return the rollover with deadlines that allow for the caches and secondaries of all parents."""
+        waits = [
+            await self._with_deadlines(each, rollover, ttl_s, now_s) for each in self._local_parents(apex)
+        ]
+        if not waits:
+            cached_s = min(ttl_s, limits.DNSSEC_MAX_CACHE_TTL_S) + limits.DNSSEC_CLOCK_SKEW_S
+            return msgspec.structs.replace(rollover, until_s=now_s + cached_s)
+        return msgspec.structs.replace(
+            waits[0],
+            until_s=max(wait.until_s for wait in waits),
+            propagated_by_s=max(wait.propagated_by_s for wait in waits),
+            expires_s=max(wait.expires_s for wait in waits),
         )
 
 
-def _log_standstill(zone: str, reason: str) -> None:
-    log.error("rollover_stands_still", zone=zone, reason=reason)
+def _with_answers(
+    apex: bytes, keys: ZoneKeys, rollover: Rollover, answers: Sequence[ServerAnswer]
+) -> Rollover:
+    """Note the DS records' TTL, and the first of the parent's servers that doesn't confirm them.
+
+    A wrong record restarts the wait for caches. A server that fails only keeps that wait from ending.
+    """
+    ttl_s = max([rollover.remote_ttl_s, *(each.found.ttl for each in answers if each.found is not None)])
+    problems = []
+    until_s = rollover.until_s
+    for answer in answers:
+        if answer.failure:
+            problems.append(answer.describe_failure())
+        elif problem := describe_ds_problem(keys, apex, answer.server, answer.rdatas):
+            problems.append(problem)
+            until_s = 0
+    waits_for = problems[0] if problems else ""
+    return msgspec.structs.replace(rollover, waits_for=waits_for, remote_ttl_s=ttl_s, until_s=until_s)
 
 
-def _is_editable(zone: LmdbZone) -> bool:
-    return zone.presigned is None and not zone.primaries
+def awaits_parent(rollover: Rollover) -> bool:
+    """Return True if a stage needs the parent's confirmation, before or after its wait for caches."""
+    is_unconfirmed = bool(rollover.waits_for) and not rollover.propagated_by_s
+    return rollover.stage in PARENT_STAGES and (not rollover.until_s or is_unconfirmed)
 
 
 def _needs_rollover_work(signer: Signer, now_s: int) -> bool:
@@ -757,19 +736,12 @@ def _waits_for_parent(signer: Signer) -> bool:
     keys = signer.keys()
     if keys is None:
         return False
-    for rollover in keys.ring.rollovers:
-        if rollover.until_s:
-            continue  # The stage only waits for its deadline.
-        # When `_check_ds` finds that the DS has disappeared, it starts the `JOIN` stage with a non-zero TTL.
+    for rollover in filter(awaits_parent, keys.ring.rollovers):
+        # If the DS has disappeared, `ChainChecks` starts the `JOIN` stage with a non-zero TTL.
         has_lost_ds = rollover.stage is Stage.JOIN and rollover.remote_ttl_s != 0
         if has_lost_ds or rollover.stage in (Stage.SUBMIT, Stage.LEAVE):
             return True
     return False
-
-
-async def _compare_and_swap(signer: Signer, old: KeyRing, new: KeyRing) -> bool:
-    """Replace the key ring with `new` if it is still `old`. Return True if it was replaced."""
-    return await signer.change(lambda keys: new if keys.ring == old else None)
 
 
 def _desired_ds(signer: Signer, keys: ZoneKeys, current: Collection[bytes]) -> list[bytes]:

@@ -145,6 +145,10 @@ class Signer(ABC):
             raise SigningKeyUnusable("the key that signs this zone is missing")
         return keys
 
+    async def compare_and_swap(self, old: KeyRing, new: KeyRing) -> bool:
+        """Replace the key ring with `new` if it is still `old`. Return True if it was replaced."""
+        return await self.change(lambda keys: new if keys.ring == old else None)
+
     def is_shared(self) -> bool:
         """Return True if the zone contains other providers' keys, as in a multi-signer setup."""
         with self._zones.reading(self.apex) as zone:

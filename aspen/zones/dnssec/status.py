@@ -34,8 +34,10 @@ from aspen.limits import (
     DNSSEC_SCAN_NAMES,
 )
 from aspen.state.zones.reader import LmdbZone
+from aspen.zones.dnssec.chain_status import ChainStatus, ChainStatuses, describe_bogus
+from aspen.zones.dnssec.parents import find_parents, serving_ancestor
 from aspen.zones.dnssec.signers import Signers
-from aspen.zones.signing.delegation import child_ds_records, find_undelegated, local_parent, signed_parent
+from aspen.zones.signing.delegation import child_ds_records, find_undelegated, signed_parent
 from aspen.zones.signing.previous_nsec3 import default_nsec3param
 
 _NOT_SIGNED: Final = "{name} is not signed. To sign it, run `aspen zone secure {name}`."
@@ -43,6 +45,10 @@ _CANT_DECRYPT: Final = (
     "This node can't decrypt the zone's key, so it can't change the zone. "
     "The key was encrypted with a different cluster secret."
 )
+_PAUSED: Final = (
+    "The next step is paused, because the clock has jumped or the members disagree about the time."
+)
+_NO_ACTION: Final = "; no action is needed"
 _ALGORITHM_OFFSET: Final = 3
 """The position of the algorithm in DNSKEY RDATA (RFC 4034 §2.1)."""
 
@@ -111,6 +117,10 @@ class SigningStatus(msgspec.Struct, frozen=True):
     """The NSEC3PARAM record data, in zone file format, if the zone uses NSEC3."""
     had_nsec3: bool = False
     """True if the zone is unsigned, and would be signed with NSEC3 by default because it used that before."""
+    chain: ChainStatus | None = None
+    """The chain of trust from the parent zone, if the zone is signed."""
+    is_paused: bool = False
+    """True if the current step waits for the cluster's clock to settle."""
 
     def with_warnings(self, *messages: Message) -> SigningStatus:
         return msgspec.structs.replace(
@@ -120,11 +130,27 @@ class SigningStatus(msgspec.Struct, frozen=True):
         )
 
 
-async def signing_status(signers: Signers, apex: bytes) -> SigningStatus:
+async def signing_status(signers: Signers, apex: bytes, *, is_paused: bool) -> SigningStatus:
     """Return the status of a zone or origin.
 
     Raises `ZoneError.NotFound`, or `SigningKeyUnusable` for an origin.
     """
+    status = await _key_status(signers, apex)
+    if not status.signed:
+        return status
+    chain = ChainStatuses(signers.changes.zones).of(apex)
+    is_paused = is_paused and any(step.state == "now" for step in status.steps)
+    next_step = f"{status.next} {_PAUSED}" if is_paused else status.next
+    if chain.state == "bogus":
+        problem = describe_bogus(apex, chain).reason
+        # The description of `JOIN` would only repeat the problem.
+        is_joining = any(step.stage == "join" and step.state == "now" for step in status.steps)
+        rest = "" if is_joining else f" {next_step.replace(_NO_ACTION, '')}"
+        next_step = f"{problem[0].upper()}{problem[1:]}.{rest}"
+    return msgspec.structs.replace(status, next=next_step, chain=chain, is_paused=is_paused)
+
+
+async def _key_status(signers: Signers, apex: bytes) -> SigningStatus:
     zones = signers.changes.zones
     name = name_to_text(apex)
     if apex not in signers.origins:
@@ -200,7 +226,7 @@ async def _signed_status(
     """Build the status of a signed zone or origin. `keys` is None if this node doesn't have the keys."""
     name = name_to_text(zone.apex)
     is_leaving = keys is not None and keys.ring.rollover_at(Stage.LEAVE) is not None
-    parent = local_parent(signers.changes.zones, zone.apex)
+    parent = _expected_parent(signers, zone.apex, None if keys is None else keys.ring)
     nsec3param = b"" if zone.signed is None else zone.signed.nsec3param
     status = SigningStatus(
         zone=name,
@@ -238,11 +264,25 @@ def _describe_next_step(signers: Signers, zone: ZoneReader, keys: ZoneKeys) -> s
     return " ".join(filter(None, sentences))
 
 
+def _expected_parent(signers: Signers, apex: bytes, ring: KeyRing | None) -> LmdbZone | None:
+    """Return the parent in this cluster, or the zone that will become it by being signed.
+
+    Return None if the operator has to deal with a parent elsewhere.
+    """
+    zones = signers.changes.zones
+    parents = find_parents(zones, apex, () if ring is None else ring.policy.parents)
+    if parents.has_outside:
+        is_changing_ds = ring is not None and ring.rollover_at(Stage.SUBMIT, Stage.LEAVE) is not None
+        if parents.listed or is_changing_ds or ChainStatuses(zones).of(apex).state in ("secure", "bogus"):
+            return None
+    return serving_ancestor(zones, apex)
+
+
 def _parent_to_sign(signers: Signers, apex: bytes, ring: KeyRing) -> bytes | None:
     """Return the apex of the parent zone in this cluster, if signing it would complete the chain of trust."""
     zones = signers.changes.zones
     is_ready_for_ds = not ring.rollovers or ring.rollover_at(Stage.JOIN) is not None
-    parent = local_parent(zones, apex)
+    parent = _expected_parent(signers, apex, ring)
     if is_ready_for_ds and parent is not None and signed_parent(zones, signers.origins, apex) is None:
         return parent.apex
     return None
@@ -340,6 +380,12 @@ def _describe_rollover(name: str, rollover: Rollover, may_have_ds: bool) -> str:
     # rollover is waiting for a server during that time, a secondary is holding it up.
     if rollover.propagated_by_s and detail:
         return f"The next step is delayed: {rollover.waits_for}."
+    if on_date and detail:  # The wait for caches is over, but the parent has stopped answering.
+        override = f"unsecure {name} --force" if rollover.stage is Stage.LEAVE else f"ds-seen {name}"
+        return (
+            f"The next step is delayed until the parent zone confirms its change again{detail}. If the "
+            f"leader can't query it, run `aspen zone {override}`."
+        )
     match rollover.stage:
         case Stage.SETTLE if may_have_ds:
             later = f"on {format_utc_time(rollover.until_s)}" if on_date else "later"

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.zones.review import access, aliases, delegations, origins, overdue, variants
+from aspen.zones.review import access, aliases, chain, delegations, origins, overdue, variants
 from aspen.zones.review.subject import Check, Subject
 
 SETTINGS_CHECKS: Final[tuple[Check, ...]] = (
@@ -41,4 +41,6 @@ def all_findings(subject: Subject) -> Iterator[ZoneFinding | None]:
     """Yield the findings for a zone check."""
     if subject.names is not None:
         return run_checks(RECORD_CHECKS, subject)
-    return run_checks((overdue.check_overdue_work, *SETTINGS_CHECKS, *RECORD_CHECKS), subject)
+    return run_checks(
+        (chain.check_chain, overdue.check_overdue_work, *SETTINGS_CHECKS, *RECORD_CHECKS), subject
+    )

@@ -29,6 +29,7 @@ from aspen.dns.server.origin_keys import OriginKeys
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import DS, NS, A
 from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.dns.wire.notification import NotifyTarget, parse_target
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.record_input import (
     DEFAULT_SOA_TIMERS,
@@ -52,7 +53,9 @@ from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.store.environment import Store
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneConfigure, ZoneCreate
 from aspen.zones.dnssec.admin import DnssecAdmin
+from aspen.zones.dnssec.chain_status import ChainStatuses, judge
 from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
+from aspen.zones.dnssec.parents import Parents
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.primary.handler import PrimaryHandler
@@ -94,8 +97,10 @@ class ParentZone:
     async def query_dnskeys(self, apex: bytes, names: Collection[bytes]) -> list[ServerAnswer]:
         return [ServerAnswer(name_to_text(name), self.providers.get(name)) for name in names]
 
-    async def has_serial(self, apex: bytes, serial: int, server: tuple[str, int]) -> bool:
-        return self.serials.get(server[0], serial) >= serial
+    query_dnskeys_at = query_dnskeys
+
+    async def query_serials(self, apex: bytes, target: NotifyTarget, *, is_public: bool) -> list[int]:
+        return [self.serials[target.host]] if target.host in self.serials else []
 
     def put(self, *ds: bytes) -> None:
         """Publish these DS records on all parent servers."""
@@ -116,6 +121,7 @@ class SignedWorld(OneMember):
         self._settings = LmdbSettings(self.store)
         self.now_s = time.time() if now_s is None else now_s
         self.leader_s = 0.0  # how far the leader's clock is ahead
+        self.is_clock_settled = True
         self.delay = 0.0  # seconds to wait before applying a command
         self.denial: str | None = None
         """The kind of chain that `secure` asks for, unless its policy names one."""
@@ -147,14 +153,14 @@ class SignedWorld(OneMember):
 
     def _node(self) -> DnssecAdmin:
         changes = ZoneChanges(self, self.zones, self._seal, lambda: self.now_s)
-        return DnssecAdmin(changes, self._made, self.parent)
+        return DnssecAdmin(changes, self._made, self.parent, lambda: self.is_clock_settled)
 
     def change_leader(self) -> None:
         """Simulate a leader change. The new leader knows only the replicated state."""
         self._lead(self._node())
 
     def _lead(self, security: DnssecAdmin) -> None:
-        self._duties = security.renewal, security.rollovers, security.reencryption
+        self._duties = security.renewal, security.rollovers, security.chains, security.reencryption
 
     def apply(self, *commands: Command) -> Any:
         self.commands += commands
@@ -181,13 +187,16 @@ class SignedWorld(OneMember):
         """
         for _ in range(times):
             self.now_s += after_s
-            for duty in self._duties[: 3 if seal or self._origins else 2]:
+            for duty in self._duties[: 4 if seal or self._origins else 3]:
                 with suppress(ProposalError):  # the housekeeper ignores these too
                     await duty.run(int(self.now_s * 1_000), 0)
                 for backlog in duty.backlogs:
                     await backlog.wait()
         self.unrenewed = self._duties[0].failed
         self.waiting = self._duties[1].waiting
+
+    def chains(self) -> ChainStatuses:
+        return ChainStatuses(self.zones)
 
     def overdue(self) -> dict[tuple[str, str], str]:
         """Return the reasons for overdue work, by task and zone."""
@@ -239,6 +248,9 @@ class SignedWorld(OneMember):
 
     async def roll_over(self, role: str = "csk", zone: str = ZONE) -> Any:
         return await self._security.roll_over(name_from_text(zone), Role[role.upper()])
+
+    async def check_parent(self, zone: str = ZONE) -> Any:
+        return await self._security.check_parent(name_from_text(zone))
 
     async def ds_seen(self) -> Any:
         return await self._security.ds_seen(APEX)
@@ -387,11 +399,14 @@ class ServerProbe:
     """Queries other servers about `zone` as a leader does. The servers and the resolver listen on `port`."""
 
     def __init__(self, world: SignedWorld, port: int, zone: str) -> None:
-        self._servers = ServerChecker(PlainDns([("127.0.0.1", port)]), port)
+        self._servers = ServerChecker(PlainDns([("127.0.0.1", port)]), port, keys={}, now_s=time.time)
         self._apex = name_from_text(zone)
-        self.has = partial(self._servers.has_serial, self._apex)
+        self.reserve_turn = self._servers.reserve_turn
         self.keys = partial(self._servers.query_dnskeys, self._apex)
         self.lacking_challenge = AcmeRecords(world._nodes[0], self._servers).servers_without_record
+
+    async def serials(self, target: str) -> list[int] | None:
+        return await self._servers.query_serials(self._apex, parse_target(target), is_public=True)
 
     async def ds(self, *servers: str) -> list[tuple[str, RRset | None, str]]:
         """Return each server's name, DS RRset and error message."""
@@ -418,6 +433,11 @@ class IxfrSecondary:
 
 def refused(reason: str | None = None) -> Any:
     return pytest.raises(ZoneError.RuleBroken, match=reason)
+
+
+def chain_state(dnskey: bytes, answers: Sequence[ServerAnswer]) -> str:
+    """Return the chain status of a zone with one key, given the answers of its outside parent."""
+    return judge(APEX, [dnskey], Parents((), True, ()), answers).state
 
 
 def ds_for(dnskey: bytes, zone: str = ZONE) -> bytes:

@@ -160,3 +160,22 @@ async def test_key_seen_confirms_publication_by_another_provider(zone_node, turn
     assert f"run `aspen zone key-seen {ZONE}.`" in (await aspen("rollover", ZONE, "zsk"))[1]
     code, stdout, _ = await aspen("key-seen", ZONE)
     assert (code, "when every resolver has the new key, it starts signing the zone" in stdout) == (0, True)
+
+
+async def test_wrong_ds_is_reported_everywhere(zone_node, parent):
+    await aspen("secure", ZONE, "--parent", parent.address)
+    parent.records[f"{ZONE}.", "DS"] = [f"12345 13 2 {'ab' * 32}"]
+    code, stdout, stderr = await aspen("dnssec", ZONE, "--check-parent")
+    assert stdout.startswith(
+        f"Validators reject the zone, because {parent.address} has the DS of another key"
+    )
+    assert (code, stderr.partition(" since ")[0]) == (0, "chain: bogus")
+    code, stdout, _ = await aspen("check", ZONE)
+    assert code == 1
+    assert "validators reject the zone" in stdout
+    async with NodeClient(url_of(zone_node)) as client:
+        assert (await NodeZones(client).dnssec(ZONE))["chain"]["state"] == "bogus"
+
+    parent.rcode = SERVFAIL
+    assert (await aspen("dnssec", ZONE, "--check-parent"))[2].startswith("chain: unknown since ")
+    assert (await aspen("check", ZONE))[0] == 0

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import json
 import os
 import signal
 import ssl
@@ -201,3 +202,20 @@ def test_rollover_survives_leader_failures(tmp_path):
         wait_until(lambda: len(ask("GET")["keys"]) == 1, "the old key is removed", 60)
         wait("no action is needed", new)
         cluster.wait_same_state()
+
+
+def test_all_nodes_report_a_bogus_origin(tmp_path):
+    def reports_bogus(node: NodeProcess) -> bool:
+        return ORIGIN in str(node.request("GET", "/healthz").json["reasons"])
+
+    path = f"/v1/zones/{ORIGIN}/dnssec"
+    wrong_ds = {(f"{ORIGIN}.", "DS"): [f"12345 13 2 {'ab' * 32}"]}
+    with NameServer(wrong_ds, "test.") as parent, running(tmp_path, 3) as cluster:
+        for step in ({"policy": {"parents": [parent.address]}}, {"step": "check-parent"}):
+            assert (
+                cluster.nodes[1].request("POST", path, json.dumps(step).encode(), timeout_s=30).status == 200
+            )
+        for node in cluster.nodes:
+            wait_until(partial(reports_bogus, node), f"{node} reports the origin")
+            assert node.request("GET", path).json["chain"]["state"] == "bogus"
+            assert b"\naspen_zones_bogus 1" in node.request("GET", "/metrics").body

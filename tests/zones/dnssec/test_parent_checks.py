@@ -79,13 +79,20 @@ async def test_dnskeys_are_fetched_from_the_zones_servers(serve):
 
 
 async def test_secondary_serial_check(serve):
-    """A secondary that returns an error serves no old version, but an unreachable one might."""
+    """A secondary that returns SERVFAIL serves no old version, but an unreachable one might."""
     soa = {(ZONE, "SOA"): ["ns1. hostmaster. 7 7200 900 1209600 300"]}
     asker, failing, server = serve(({}, "", dns.rcode.SERVFAIL), (soa, ""))
-    assert await asker.has(7, failing.server_address)
-    assert [await asker.has(serial, server.server_address) for serial in (6, 7, 8)] == [True, True, False]
+    assert await asker.serials(failing.address) == []
+    assert await asker.serials(server.address) == [7]
+    assert await asker.serials(f"{server.address}#deleted-key") is None
     server.server_close()
-    assert not await asker.has(7, server.server_address)
+    assert await asker.serials(server.address) is None
+
+
+@pytest.mark.parametrize("rcode", ["REFUSED", "NOTAUTH", "NXDOMAIN", "NOERROR"])
+async def test_answer_from_a_view_without_the_zone_confirms_nothing(serve, rcode):
+    asker, server = serve(({}, "parent.test.", dns.rcode.from_text(rcode)))
+    assert await asker.serials(server.address) is None
 
 
 async def test_rfc8555_8_4_server_without_the_challenge_is_reported(serve, member):

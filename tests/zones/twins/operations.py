@@ -11,6 +11,7 @@ import dns.opcode
 import dns.rcode
 import dns.update
 
+from tests.support.dns.name_servers import NameServer
 from tests.support.e2e.clients import sign
 from tests.support.real_node import HOST
 from tests.support.waiting import eventually
@@ -32,6 +33,7 @@ PUBLIC_ZONES = (SIGNED, PLAIN, REVERSE)
 CATALOG = "catalog.test"
 VIEW_ONLY_ZONES = (f"secret.{SIGNED}", f"secret.{PLAIN}", "secret.lan", "www.public")
 SECONDARY_ZONE = "secret-ad.lan"
+BOGUS_ZONE = "secret-bogus.lan"
 ACL_ZONE = "secret-acl.lan"
 ACL_CHILD = f"closed.{SIGNED}"
 """A query ACL doesn't hide a zone's name in its parent. So both twins have this one, with other records."""
@@ -197,12 +199,16 @@ class Operator:
         notify = dns.message.make_query(SECONDARY_ZONE, "SOA")
         notify.set_opcode(dns.opcode.NOTIFY)
         await full.exchange(notify, HOST)
+        await self._create_zone(full, BOGUS_ZONE, views=["internal"])
+        with NameServer({(f"{BOGUS_ZONE}.", "DS"): [f"12345 13 2 {'ab' * 32}"]}, "lan.") as parent:
+            for step in ({"policy": {"parents": [parent.address]}}, {"step": "check-parent"}):
+                await full.admin("POST", f"/v1/zones/{BOGUS_ZONE}/dnssec", step)
 
         async def are_reported() -> bool:
             reasons = str((await full.admin("GET", "/healthz"))["reasons"])
-            return SECONDARY_ZONE in reasons and "secret-failing" in reasons
+            return all(name in reasons for name in (SECONDARY_ZONE, BOGUS_ZONE, "secret-failing"))
 
-        await eventually(are_reported, "the administrator sees both failures")
+        await eventually(are_reported, "the administrator sees all failures")
 
     # --- random operations --------------------------------------------------------------------
 

@@ -1,0 +1,177 @@
+"""The status of the chain of trust from a parent to a signed zone or origin (RFC 4035 §4.3).
+
+`judge` derives it from what `chain_checks` has observed. It is replicated, so every node reports the same,
+also after a restart. It doesn't include the time of the last check, so only a change has to be written.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Sequence
+from typing import Final, Literal
+
+import msgspec
+
+from aspen.dns.dnssec.keys import ds_matches_key, key_tag
+from aspen.dns.server.origin_keys import SIGNED_ORIGINS
+from aspen.dns.wire.name import name_to_text
+from aspen.errors import Message, with_advice
+from aspen.state.level import CHAIN_STATUS_LEVEL, cluster_level
+from aspen.state.setting_kinds import SettingKind, json_codec
+from aspen.state.settings import LmdbSettings, SettingCommand
+from aspen.state.zones.reader import LmdbZones
+from aspen.zones.dnssec.parent_checks import ServerAnswer
+from aspen.zones.dnssec.parents import Parents
+
+ChainState = Literal["secure", "insecure", "bogus", "unknown"]
+
+# The layout of DS RDATA (RFC 4034 §5.1), and the values that validators implement (RFC 8624 §3).
+_ALGORITHM_OFFSET: Final = 2
+_DIGEST_TYPE_OFFSET: Final = 3
+_VALIDATED_ALGORITHMS: Final = frozenset({5, 7, 8, 10, 13, 14, 15, 16})
+_STRONG_DIGESTS: Final = frozenset({2, 4})
+_SHA1: Final = 1
+
+_LOCAL_PARENT: Final = "a parent zone in this cluster"
+"""It isn't named, because a reader of the child may not be allowed to know it."""
+
+
+class ChainStatus(msgspec.Struct, frozen=True):
+    """How the parent's DS records compare with the keys that sign a zone."""
+
+    state: ChainState
+    """Validators reject a `bogus` zone, and treat an `insecure` one as unsigned."""
+    reason: str
+    since_ms: int = 0
+    """When this state was first observed, or 0 if nothing has been observed."""
+
+
+class StoredChain(msgspec.Struct, frozen=True):
+    apex: bytes
+    zone_id: int
+    """Tells a zone from a deleted one of the same name. It is 0 for an origin."""
+    status: ChainStatus
+    had_ds: bool
+    """True if an outside parent had a matching DS record when it last answered."""
+
+
+CHAINS: Final = SettingKind("chain/", json_codec(StoredChain), is_bookkeeping=True, skips_undecodable=True)
+BOGUS_CHAINS: Final = SettingKind(
+    "bogus-chain/", json_codec(StoredChain), is_bookkeeping=True, skips_undecodable=True
+)
+"""These override `CHAINS`. They are kept apart, so that a health check needn't read every status."""
+
+
+def judge(
+    apex: bytes, dnskeys: Collection[bytes], parents: Parents, outside: Sequence[ServerAnswer]
+) -> ChainStatus:
+    """Compare DS records with `dnskeys`, the keys that sign the zone's DNSKEY RRset.
+
+    A validator may ask any of the servers, so the worst answer decides.
+    """
+    local = [ServerAnswer(_LOCAL_PARENT, each.ds) for each in parents.local if each.is_signed]
+    answered = [answer for answer in outside if not answer.failure]
+    for answer in (*answered, *local):
+        if (usable := _usable_ds(answer)) and not trusted_tags(apex, dnskeys, answer):
+            tag = int.from_bytes(min(usable)[:_ALGORITHM_OFFSET], "big")
+            reason = (
+                f"{answer.server} has the DS of another key ({tag}), and none of a key that signs the zone"
+            )
+            return ChainStatus("bogus", reason)
+    deciding = answered if parents.has_outside else local
+    if not deciding:
+        if outside:
+            return ChainStatus("unknown", f"the parent can't be asked: {outside[0].describe_failure()}")
+        if parents.has_outside:
+            return ChainStatus("unknown", "the zone has no parent")
+    if not parents.has_outside and not parents.local[0].is_signed:
+        return ChainStatus("insecure", "the parent zone isn't signed")
+    for answer in deciding:
+        if not _usable_ds(answer):
+            which = "that validators support" if answer.rdatas else "for the zone"
+            return ChainStatus("insecure", f"{answer.server} has no DS record {which}")
+    tag = min(trusted_tags(apex, dnskeys, deciding[0]))
+    return ChainStatus("secure", f"the parent has the DS record of key {tag}")
+
+
+def trusted_tags(apex: bytes, dnskeys: Collection[bytes], answer: ServerAnswer) -> list[int]:
+    """Return the tags of the keys that a validator trusts because of an answer's DS records."""
+    usable = _usable_ds(answer)
+    return [key_tag(key) for key in dnskeys if any(ds_matches_key(ds, apex, key) for ds in usable)]
+
+
+def _usable_ds(answer: ServerAnswer) -> list[bytes]:
+    """Validators ignore unknown algorithms (RFC 6840 §5.2), and SHA-1 beside a better one (RFC 4509 §3)."""
+    known = [ds for ds in answer.rdatas if ds[_ALGORITHM_OFFSET] in _VALIDATED_ALGORITHMS]
+    strong = [ds for ds in known if ds[_DIGEST_TYPE_OFFSET] in _STRONG_DIGESTS]
+    return strong or [ds for ds in known if ds[_DIGEST_TYPE_OFFSET] == _SHA1]
+
+
+def describe_bogus(apex: bytes, status: ChainStatus) -> Message:
+    return with_advice(
+        f"validators reject the zone, because {status.reason}. Remove that record, or replace it",
+        f" with the one from `aspen zone ds {name_to_text(apex)}`",
+    )
+
+
+class ChainStatuses:
+    """Reads the replicated statuses, and builds the commands that change them."""
+
+    def __init__(self, zones: LmdbZones) -> None:
+        self._zones = zones
+        self._settings = LmdbSettings(zones.store)
+
+    @property
+    def are_replicated(self) -> bool:
+        """False while a member with an older version could become the leader, and never update them."""
+        return cluster_level(self._settings) >= CHAIN_STATUS_LEVEL
+
+    def of(self, apex: bytes) -> ChainStatus:
+        if (stored := self.stored(apex)) is not None:
+            return stored.status
+        if self.signed_id(apex) is None:
+            return ChainStatus("unknown", "the zone isn't served with signatures")
+        if not self.are_replicated:
+            return ChainStatus("unknown", "not all members have been upgraded")
+        return ChainStatus("unknown", "the parent hasn't been asked yet")
+
+    def stored(self, apex: bytes) -> StoredChain | None:
+        key = _setting_key(apex)
+        stored = BOGUS_CHAINS.get(self._settings, key) or CHAINS.get(self._settings, key)
+        return stored if stored is not None and self._applies(stored) else None
+
+    def bogus(self) -> list[bytes]:
+        """Return the apexes of the zones and origins that validators reject."""
+        return [stored.apex for stored in BOGUS_CHAINS.all(self._settings).values() if self._applies(stored)]
+
+    def signed_id(self, apex: bytes) -> int | None:
+        """Return the `StoredChain.zone_id` for a name, or None if it isn't served with signatures."""
+        info = self._zones.info(apex)
+        if info is not None and info.signatures_id and info.settings.enabled:
+            return info.zone_id
+        return 0 if SIGNED_ORIGINS.exists(self._settings, name_to_text(apex)) else None
+
+    def _applies(self, stored: StoredChain) -> bool:
+        return stored.zone_id == self.signed_id(stored.apex)
+
+    def updates(self, chain: StoredChain) -> list[SettingCommand]:
+        key = _setting_key(chain.apex)
+        if chain.status.state == "bogus":
+            return [BOGUS_CHAINS.put(key, chain)]
+        if BOGUS_CHAINS.exists(self._settings, key):
+            return [CHAINS.put(key, chain), BOGUS_CHAINS.delete(key)]
+        return [CHAINS.put(key, chain)]
+
+    def removals(self, kept: Collection[bytes]) -> list[SettingCommand]:
+        """Return the commands that delete the statuses of all other zones."""
+        kept_keys = set(map(_setting_key, kept))
+        return [
+            kind.delete(key)
+            for kind in (CHAINS, BOGUS_CHAINS)
+            for key in kind.keys(self._settings)
+            if key not in kept_keys
+        ]
+
+
+def _setting_key(apex: bytes) -> str:
+    return hashlib.sha256(apex).hexdigest()  # A domain name can be too long for the name of a setting.
