@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Final, Literal, NamedTuple
 
 from aspen import limits
 from aspen.cli.command import argument, option
@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from aspen.operations.checks import CheckConfig, CheckedAddress, CheckStatus, CheckWritten, ServiceAlias
 
 Name = Annotated[str, argument("SERVICE", "Name of the service. May contain a-z, 0-9 and -.")]
+_AUDIENCE_RULES: Final = ("public-service", "alias-publishes")
+"""The findings about who sees the addresses. Others may only mean that the service doesn't exist yet."""
 
 
 class _NewAlias(NamedTuple):
@@ -45,6 +47,8 @@ class _NewAlias(NamedTuple):
     """The target of the CNAME that the ALIAS replaces, if there is one."""
     dropped: list[str]
     """The addresses that the name has now, but that are not in the service's list."""
+    warnings: list[str]
+    """Warnings that more clients will see the addresses than the user may expect."""
 
 
 def check(
@@ -144,6 +148,9 @@ def check(
     # Validate everything first, so that a mistake in --name leaves the service unchanged too.
     preview = finish(services.check(service, config, dry_run=True))
     aliases = [nodes.call(partial(_plan_alias, name, preview)) for name in dict.fromkeys(names or ())]
+    for alias in aliases:
+        for warning in alias.warnings:
+            warn(f"{_name_in_view(alias)}: {warning}")
     if dry_run:
         planned = [
             {"zone": alias.zone, "name": alias.name, "dropped": alias.dropped, "cname": alias.cname}
@@ -207,11 +214,16 @@ async def _plan_alias(name: str, preview: CheckWritten, client: NodeCalls) -> _N
         {"op": "set", "name": owner, "type": "ALIAS", "ttl": config.ttl_s, "data": [preview.names[0]]}
     )
     await zones.change(zone, changes)
+    # Unlike the warnings of the change, the check also has the findings about an ALIAS that exists already.
+    findings = (await zones.check())["findings"]
+    warnings = [finding["reason"] for finding in findings if finding["rule"] in _AUDIENCE_RULES]
     is_linked = any(target in preview.names for target in rrsets.get("ALIAS", ()))
     current = [*rrsets.get("A", ()), *rrsets.get("AAAA", ())]
     listed = {*config.addresses, *config.backups}
     dropped = [] if is_linked else [address for address in current if address not in listed]
-    return _NewAlias(zone, owner, changes, has_addresses=bool(current), cname=cname, dropped=dropped)
+    return _NewAlias(
+        zone, owner, changes, has_addresses=bool(current), cname=cname, dropped=dropped, warnings=warnings
+    )
 
 
 async def _change_zone(zone: str, changes: list[requests.Change], zones: NodeZones) -> None:

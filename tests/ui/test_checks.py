@@ -84,6 +84,17 @@ def test_record_fails_over_until_the_check_ends(page, ui_node, servers, width):
     assert records(ui_node, name) == {"A": [SECOND]}
 
 
+def test_review_of_a_private_name_warns_that_the_service_is_public(page, ui_node, servers, width):
+    name = f"private{width}.example"
+    zone(ui_node, name, ("www", "A", FIRST))
+    api(ui_node, "PATCH", f"/v1/zones/{name}", {"settings": {"query_acl": ["10.0.0.0/8"]}})
+    open_form(page, name, FIRST, servers.port)
+    press(page, "Review")
+    shows(page, f"www-private{width}-example.service.example.test. is public")
+    shows(page, "give example.test. a private zone and turn on")
+    look(page, "check-review-private")
+
+
 def test_declining_a_failing_check_changes_nothing(page, ui_node, servers, width):
     name = f"dead{width}.example"
     zone(ui_node, name, ("www", "A", DEAD))

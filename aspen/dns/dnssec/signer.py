@@ -20,6 +20,7 @@ from aspen import limits
 from aspen.dns.dnssec import records
 from aspen.dns.dnssec.chains import NameEntry, denial_chain
 from aspen.dns.dnssec.keys import ZoneKey
+from aspen.dns.dnssec.nsec3 import nsec3_iterations
 from aspen.dns.dnssec.records import DNSKEY, KEY_TYPES, RRSIG, rrsig_key_tag, type_covered
 from aspen.dns.dnssec.rollover import Stage, ZoneKeys
 from aspen.dns.text.presentation import format_rdata
@@ -174,6 +175,18 @@ def with_safe_expire(rdata: bytes) -> bytes:
     """
     # The RDATA ends with EXPIRE and MINIMUM, which have four bytes each.
     return rdata[:-8] + limits.DNSSEC_EXPIRE_S.to_bytes(4, "big") + rdata[-4:]
+
+
+def check_iterations(apex: bytes, nsec3param: bytes, *, is_signed_by_aspen: bool) -> Message | None:
+    """Return a warning if a zone uses NSEC3 with extra iterations. `nsec3param` is empty for NSEC."""
+    if not nsec3param or not nsec3_iterations(nsec3param):
+        return None
+    command = f"aspen zone secure {quote(name_to_text(apex))} --nsec3param '1 0 0 -'"
+    return with_advice(
+        f"the NSEC3 iteration count is {nsec3_iterations(nsec3param)} instead of 0, so resolvers may treat "
+        "the zone as unsigned or reject its answers (RFC 9276 §3)",
+        f": run `{command}`" if is_signed_by_aspen else ": change it on the server that signs the zone",
+    )
 
 
 def check_soa_expire(apex: bytes, soa: RRset) -> Message | None:

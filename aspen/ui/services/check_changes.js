@@ -13,7 +13,7 @@ import { addressType, zoneRoute } from "../zones/hosts.js";
 import { relativeName, toUnicode } from "../zones/records/names.js";
 import { formatTtl } from "../zones/records/values.js";
 import { splitView } from "../zones/views/names.js";
-import { callout } from "../zones/wording.js";
+import { callout, findingSentence } from "../zones/wording.js";
 import { CheckForm, WHEN_ALL_FAIL } from "./check_form.js";
 
 const FIRST_RESULTS_WAIT_MS = 30_000;
@@ -21,6 +21,11 @@ const REQUEST_MARGIN_MS = 10_000;
 const MAX_LISTED_FAILURES = 10;
 const MAX_ALIAS_ADDRESSES = 100; // Of each type. Must match `ALIAS_SERVICE_ADDRESSES`.
 const ADDRESS_TYPES = ["A", "AAAA"];
+/** The titles of the findings about who sees the addresses. Others may only mean that the service is new. */
+const AUDIENCE_WARNINGS = {
+  "public-service": "Anyone can look up these addresses.",
+  "alias-publishes": "The name publishes a hidden service.",
+};
 
 export const checkRoute = (service) => `/v1/checks/${encodeURIComponent(service)}`;
 export const checkPage = (service) => `#/services/${service}`;
@@ -147,12 +152,12 @@ export async function failOver(zone, name, rrsets, signal) {
   const preview = async () => {
     const result = await previewNewCheck(form, startedService);
     if (!result.names.length) throw new Error("services have no DNS names, because the node has no origin");
-    await changeRecords(zone, aliasChange(result), "/v1/dry-run/");
-    return result;
+    const { warnings } = await changeRecords(zone, aliasChange(result), "/v1/dry-run/");
+    return { ...result, warnings: warnings.filter(({ rule }) => rule in AUDIENCE_WARNINGS) };
   };
 
   const review = async (result) => {
-    const { service, config, names } = result;
+    const { service, config, names, warnings } = result;
     const owner = toUnicode(relativeName(name, splitView(zone).name));
     const removed = rrsets.flatMap(({ type, data }) => data.map((address) => ["-", owner, type, address]));
     const longestTtl = Math.max(...rrsets.map(({ ttl }) => ttl));
@@ -160,6 +165,7 @@ export async function failOver(zone, name, rrsets, signal) {
     const content = [
       h("h3", { class: "diff-title" }, `Zone ${displayName(zone)}`),
       diffList([...removed, ["+", owner, "ALIAS", names[0]]], "Changes to the records"),
+      warnings.map((finding) => callout("warn", AUDIENCE_WARNINGS[finding.rule], findingSentence(finding))),
       checkReview(null, result),
       longestTtl > config.ttl_s &&
         note(`Resolvers may cache the current records for up to ${formatTtl(longestTtl)} after you save.`),

@@ -19,7 +19,7 @@ from aspen.dns.dnssec.keys import Role, ZoneKey, build_ds, key_tag
 from aspen.dns.dnssec.parent_problems import ParentProblem, decode_parent_problem
 from aspen.dns.dnssec.records import DNSKEY, NSEC3PARAM, RRSIG, seconds_left
 from aspen.dns.dnssec.rollover import KeyRing, Rollover, Stage, ZoneKeys, foreign_key_records, format_utc_time
-from aspen.dns.dnssec.signer import check_soa_expire
+from aspen.dns.dnssec.signer import check_iterations, check_soa_expire
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS, SOA
 from aspen.dns.wire.name import name_to_text
@@ -244,6 +244,8 @@ async def _signed_status(
         denial="nsec3" if nsec3param else "nsec",
         nsec3param=format_rdata(NSEC3PARAM, nsec3param) if nsec3param else "",
     )
+    if warning := check_iterations(zone.apex, nsec3param, is_signed_by_aspen=keys is not None):
+        status = status.with_warnings(warning)
     undelegated = await find_undelegated(signers.changes.zones, signers.origins, zone)
     return status.with_warnings(*(_undelegated_warning(name, child) for child in undelegated))
 

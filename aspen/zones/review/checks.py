@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.zones.review import access, aliases, chain, delegations, origins, overdue, variants
+from aspen.zones.review import access, aliases, chain, delegations, denial, origins, overdue, variants
 from aspen.zones.review.subject import Check, Subject
 
 SETTINGS_CHECKS: Final[tuple[Check, ...]] = (
@@ -20,6 +20,7 @@ SETTINGS_CHECKS: Final[tuple[Check, ...]] = (
     delegations.check_published_name,
     delegations.check_delegated_in_views,
     delegations.check_shadowing,
+    denial.check_nsec3,
     origins.check_generated_names,
 )
 """These concern a zone as a whole, and ignore `Subject.names`."""
@@ -29,6 +30,7 @@ RECORD_CHECKS: Final[tuple[Check, ...]] = (
     variants.check_child_zones,
     delegations.check_hidden_delegations,
     aliases.check_private_targets,
+    origins.check_service_names,
 )
 
 
