@@ -244,7 +244,8 @@ class DnssecAdmin:
             if not self._zones.existing(apex).signatures_id:
                 raise ZoneError.RuleBroken(f"{signer.name} is not signed", rule="not-signed")
             raise ZoneError.RuleBroken("another server signs this zone with its own keys", rule=PRESIGNED)
-        await signer.change(change)
+        if not has_taken_effect():  # A repeat only takes the steps that follow the change.
+            await signer.change(change)
         await ZoneAttributes(self.changes.proposer, self.changes.zones, apex).mark_reconfigured()
         await self.rollovers.start(signer, self._now_s())
         return await self.status(apex)

@@ -58,7 +58,8 @@ from aspen.zones.signing.incremental import KeyRingUpdate
 from aspen.zones.signing.placement import delegates
 from aspen.zones.signing.whole_zone import PRESIGNED
 from aspen.zones.transaction.conflicts import CONFLICT, retry_conflicts
-from aspen.zones.transaction.proposing import check_editable, propose_zone
+from aspen.zones.transaction.downgrade import propose_zone
+from aspen.zones.transaction.proposing import check_editable
 
 log = structlog.get_logger("aspen.dnssec")
 
@@ -316,7 +317,15 @@ class OriginSigner(Signer):
             )
         if self.is_signed():
             await self.change(change)
-            return
+        else:
+            await self._start_signing(policy)
+        # These steps also complete a request that was interrupted.
+        zone = self._zones.info(self.apex)
+        if zone is not None and zone.signatures_id and zone.presigned is None:
+            await propose_zone(self._proposer, ZoneUnsign(self.apex))
+        await self._changes.delegations.repair([self.apex])
+
+    async def _start_signing(self, policy: PolicyChange) -> None:
         self._check_parent()
         await self._check_children_delegated(self._zones.get(self.apex) or self._origins[self.apex])
         zone = self._zones.info(self.apex)
@@ -334,9 +343,6 @@ class OriginSigner(Signer):
         keys = zone_keys or self._keys.initial_keys(last_ring, policy, int(self._changes.now_s()))
         await self.store(keys.ring)
         await self._proposer.propose(SIGNED_ORIGINS.put(self.name, b""))
-        if zone_keys is not None:
-            await propose_zone(self._proposer, ZoneUnsign(self.apex))
-        await self._changes.delegations.repair([self.apex])
         log.info("origin_signed", origin=self.name)
 
     def _check_parent(self) -> None:

@@ -26,6 +26,7 @@ from aspen.http.ignored import IgnoredInputLog
 from aspen.http.permissions import ALL_ZONES, may_read_some_variant, zone_resource
 from aspen.http.server.routing import Call, Handler, Router
 from aspen.operations import JSON, Operation
+from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.available_memory import available_bytes
 from aspen.state.zones.audiences import Audiences
@@ -71,6 +72,7 @@ class PowerDnsRoutes:
         changes = dnssec_admin.changes
         self._proposer = changes.proposer
         self._zones = changes.zones
+        self._delegations = changes.delegations
         self._notify = notify
         ignored_log = IgnoredInputLog("powerdns")
         self._dnssec = DnssecRoutes(dnssec_admin, ignored_log)
@@ -126,6 +128,8 @@ class PowerDnsRoutes:
     ) -> object:
         """Check that the zone or variant exists and that the caller may access it, then call the handler."""
         await call.wait_for_consistency(self._proposer)
+        if has_taken_effect():  # An interrupted attempt may have deleted the zone, but not its delegations.
+            await self._delegations.repair([name.apex])
         if not name.view:
             exists = self._zones.has(name.apex)
         elif operation is operations.CHANGE or _is_on_view_server(call):

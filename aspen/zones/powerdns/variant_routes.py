@@ -46,6 +46,7 @@ class VariantRoutes:
         self._zones = changes.zones
         self._now_s = changes.now_s
         self._editor = ZoneEditor(changes)
+        self._delegations = changes.delegations
         self._views = views
         self._dnssec = dnssec
         self._aliases = aliases
@@ -63,6 +64,7 @@ class VariantRoutes:
         """Create a variant. If the request has no records, it inherits all of the zone's."""
         call.caller.require_access(zone_resource(name.apex, name.view), write=True)
         if has_taken_effect():
+            await self._delegations.repair([name.apex])
             return
         if self.exists(name):
             raise ZoneError.Exists(f"there is a variant {name} already")

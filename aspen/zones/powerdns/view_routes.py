@@ -18,6 +18,7 @@ from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.request import unquote
 from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
+from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.ports import Proposer
 from aspen.zones.powerdns import operations
 from aspen.zones.powerdns.requests import PowerDnsNetwork, PowerDnsViewMember, decode_body
@@ -65,11 +66,11 @@ class ViewRoutes:
                 f"the view {view} can only have the variant {ZoneName(name.apex, view)}. "
                 "Without it, the view's clients see the zone itself"
             )
-        if name.apex not in self._views.zones(view):
+        if has_taken_effect() or name.apex not in self._views.zones(view):
             await self._variants.create_empty(call, name)
 
     async def remove_variant(self, call: Call, view: str, name: ZoneName) -> None:
-        if name.view != view or name.apex not in self._views.zones(view):
+        if name.view != view or not (has_taken_effect() or name.apex in self._views.zones(view)):
             raise HttpError(404, "not_found", f"the view {view} doesn't have {name}")
         await self._variants.delete(call, name)
 

@@ -55,7 +55,8 @@ from aspen.zones.secondary.catalog_state import (
 from aspen.zones.secondary.full_transfer import FullTransfers
 from aspen.zones.secondary.sharing import check_free_space
 from aspen.zones.secondary.transfer_client import TransferClient
-from aspen.zones.transaction.proposing import check_result, propose_zone
+from aspen.zones.transaction.downgrade import propose_zone
+from aspen.zones.transaction.proposing import check_result
 
 log = structlog.get_logger("aspen.dns.catalog")
 

@@ -20,7 +20,7 @@ from aspen.state.zones.reader import LmdbZones, SecondaryZone
 from aspen.zones.edit.importing import ZoneImport
 from aspen.zones.secondary.sharing import check_free_space
 from aspen.zones.secondary.transfer_client import IncomingTransfer, TransferClient, parse_primary
-from aspen.zones.transaction.proposing import propose_zone
+from aspen.zones.transaction.downgrade import propose_zone
 
 
 class FullTransfers:

@@ -68,8 +68,7 @@ from aspen.zones.secondary.catalog_state import active_membership
 from aspen.zones.secondary.full_transfer import require_secondary, stage_transfer
 from aspen.zones.secondary.sharing import check_free_space
 from aspen.zones.secondary.transfer_client import Difference, IncomingTransfer, TransferClient, parse_primary
-from aspen.zones.transaction.downgrade import propose_change
-from aspen.zones.transaction.proposing import propose_zone
+from aspen.zones.transaction.downgrade import propose_change, propose_zone
 
 log = structlog.get_logger("aspen.dns.secondary")
 

@@ -7,6 +7,8 @@
 | 5 | `ZoneAttributed` | The bare command, followed by its ALIAS changes |
 | 2 | `ZoneEdit` | A strict `ZoneUpdate` |
 | 2 | `ZoneChunk` | `ZoneStage` |
+
+An import contract restricts who may use this module. Everybody else goes through `aspen.zones.edit.commit`.
 """
 
 from __future__ import annotations
@@ -18,7 +20,8 @@ import msgspec
 from aspen import limits
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneReader
-from aspen.errors import LevelTooLow
+from aspen.errors import CommandError, CommandTooLarge, InvariantViolation, LevelTooLow, ZoneError
+from aspen.state.commands import Rejected
 from aspen.state.level import LEVELS
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.zones.change import ZoneChange
@@ -39,7 +42,22 @@ from aspen.state.zones.commands import (
     ZoneUpdate,
 )
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.transaction.proposing import propose_zone
+from aspen.zones.transaction.proposing import NotApplied
+
+
+async def propose_zone(proposer: Proposer, command: ZoneCommand) -> ZoneResult:
+    """Raises `ProposalError`, `CommandTooLarge`, or `ZoneError.Limit` for any other exceeded limit."""
+    try:
+        result = await proposer.propose(command)
+    except CommandTooLarge:
+        raise
+    except CommandError as error:
+        raise ZoneError.Limit(str(error)) from None
+    if isinstance(result, Rejected):
+        raise NotApplied(result.reason)
+    if not isinstance(result, ZoneResult):
+        raise InvariantViolation("a zone command returned a result of the wrong type")
+    return result
 
 
 async def propose_change(proposer: Proposer, change: ZoneChange) -> ZoneResult:

@@ -1,17 +1,14 @@
-"""Proposes zone commands to the cluster, and converts rejections to `ZoneError`."""
+"""Converts the rejection of a proposed zone command to a `ZoneError`."""
 
 from __future__ import annotations
 
 from typing import Final
 
 from aspen.dns.zones.zone import ZoneReader
-from aspen.errors import CommandError, CommandTooLarge, InvariantViolation, ZoneError
-from aspen.state.commands import Rejected
-from aspen.state.ports import Proposer
+from aspen.errors import ZoneError
 from aspen.state.zones.advice import result_message
 from aspen.state.zones.apply import read_only_secondary
 from aspen.state.zones.commands import (
-    ZoneCommand,
     ZoneResult,
     ZoneStatus,
 )
@@ -28,21 +25,6 @@ _ERRORS: Final = {
 
 class NotApplied(ZoneError.Limit):  # type: ignore[misc,valid-type]  # mypy sees the base class as a variable.
     """The state machine rejected a command that had passed the proposer's validation."""
-
-
-async def propose_zone(proposer: Proposer, command: ZoneCommand) -> ZoneResult:
-    """Raises `ProposalError`, `CommandTooLarge`, or `ZoneError.Limit` for any other exceeded limit."""
-    try:
-        result = await proposer.propose(command)
-    except CommandTooLarge:
-        raise
-    except CommandError as error:
-        raise ZoneError.Limit(str(error)) from None
-    if isinstance(result, Rejected):
-        raise NotApplied(result.reason)
-    if not isinstance(result, ZoneResult):
-        raise InvariantViolation("a zone command returned a result of the wrong type")
-    return result
 
 
 def check_result(result: ZoneResult, source: str = "") -> ZoneResult:

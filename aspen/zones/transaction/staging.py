@@ -32,8 +32,8 @@ from aspen.state.zones.commands import (
     ZoneResult,
     ZoneStatus,
 )
-from aspen.zones.transaction.downgrade import propose_change
-from aspen.zones.transaction.proposing import check_result, propose_zone
+from aspen.zones.transaction.downgrade import propose_change, propose_zone
+from aspen.zones.transaction.proposing import check_result
 
 
 @dataclass(eq=False)
