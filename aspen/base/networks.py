@@ -132,6 +132,17 @@ class Networks:
         return result
 
 
+def from_ranges(ranges: Iterable[tuple[int, int]]) -> Networks:
+    """Return the addresses in half-open ranges of the number line, which must be sorted and disjoint."""
+    result = Networks()
+    for first, end in ranges:
+        if result._edges and result._edges[-1] == first:
+            result._edges[-1] = end
+        else:
+            result._edges += [first, end]
+    return result
+
+
 def nested_entries(entries: Sequence[Entry]) -> list[tuple[int, list[Entry]]]:
     """Return the positions at which a network starts or ends, in order, with the entries that match there.
 

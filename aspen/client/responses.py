@@ -458,10 +458,34 @@ class MatchedView(TypedDict):
     network: str
 
 
+class LookupStep(TypedDict):
+    kind: Literal[
+        "acl",
+        "alias",
+        "cname",
+        "delegation",
+        "dname",
+        "kv",
+        "packet",
+        "resolver",
+        "rule",
+        "service",
+        "unanswered",
+        "variant",
+        "view",
+        "wildcard",
+        "zone",
+    ]
+    name: str
+    subject: str
+    text: str
+
+
 class QueryAnswered(TypedDict):
     views: list[MatchedView]
     message: str
     response: dict[str, Any]
+    steps: list[LookupStep]
 
 
 class ForwardDetails(TypedDict):

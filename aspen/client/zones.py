@@ -58,6 +58,15 @@ class ViewAnswer(NamedTuple):
     """The client's views in order of precedence, each with its name in `view` and the matching `network`."""
 
 
+class ExplainedAnswer(NamedTuple):
+    """A `ViewAnswer` with the steps that have led to it."""
+
+    response: bytes
+    views: list[responses.MatchedView]
+    steps: list[responses.LookupStep]
+    """Each has a `kind`, `name`, `subject` and `text`. There are none only if the node is too old."""
+
+
 class NodeZones:
     """Manages zones and their records through an open `NodeClient` or `Client`.
 
@@ -633,11 +642,18 @@ class NodeZones:
 
     async def query_as(self, address: str | None, query: bytes, *, key: str | None = None) -> ViewAnswer:
         """Answer a DNS query in wire format as if it came from `address`, or were signed with `key`."""
+        answer = await self.explain_as(address, query, key=key)
+        return ViewAnswer(answer.response, answer.views)
+
+    async def explain_as(
+        self, address: str | None, query: bytes, *, key: str | None = None
+    ) -> ExplainedAnswer:
+        """Like `query_as`, but also return the steps that have led to the answer."""
         encoded = base64.urlsafe_b64encode(query).decode().rstrip("=")
         result: responses.QueryAnswered = await self._call(
             views.QUERY_AS, address=address, key=key, dns=encoded
         )
-        return ViewAnswer(base64.b64decode(result["message"]), result["views"])
+        return ExplainedAnswer(base64.b64decode(result["message"]), result["views"], result.get("steps", []))
 
     async def forwards(self) -> list[responses.ForwardDetails]:
         """Return all forwarding rules, each with its `suffix`, `view`, `servers` and `warnings`."""

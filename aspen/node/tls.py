@@ -16,7 +16,7 @@ from aspen import limits
 from aspen.cluster.duties import LeaderTask
 from aspen.cluster.level import member_process
 from aspen.config import CertMode, ClusterBootstrapConfig, HttpsConfig, is_address
-from aspen.dns.answer.lookup import AnswerContext
+from aspen.dns.answer.lookup import AnswerContext, Upstream, resolve
 from aspen.dns.server.connection_answers import MessageAnswers, Padding
 from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.server.sockets import adopt_udp, bind_each, bind_tcp, bind_udp
@@ -49,7 +49,6 @@ from aspen.tls.doq import DoqServer
 from aspen.tls.listener import TlsListener
 from aspen.tls.order_conditions import Conditions, NameAddresses
 from aspen.tls.order_selection import CertificateRequest, requested_certificate
-from aspen.zones.aliases.reader import resolve_unchecked
 from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.editor import ZoneEditor
@@ -127,7 +126,7 @@ class Tls(Part):
         served: set[str] = set()
         for rrtype in (A, AAAA):
             try:
-                resolution = resolve_unchecked(context, owner, rrtype)
+                resolution = resolve(context, owner, rrtype, client=None, upstream=Upstream.STOP)
             except UnknownKey:
                 return None
             if resolution.upstream_name or not resolution.authoritative:

@@ -75,7 +75,7 @@ DELETE_VIEW: Final = _view(
 QUERY_AS: Final = _views(
     "GET /v1/query-as",
     "Answer a DNS query as if it came from another client",
-    "The client's views, and the response that it would get over TCP.",
+    "The client's views, the response that it would get over TCP, and the steps that lead to it.",
     description="Give `address`, `key` or both, and either `dns` or `name`.",
     answer=_TYPES + "QueryAnswered",
     errors={404: "No TSIG key has this name."},

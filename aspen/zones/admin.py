@@ -90,7 +90,10 @@ class ZoneAdmin:
         self._user = user
         self._aliases = aliases
         self._editor = ZoneEditor(changes, user.author)
-        self._review = Review(changes.zones, user.reader, origins=changes.origins, is_dry_run=is_dry_run)
+        served = None if aliases is None else aliases.served()
+        self._review = Review(
+            changes.zones, user.reader, origins=changes.origins, served=served, is_dry_run=is_dry_run
+        )
 
     async def _catch_up(self) -> None:
         await self._changes.proposer.barrier(Consistency.CONSISTENT)

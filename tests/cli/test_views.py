@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 
 from tests.support.cli.documented import blocks_for
 from tests.support.cli.guides import follow_guide
-from tests.support.cli.runner import aspen
+from tests.support.cli.runner import aspen, on_terminal
 from tests.support.real_node import node_in_thread, set_limit, url_of
 
 VARIANT = "example.com..internal"
@@ -223,6 +223,16 @@ def test_dig_answers_as_another_client(variant):
     assert sh("dig www.example.com --as 10.0.0.7 +short") == "10.0.0.5\n"
     assert sh("dig www.example.com --as 192.0.2.7 +short") == "192.0.2.1\n"
     assert ";; view: internal (10.0.0.0/8)" in sh("dig missing.example.com --as 10.0.0.7", 3)
+
+
+def test_dig_prints_the_steps_on_a_terminal_or_when_asked(variant):
+    line = "dig www.example.com --as 10.0.0.7"
+    step = f";; 3. the client sees the variant {VARIANT}, which overrides these records"
+    assert step in on_terminal(*line.split())
+    assert step in sh(f"{line} --explain")
+    assert "variant" not in sh(line) + sh(f"{line} --json") + on_terminal(*line.split(), "+short")
+    assert json.loads(sh(f"{line} --json --explain"))["steps"][2]["subject"] == VARIANT
+    sh("dig www.example.com --explain", 2, "--as ADDRESS")
 
 
 def test_check_names_the_view_of_an_address(variant):

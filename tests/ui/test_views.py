@@ -88,6 +88,7 @@ def test_variant_is_edited_in_one_table(page, ui_node):
     page.get_by_label("Client address").fill(client)
     enter(page.get_by_label("Domain name"), f"www.{name}")
     assert cells(page, "Answer")[0][:3] == [f"www.{name}", "A", "10.0.0.5"]
+    expect(page.get_by_role("list", name="Steps")).to_contain_text(f"the variant {variant}, which overrides")
     look(page, "views-lookup")
 
     visit(page, "search?q=10.0.0.5")

@@ -14,10 +14,12 @@ import pytest
 from aspen.api.zones import RecordChange
 from aspen.errors import InputError, ZoneError
 from tests.support.dns.forwarding import ScriptedResolver
+from tests.support.dns.split_site import split_site
 from tests.support.node_handle import quiet_node
 from tests.support.state.zone_helpers import HEAD, OPEN, change_records, follow_aliases, op, primary_reply
 from tests.support.tiers import scaled, seeds
 from tests.zones.zone_model.access import FROM_RESOLVER, FROM_RULE, PROBED_NAME
+from tests.zones.zone_model.resolution_walk import ResolutionWalk
 from tests.zones.zone_model.walk import Walk
 
 pytestmark = pytest.mark.both_loops
@@ -41,6 +43,28 @@ async def test_zones_behave_like_the_model(tmp_path, seed):
         with Walk(tmp_path, seed, *servers) as walk:
             await asyncio.to_thread(walk.run, rounds=scaled(1, nightly=6), starts_signed=seed % 2 == 1)
     assert set(walk.performed) == {"CommandLine", "Http", "Embedded", "PowerDns", "DynamicUpdates"}
+
+
+@pytest.mark.parametrize("seed", seeds(2, nightly=4))
+async def test_every_alias_answers_as_its_target_does(tmp_path, seed):
+    async with split_site(tmp_path) as site:
+        walk = ResolutionWalk(site, seed)
+        await walk.populate()
+        for _ in range(scaled(6, nightly=25)):
+            await walk.take_steps(3)
+            await walk.check_aliases()
+    assert walk.seen >= {"followed", "warned"}
+
+
+@pytest.mark.parametrize("seed", seeds(2, nightly=4))
+async def test_explanations_agree_with_the_server(tmp_path, seed):
+    async with split_site(tmp_path) as site:
+        walk = ResolutionWalk(site, seed)
+        await walk.populate()
+        for _ in range(scaled(5, nightly=20)):
+            await walk.take_steps(5)
+            await walk.check_explanations(40)
+    assert walk.seen >= {"view", "zone", "variant", "wildcard", "cname", "alias", "resolver", "unanswered"}
 
 
 @pytest.fixture

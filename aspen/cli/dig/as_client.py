@@ -8,16 +8,16 @@ from __future__ import annotations
 
 import ipaddress
 
-from aspen.cli.common import Nodes
+from aspen.cli.common import Nodes, printable
 from aspen.cli.dig.query_options import QueryOptions
 from aspen.cli.dig.question import Question, build_message
-from aspen.client.zones import ViewAnswer
+from aspen.client.zones import ExplainedAnswer
 from aspen.errors import InputError
 
 
 def ask_as(
     nodes: Nodes, question: Question, options: QueryOptions, address: str | None, key: str | None
-) -> ViewAnswer:
+) -> ExplainedAnswer:
     """Return the node's response to a client with this address or TSIG key. Raises `InputError`."""
     if options.http or options.enabled & {"tcp", "tls"}:
         raise InputError("--as asks the admin API at --addr, so the query has no transport to choose")
@@ -29,10 +29,14 @@ def ask_as(
         except ValueError:
             raise InputError(f"--as needs an IPv4 or IPv6 address, not {address!r}") from None
     query = build_message(question, options)
-    return nodes.call_zones(lambda zones: zones.query_as(address, query, key=key))
+    return nodes.call_zones(lambda zones: zones.explain_as(address, query, key=key))
 
 
-def describe_views(answer: ViewAnswer) -> str:
+def format_steps(answer: ExplainedAnswer) -> list[str]:
+    return [f";; {number}. {printable(step['text'])}" for number, step in enumerate(answer.steps, 1)]
+
+
+def describe_views(answer: ExplainedAnswer) -> str:
     """Say which views the client is in, in their order of precedence."""
     views = [f"{match['view']} ({match['network'] or 'by its key'})" for match in answer.views]
     return f"view: {', then '.join(views) or 'none'}"

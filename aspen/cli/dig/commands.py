@@ -54,6 +54,9 @@ def dig(
     as_key: Annotated[
         str | None, option("--as-key KEY", "Like --as, for a client that signs with this TSIG key.")
     ] = None,
+    explain: Annotated[
+        bool, option("--explain", "With --as, print the steps that led to the answer. [on a terminal]")
+    ] = False,
 ) -> None:
     """Send a DNS query to a node.
 
@@ -97,8 +100,10 @@ def dig(
     if as_address is not None or as_key is not None:
         if hosts or port or ipv4 or ipv6:
             raise InputError("--as asks the admin API: select the node with --addr, not a DNS server or port")
-        _query_as(nodes, question, options, as_address, as_key)
+        _query_as(nodes, question, options, as_address, as_key, explain=explain)
         return
+    if explain:
+        raise InputError("--explain needs a client to answer for: add --as ADDRESS or --as-key KEY")
     host, port = _given_server(hosts, port, options) if hosts else _node_server(nodes, port, options)
     _query(nodes, _resolve(host, port, ipv4=ipv4, ipv6=ipv6), question, options)
 
@@ -126,20 +131,34 @@ def _query(nodes: Nodes, server: Server, question: Question, options: QueryOptio
 
 
 def _query_as(
-    nodes: Nodes, question: Question, options: QueryOptions, address: str | None, key: str | None
+    nodes: Nodes,
+    question: Question,
+    options: QueryOptions,
+    address: str | None,
+    key: str | None,
+    *,
+    explain: bool,
 ) -> None:
     """Like `_query`, for the response that another client would get."""
-    from aspen.cli.dig.as_client import ask_as, describe_views
+    from aspen.cli.dig.as_client import ask_as, describe_views, format_steps
     from aspen.cli.dig.output import format_response
     from aspen.dns.text.inspect import decode_response
 
     answer = ask_as(nodes, question, options, address, key)
     response = decode_response(answer.response)
+    if explain and not answer.steps:
+        raise InputError("this node can't explain its answers: upgrade it, or omit --explain")
     if nodes.as_json:
-        print_json({**response.as_json(), "views": answer.views})
+        steps = {"steps": answer.steps} if explain else {}
+        print_json({**response.as_json(), "views": answer.views, **steps})
     else:
-        if "comments" in options.enabled:
+        has_comments = "comments" in options.enabled
+        if has_comments:
             print(f";; {describe_views(answer)}")
+        if explain or (has_comments and sys.stdout.isatty()):
+            print(*format_steps(answer), sep="\n")
+        elif has_comments and any(step["kind"] in ("rule", "resolver") for step in answer.steps):
+            nodes.note("the query was forwarded to another server: add --explain to see why")
         sys.stdout.writelines(f"{line}\n" for line in format_response(response, options))
         if "stats" in options.enabled:
             print(f";; MSG SIZE  rcvd: {len(answer.response)}")

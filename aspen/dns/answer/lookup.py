@@ -598,6 +598,10 @@ class Resolution:
         """The lower-cased name that is left for a resolver to answer, or empty if the answer is complete."""
 
 
+Visit = tuple[bytes, PacketLocation | ServedZone | None]
+"""A lower-cased name of a chain, and what `locate` has found for it."""
+
+
 def resolve(
     context: AnswerContext,
     qname: bytes,
@@ -609,6 +613,7 @@ def resolve(
     compact_ok: bool = False,
     limit: int = DNS_TCP_MESSAGE_BYTES,
     upstream: Upstream = Upstream.IGNORE,
+    visits: list[Visit] | None = None,
 ) -> Resolution:
     """Resolve `qname`, which is in the client's letter case.
 
@@ -618,10 +623,12 @@ def resolve(
     `client` and `key`, the TSIG key of the query, are checked against the zones' ACLs. The cluster's own
     lookups pass None as the client, and skip that check.
 
+    Each name that is looked up is appended to `visits`, for `aspen.dns.answer.explain`.
+
     Raises `CannotSign` if online signing fails.
     """
     resolver = _Resolver(context, qtype, client, key, dnssec_ok, compact_ok, limit, upstream)
-    resolver.run(qname)
+    resolver.run(qname, visits)
     return resolver.resolution
 
 
@@ -661,7 +668,7 @@ class _Resolver:
         self._is_oversized = False
         """True if a service's records alone exceed the limit, leaving no room for addresses or signatures."""
 
-    def run(self, qname: bytes) -> None:
+    def run(self, qname: bytes, visits: list[Visit] | None) -> None:
         name: bytes | None = qname
         while name is not None:
             canonical = name.lower()
@@ -669,6 +676,8 @@ class _Resolver:
                 return
             self._seen.add(canonical)
             source = locate(self._context, canonical, self._qtype)
+            if visits is not None:
+                visits.append((canonical, source))
             if self._upstream is not Upstream.IGNORE and self._stops_at(source, canonical):
                 return
             if source is None or (self._alias_count and self._is_outside(source, canonical)):

@@ -20,7 +20,7 @@ from collections.abc import Mapping
 from ipaddress import ip_address
 from typing import Final, NamedTuple, Protocol
 
-from aspen.base.networks import Entry, Networks, nested_entries, position, unmapped
+from aspen.base.networks import Entry, Networks, from_ranges, nested_entries, position, unmapped
 from aspen.dns.answer.forward_rules import RuleTable
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.views import ViewDefinition
@@ -203,6 +203,16 @@ class ViewTable:
         ranges = self._ranges(address)
         selected = ranges.containing(Subnet(address, ranges.address_bits))
         return [ViewMatch(view, str(entry.network)) for view, entry in selected.items()]
+
+    def addresses_by_views(self) -> dict[ViewNames, Networks]:
+        """Divide all addresses by the views that they are in."""
+        by_number: dict[int, list[tuple[int, int]]] = {}
+        for ranges in (self._ipv4, self._ipv6):
+            edges = [position(start) for start in ranges.starts]
+            edges.append(edges[0] + (1 << ranges.address_bits))
+            for index, number in enumerate(ranges.numbers):
+                by_number.setdefault(number, []).append((edges[index], edges[index + 1]))
+        return {self.selections[number]: from_ranges(spans) for number, spans in by_number.items()}
 
     def _ranges(self, address: bytes) -> _Ranges:
         return self._ipv4 if len(address) == _IPV4_BYTES else self._ipv6

@@ -74,7 +74,7 @@ class Withholding:
             zone = locate(self._context, found.name, found.rrtype)
             if not isinstance(zone, ServedZone):
                 return False
-            owner = _matching_owner(zone, found.name)
+            owner = matching_owner(zone, found.name)
             if zone.lists_services and not zone.base.node(owner):  # Stored records take precedence.
                 return True
             alias = None if found.rrtype == SRV else self._find_alias(zone.base, owner, found)
@@ -122,7 +122,7 @@ def _end_of_answer(resolution: Resolution, name: bytes, qtype: int) -> _Found | 
     return _Found(name, qtype, frozenset()) if is_negative else None
 
 
-def _matching_owner(zone: ServedZone, name: bytes) -> bytes:
+def matching_owner(zone: ServedZone, name: bytes) -> bytes:
     """Return a name if it exists, or else the wildcard that would match it (RFC 4592 §3.3.1)."""
     encloser = name
     while encloser != zone.apex and zone.node(encloser) is None:

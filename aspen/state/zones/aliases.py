@@ -51,7 +51,7 @@ class Alias(msgspec.Struct, frozen=True):
     view: str = ""
     """The view of the variant that has the alias, or empty if the zone itself has it."""
     approved: tuple[str, ...] = ()
-    """The other zones whose addresses it may publish (see `aspen.zones.aliases.sources`)."""
+    """The other zones whose addresses it may publish (see `aspen.zones.aliases.resolution`)."""
 
     @property
     def setting(self) -> str:

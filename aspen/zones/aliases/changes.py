@@ -1,6 +1,6 @@
 """Finds out what has changed among the data that ALIAS targets depend on.
 
-Resolving a target in a `recording` context notes the *sources* that it reads, and `poll` later returns those
+Resolving a target with a `recording` lookup notes the *sources* that it reads, and `poll` later returns those
 that have changed. A counter guards each kind of source, so a poll reads almost nothing on an idle node.
 
 The store changes concurrently. A source's version is therefore always taken before its data is read, which
@@ -15,6 +15,7 @@ from typing import Final, Literal, NamedTuple
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.cluster_records import PacketSource
+from aspen.dns.answer.explain import OutsideName
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.service_names import Instances, ServiceNames
 from aspen.dns.server.dht_fallback import UnknownKey
@@ -24,18 +25,16 @@ from aspen.operations.registry import PREFIX
 from aspen.state.kv.reader import LmdbKv, LmdbKvSource
 from aspen.state.level import cluster_level
 from aspen.state.settings import LmdbSettings
-from aspen.state.zones.aliases import Alias
-from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.change_detector import ZoneChangeDetector
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.aliases.sources import AliasSources
+from aspen.zones.lookup.audiences import AudienceLookup, Clients, Viewpoint
 
-Kind = Literal["cluster", "zone", "service", "packet", "lookup"]
-Source = tuple[Kind, bytes]
-"""A kind with an apex, a service, a public key or an external name. What it names needn't exist."""
+Kind = Literal["cluster", "zone", "service", "packet"]
+Source = tuple[Kind, bytes] | OutsideName
+"""A kind with an apex, a service or a public key, or an external name. What it names needn't exist."""
 
 CLUSTER: Final[Source] = ("cluster", b"")
-"""The views, the members and the feature level. They rarely change, and everything depends on them."""
+"""The views, forwarding rules, members and feature level. They rarely change, and affect everything."""
 _ANY_SERVICE: Final = b""
 
 
@@ -107,21 +106,21 @@ class SourceChanges:
         self._zones = zones
         self._kv = LmdbKvSource(zones.store)
         self._registry = RegistryReader(self._kv)
-        self._audiences = Audiences(zones)
+        self._clients = Clients(zones, served)
         self._services = _Versions("service", self._service_version)
         self._packets = _Versions("packet", self._packet_version)
         self._zone_changes = ZoneChangeDetector(zones)
         self._cluster_version: object = None
         self._settings_counter: int | None = None
 
-    def recording(self, alias: Alias, sources: set[Source]) -> AnswerContext:
-        """Return the data that an alias sees. Reading it adds to `sources`."""
-        return self._served._replace(
-            zones=AliasSources(
-                self._zones, self._audiences, alias, on_read=lambda apex: sources.add(("zone", apex))
-            ),
+    def recording(self, viewpoint: Viewpoint, sources: set[Source]) -> AudienceLookup:
+        """Return a lookup that adds whatever it reads to `sources`."""
+        context = self._served._replace(
             services=ServiceNames(_RecordingRegistry(self._registry, self._services, sources)),
             packets=_RecordingPackets(self._served.packets, self._packets, sources),
+        )
+        return AudienceLookup(
+            self._clients, viewpoint, context, on_read=lambda apex: sources.add(("zone", apex))
         )
 
     async def poll(self, counters: ChangeCounters, in_use: Container[Source], now_ms: int) -> set[Source]:
@@ -132,9 +131,14 @@ class SourceChanges:
         changed |= await self._packets.poll((counters.store, now_ms // limits.ALIAS_RECHECK_MS), in_use)
         if counters.settings != self._settings_counter:
             self._settings_counter = counters.settings
-            self._audiences = Audiences(self._zones)
+            self._clients = Clients(self._zones, self._served)
             changed.update(("zone", apex) for apex in self._zone_changes.poll())
-        version = (self._audiences.views, self._served.members.nodes, cluster_level(LmdbSettings(store)))
+        version = (
+            self._clients.audiences.views,
+            self._clients.rules.by_suffix,
+            self._served.members.nodes,
+            cluster_level(LmdbSettings(store)),
+        )
         if version != self._cluster_version:
             self._cluster_version = version
             changed.add(CLUSTER)

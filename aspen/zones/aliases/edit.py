@@ -24,12 +24,12 @@ from aspen.state.zones.aliases import (
     get_alias,
     read_aliases,
 )
-from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.change import AliasChanges
 from aspen.state.zones.commands import UNSPECIFIED_TTL, ChangeKind, RecordUpdate
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import without_view
-from aspen.zones.aliases.sources import approvals
+from aspen.zones.aliases.resolution import approvals
+from aspen.zones.lookup.audiences import Clients
 from aspen.zones.transaction.draft import DraftEntry, RecordEntry
 
 
@@ -54,7 +54,7 @@ class AliasEdit:
         self._apex = apex
         self._view = zones.view
         self._zones = without_view(zones)
-        self._audiences = Audiences(self._zones)
+        self._clients = Clients(self._zones)
         self.before = current_aliases(zones, apex)
         self.after = dict(self.before)
         self._in_other_zones: dict[bytes, Alias | None] = {}
@@ -69,7 +69,7 @@ class AliasEdit:
         if ttl == UNSPECIFIED_TTL:
             ttl = limits.ALIAS_TTL_S
         alias = Alias(self._apex, owner, name_to_text(target), ttl, self._view)
-        approved = approvals(self._zones, self._audiences, alias, self.before.get(owner))
+        approved = approvals(self._clients, alias, self.before.get(owner))
         self.after[owner] = replace(alias, approved=approved)
 
     def _leads_to(self, name: bytes, owner: bytes) -> bool:

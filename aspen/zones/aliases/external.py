@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from aspen import limits
 from aspen.base.tasks import Tasks
+from aspen.dns.answer.explain import OutsideName
 from aspen.dns.client import DnsClient
 from aspen.zones.aliases.targets import Lookup, look_up
 
@@ -16,7 +17,7 @@ from aspen.zones.aliases.targets import Lookup, look_up
 class _Lane:
     """A queue of names, with workers of its own."""
 
-    queue: deque[bytes] = field(default_factory=deque)
+    queue: deque[OutsideName] = field(default_factory=deque)
     worker_count: int = 0
 
 
@@ -26,20 +27,20 @@ class ExternalTargets:
     def __init__(self, client: DnsClient, is_leader: Callable[[], bool]) -> None:
         self._client = client
         self._is_leader = is_leader
-        self.results: dict[bytes, Lookup] = {}
+        self.results: dict[OutsideName, Lookup] = {}
         """The latest result for each name that has been looked up."""
-        self._due_ms: dict[bytes, int | None] = {}
+        self._due_ms: dict[OutsideName, int | None] = {}
         """The time of each name's next lookup. It is None while the lookup is queued or running."""
-        self._waiting_since_ms: dict[bytes, int] = {}
+        self._waiting_since_ms: dict[OutsideName, int] = {}
         """When each lookup that is queued or running became due."""
-        self._changed: set[bytes] = set()
+        self._changed: set[OutsideName] = set()
         self._regular = _Lane()
         self._retries = _Lane()
         """Lookups that time out occupy their workers for long, so they are kept apart from the others."""
         self._now_ms = 0
         self._workers = Tasks()
 
-    def track(self, names: Collection[bytes], urgent: Collection[bytes], now_ms: int) -> None:
+    def track(self, names: Collection[OutsideName], urgent: Collection[OutsideName], now_ms: int) -> None:
         """Set the names to keep up to date, and start the lookups that are due. This never waits.
 
         A new name that is `urgent` goes before all others. The first lookups of the other new names are
@@ -71,18 +72,18 @@ class ExternalTargets:
                 lane.worker_count += 1
                 self._workers.start(self._work(lane), "ALIAS lookups")
 
-    def _note_waiting(self, name: bytes) -> None:
+    def _note_waiting(self, name: OutsideName) -> None:
         """Count a lookup that is late as failed, because the last result has expired."""
         waited_ms = self._now_ms - self._waiting_since_ms.setdefault(name, self._now_ms)
         last = self.results.get(name, Lookup({}))
         if waited_ms >= limits.ALIAS_LOOKUP_LATE_MS and not last.error:
             self._set_result(name, last._replace(error="the resolver's answer is overdue"))
 
-    def _set_result(self, name: bytes, lookup: Lookup) -> None:
+    def _set_result(self, name: OutsideName, lookup: Lookup) -> None:
         self.results[name] = lookup
         self._changed.add(name)
 
-    def take_changed(self) -> set[bytes]:
+    def take_changed(self) -> set[OutsideName]:
         """Return the names that have got a result since the last call."""
         changed = self._changed
         self._changed = set()

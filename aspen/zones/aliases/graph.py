@@ -9,28 +9,43 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
+from aspen.dns.answer.explain import OutsideName
+from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.state.zones.aliases import Alias
+from aspen.state.zones.reader import LmdbZone
 from aspen.zones.aliases.changes import Source
 from aspen.zones.aliases.comparison import NO_DIFFERENCE, Difference
 from aspen.zones.aliases.resolution import UNKNOWN, Resolved
+from aspen.zones.lookup.audiences import Viewpoint
+
+
+class Pattern(NamedTuple):
+    """All that the addresses of an alias depend on."""
+
+    target: bytes
+    viewpoint: Viewpoint
+    approved: tuple[str, ...]
+
+    @classmethod
+    def of(cls, alias: Alias, zone: LmdbZone | None) -> Pattern:
+        return cls(alias.canonical_target, Viewpoint.of(zone, alias), alias.approved)
 
 
 @dataclass(slots=True, eq=False)
 class Target:
     """A target name as one audience sees it."""
 
-    pattern: Alias
-    """What its aliases have in common (see `target_pattern`)."""
+    pattern: Pattern
     aliases: set[TrackedAlias] = field(default_factory=set)
     sources: Collection[Source] = ()
     resolved: Resolved = UNKNOWN
 
     def __str__(self) -> str:
-        return self.pattern.target
+        return name_to_text(self.pattern.target)
 
 
 @dataclass(slots=True, eq=False)
@@ -63,19 +78,13 @@ class TrackedAlias:
         return str(ZoneName(self.alias.owner, self.alias.view))
 
 
-def target_pattern(alias: Alias, settings: ZoneSettings | None) -> Alias:
-    """Reduce an alias to what its target's addresses depend on. The zone matters only if it is private."""
-    is_private = settings is not None and (settings.views or settings.query_acl)
-    return Alias(alias.apex if is_private else b"", b"", alias.target.lower(), 0, alias.view, alias.approved)
-
-
 class AliasGraph:
     def __init__(self) -> None:
         self._by_zone: dict[bytes, dict[tuple[bytes, str], TrackedAlias]] = {}
         """The aliases by apex, and then by owner name and view."""
-        self.targets: dict[Alias, Target] = {}
+        self.targets: dict[Pattern, Target] = {}
         self.dependents: dict[Source, set[Target]] = {}
-        self.external_names: set[bytes] = set()
+        self.external_names: set[OutsideName] = set()
         """The names among the sources that need lookups."""
 
     def __iter__(self) -> Iterator[TrackedAlias]:
@@ -91,7 +100,7 @@ class AliasGraph:
     def find(self, apex: bytes, owner: bytes, view: str) -> TrackedAlias | None:
         return self._by_zone.get(apex, {}).get((owner, view))
 
-    def add(self, alias: Alias, pattern: Alias, *, is_new: bool) -> TrackedAlias:
+    def add(self, alias: Alias, pattern: Pattern, *, is_new: bool) -> TrackedAlias:
         if pattern not in self.targets:
             self.targets[pattern] = Target(pattern)
         tracked = TrackedAlias(alias, self.targets[pattern], is_new)
@@ -115,17 +124,16 @@ class AliasGraph:
             self.dependents[source].remove(target)
             if not self.dependents[source]:
                 del self.dependents[source]
-                kind, name = source
-                if kind == "lookup":
-                    self.external_names.remove(name)
+                if isinstance(source, OutsideName):
+                    self.external_names.remove(source)
         target.sources = tuple(sources)
         for source in sources:
             self.dependents.setdefault(source, set()).add(target)
-        self.external_names.update(name for kind, name in sources if kind == "lookup")
+        self.external_names.update(source for source in sources if isinstance(source, OutsideName))
 
-    def followers(self, names: Collection[tuple[bytes, bytes]]) -> Iterator[TrackedAlias]:
-        """Yield the aliases whose addresses come from one of these pairs of an apex and an owner name."""
-        for apex in {apex for apex, _ in names}:
+    def followers(self, names: Collection[tuple[bytes, bytes, str]]) -> Iterator[TrackedAlias]:
+        """Yield the aliases whose addresses come from one of these names (see `answered_by`)."""
+        for apex in {apex for apex, _, _ in names}:
             for target in self.dependents.get(("zone", apex), ()):
                 if target.resolved.answered_by in names:
                     yield from target.aliases
@@ -133,7 +141,7 @@ class AliasGraph:
     def has_outdated_target(self, tracked: TrackedAlias) -> bool:
         """Return True if an alias has its addresses from another one, which is outdated."""
         answered_by = tracked.target.resolved.answered_by
-        other = None if answered_by is None else self.find(*answered_by, tracked.alias.view)
+        other = None if answered_by is None else self.find(*answered_by)
         return other is not None and other.is_outdated and not self.leads_into_loop(tracked)
 
     def leads_into_loop(self, start: TrackedAlias) -> bool:
@@ -143,5 +151,5 @@ class AliasGraph:
         while tracked is not None and tracked not in seen:
             seen.add(tracked)
             answered_by = tracked.target.resolved.answered_by
-            tracked = None if answered_by is None else self.find(*answered_by, start.alias.view)
+            tracked = None if answered_by is None else self.find(*answered_by)
         return tracked is not None

@@ -20,29 +20,22 @@ import msgspec
 
 from aspen import limits
 from aspen.base.tasks import Pace
+from aspen.dns.answer.explain import OutsideName
 from aspen.dns.answer.lookup import (
     AnswerContext,
-    PacketLocation,
-    Resolution,
-    Upstream,
     Verdict,
-    locate,
-    resolve,
     search,
 )
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.client import DnsClient
-from aspen.dns.server.dht_fallback import UnknownKey
-from aspen.dns.wire.message import AAAA, CNAME, NS, A
+from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import name_to_text, relative_to
-from aspen.dns.zones.placeholder import ADDRESS_TYPES
+from aspen.dns.zones.placeholder import ADDRESS_TYPES, has_addresses
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneReader
-from aspen.errors import InputError
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import STORED_ALIASES, Alias, alias_setting, read_aliases
-from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import read_in_view
 from aspen.zones.aliases.failures import (
@@ -52,13 +45,13 @@ from aspen.zones.aliases.failures import (
     best_explanation,
     overdue_failures,
 )
-from aspen.zones.aliases.sources import AliasSources, approvals
+from aspen.zones.aliases.resolution import UNKNOWN, Lookups, Resolved, approvals, resolve_target
 from aspen.zones.aliases.targets import Lookup, look_up
+from aspen.zones.lookup.audiences import Clients, stored_zones
 
 TYPE: Final = "ALIAS"
 ENABLE_HINT: Final = "to follow external names, set dns_server.alias_outside on every node"
 LOOP: Final = "it leads back to the ALIAS"
-PRIVATE: Final = "fewer clients may query it than the ALIAS: somebody who may read it must set the ALIAS"
 
 
 class AliasLookup(msgspec.Struct, frozen=True):
@@ -72,75 +65,6 @@ class AliasLookup(msgspec.Struct, frozen=True):
     """About how often the leader repeats the lookup. It follows the TTL in the resolver's answer."""
     error: str
     """Why the lookup failed for at least one address family, or empty if it succeeded."""
-
-
-def resolve_unchecked(context: AnswerContext, name: bytes, rrtype: int) -> Resolution:
-    """Resolve a name until it leaves the cluster (`upstream_name`). Raises `UnknownKey`."""
-    return resolve(context, name, rrtype, client=None, upstream=Upstream.STOP)
-
-
-def resolve_locally(context: AnswerContext, name: bytes, rrtype: int) -> Resolution:
-    """Like `resolve_unchecked`, for an answer that an ALIAS will use.
-
-    Also raises `InputError` if it passes a private zone for which the ALIAS has no approval.
-    """
-    resolution = resolve_unchecked(context, name, rrtype)
-    sources = context.zones
-    if isinstance(sources, AliasSources):
-        redirected = (records.rdatas[0].lower() for records in resolution.answer if records.rrtype == CNAME)
-        for link in (name, *redirected):
-            zone = _guarding_zone(context, link, rrtype)
-            if zone is not None and sources.is_private(zone) and not sources.is_approved(zone):
-                raise InputError(PRIVATE)
-    if any(records.rrtype == NS for records in resolution.authority):
-        raise InputError("the target is below a private delegation, whose names no resolver is asked for")
-    return resolution
-
-
-def _guarding_zone(context: AnswerContext, name: bytes, rrtype: int) -> ZoneReader | None:
-    """Return the zone, if any, whose audience decides whether an ALIAS may copy a name's addresses."""
-    source = locate(context, name, rrtype)
-    if source is None:
-        return None
-    if isinstance(source, PacketLocation):
-        # Read the zone even if it doesn't govern, so that the ALIAS is examined again when that changes.
-        zone = context.zones.get(source.origin.name)
-    elif source.lists_services:
-        zone = source.governor
-    else:
-        return source.governor
-    return zone if zone is not None and zone.settings.include_generated else None
-
-
-def with_hidden_target(context: AnswerContext, alias: Alias) -> AnswerContext | None:
-    """Add the approved zones that the alias's audience lacks, or return None if it leads into none."""
-    if not alias.approved or not isinstance(context.zones, AliasSources):
-        return None
-    sources = context.zones.revealing(alias.approved)
-    is_hidden = any(sources.is_hidden(zone) for _, zone in sources.chain())
-    return context._replace(zones=sources) if is_hidden else None
-
-
-class AliasContexts:
-    """Gives each alias the data that it sees. Create one for each request or each run of a task."""
-
-    def __init__(self, served: AnswerContext) -> None:
-        self._served = served
-        self._audiences: Audiences | None = None
-
-    def of(self, alias: Alias) -> AnswerContext:
-        zones = self._served.zones
-        if not isinstance(zones, LmdbZones):
-            return self._served
-        self._audiences = self._audiences or Audiences(zones)
-        return self._served._replace(zones=AliasSources(zones, self._audiences, alias))
-
-    def as_if_set(self, alias: Alias) -> Alias:
-        """Return an alias with the approvals that the current actor would give it."""
-        zones = self._served.zones
-        if not isinstance(zones, LmdbZones):
-            return alias
-        return msgspec.structs.replace(alias, approved=approvals(zones, Audiences(zones), alias, old=None))
 
 
 class Aliases:
@@ -165,9 +89,11 @@ class Aliases:
         """This node's own comparisons. A dry run has none."""
         self._lookup_slots = asyncio.Semaphore(limits.ALIAS_LOOKUPS)
 
-    def _contexts(self) -> AliasContexts | None:
+    def _clients(self) -> Clients | None:
         served = self.served()
-        return None if served is None else AliasContexts(served)
+        if served is None or not isinstance(served.zones, LmdbZones):
+            return None
+        return Clients(served.zones, served)
 
     def exist(self) -> bool:
         return self.settings.any_under(STORED_ALIASES.prefix)
@@ -211,23 +137,25 @@ class Aliases:
         It differs from the target if local CNAME records lead to it. A node without DNS can't tell, and
         treats all targets as local.
         """
-        contexts = self._contexts()
-        alias = Alias(name.apex, name.apex, name_to_text(target), limits.ALIAS_TTL_S, name.view)
-        if contexts is None:
+        clients = self._clients()
+        if clients is None:
             return b""
-        return _external_name(_fullest(contexts, contexts.as_if_set(alias), name.view), alias)
+        alias = Alias(name.apex, name.apex, name_to_text(target), limits.ALIAS_TTL_S, name.view)
+        alias = msgspec.structs.replace(alias, approved=approvals(Clients(clients.zones), alias, old=None))
+        outside = _resolve(clients, alias).external_name
+        return b"" if outside is None else outside.name
 
-    async def _external_names(self, name: ZoneName, owners: Collection[bytes] | None) -> dict[Alias, bytes]:
-        selected = (alias for alias in self.in_zone(name) if owners is None or alias.owner in owners)
-        contexts = self._contexts()
-        if contexts is None:
-            return dict.fromkeys(selected, b"")
-        names: dict[Alias, bytes] = {}
-        async for batch in Pace().batches(selected, limits.ZONE_CHECK_NAMES):
-            names |= {alias: _external_name(_fullest(contexts, alias, name.view), alias) for alias in batch}
-        return names
+    async def _resolve_all(
+        self, aliases: Iterable[Alias], lookups: Lookups | None = None
+    ) -> dict[Alias, Resolved]:
+        clients = self._clients()
+        if clients is None:
+            return dict.fromkeys(aliases, UNKNOWN)
+        return {alias: _resolve(clients, alias, lookups) async for [alias] in Pace().batches(aliases, 1)}
 
-    async def _look_up_all(self, resolver: DnsClient, names: Iterable[bytes]) -> dict[bytes, Lookup]:
+    async def _look_up_all(
+        self, resolver: DnsClient, names: Iterable[OutsideName], deadline_s: float
+    ) -> dict[OutsideName, Lookup]:
         """Look up names for a waiting client. Those that take too long are reported as failures."""
         timed_out = Lookup({}, f"no answer within {limits.ALIAS_PROBE_MS / 1_000:g} s")
         results = dict.fromkeys(names, timed_out)
@@ -239,53 +167,56 @@ class Aliases:
                     results[name] = await look_up(resolver, name)
 
         with suppress(TimeoutError):
-            async with asyncio.timeout(limits.ALIAS_PROBE_MS / 1_000):
+            async with asyncio.timeout_at(deadline_s):
                 await asyncio.gather(*(work() for _ in range(min(len(results), limits.ALIAS_LOOKUPS))))
         return results
 
-    async def _probe(self, external_names: dict[Alias, bytes]) -> dict[Alias, AliasLookup]:
-        if self.resolver is None:
-            return {}
-        lookups = await self._look_up_all(self.resolver, filter(None, external_names.values()))
-        return {alias: _describe(alias, lookups[name]) for alias, name in external_names.items() if name}
+    async def _probe(
+        self, targets: dict[Alias, Resolved], results: dict[OutsideName, Lookup]
+    ) -> dict[Alias, AliasLookup]:
+        """Look up the external targets. One server's answer may lead to a name that is another's."""
+        described: dict[Alias, AliasLookup] = {}
+        deadline_s = asyncio.get_running_loop().time() + limits.ALIAS_PROBE_MS / 1_000
+        for _ in range(limits.DNS_UPSTREAM_CROSSINGS):
+            names = {alias: target.external_name for alias, target in targets.items()}
+            pending = {alias: name for alias, name in names.items() if name and name not in results}
+            if self.resolver is None or not pending:
+                break
+            results |= await self._look_up_all(self.resolver, pending.values(), deadline_s)
+            targets = await self._resolve_all(pending, results.get)
+            described |= {
+                alias: _describe(alias, targets[alias], results[name]) for alias, name in pending.items()
+            }
+        return described
 
     async def probe(self, name: ZoneName, owners: Collection[bytes]) -> tuple[AliasLookup, ...]:
         """Look up the external targets of the aliases at these names now, if this node follows them."""
-        lookups = await self._probe(await self._external_names(name, owners))
+        targets = await self._resolve_all(alias for alias in self.in_zone(name) if alias.owner in owners)
+        lookups = await self._probe(targets, {})
         return tuple(lookups.values())
 
-    def _lacks_addresses(self, contexts: AliasContexts | None, zone: LmdbZone, alias: Alias) -> bool:
-        """Return True if a target in one of the cluster's zones has no addresses.
+    async def findings(
+        self,
+        zone: LmdbZone,
+        owners: Collection[bytes] | None,
+        results: dict[OutsideName, Lookup] | None = None,
+    ) -> list[ZoneFinding]:
+        """Return the lint warnings about a zone's aliases, or about those at `owners` (see `check_zone`).
 
-        In a dry run, `zone` has changes that the DNS server doesn't know.
+        The lookups that this takes are added to `results`.
         """
-        target = alias.canonical_target
-        context = None if contexts is None else _fullest(contexts, alias, zone.view)
-        served = None if context is None else context.zones.find(target)
-        if context is None or served is None:
-            return False
-        if served.apex == zone.apex and _leads_to_addresses(zone, target):
-            return False
-        if served.apex == zone.apex and _leads_to_addresses(served, target):
-            return True
-        try:  # The name may also be synthesized, as those of services are.
-            answers = [resolve_locally(context, target, rrtype).answer for rrtype in (A, AAAA)]
-        except (UnknownKey, InputError):
-            return False
-        return not any(answers)
-
-    async def findings(self, zone: LmdbZone, owners: Collection[bytes] | None) -> list[ZoneFinding]:
-        """Return the lint warnings about a zone's aliases, or about those at `owners` (see `check_zone`)."""
-        zone_name = ZoneName(zone.apex, zone.view)
-        external_names = await self._external_names(zone_name, owners)
+        aliases = self.in_zone(ZoneName(zone.apex, zone.view))
+        targets = await self._resolve_all(
+            alias for alias in aliases if owners is None or alias.owner in owners
+        )
         # The leader may not have copied the addresses to a new ALIAS yet.
-        alias_owners = {alias.owner for alias in self.in_zone(zone_name)}
-        lookups = await self._probe(external_names)
+        alias_owners = {alias.owner for alias in aliases}
+        lookups = await self._probe(targets, {} if results is None else results)
         report = self.leaders_report()
         reported = {failure.key: failure for failure in report.oldest}
-        contexts = self._contexts()
+        clients = self._clients()
         findings = []
-        async for [(alias, external_name)] in Pace().batches(external_names.items(), 1):
+        async for [(alias, resolved)] in Pace().batches(targets.items(), 1):
             name = name_to_text(alias.owner)
             own = None if self.watch is None else self.watch.failure(alias)
             failure = best_explanation(own, reported.get((name, alias.view, alias.target)))
@@ -293,15 +224,20 @@ class Aliases:
             if failure is not None:
                 rule = "alias-failing"
                 reason = f"the leader {failure.describe()}; the name keeps its last addresses"
-            elif not external_name:
+            elif resolved.external_name is None:
                 target = alias.canonical_target
-                if target in alias_owners or not self._lacks_addresses(contexts, zone, alias):
+                if (
+                    target in alias_owners
+                    or clients is None
+                    or not _lacks_addresses(clients, zone, alias, resolved)
+                ):
                     continue
                 rule = "no-address"
                 reason = f"{alias.target} has no addresses"
             elif lookup is None:
                 rule = "no-address"
-                reason = f"the cluster doesn't serve the name {name_to_text(external_name)}, so the ALIAS "
+                external_name = name_to_text(resolved.external_name.name)
+                reason = f"the cluster doesn't serve the name {external_name}, so the ALIAS "
                 reason += f"gets no addresses: {ENABLE_HINT}"
             elif lookup.error:
                 rule = "alias-failing"
@@ -326,20 +262,27 @@ def _addresses(zone: ZoneReader, alias: Alias) -> set[str]:
     return {str(ip_address(rdata)) for rrset in rrsets for rdata in rrset.rdatas}
 
 
-def _fullest(contexts: AliasContexts, alias: Alias, view: str) -> AnswerContext:
-    """Return all data that an alias may use, as a view shows it."""
-    context = contexts.of(msgspec.structs.replace(alias, view=view))
-    return with_hidden_target(context, alias) or context
-
-
-def _external_name(context: AnswerContext, alias: Alias) -> bytes:
+def _resolve(clients: Clients, alias: Alias, lookups: Lookups | None = None) -> Resolved:
     target = alias.canonical_target
-    if relative_to(target, alias.apex) is not None and context.zones.get(alias.apex) is None:
-        return b""  # The zone is disabled, or is about to be created.
-    try:
-        return resolve_locally(context, target, A).upstream_name
-    except (UnknownKey, InputError):
-        return b""
+    if relative_to(target, alias.apex) is not None and not clients.zones.has(alias.apex):
+        return UNKNOWN  # The zone is about to be created.
+    return resolve_target(clients.lookup_for(alias), target, alias.approved, lookups)
+
+
+def _lacks_addresses(clients: Clients, zone: LmdbZone, alias: Alias, resolved: Resolved) -> bool:
+    """Return True if a target in one of the cluster's zones has no addresses."""
+    target = alias.canonical_target
+    is_in_zone = resolved.answered_by is not None or clients.zones.find(target, views=()) is not None
+    if not is_in_zone or not resolved.addresses:
+        return False
+    for name, served in stored_zones(clients.lookup_for(alias).answer(target)):
+        # In a dry run, `zone` has changes that the DNS server doesn't know.
+        if name == target and served.apex == zone.apex:
+            if _leads_to_addresses(zone, target):
+                return False
+            if _leads_to_addresses(served, target):
+                return True
+    return not has_addresses(resolved.addresses)
 
 
 def _leads_to_addresses(zone: ZoneReader, name: bytes) -> bool:
@@ -348,9 +291,9 @@ def _leads_to_addresses(zone: ZoneReader, name: bytes) -> bool:
     return bool(verdicts - {Verdict.NXDOMAIN, Verdict.NODATA})
 
 
-def _describe(alias: Alias, lookup: Lookup) -> AliasLookup:
-    if alias.owner in lookup.chain:
-        lookup = lookup._replace(addresses={}, error=LOOP)
-    addresses = tuple(str(ip_address(rdata)) for rdatas in lookup.addresses.values() for rdata in rdatas)
+def _describe(alias: Alias, resolved: Resolved, lookup: Lookup) -> AliasLookup:
+    if alias.owner in resolved.external_chain:
+        resolved = Resolved({}, LOOP)
+    addresses = tuple(str(ip_address(rdata)) for _, rdatas in resolved.addresses.values() for rdata in rdatas)
     interval_s = max(lookup.interval_ms, limits.ALIAS_LOOKUP_MIN_MS) // 1_000
-    return AliasLookup(name_to_text(alias.owner), alias.target, addresses, interval_s, lookup.error)
+    return AliasLookup(name_to_text(alias.owner), alias.target, addresses, interval_s, resolved.error)

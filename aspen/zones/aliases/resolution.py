@@ -1,27 +1,41 @@
-"""Determines which addresses the target of an ALIAS has, from the replica and the leader's lookups."""
+"""Determines the addresses of an ALIAS: those that its clients get for the target (`aspen.zones.lookup`).
+
+This module adds the exceptions. Copying from a zone with a narrower audience publishes private addresses, and
+needs an *approval*: when an ALIAS is set, it notes the zones on the way to its target that its author may
+read. Whoever redirects a CNAME on that way later gains nothing. The ALIAS's own zone needs no approval. Nor
+do packets and the registered services, unless their origin's zone has `include_generated`. An approved zone
+that doesn't exist for the clients is the *last resort*, which is used while they find nothing at the target.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from aspen import limits
-from aspen.dns.answer.lookup import AnswerContext, PacketLocation, Resolution, get_parent_name, locate
+from aspen.dns.answer.explain import Hop, OutsideName
+from aspen.dns.answer.layers import ServedZone
+from aspen.dns.answer.lookup import PacketLocation
+from aspen.dns.answer.withholding import matching_owner
 from aspen.dns.server.dht_fallback import UnknownKey
-from aspen.dns.wire.message import CNAME, A, Rcode
+from aspen.dns.wire.message import NS, Rcode
+from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.placeholder import ADDRESS_TYPES
-from aspen.dns.zones.zone import make_rrset
-from aspen.errors import InputError, NetworkError
+from aspen.dns.zones.zone import ZoneReader
+from aspen.http.permissions import zone_resource
+from aspen.state.audit.actor import actor_may_read
+from aspen.state.level import ALIAS_APPROVAL_LEVEL, cluster_level
+from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.reader import LmdbZone
-from aspen.zones.aliases.reader import resolve_locally, resolve_unchecked, with_hidden_target
 from aspen.zones.aliases.targets import Lookup
+from aspen.zones.lookup.audiences import Addresses, AudienceLookup, Clients, stored_zones
 
-_NO_ADDRESSES: Final = RRset(0, ())
 _NO_TTL_LIMIT: Final = 2**32
 
-Lookups = Callable[[bytes], Lookup | None]
+Lookups = Callable[[OutsideName], Lookup | None]
 """Returns the latest lookup of an external name, if there is one."""
 
 
@@ -29,114 +43,163 @@ class Resolved(NamedTuple):
     addresses: Mapping[int, RRset]
     """The target's addresses by type, with the highest TTL that they may get. Unknown types are missing."""
     error: str = ""
-    external_name: bytes = b""
-    """The name to ask a resolver for, or empty if the target is local."""
+    external_name: OutsideName | None = None
+    """The last name that other servers must be asked for, or None if the target is local."""
     external_chain: tuple[bytes, ...] = ()
-    """The targets of the CNAME records in the resolver's answer."""
-    answered_by: tuple[bytes, bytes] | None = None
-    """The apex and the owner name that the addresses come from, if they are in the cluster."""
+    """The targets of the CNAME records in their answers."""
+    answered_by: tuple[bytes, bytes, str] | None = None
+    """The apex, the owner name and the variant that the addresses come from, if they are in a zone."""
     is_hidden: bool = False
-    """True if the target is in a zone that doesn't exist for the alias's audience."""
+    """True if the addresses are those of the last resort."""
 
 
 UNKNOWN: Final = Resolved({})
 
 
+def approvals(clients: Clients, alias: Alias, old: Alias | None) -> tuple[str, ...]:
+    """Return the approvals of an ALIAS that the current actor sets in place of `old`.
+
+    With the same target, it keeps its approvals and gains only those that it needs. So importing a file
+    again changes nothing, whoever does it.
+    """
+    if cluster_level(LmdbSettings(clients.zones.store)) < ALIAS_APPROVAL_LEVEL:
+        return ()
+    if old is not None and old.canonical_target != alias.canonical_target:
+        old = None
+    lookup = clients.lookup_for(alias)
+    approved = set[str]()
+    for _, zone in lookup.possible_zones(alias.canonical_target):
+        is_wanted = zone.apex != alias.apex if old is None else lookup.is_private(zone)
+        # The approval also covers a variant that the zone gets later.
+        view = zone.view or lookup.viewpoint.main_view
+        if is_wanted and actor_may_read(zone_resource(zone.apex, view)):
+            approved.add(name_to_text(zone.apex))
+    if old is not None and old.view == alias.view:
+        approved.update(old.approved)
+    return tuple(sorted(approved))
+
+
+def redirects(lookups: Lookups, name: OutsideName) -> Sequence[bytes]:
+    result = lookups(name)
+    return () if result is None else result.chain
+
+
 def resolve_target(
-    context: AnswerContext, alias: Alias, lookups: Lookups | None, previous: Resolved
+    lookup: AudienceLookup,
+    target: bytes,
+    approved: tuple[str, ...],
+    lookups: Lookups | None = None,
+    previous: Resolved = UNKNOWN,
 ) -> Resolved:
     """`lookups` is None if this node doesn't follow external targets."""
-    target = alias.canonical_target
+    if lookups is not None:
+        lookup = lookup._replace(redirects=partial(redirects, lookups))
+    rules = _Rules(lookup, approved, lookups)
     try:
-        hidden = with_hidden_target(context, alias)
-        if hidden is not None and _exists_only_privately(context, target, lookups, previous):
-            return _resolve(hidden, target, lookups)._replace(is_hidden=True)
-        return _resolve(context, target, lookups)
+        answer = lookup.answer(target)
+        if approved and rules.finds_nothing(answer, previous):
+            last_resort = lookup.common_answer(target, revealed=approved)
+            if any(lookup.is_hidden(zone) for _, zone in stored_zones(last_resort)):
+                return rules.apply(last_resort)._replace(is_hidden=True)
+        return rules.apply(answer)
     except UnknownKey:
         return Resolved({}, "the cluster has no packet for its key")
-    except (InputError, NetworkError) as error:
-        return Resolved({}, str(error))
 
 
-def _exists_only_privately(
-    context: AnswerContext, target: bytes, lookups: Lookups | None, previous: Resolved
-) -> bool:
-    """Return True if the alias's audience finds nothing at the target, so no hidden zone overrides it."""
-    resolution = resolve_locally(context, target, A)
-    if not resolution.upstream_name:
-        return resolution.rcode == Rcode.NXDOMAIN
-    if lookups is None:
-        return True
-    lookup = lookups(resolution.upstream_name)
-    if lookup is None:
-        return False  # Only the leader can tell, and what a former leader knew may be out of date.
-    if lookup.error:
-        return previous.is_hidden  # A resolver's failure changes nothing.
-    return not lookup.chain and not any(lookup.addresses.values())
+class _Rules(NamedTuple):
+    """Decides what an ALIAS may take from an answer."""
 
+    lookup: AudienceLookup
+    approved: tuple[str, ...]
+    lookups: Lookups | None
 
-def _resolve(context: AnswerContext, target: bytes, lookups: Lookups | None) -> Resolved:
-    addresses = {}
-    for rrtype in ADDRESS_TYPES:
-        resolution = resolve_locally(context, target, rrtype)
-        if resolution.upstream_name:
-            return _resolve_external(context, resolution.upstream_name, lookups)
+    def finds_nothing(self, answer: Addresses, previous: Resolved) -> bool:
+        outside = answer.ipv4.hops[-1].outside
+        if outside is None:
+            return answer.ipv4.resolution.rcode == Rcode.NXDOMAIN
+        if self.lookups is None:
+            return True
+        result = self.lookups(outside)
+        if result is None:
+            return False  # Only the leader can tell, and what a former leader knew may be out of date.
+        if result.error:
+            return previous.is_hidden  # A resolver's failure changes nothing.
+        return not result.chain and not any(result.addresses.values())
+
+    def apply(self, answer: Addresses) -> Resolved:
+        if error := self._obstacle(answer):
+            return Resolved({}, error)
+        last = answer.ipv4.hops[-1]
+        names = answer.ipv4.outside_names
+        if not names:
+            return Resolved(_local_addresses(answer), answered_by=_answering_owner(last))
+        results = [] if self.lookups is None else list(filter(None, map(self.lookups, names)))
+        if len(results) < len(names):
+            return Resolved({}, external_name=names[-1])
+        return Resolved(
+            self._external_addresses(last, results[-1]) if last.outside else _local_addresses(answer),
+            error=next((result.error for result in results if result.error), ""),
+            external_name=names[-1],
+            external_chain=tuple(name for result in results for name in result.chain),
+            answered_by=_answering_owner(last),
+        )
+
+    def _obstacle(self, answer: Addresses) -> str:
+        hops, resolution, error = answer.ipv4
+        for position, hop in enumerate(hops):
+            zone = self._guarding_zone(hop)
+            if zone is not None and self.lookup.is_refused(zone) and not self._is_approved(zone):
+                reason = (
+                    "fewer clients may query it than the ALIAS: somebody who may read it must set the ALIAS"
+                )
+                has_returned = any(earlier.outside for earlier in hops[:position])
+                return f"{reason} to {name_to_text(hop.name)}" if has_returned else reason
+        if any(records.rrtype == NS for records in resolution.authority):
+            return "the target is below a private delegation, and some clients have no forwarding rule for it"
         if resolution.zone_expired:
-            return Resolved({}, "the target is in a secondary zone that has expired")
+            return "the target is in a secondary zone that has expired"
         if resolution.rcode not in (Rcode.NOERROR, Rcode.NXDOMAIN):
-            return Resolved({}, f"a query for the target fails with {resolution.rcode.name}")
-        addresses[rrtype] = _local_addresses(resolution, rrtype)
-    redirects = [records.rdatas[0].lower() for records in resolution.answer if records.rrtype == CNAME]
-    return Resolved(addresses, answered_by=_answering_owner(context, redirects[-1] if redirects else target))
+            return f"a query for the target fails with {resolution.rcode.name}"
+        return error
+
+    def _is_approved(self, zone: ZoneReader) -> bool:
+        return name_to_text(zone.apex) in self.approved
+
+    def _guarding_zone(self, hop: Hop) -> ZoneReader | None:
+        """Return the zone, if any, whose query ACL decides whether an ALIAS may copy a name's addresses."""
+        zone = hop.governor
+        if isinstance(hop.source, PacketLocation):
+            # Read the zone even if it doesn't govern, so that the ALIAS is examined again when that changes.
+            zone = self.lookup.read_zone(hop.source.origin.name)
+        elif hop.source is None or not hop.source.lists_services:
+            return zone
+        return zone if zone is not None and zone.settings.include_generated else None
+
+    def _external_addresses(self, hop: Hop, result: Lookup) -> dict[int, RRset]:
+        """A resolver inside a view may have got its answer from a hidden zone, which then counts as empty.
+
+        Public addresses are no sign of that, because an internal copy of a domain often repeats them.
+        """
+        private = {
+            each for rdatas in result.addresses.values() for each in rdatas if not ip_address(each).is_global
+        }
+        for name in (hop.name, *hop.redirects) if private else ():
+            for zone, hidden in self.lookup.hidden_answers(name):
+                if private & hidden.rdatas() and not self._is_approved(zone):
+                    return dict.fromkeys(result.addresses, RRset(0, ()))
+        return {rrtype: RRset(_NO_TTL_LIMIT, rdatas) for rrtype, rdatas in result.addresses.items()}
 
 
-def _resolve_external(context: AnswerContext, name: bytes, lookups: Lookups | None) -> Resolved:
-    lookup = None if lookups is None else lookups(name)
-    if lookup is None:
-        return Resolved({}, external_name=name)
-    answered_by = None
-    if lookup.chain and not resolve_unchecked(context, lookup.chain[-1], A).upstream_name:
-        answered_by = _answering_owner(context, lookup.chain[-1])
-    return Resolved(_external_addresses(context, lookup), lookup.error, name, lookup.chain, answered_by)
+def _answering_owner(hop: Hop) -> tuple[bytes, bytes, str] | None:
+    if hop.outside or not isinstance(hop.source, ServedZone) or not isinstance(hop.source.base, LmdbZone):
+        return None
+    zone = hop.source.base
+    owner = matching_owner(hop.source, hop.name)
+    return zone.apex, owner, (zone.alias(owner) or zone).view  # A variant may inherit the ALIAS.
 
 
-def _answering_owner(context: AnswerContext, name: bytes) -> tuple[bytes, bytes]:
-    """Return the apex and the owner name that answer for `name`. The owner may be a wildcard (RFC 4592)."""
-    zone = locate(context, name, A)
-    if zone is None or isinstance(zone, PacketLocation):
-        return b"", name  # No zone answers for the name, so it can't be an alias.
-    if zone.node(name) is not None:
-        return zone.apex, name
-    while name != zone.apex and zone.node(name) is None:
-        name = get_parent_name(name)
-    # `name` is now the closest existing ancestor. Prepend the label `*`, in wire format.
-    return zone.apex, b"\x01*" + name
-
-
-def _external_addresses(context: AnswerContext, lookup: Lookup) -> dict[int, RRset]:
-    """Return the addresses of an external target, by record type.
-
-    Its CNAME records may lead back into a zone that has variants. The resolver has then seen the view of its
-    own address, which must not end up in another view, so the rest of the chain is resolved here.
-    """
-    for name in lookup.chain:
-        zone = context.zones.find(name)
-        if not isinstance(zone, LmdbZone) or not zone.variants:
-            continue
-        resolutions = {rrtype: resolve_locally(context, name, rrtype) for rrtype in lookup.addresses}
-        if not any(resolution.upstream_name for resolution in resolutions.values()):
-            return {rrtype: _local_addresses(found, rrtype) for rrtype, found in resolutions.items()}
-    return {rrtype: RRset(_NO_TTL_LIMIT, rdatas) for rrtype, rdatas in lookup.addresses.items()}
-
-
-def _local_addresses(resolution: Resolution, rrtype: int) -> RRset:
-    """Return the addresses of a local target, which may be an empty RRset."""
-    rrsets = [records for records in resolution.answer if records.rrtype == rrtype]
-    if not rrsets:
-        return _NO_ADDRESSES
-    ttl = min(records.ttl for records in resolution.answer)
-    addresses = make_rrset(rrtype, ttl, (rdata for records in rrsets for rdata in records.rdatas))
-    if resolution.service_type:
-        # The addresses are sorted, so the choice doesn't change with the rotation.
-        return RRset(ttl, addresses.rdatas[: limits.ALIAS_SERVICE_ADDRESSES])
-    return addresses
+def _local_addresses(answer: Addresses) -> dict[int, RRset]:
+    # The addresses are sorted, so the choice among a service's doesn't change with the rotation.
+    is_service = answer.ipv4.resolution.service_type or answer.ipv6.resolution.service_type
+    limit = limits.ALIAS_SERVICE_ADDRESSES if is_service else None
+    return {rrtype: RRset(ttl, rdatas[:limit]) for rrtype, (ttl, rdatas) in answer.rrsets().items()}

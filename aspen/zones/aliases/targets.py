@@ -1,4 +1,4 @@
-"""Looks up the ALIAS targets that are outside the cluster, through a recursive resolver.
+"""Looks up the ALIAS targets that are outside the cluster, through a resolver or a forwarding rule.
 
 `external` repeats the lookups on the leader. DNS queries from clients never cause a lookup.
 """
@@ -14,7 +14,8 @@ from weakref import WeakKeyDictionary
 import structlog
 
 from aspen import limits
-from aspen.dns.client import DnsClient
+from aspen.dns.answer.explain import OutsideName
+from aspen.dns.client import DnsClient, PlainDns
 from aspen.dns.text.presentation import check_rdata
 from aspen.dns.wire.message import AAAA, CNAME, FLAG_TC, FLAGS_OFFSET, SOA, A, Rcode
 from aspen.dns.wire.name import name_to_text
@@ -52,13 +53,15 @@ class _Answer(NamedTuple):
     is_nxdomain: bool
 
 
-async def look_up(client: DnsClient, name: bytes) -> Lookup:
-    """Look up the A and AAAA records of a lower-cased name. Failures are reported in the result."""
+async def look_up(resolver: DnsClient, outside: OutsideName) -> Lookup:
+    """Look up the A and AAAA records of a name. Failures are reported in the result."""
+    name, rule_servers = outside
+    client = PlainDns(rule_servers, tcp_only=True) if rule_servers else resolver
     ipv4, ipv6 = await asyncio.gather(_query(client, name, A), _query(client, name, AAAA))
     if reason := _describe_blocking(ipv4) or _describe_blocking(ipv6):
         # A filtering resolver may answer the other type with NODATA, which is just as untrue.
         ipv4 = ipv6 = reason
-    if isinstance(ipv6, _Answer):
+    if isinstance(ipv6, _Answer) and not rule_servers:  # The clients get whatever a rule's servers return.
         ipv6 = await _drop_synthesized(client, ipv6, ipv4)
     results = {A: ipv4, AAAA: ipv6}
     answers = {rrtype: result for rrtype, result in results.items() if isinstance(result, _Answer)}

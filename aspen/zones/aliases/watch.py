@@ -21,6 +21,7 @@ import structlog
 from aspen import limits
 from aspen.base.backlog import Backlog, monotonic_ms
 from aspen.base.tasks import Pace
+from aspen.dns.answer.explain import OutsideName
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
 from aspen.dns.zones.placeholder import ADDRESS_TYPES
 from aspen.state.alias_index import AliasIndex
@@ -31,7 +32,7 @@ from aspen.zones.aliases.changes import CLUSTER, ChangeCounters, Source, SourceC
 from aspen.zones.aliases.comparison import NO_DIFFERENCE, Comparison, Difference
 from aspen.zones.aliases.external import ExternalTargets
 from aspen.zones.aliases.failures import NOT_UPDATED, AliasFailure, AliasFailures
-from aspen.zones.aliases.graph import AliasGraph, Target, TrackedAlias, target_pattern
+from aspen.zones.aliases.graph import AliasGraph, Pattern, Target, TrackedAlias
 from aspen.zones.aliases.placeholders import may_write_placeholders
 from aspen.zones.aliases.reader import ENABLE_HINT, Aliases
 from aspen.zones.aliases.resolution import UNKNOWN, Resolved, resolve_target
@@ -77,8 +78,8 @@ class AliasWatch:
         self._stored_counter: int | None = None
         self._stale_targets: set[Target] = set()
         self._stale_aliases: set[TrackedAlias] = set()
-        self._changed_links: set[tuple[bytes, bytes]] = set()
-        """The apex and owner name of each alias that has become outdated, or has stopped being so."""
+        self._changed_links: set[tuple[bytes, bytes, str]] = set()
+        """The apex, owner name and view of each alias that has become outdated, or has stopped being so."""
         self._audit: Iterator[TrackedAlias] = iter(())
 
     async def close(self) -> None:
@@ -144,13 +145,9 @@ class AliasWatch:
                 self._track(alias, is_new=True)
             self._stored[name] = value
 
-    def _pattern(self, alias: Alias) -> Alias:
-        info = self._zones.info(alias.apex)
-        return target_pattern(alias, None if info is None else info.settings)
-
     def _track(self, alias: Alias, *, is_new: bool) -> None:
         self._forget(alias)
-        self._examine(self._graph.add(alias, self._pattern(alias), is_new=is_new))
+        self._examine(self._graph.add(alias, Pattern.of(alias, self._zones.get(alias.apex)), is_new=is_new))
 
     def _forget(self, alias: Alias) -> None:
         tracked = self._graph.find(alias.apex, alias.owner, alias.view)
@@ -195,15 +192,16 @@ class AliasWatch:
         self._changes = self._changes or SourceChanges(served, self._zones)
         changed = await self._changes.poll(self._counters(), self._graph.dependents, self.clock())
         if self.lookups is not None:
-            changed.update(("lookup", name) for name in self.lookups.take_changed())
+            changed.update(self.lookups.take_changed())
         if CLUSTER in changed:
             self._stale_targets.update(self._graph.targets.values())
             self._stale_aliases.update(self._graph)
         for source in changed:
             self._stale_targets.update(self._graph.dependents.get(source, ()))
-            kind, apex = source
-            if kind == "zone":
-                self._stale_aliases.update(self._graph.in_zone(apex))
+            if not isinstance(source, OutsideName):
+                kind, apex = source
+                if kind == "zone":
+                    self._stale_aliases.update(self._graph.in_zone(apex))
 
     def _add_rechecks(self) -> None:
         """Add what must be examined although it hasn't changed."""
@@ -243,15 +241,16 @@ class AliasWatch:
         if self._changes is None:
             return _NO_DNS if is_leader else UNKNOWN
         sources: set[Source] = set()
-        context = self._changes.recording(target.pattern, sources)
+        name, viewpoint, approved = target.pattern
+        lookup = self._changes.recording(viewpoint, sources)
         lookups = None if self.lookups is None else partial(_read_lookup, self.lookups, sources)
-        resolved = resolve_target(context, target.pattern, lookups, target.resolved)
+        resolved = resolve_target(lookup, name, approved, lookups, target.resolved)
         self._graph.set_sources(target, sources)
         return resolved
 
-    async def _compare_aliases(self, wall_s: int, *, is_leader: bool) -> set[bytes]:
+    async def _compare_aliases(self, wall_s: int, *, is_leader: bool) -> set[OutsideName]:
         """Return the external names whose lookup is urgent."""
-        urgent: set[bytes] = set()
+        urgent: set[OutsideName] = set()
         aliases = self._stale_aliases
         self._stale_aliases = set()
         may_add_placeholder = bool(aliases) and may_write_placeholders(self._aliases.settings)
@@ -261,7 +260,8 @@ class AliasWatch:
                     if tracked in self._graph:
                         self._compare(tracked, wall_s, may_add_placeholder, is_leader=is_leader)
                     self.comparisons.mark_done(tracked)
-            urgent.update(tracked.target.resolved.external_name for tracked in batch if tracked.is_urgent)
+            names = (tracked.target.resolved.external_name for tracked in batch if tracked.is_urgent)
+            urgent.update(filter(None, names))
         return urgent
 
     def _compare(
@@ -273,8 +273,8 @@ class AliasWatch:
             if stored is None or stored.primaries:
                 self._set_difference(tracked, NO_DIFFERENCE, wall_s)
                 return
-            if target_pattern(alias, stored.settings) != tracked.target.pattern:
-                self._track(alias, is_new=tracked.is_new)  # The zone has become private or public.
+            if Pattern.of(alias, stored) != tracked.target.pattern:
+                self._track(alias, is_new=tracked.is_new)  # The name has other clients now.
                 return
             zone = in_view(stored, alias.view)
             node = zone.node(alias.owner) or {}
@@ -305,7 +305,7 @@ class AliasWatch:
     def _set_outdated(self, tracked: TrackedAlias, *, is_outdated: bool) -> None:
         if is_outdated != tracked.is_outdated:
             tracked.is_outdated = is_outdated
-            self._changed_links.add((tracked.alias.apex, tracked.alias.owner))
+            self._changed_links.add((tracked.alias.apex, tracked.alias.owner, tracked.alias.view))
 
     def _set_difference(self, tracked: TrackedAlias, difference: Difference, wall_s: int) -> None:
         tracked.difference = difference
@@ -352,6 +352,6 @@ class AliasWatch:
         return AliasFailure(name_to_text(alias.owner), alias.target, tracked.since_s, reason, alias.view)
 
 
-def _read_lookup(lookups: ExternalTargets, sources: set[Source], name: bytes) -> Lookup | None:
-    sources.add(("lookup", name))
+def _read_lookup(lookups: ExternalTargets, sources: set[Source], name: OutsideName) -> Lookup | None:
+    sources.add(name)
     return lookups.results.get(name)

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from aspen import limits
 from aspen.base.tasks import Pace
+from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.import_checks import ImportRemark
@@ -66,9 +67,11 @@ class Review:
         reader: Reader = ADMINISTRATOR,
         *,
         origins: Collection[bytes] = (),
+        served: AnswerContext | None = None,
         is_dry_run: bool = False,
     ) -> None:
         self._origins = origins
+        self._served = served
         self._zones = zones
         self._reader = reader
         self._is_dry_run = is_dry_run
@@ -202,7 +205,15 @@ class Review:
 
     def _examine(self, zone: LmdbZone | None, scope: _Scope, audiences: Audiences) -> Iterator[_Found | None]:
         for layer in self._layers(zone, scope.name.view):
-            subject = Subject(layer, self._zones, audiences, self._reader, scope.names, origins=self._origins)
+            subject = Subject(
+                layer,
+                self._zones,
+                audiences,
+                self._reader,
+                scope.names,
+                origins=self._origins,
+                served=self._served,
+            )
             for finding in run_checks(scope.checks, subject):
                 yield None if finding is None else (subject.name, finding)
             yield None

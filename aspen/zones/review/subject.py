@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import Final, NamedTuple
 
+from aspen.dns.answer.explain import Redirects, no_redirects
+from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.audience import Audience
@@ -36,6 +38,10 @@ class Subject(NamedTuple):
     """True to include the findings for resolvers that select views by EDNS Client Subnet."""
     origins: Collection[bytes] = ()
     """The node's pkarr origins. It is empty if they are unknown."""
+    served: AnswerContext | None = None
+    """What the node's DNS server answers from, if that is known."""
+    redirects: Redirects = no_redirects
+    """What is known about the CNAME records of external ALIAS targets."""
 
     @property
     def name(self) -> ZoneName:

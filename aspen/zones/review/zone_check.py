@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable
+from functools import partial
 from itertools import chain
 
 import msgspec
 
 from aspen import limits
 from aspen.base.tasks import Pace
+from aspen.dns.answer.explain import OutsideName
 from aspen.dns.answer.zone_check import Level, ZoneFinding, check_signatures, check_zone
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.acl import acl_warnings
@@ -20,6 +22,8 @@ from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import VariantZone, in_view
 from aspen.zones.aliases.reader import Aliases
+from aspen.zones.aliases.resolution import redirects
+from aspen.zones.aliases.targets import Lookup
 from aspen.zones.review.checks import all_findings
 from aspen.zones.review.subject import Reader, Subject
 from aspen.zones.secondary.catalog_state import public_catalog_warnings
@@ -69,11 +73,20 @@ class ZoneChecker:
         data = self._aliases.served()
         trusts_subnets = data is not None and data.policy.subnet_clients is not None
         names = None if name is None else {name}
+        lookups: dict[OutsideName, Lookup] = {}
         try:
             with in_view(self._zones.existing(zone_name.apex), zone_name.view) as zone:
-                alias_findings = await self._aliases.findings(zone, names)
+                alias_findings = await self._aliases.findings(zone, names, lookups)
                 subject = Subject(
-                    zone, self._zones, Audiences(self._zones), reader, names, trusts_subnets, self._origins
+                    zone,
+                    self._zones,
+                    Audiences(self._zones),
+                    reader,
+                    names,
+                    trusts_subnets,
+                    self._origins,
+                    served=data,
+                    redirects=partial(redirects, lookups.get),
                 )
                 acl_findings = _acl_findings(self._zones, zone) if name is None else []
                 findings = chain(acl_findings, check_zone(zone, name), alias_findings, all_findings(subject))

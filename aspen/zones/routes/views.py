@@ -27,6 +27,7 @@ from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.ports import Proposer
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tsig_keys import TsigKeys
+from aspen.zones.lookup.steps import LookupStep, describe_query
 from aspen.zones.primary.handler import PrimaryHandler
 from aspen.zones.review.views import ReviewedViews
 from aspen.zones.routes.callers import reader_for
@@ -87,6 +88,8 @@ class QueryAnswered(msgspec.Struct):
     """The DNS response in wire format."""
     response: dict[str, Any]
     """The same response in the format of `/resolve`."""
+    steps: list[LookupStep]
+    """What has led to the response, in order."""
 
 
 class ViewRoutes:
@@ -147,7 +150,14 @@ class QueryAsRoute:
         client = ip_address(host).packed if host else UNKNOWN_ADDRESS
         matches = _find_matches(self._answers.context.read_views(), client, key)
         message = await self._answer(query, client, (host, 0), key)
-        return QueryAnswered(matches, message, response_to_json(message))
+
+        async def describe() -> list[LookupStep]:
+            return describe_query(self._answers.context, query, client, key, message)
+
+        steps = await answer_with_lookups(
+            describe, (host, 0), wait_ms=0
+        )  # The answer has waited for the DHT.
+        return QueryAnswered(matches, message, response_to_json(message), steps)
 
     async def _answer(self, query: bytes, client: bytes, peer: tuple[str, int], key: bytes) -> bytes:
         if key:

@@ -5,6 +5,7 @@ from ipaddress import ip_address
 import dns.message
 import dns.name
 
+from aspen.dns.answer.explain import OutsideName
 from aspen.errors import NetworkError
 from aspen.zones.aliases.targets import look_up
 from tests.support.dns.forwarding import ScriptedResolver
@@ -33,6 +34,6 @@ class TargetResolver:
 
     async def look_up(self) -> tuple[list[str], str]:
         """Return the addresses of each type whose lookup has succeeded, and the error."""
-        lookup = await look_up(self, dns.name.from_text("lb.test.").to_wire())
+        lookup = await look_up(self, OutsideName(dns.name.from_text("lb.test.").to_wire()))
         by_type = [" ".join(map(str, map(ip_address, rdatas))) for rdatas in lookup.addresses.values()]
         return by_type, lookup.error

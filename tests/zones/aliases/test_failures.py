@@ -11,7 +11,7 @@ from aspen.errors import NetworkError, Overloaded, SigningKeyUnusable
 from aspen.state.zones.change import unwrap
 from aspen.state.zones.commands import ZoneResult, ZoneStatus
 from aspen.zones.aliases import watch
-from aspen.zones.aliases.external import ExternalTargets
+from aspen.zones.aliases.external import ExternalTargets, OutsideName
 from aspen.zones.aliases.failures import AliasFailure, AliasFailures
 from tests.support.node_handle import quiet_node
 from tests.support.real_node import set_limit
@@ -265,7 +265,7 @@ async def test_leader_without_dns_says_so(tmp_path):
 
 
 async def test_lookup_that_hangs_counts_as_failed():
-    name = name_from_text("lb.example.")
+    name = OutsideName(name_from_text("lb.example."))
     targets = ExternalTargets(Mock(query=lambda *_: asyncio.Event().wait()), lambda: True)
     targets.track({name}, {name}, 0)
     await asyncio.sleep(0)
@@ -277,7 +277,7 @@ async def test_lookup_that_hangs_counts_as_failed():
 
 
 async def test_targets_that_keep_timing_out_delay_no_others():
-    dead = {name_from_text(f"dead{number}.example.") for number in range(100)}
+    dead = {OutsideName(name_from_text(f"dead{number}.example.")) for number in range(100)}
     client = Mock(query=AsyncMock(side_effect=NetworkError("dns_unreachable", "timed out")))
     targets = ExternalTargets(client, lambda: True)
     targets.track(dead, dead, 0)
@@ -291,6 +291,6 @@ async def test_targets_that_keep_timing_out_delay_no_others():
     client.query = hang
     targets.track(dead, (), 10_000)
     await eventually(lambda: asked)
-    targets.track({*dead, name_from_text("lb.example.")}, (), 10_500)
+    targets.track({*dead, OutsideName(name_from_text("lb.example."))}, (), 10_500)
     await eventually(lambda: name_from_text("lb.example.") in asked)
     await targets.reset()

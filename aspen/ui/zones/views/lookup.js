@@ -39,6 +39,11 @@ function answerTable({ Status: status, Answer: records = [] }) {
   return table("Answer", COLUMNS, records.map(cells));
 }
 
+function stepList(steps) {
+  const items = steps.map(({ text }) => h("li", null, text));
+  return h("div", null, h("h3", null, "How the answer was found"), h("ol", { "aria-label": "Steps" }, items));
+}
+
 export function lookupSection(signal) {
   const address = input({ class: "mono", placeholder: "10.0.0.7" });
   const name = input({ class: "mono", placeholder: "www.example.com" });
@@ -54,8 +59,9 @@ export function lookupSection(signal) {
       name: `${asciiName(name.value)}.`,
       type: type.value,
     });
-    const { views, response } = await json(`/v1/query-as?${query}`, { signal });
-    show(result, h("p", { class: "lead" }, describeViews(client, views)), answerTable(response));
+    const { views, response, steps } = await json(`/v1/query-as?${query}`, { signal });
+    const lead = h("p", { class: "lead" }, describeViews(client, views));
+    show(result, lead, answerTable(response), steps && stepList(steps));
     announce(result.textContent);
   };
   const fields = [field("Client address", address), field("Domain name", name), field("Type", type)];

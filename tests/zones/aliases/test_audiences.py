@@ -1,0 +1,135 @@
+"""An ALIAS answers as its target does for the same clients, or else it warns."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from aspen.zones.aliases import watch
+from tests.support.dns.split_site import DEV, INTERNAL, NETWORKS, OUTSIDER, publish, split_site
+from tests.support.real_node import set_limit
+
+PUBLIC = "192.0.2.1"
+PRIVATE = "10.0.0.5"
+FROM_RULE = "10.0.0.80"
+
+
+@pytest.fixture
+async def site(tmp_path):
+    async with split_site(tmp_path) as site:
+        await site.create("example.com")
+        await site.set("example.com", f"* A {PUBLIC}")
+        await site.set("example.com..internal", f"www A {PRIVATE}")
+        yield site
+
+
+async def followed(site, client=DEV, name="web.office.lan"):
+    await site.settle()
+    return await site.address(client, name)
+
+
+async def test_alias_reads_the_variant_that_all_its_clients_see(site):
+    await site.create("office.lan", views=["dev"])
+    assert not await site.set("office.lan", "web ALIAS www.example.com.")
+    assert await followed(site) == PRIVATE
+    await site.node.zones.configure("office.lan", views=["dev", "internal"])
+    assert await followed(site) == PRIVATE
+    assert not await site.findings("office.lan")
+
+    await site.send("PATCH", "views/internal", {"networks": [NETWORKS["internal"], f"!{NETWORKS['dev']}"]})
+    assert await followed(site) == PUBLIC
+    (finding,) = await site.findings("office.lan")
+    assert finding["reason"].startswith("clients in the view internal get another answer")
+
+
+async def test_public_zones_share_the_lookup_of_their_target(site, monkeypatch):
+    set_limit(monkeypatch, "ALIAS_AUDIT", 0)
+    for number in range(5):
+        await site.create(f"shop{number}.example")
+        await site.set(f"shop{number}.example", "@ ALIAS lb.example.com.")
+    await site.settle()
+    monkeypatch.setattr(watch, "resolve_target", Mock(wraps=watch.resolve_target))
+    await site.set("example.com", "lb A 192.0.2.2")
+    assert await followed(site, OUTSIDER, "shop4.example") == "192.0.2.2"
+    watch.resolve_target.assert_called_once()
+
+
+async def test_alias_notices_a_new_or_deleted_rule(site, monkeypatch):
+    set_limit(monkeypatch, "ALIAS_AUDIT", 0)
+    publish(site.directory, f"dc.ad.example.com. A {FROM_RULE}")
+    await site.create("office.lan", views=["internal"])
+    await site.set("office.lan", "web ALIAS dc.ad.example.com.")
+    assert await followed(site) == PUBLIC
+    await site.forward("ad.example.com")
+    assert await followed(site) == FROM_RULE
+    await site.send("DELETE", "forwards?suffix=ad.example.com")
+    assert await followed(site) == PUBLIC
+
+
+async def test_secondaries_of_a_hidden_primary_count_as_outsiders(site):
+    await site.create("office.lan", query_acl=[NETWORKS["internal"]])
+    await site.set("office.lan", "web ALIAS www.example.com.")
+    assert await followed(site) == PRIVATE
+    await site.node.zones.configure("office.lan", transfer_acl=[INTERNAL])
+    assert await followed(site) == PUBLIC
+
+
+@pytest.mark.parametrize("domain", ["ad.example.com", "ad.example.net", "ad.office.lan"])
+async def test_alias_follows_a_rule_that_all_its_clients_have(site, domain):
+    publish(site.directory, f"dc.{domain}. A {FROM_RULE}")
+    site.resolver.respond = Mock(wraps=site.resolver.respond)
+    await site.create("office.lan", views=["dev"])
+    await site.set("office.lan", "ad NS dc.example.net.")
+    await site.forward(domain, "internal")
+    await site.set("office.lan", f"web ALIAS dc.{domain}.")
+    assert await followed(site) == FROM_RULE
+    assert not await site.findings("office.lan")
+    site.resolver.respond.assert_not_called()
+
+
+@pytest.mark.parametrize("view", ["internal", ""])
+async def test_public_alias_warns_about_a_rule_instead_of_following_it(site, view):
+    publish(site.directory, f"dc.ad.example.com. A {FROM_RULE}")
+    await site.forward("ad.example.com", view)
+    assert await site.set("example.com", "web ALIAS dc.ad") == ["alias-differs"]
+    assert await followed(site, OUTSIDER, "web.example.com") == PUBLIC
+
+
+async def test_warning_reveals_no_variant_and_no_rule(site):
+    await site.create("office.lan")
+    await site.forward("ad.example.com", "internal")
+    await site.set("office.lan", "web ALIAS www.example.com.")
+    await site.set("office.lan", "dc ALIAS dc.ad.example.com.")
+    assert len(await site.findings("office.lan")) == 2
+    created = await site.send("PUT", "tokens/web", {"read": ["zone:office.lan", "zone-only:example.com"]})
+    assert not await site.findings("office.lan", Authorization=f"Bearer {created['token']}")
+
+
+@pytest.mark.parametrize("settings", [{"views": ["internal"]}, {"query_acl": [NETWORKS["internal"]]}])
+@pytest.mark.parametrize("zone", ["corp.example.com", "override.example.net"])
+async def test_outside_cname_publishes_no_private_zone(site, zone, settings):
+    publish(site.resolver, f"lb.example.org. CNAME db.{zone}.\ndb.{zone}. A {PRIVATE}")
+    await site.create(zone, **settings)
+    await site.set(zone, f"db A {PRIVATE}")
+    await site.set("example.com", "web ALIAS lb.example.org.")
+    assert await followed(site, OUTSIDER, "web.example.com") == await site.address(OUTSIDER, f"db.{zone}")
+    reasons = {finding["rule"]: finding["reason"] for finding in await site.findings("example.com")}
+    assert reasons["alias-private"].endswith(f"must set the ALIAS to db.{zone}.")
+
+
+async def test_outside_cname_leads_to_the_clients_override(site):
+    publish(site.resolver, f"lb.example.org. CNAME db.example.net.\ndb.example.net. A {PUBLIC}")
+    await site.create("example.net", views=["internal"])
+    await site.set("example.net", f"db A {PRIVATE}")
+    await site.create("office.lan", views=["internal"])
+    await site.set("office.lan", "web ALIAS lb.example.org.")
+    assert await followed(site) == PRIVATE
+
+
+async def test_chain_passes_from_a_rule_to_the_resolver(site):
+    publish(site.directory, f"app.ad.lan. CNAME lb.example.org.\nlb.example.org. A {FROM_RULE}")
+    publish(site.resolver, f"lb.example.org. A {PUBLIC}")
+    await site.create("office.lan", views=["internal"])
+    await site.forward("ad.lan")
+    await site.set("office.lan", "web ALIAS app.ad.lan.")
+    assert await followed(site) == await site.address(DEV, "app.ad.lan") == PUBLIC
+    assert not await site.findings("office.lan")

@@ -1,0 +1,39 @@
+"""The steps of `/v1/query-as`. `test_zone_model.py` compares them with real queries."""
+
+from tests.support.dns.split_site import GUEST, INTERNAL, NETWORKS, OUTSIDER, publish, split_site
+
+
+async def kinds(site, client, name):
+    return " ".join(step["kind"] for step in (await site.explain(client, name))["steps"])
+
+
+async def test_each_source_has_its_step(tmp_path):
+    async with split_site(tmp_path, kv_prefix="dns/", query_acl=[f"!{GUEST}"]) as site:
+        publish(site.directory, "app.ad.lan. CNAME web.example.com.")
+        await site.forward("ad.lan", "internal")
+        await site.create("example.com")
+        await site.create("closed.lan", query_acl=[NETWORKS["internal"]])
+        await site.create("hidden.lan", views=["guest"])
+        for record in (
+            "web ALIAS ns1",
+            "* CNAME ns1.closed.lan.",
+            "old DNAME example.com.",
+            "sub NS ns.example.net.",
+        ):
+            await site.set("example.com", record)
+        expected = {
+            (GUEST, "web.example.com"): "view acl",
+            (INTERNAL, "app.ad.lan"): "view rule cname zone alias",
+            (INTERNAL, "app.ad.lan&type=CNAME"): "view rule",
+            (INTERNAL, "ns1.hidden.lan"): "view view resolver",
+            (INTERNAL, "www.sub.example.com"): "view zone delegation resolver",
+            (OUTSIDER, "www.sub.example.com"): "view zone delegation",
+            (OUTSIDER, "app.ad.lan"): "view unanswered",
+            (OUTSIDER, "web.example.com&type=TXT"): "view zone",
+            (OUTSIDER, "any.example.com"): "view zone wildcard cname zone acl",
+            (OUTSIDER, "ns1.old.example.com"): "view zone dname zone",
+            (OUTSIDER, "web.service.aspen.test"): "view zone service",
+            (OUTSIDER, "name.kv.aspen.test"): "view zone kv",
+            (OUTSIDER, f"{'y' * 52}.aspen.test"): "view packet",
+        }
+        assert {question: await kinds(site, *question) for question in expected} == expected
