@@ -88,8 +88,9 @@ class Auditor:
         notes = [
             self._setting_notes.describe(name, self._settings.get(name), value)
             for name, value in command.values
+            if self._setting_notes.is_recorded(name, is_requested=True)
         ]
-        return Audited(command, current_actor(), notes=tuple(notes))
+        return Audited(command, current_actor(), notes=tuple(notes)) if notes else command
 
     async def _wrap_zone_command(self, command: zones.ZoneCommand) -> Command:
         change = unwrap(command)

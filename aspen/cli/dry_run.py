@@ -70,10 +70,18 @@ def _rrset_lines(rrsets: Iterable[responses.RRsetDifference], place: str = "") -
         yield from (f"+{line}{place}" for line in sorted(new - old))
 
 
+def delegation_lines(diff: responses.DryRun) -> Iterator[str]:
+    """These are comments, because they aren't records of the zone that the command changes."""
+    for layer, rrsets in diff.get("delegations", {}).items():
+        yield printable(f"; Aspen would also change delegations in {layer}")
+        yield from (f"; {line}" for line in _rrset_lines(rrsets))
+
+
 def _diff_lines(diff: responses.DryRun) -> Iterator[str]:
     yield from _rrset_lines(diff["rrsets"])
     for view, rrsets in diff.get("variant_rrsets", {}).items():
         yield from _rrset_lines(rrsets, f" ; in the variant {view}")
+    yield from delegation_lines(diff)
     is_truncated = diff["more"]
     if is_truncated:
         yield "… and more"

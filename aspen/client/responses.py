@@ -223,13 +223,13 @@ class ChangeDetails(TypedDict):
     serial: int
     at_ms: int
     by: str
-    source: Literal["http", "powerdns", "dyndns", "update", "transfer", "python"]
+    source: Literal["http", "powerdns", "dyndns", "update", "transfer", "python", "delegation"]
     kind: Literal["changed", "created", "imported", "deleted", "restored"]
     records: int
     removed: list[UserRRset]
     added: list[UserRRset]
     complete: bool
-    way: Literal["http", "powerdns", "dyndns", "update", "transfer", "python"]
+    way: Literal["http", "powerdns", "dyndns", "update", "transfer", "python", "delegation"]
 
 
 class ChangeList(TypedDict):
@@ -727,3 +727,4 @@ class DryRun(TypedDict):
     ptr: list[PtrOffer]
     more_ptr: bool
     variant_rrsets: NotRequired[dict[str, list[RRsetDifference]]]
+    delegations: NotRequired[dict[str, list[RRsetDifference]]]

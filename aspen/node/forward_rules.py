@@ -22,7 +22,7 @@ class ForwardRules(Part):
         super().__init__(node)
         self._dns = dns
         self._addresses_of = addresses_of
-        self.admin = ForwardAdmin(node.proposer, node.zones, node.config.dns_server, self._is_member)
+        self.admin = ForwardAdmin(node.zone_changes, node.config.dns_server, self._is_member)
 
     def routes(self, http: HttpServer) -> None:
         ForwardRoutes(self.admin).add_routes(http.router)

@@ -102,6 +102,8 @@ OVERDUE_WORK_LEVEL: Final = 8
 """From this level on, the leader replicates its report of overdue work."""
 BOUND_PROPOSALS_LEVEL: Final = 9
 """From this level on, a forwarded proposal is valid in only one term. An older leader appends it in any."""
+DELEGATION_LEVEL: Final = 9
+"""The level of the layer `DelegationEntry`. From it on, every delegation has a note of its records."""
 AUDIT_LEVEL: Final = LEVELS[Audited]
 """From this level on, changes are recorded in the audit log."""
 SIGNING_ALGORITHM_LEVELS: Final = {10: 7, 14: 7}
@@ -135,6 +137,8 @@ def required_level(command: Command) -> int:
         change = unwrap(command)
         if change.alias_limit is not None:
             level = max(level, ALIAS_LIMIT_LEVEL)
+        if change.records_delegation:
+            level = max(level, DELEGATION_LEVEL)
         return max(level, _own_level(change.requested))
     return level
 

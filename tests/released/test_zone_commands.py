@@ -24,6 +24,7 @@ CURRENT = Path(aspen.__file__).parents[1]
 def transcript(subject: str, tree: Path, folder: Path, *numbers: int, **variables: str) -> list[str]:
     script = Path(__file__).with_name(f"{subject}_transcript.py")
     environment = os.environ | {"PYTHONPATH": f"{tree}:{script.parent}", "PYTHONHASHSEED": "0"} | variables
+    environment["CURRENT_TREE"] = str(CURRENT)
     command = [sys.executable, script, folder, *map(str, numbers)]
     source, *lines = subprocess.check_output(command, env=environment, text=True).splitlines()
     assert source == str(tree)

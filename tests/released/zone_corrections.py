@@ -1,9 +1,9 @@
-"""Switches off the corrections of 714f7384's wrong results, for `zone_transcript.py`. Other tests cover them.
+"""Switches off the corrections of released wrong results, for `zone_transcript.py`. Other tests cover them.
 
 After one intended difference, nothing that follows in a transcript could be compared.
 """
 
-from unittest.mock import AsyncMock, patch
+from unittest.mock import patch
 
 from aspen.dns.zones.placeholder import is_placeholder
 from aspen.zones.aliases import stage as alias_stage
@@ -41,7 +41,6 @@ def switch_off() -> None:
     _revert_displaced_by_edit()
     _revert_displaced_by_import()
     _revert_displaced_in_variant()
-    _revert_immediate_delegation()
 
 
 def _revert_displaced_by_edit() -> None:
@@ -91,18 +90,30 @@ def _revert_displaced_in_variant() -> None:
     VariantStage._plan_and_propose = plan_and_propose
 
 
-def _revert_immediate_delegation() -> None:
-    """714f7384 doesn't look for missing delegations when it restores a zone or changes a variant."""
-    corrected_restore = Delegations.restore
-    corrected_follow = Delegations.follow
+def delay_delegations(*, is_714f7384: bool) -> None:
+    """The releases look for a missing delegation only for a new zone, or after a change of the variants.
 
-    async def restore(self, apex, records):
-        with patch.object(self, "follow", AsyncMock()):
-            await corrected_restore(self, apex, records)
+    They leave the rest to the leader's repair. 714f7384 also leaves restored zones and variants to it.
+    """
+    prepare = Delegations.prepare
+    repair = Delegations.repair
+    before = {}
 
-    async def follow(self, before):
-        if not before.name.view:
-            await corrected_follow(self, before)
+    def exists(self, name):
+        info = self._zones.info(name.apex)
+        return info is not None and (not name.view or info.variant(name.view) is not None)
 
-    Delegations.restore = restore
-    Delegations.follow = follow
+    async def remember(self, draft):
+        before.update(draft=draft, existed=exists(self, draft.name))
+        return await prepare(self, draft)
+
+    async def repair_less(self, names, run=None):
+        draft = before.get("draft")
+        if run is None or exists(self, draft.name) == before["existed"]:
+            return
+        if is_714f7384 and (draft.name.view or (draft.restored and not draft.restored.delegation)):
+            return
+        await (repair(self, names, run) if draft.name.view else self._reconcile(names, run))
+
+    Delegations.prepare = remember
+    Delegations.repair = repair_less

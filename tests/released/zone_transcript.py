@@ -80,6 +80,9 @@ def fix_environment(level: int, seed: int) -> None:
     aspen.node.zones.Aliases.report_failures = AsyncMock()
     if os.environ.get("WITHOUT_CORRECTIONS"):
         importlib.import_module("zone_corrections").switch_off()
+    if str(Path(aspen.__file__).parents[1]) == os.environ.get("CURRENT_TREE"):
+        is_714f7384 = bool(os.environ.get("WITHOUT_CORRECTIONS"))
+        importlib.import_module("zone_corrections").delay_delegations(is_714f7384=is_714f7384)
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
 
 

@@ -8,7 +8,7 @@ must reach either that state or the original one.
 import pytest
 
 from tests.support.dns.scripted_primary import scripted
-from tests.zones.interruptions.cases import CASES, CHILD, COMMON_SETUP, DELEGATIONS, GRANDCHILD
+from tests.zones.interruptions.cases import CASES, CHILD, COMMON_SETUP, GRANDCHILD
 from tests.zones.interruptions.site import Request, copy_of_site, running_site, serve_any_zone
 
 KEY = {"Idempotency_Key": "the request"}
@@ -37,15 +37,8 @@ def differences(actual, expected):
 
 @pytest.mark.parametrize("name", CASES)
 async def test_interrupted_operation(name, primary, tmp_path, request):
-    if name in DELEGATIONS:  # Run with --runxfail to see the differences.
-        request.applymarker(pytest.mark.xfail(reason="a resumed request skips the delegations"))
     case = CASES[name]
-    if name in (
-        "sign an origin",
-        "start a rollover",
-        "import a private child",
-        "PowerDNS: delete a private child",
-    ):
+    if name == "start a rollover":
         request.applymarker(pytest.mark.xfail(reason="a repeat leaves steps to the leader", strict=False))
     folder = tmp_path / "original"
     async with running_site(folder, primary) as site:

@@ -21,7 +21,7 @@ from aspen.cli.common import (
     print_json,
     print_table,
 )
-from aspen.cli.dry_run import DryRunNodes, print_record_lines, record_lines
+from aspen.cli.dry_run import DryRunNodes, delegation_lines, print_record_lines, record_lines
 from aspen.cli.failures import Exit
 from aspen.cli.findings import (
     MARKS,
@@ -281,7 +281,12 @@ def configure(
     Settings that are not given stay unchanged. A list option replaces the entire list, and '' clears it.
     """
     changes = {"enabled": enabled, **settings.values} if enabled is not None else settings.values
-    _print_zone(nodes.call_zones(lambda zones: zones.configure(name, changes)), nodes)
+    zone = nodes.call_zones(lambda zones: zones.configure(name, changes))
+    if nodes.as_json and "delegations" in nodes.diff:
+        nodes.show(zone, text="")
+    else:
+        _print_zone(zone, nodes)
+        print_record_lines(delegation_lines(nodes.diff))
     if nodes.dry_run:
         nodes.note("dry run, nothing was changed")
 

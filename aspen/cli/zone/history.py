@@ -92,10 +92,7 @@ def undo(
     _check_selection(serial, number)
     selector: requests.Undo = {"serial": serial, "number": number, "since": since}
     if serial is None and number is None and not (yes or nodes.dry_run):
-        changes = nodes.call_zones(lambda zones: zones.history(name, limit=1))["changes"]
-        if not changes:
-            raise AspenError(f"the history of {name} is empty")
-        latest = changes[0]
+        latest = _latest_change(nodes, name)
         explanation = _describe_change(latest)
         if latest["kind"] in ("created", "restored"):
             explanation.append("Undoing it deletes the zone.")
@@ -124,6 +121,21 @@ def undo(
         lines.append(f"undid {undone}: {result['changed']} changed, serial {result['serial']}")
     nodes.show(result, lambda: print_record_lines(lines))
     nodes.print_findings(result.get("warnings", ()))
+
+
+def _latest_change(nodes: DryRunNodes, name: str) -> responses.ChangeDetails:
+    """Pass over the cluster's edits of delegations, which can't be undone."""
+
+    def read(limit: int, before: int | None = None) -> list[responses.ChangeDetails]:
+        return nodes.call_zones(lambda zones: zones.history(name, limit=limit, before=before))["changes"]
+
+    changes = read(limit=1)
+    while changes:
+        for change in changes:
+            if change["way"] != "delegation":
+                return change
+        changes = read(HISTORY_PAGE, before=changes[-1]["number"])
+    raise AspenError(f"the history of {name} is empty, or has only automatic changes")
 
 
 def _check_selection(serial: int | None, number: int | None) -> None:

@@ -42,7 +42,7 @@ from aspen.state.zones.commands import (
     ZoneSignedDiff,
     ZoneStatus,
 )
-from aspen.state.zones.recording import ChangedAliases, ZoneRecorder, record_variant_edit
+from aspen.state.zones.recording import ChangedAliases, ZoneRecorder, record_delegation, record_variant_edit
 from aspen.state.zones.serving import advance_serial, diff_nodes, serve_changes
 from aspen.state.zones.tables import ZoneDifference, ZoneInfo, ZoneTables
 from aspen.state.zones.variant_table import VariantUpdate, write_variants
@@ -59,9 +59,12 @@ def apply_change(context: ApplyContext, tables: ZoneTables, change: ZoneChange) 
     for edited in updates:
         if edited.changes.action is not VariantAction.RESIGN:
             return _apply_to_variant(context, tables, change, command.apex, edited, updates)
+    old_serial = tables.serial(require_zone(tables, command.apex).zone_id) if change.records_delegation else 0
     result = _apply_to_zone(context, tables, change)
     if updates and result.status is ZoneStatus.DONE:
         write_variants(context, tables, command.apex, updates)
+    if change.records_delegation and result.status is ZoneStatus.DONE:
+        record_delegation(context, tables, command.apex, old_serial)
     return result
 
 

@@ -15,6 +15,8 @@ from aspen.state.zones.commands import (
     AnnotationChanges,
     AttributableCommand,
     Author,
+    DelegationEntry,
+    Layer,
     VariantChanges,
     ZoneActivate,
     ZoneAttributed,
@@ -45,6 +47,8 @@ class ZoneChange(NamedTuple):
     annotations: AnnotationChanges | None = None
     variants: tuple[VariantChanges, ...] = ()
     alias_limit: AliasLimit | None = None
+    records_delegation: bool = False
+    """See `DelegationEntry`."""
 
     @property
     def requested(self) -> ZoneCommand:
@@ -67,7 +71,9 @@ class ZoneChange(NamedTuple):
         command = self.command
         if self.author is not None and isinstance(command, AttributableCommand):
             command = ZoneAttributed(command, self.author, self.serial, self.aliases, self.displaced)
-        layers: tuple[VariantChanges | AliasLimit, ...] = self.variants
+        layers: tuple[Layer, ...] = self.variants
+        if self.records_delegation:
+            layers = (*layers, DelegationEntry())
         if self.alias_limit is not None and isinstance(command, ZoneAttributed):
             layers = (*layers, self.alias_limit)
         if self.annotations is not None and isinstance(command, ZoneAttributed | ZoneChunk):
@@ -80,11 +86,13 @@ class ZoneChange(NamedTuple):
 def unwrap(command: ZoneCommand) -> ZoneChange:
     annotations = None
     alias_limit = None
+    records_delegation = False
     variants: tuple[VariantChanges, ...] = ()
     if isinstance(command, ZoneLayers):
         annotations = next((layer for layer in command.layers if isinstance(layer, AnnotationChanges)), None)
         variants = tuple(layer for layer in command.layers if isinstance(layer, VariantChanges))
         alias_limit = next((layer for layer in command.layers if isinstance(layer, AliasLimit)), None)
+        records_delegation = DelegationEntry() in command.layers
         command = command.command
     if isinstance(command, ZoneAttributed):
         return ZoneChange(
@@ -96,10 +104,17 @@ def unwrap(command: ZoneCommand) -> ZoneChange:
             annotations,
             variants,
             alias_limit,
+            records_delegation,
         )
     if isinstance(command, ZoneCatalogMember):
         return ZoneChange(command.command, command.author)
-    return ZoneChange(command, annotations=annotations, variants=variants, alias_limit=alias_limit)
+    return ZoneChange(
+        command,
+        annotations=annotations,
+        variants=variants,
+        alias_limit=alias_limit,
+        records_delegation=records_delegation,
+    )
 
 
 def exists_after(changes: AliasChanges) -> dict[str, bool]:

@@ -358,6 +358,8 @@ class ChangeChannel(StrEnum):
     UPDATE = "update"
     TRANSFER = "transfer"
     PYTHON = "python"
+    DELEGATION = "delegation"
+    """The cluster has made the change itself (see `DelegationEntry`)."""
 
 
 class Author(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -469,6 +471,16 @@ class AliasLimit(msgspec.Struct, frozen=True, tag=3, array_like=True, forbid_unk
     """The command fails with `LIMIT` if it raises the number of aliases in the cluster to more than this."""
 
 
+class DelegationEntry(msgspec.Struct, frozen=True, tag=4, array_like=True, forbid_unknown_fields=True):
+    """Records an automatic edit of delegations in the history of the edited zone or variant.
+
+    The edit has no author, unless it travels with the command that creates or deletes the child zone.
+    """
+
+
+Layer = AnnotationChanges | VariantChanges | AliasLimit | DelegationEntry
+
+
 class ZoneLayers(msgspec.Struct, frozen=True, tag=74, array_like=True, forbid_unknown_fields=True):
     """Apply a command and change layers of the same zone atomically.
 
@@ -485,7 +497,7 @@ class ZoneLayers(msgspec.Struct, frozen=True, tag=74, array_like=True, forbid_un
     """
 
     command: ZoneAttributed | ZoneChunk | ZoneEdit | ZoneSignedDiff | ZoneSign
-    layers: tuple[AnnotationChanges | VariantChanges | AliasLimit, ...]
+    layers: tuple[Layer, ...]
     """The changes, with one item for each layer."""
 
 

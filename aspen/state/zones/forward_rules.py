@@ -8,8 +8,10 @@ import msgspec
 
 from aspen.base.addresses import split_host_port
 from aspen.dns.answer.forward_rules import Rule
-from aspen.dns.wire.name import name_from_text
+from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.limits.format import SETTING_NAME_BYTES
 from aspen.state.setting_kinds import Description, Properties, SettingKind, json_codec
+from aspen.state.settings import LmdbSettings
 
 DNS_PORT: Final = 53
 
@@ -42,3 +44,10 @@ def _describe_rule(rule: ForwardRule) -> Properties:
 FORWARD_RULES: Final = SettingKind(
     "forward/", json_codec(ForwardRule), audit=Description("forward_rule", _describe_rule)
 )
+
+
+def rules_at(settings: LmdbSettings, name: bytes) -> list[ForwardRule]:
+    """Return the rules whose suffix is a lower-cased name, without reading the others."""
+    suffix = name_to_text(name)
+    stored = settings.under(FORWARD_RULES.name(suffix)[:SETTING_NAME_BYTES])
+    return [rule for rule in FORWARD_RULES.decode_all(stored.items()).values() if rule.suffix == suffix]

@@ -11,9 +11,9 @@ which must be the same on members that run different versions. The keys are::
 Each variant has a history of its own, which lists the changes to what the variant stores. In its keys, the
 result of `variant_history_name` takes the place of the apex.
 
-Only commands wrapped in a `ZoneAttributed` create entries. Automatic changes don't: signatures, ALIAS
-addresses, delegations, the catalog, and ACME challenges. That is why the serials of consecutive entries can
-have gaps.
+Commands wrapped in a `ZoneAttributed` create entries, and so do the cluster's edits of delegations. Other
+automatic changes don't: signatures, the DS records of a rollover, ALIAS addresses, the catalog, and ACME
+challenges. That is why the serials of consecutive entries can have gaps.
 """
 
 from __future__ import annotations
@@ -29,9 +29,10 @@ from msgspec.msgpack import decode, encode
 
 from aspen.dns.zones.placeholder import is_placeholder
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.variant_name import ZoneName
 from aspen.state.store.environment import TableStore, Txn, pairs_under
 from aspen.state.zones.aliases import Alias, read_aliases
-from aspen.state.zones.commands import Author
+from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.tables import SecondaryState, ZoneInfo, ZoneTables
 from aspen.state.zones.variant_reader import in_view
@@ -41,6 +42,8 @@ _ENTRY: Final = b"\xffe"
 _RETAINED_COPY: Final = b"\xffk"
 _VARIANT: Final = b"\xfe"
 _NUMBER_BYTES: Final = 8
+THE_CLUSTER: Final = Author("the cluster", ChangeChannel.DELEGATION)
+"""The author of the entries for delegations. It is part of the replicated format."""
 
 
 class Kind(StrEnum):
@@ -240,14 +243,17 @@ class ZoneHistory(AbstractContextManager["ZoneHistory"]):
     def __exit__(self, kind: object, error: object, traceback: object) -> None:
         self._txn.abort()
 
-    def entries(self, before: int | None = None) -> Iterator[Entry]:
+    def entries(self, before: int | None = None, *, with_delegations: bool = False) -> Iterator[Entry]:
         """Yield the entries, newest first, optionally only those with a number below `before`.
 
         They list ALIAS records, but not the placeholders that were added or removed together with them.
+        The cluster's edits of delegations are left out by default, because an undo passes over them.
         """
         end = self.span.end if before is None else min(before, self.span.end)
         for number in range(end - 1, self.span.first - 1, -1):
             entry = self._table.entry(self._name, number)
+            if entry.author == THE_CLUSTER and not with_delegations:
+                continue
             old = read_aliases((name, value) for name, value, _ in entry.aliases if value)
             new = read_aliases((name, value) for name, _, value in entry.aliases if value)
             removed = (*filterfalse(is_placeholder, entry.removed), *self._own_records(old))
@@ -266,3 +272,9 @@ class ZoneHistory(AbstractContextManager["ZoneHistory"]):
         """Return a reader for the entry's retained copy, if any. It supports only `node` and `walk`."""
         kept = self.retained_copy(entry)
         return None if kept is None else LmdbZone(self._store, self._txn, self.apex, kept.info)
+
+
+def has_history(store: TableStore, name: ZoneName) -> bool:
+    """Return True if somebody other than the cluster has changed a zone or variant."""
+    with ZoneHistory(store, *name) as history:
+        return next(history.entries(), None) is not None

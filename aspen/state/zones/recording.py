@@ -17,7 +17,7 @@ from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, Node
 from aspen.limits.format import ANNOTATION_COMMAND_BYTES
 from aspen.state.apply import ApplyContext
 from aspen.state.zones.annotation_table import AnnotationUpdate, annotations_id, as_annotations
-from aspen.state.zones.apply import SEALED_RINGS, check_can_create, wrap_handlers
+from aspen.state.zones.apply import SEALED_RINGS, check_can_create, require_zone, wrap_handlers
 from aspen.state.zones.change import ZoneChange
 from aspen.state.zones.commands import (
     Author,
@@ -31,6 +31,7 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.content import walk_content
 from aspen.state.zones.history import (
+    THE_CLUSTER,
     AppliedChange,
     Entry,
     HistoryTable,
@@ -108,6 +109,7 @@ class ZoneRecorder:
         applied = AppliedChange(
             self._apex, "", effect.kind, counters.serial, counters.records, removed, added, aliases
         )
+        _report_to_audit(self._context, applied)
         is_listed = effect.difference is not None
         _append(
             self._context, self._tables, self._apex, author, applied, effect.retained_copy, listed=is_listed
@@ -170,6 +172,15 @@ class ZoneRecorder:
         )
 
 
+def record_delegation(context: ApplyContext, tables: ZoneTables, apex: bytes, old_serial: int) -> None:
+    """Record an automatic edit of a zone's delegations. The audit log finds automatic edits by itself."""
+    counters = tables.counters(require_zone(tables, apex).zone_id)
+    if counters.serial != old_serial and context.zone_difference is not None:
+        removed, added = _entry_records(apex, context.zone_difference, is_signed_diff=False)
+        applied = AppliedChange(apex, "", Kind.CHANGED, counters.serial, counters.records, removed, added)
+        _append(context, tables, apex, THE_CLUSTER, applied, retained_copy=None, listed=True)
+
+
 def record_variant_edit(
     context: ApplyContext,
     tables: ZoneTables,
@@ -179,15 +190,18 @@ def record_variant_edit(
     edited: VariantUpdate,
     aliases: ChangedAliases,
 ) -> None:
-    """Record what the variant stores differently now. An automatic change appears only in the audit log."""
+    """Record what the variant stores differently now. Most automatic changes are only audited."""
     view = edited.changes.view
     serial = tables.serial(zone.zone_id)
+    name = variant_history_name(zone.zone_id, view)
     if change.author is None:
         if edited.removed or edited.added:
             applied = AppliedChange(
                 apex, view, Kind.CHANGED, serial, edited.records, edited.removed, edited.added
             )
             _report_to_audit(context, applied)
+            if change.records_delegation:
+                _append(context, tables, name, THE_CLUSTER, applied, retained_copy=None, listed=True)
         return
     kind = Kind.CREATED if edited.old is None else _VARIANT_ENTRY_KINDS[edited.changes.action]
     old_count = edited.old_counters.records
@@ -199,7 +213,7 @@ def record_variant_edit(
         content_id = tables.allocate_id() if edited.old is None else edited.old.content_id
         layer = ZoneInfo(zone.zone_id, content_id, zone.settings)
         retained_copy = RetainedCopy(context.time_ms, layer, serial, old_count, deleted=False)
-    name = variant_history_name(zone.zone_id, view)
+    _report_to_audit(context, applied)
     _append(context, tables, name, change.author, applied, retained_copy, listed=retained_copy is None)
 
 
@@ -229,7 +243,6 @@ def _append(
         aliases=applied.aliases,
     )
     history.append(name, span, entry)
-    _report_to_audit(context, applied)
     if retained_copy is not None:
         history.put_retained_copy(name, span.end, retained_copy)
         for content_id in retained_copy.info.content_ids:

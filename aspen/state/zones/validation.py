@@ -16,6 +16,7 @@ from aspen.state.zones.commands import (
     STAGE_ID_BYTES,
     AliasLimit,
     AnnotationChanges,
+    DelegationEntry,
     LayerChanges,
     VariantAction,
     ZoneActivate,
@@ -138,7 +139,11 @@ def _check_layers(wrapper: ZoneLayers) -> None:
     limit_count = sum(isinstance(layer, AliasLimit) for layer in wrapper.layers)
     if limit_count > 1 or (limit_count and change.author is None):
         raise CommandError("only an attributed command can have a limit for ALIAS records, and only one")
-    if not wrapper.layers or len(wrapper.layers) - len(change.variants) - limit_count > 1:
+    entry_count = sum(isinstance(layer, DelegationEntry) for layer in wrapper.layers)
+    is_automatic = change.author is None or change.requested is not change.command
+    if entry_count and not (is_automatic and isinstance(change.command, ZoneEdit | ZoneSignedDiff)):
+        raise CommandError("only an automatic edit can be recorded as a change of delegations")
+    if not wrapper.layers or len(wrapper.layers) - len(change.variants) - limit_count - entry_count > 1:
         raise CommandError("the command must change the layer of annotations exactly once")
     if change.annotations is not None:
         if change.author is None and not isinstance(change.command, ZoneChunk):

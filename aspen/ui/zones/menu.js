@@ -11,7 +11,7 @@ import { copyZone, pasteRecords } from "./bulk.js";
 import { asciiName, zoneFileName, zonePage, zoneRoute } from "./hosts.js";
 import { showZoneCheck } from "./records/findings.js";
 import { toUnicode } from "./records/names.js";
-import { ImportPreview, readZoneFile } from "./review.js";
+import { delegationEdits, ImportPreview, readZoneFile } from "./review.js";
 import { updateSettings } from "./secondaries.js";
 import { displayFullName, fullName } from "./views/names.js";
 import { callout, delegationTitle, withFindings, wordedFor, zoneLabel } from "./wording.js";
@@ -184,6 +184,10 @@ async function deleteZone(zone, go) {
   const name = toUnicode(stripDot(zone.name));
   const confirmation = input();
   const signing = await json(zoneRoute(zone.name, "/dnssec"));
+  const dryRunPath = zoneRoute(zone.name).replace("/v1/", "/v1/dry-run/");
+  // The dry run reads every record, so it is skipped for a large zone. The deletion reports any error.
+  const isSmall = zone.records <= MAX_HISTORY_DIFF_RECORDS;
+  const dryRun = isSmall ? await send("DELETE", dryRunPath).catch(() => null) : null;
   const risk = "Until you remove it, the domain won’t resolve, even at another provider.";
   const content = [
     h("p", null, "The zone stops being served immediately. An export is downloaded first."),
@@ -191,6 +195,7 @@ async function deleteZone(zone, go) {
       callout("warn", `Its variants are deleted too, and aren’t in the export: ${zone.variants.join(", ")}.`),
     mayHaveDs(signing) &&
       callout("warn", wordedFor(zone, "Your registrar may still have a DS record for this zone."), risk),
+    delegationEdits(dryRun),
     field(`Type ${name} to confirm`, confirmation),
   ];
   const run = async (dismissed) => {

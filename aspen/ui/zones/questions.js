@@ -12,6 +12,7 @@ import { loadFormDraft, saveFormDraft } from "./kept.js";
 import { parseInput } from "./parse.js";
 import { findingText, warningList } from "./records/findings.js";
 import { relativeName, toUnicode } from "./records/names.js";
+import { delegationEdits } from "./review.js";
 import { NSEC3_LABEL, sign as signZone } from "./signing.js";
 import { viewsField } from "./views/private.js";
 import { findingSentence, furtherWarnings } from "./wording.js";
@@ -124,16 +125,16 @@ function newZone({ zones: [{ name }], records, views }) {
   return { name, nameservers, records: sets.filter(({ type }) => type !== "NS"), settings: { views } };
 }
 
-/** Return what the zone check would find in the new zone. Any error is reported when it is created. */
-async function findings(plan, signal) {
+/** Return the dry run of the new zone, and its warnings. Any error is reported when it is created. */
+async function review(plan, signal) {
   const options = { signal, repeatable: true };
   const result = await send("POST", "/v1/dry-run/zones", newZone(plan), options).catch(() => null);
-  if (!result) return [];
+  if (!result) return {};
   const inZone = result.check.findings.map((finding) => findingText(plan.zones[0], finding));
-  return [...inZone, ...furtherWarnings(result).map(findingSentence)];
+  return { dryRun: result, warnings: [...inZone, ...furtherWarnings(result).map(findingSentence)] };
 }
 
-function previewOf({ zones, records, views, warnings }, isNamed, hasMail) {
+function previewOf({ zones, records, views, warnings, dryRun }, isNamed, hasMail) {
   const privateAddress = records.find(([, type, value]) => type.startsWith("A") && isPrivate(value))?.[2];
   const zoneRows = zones.map(({ name, network }) => [stripDot(name), network]);
   return [
@@ -144,6 +145,7 @@ function previewOf({ zones, records, views, warnings }, isNamed, hasMail) {
       !views.length &&
       privateAddress &&
       note(badge("warn", `${privateAddress} is a private address and is not reachable from the internet.`)),
+    delegationEdits(dryRun),
     warningList(warnings.map((text) => [text])),
     hasMail && note(HINTS.spf),
     note(zones[0].network ? HINTS.reverse : HINTS.apex),
@@ -198,7 +200,7 @@ export async function guidedSetup({ signal, go, zones: allZones, query }) {
     const readings = await readHosts(zone.name, Object.values(answers).flat(), signal);
     const views = entered("views");
     const plan = { zones, views, suggested, answers, ...planRecords(zone, answers, readings, addresses) };
-    return { ...plan, warnings: plan.errors.length ? [] : await findings(plan, signal) };
+    return { ...plan, warnings: [], ...(plan.errors.length ? {} : await review(plan, signal)) };
   };
   const hostField = (host) => {
     const hint = members.includes(controls[host].value) && HINTS.memberAddress;

@@ -58,6 +58,14 @@ function diffLines(rrsets, zone) {
   });
 }
 
+/** Show the edits that the cluster would make to delegations, given the result of a dry run, if any. */
+export function delegationEdits(dryRun) {
+  return Object.entries(dryRun?.delegations ?? {}).flatMap(([layer, rrsets]) => [
+    h("p", null, `Aspen also changes delegations in ${stripDot(layer)}:`),
+    diffList(diffLines(rrsets, splitView(layer).name), `Delegations in ${stripDot(layer)}`),
+  ]);
+}
+
 export class ImportPreview {
   element = h("div", { class: "review" });
   /** The result of the dry run that is being shown. */
@@ -106,6 +114,7 @@ export class ImportPreview {
       SIGNATURE_OPTIONS.map(([name, , explanation]) => name in source.query && callout("warn", explanation)),
       this.onResult(result),
       rrsets.length > 0 && diffList(diffLines(rrsets, splitView(answer.zone ?? answer.name).name)),
+      delegationEdits(result),
       findingList("warn", [...warnings, ...(check?.findings ?? [])]),
     ];
   }

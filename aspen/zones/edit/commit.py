@@ -10,7 +10,7 @@ A caller fills a `ZoneDraft`, and these stages follow:
 
 The second and third stage call the later ones themselves, because they hold the zone's lock until the change
 has been applied. A stage tries only once. After a conflict, the transaction starts again with a new draft.
-Once it has succeeded, `edit.delegations` moves any delegations that now belong elsewhere.
+Unless it only edits records, `edit.delegations` then reconciles the delegations at and below the zone.
 
 An unconditional edit of an unsigned zone depends on nothing that was read. It needs no read barrier, and
 never conflicts.
@@ -37,7 +37,7 @@ from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import zones_in_view
 from aspen.zones.aliases.limit import check_alias_result, limit_aliases
 from aspen.zones.aliases.stage import derive_alias_changes
-from aspen.zones.edit.delegations import Delegations, ZoneBefore
+from aspen.zones.edit.delegations import Delegations, Run
 from aspen.zones.edit.rewrite import rewrite_zone
 from aspen.zones.signing.incremental import Encryptor, NoClusterSecret
 from aspen.zones.signing.stage import SigningStage
@@ -100,16 +100,17 @@ class ZoneChanges:
     ) -> tuple[ZoneResult, str]:
         """Return the result, and the user's text of the record that was rejected, if any."""
         if (earlier := skip_applied_change()) is not None:
+            await self.delegations.repair([name.apex])  # The earlier attempt may have been interrupted.
             return earlier, ""
         source = ""
-        before: ZoneBefore | None = None
+        run: Run | None = None
 
         async def attempt() -> ZoneResult:
-            nonlocal source, before
+            nonlocal source, run
             draft = ZoneDraft(self.proposer, zones_in_view(self.zones, name.view), name, author)
             try:
                 await build(draft)
-                before = await self.delegations.prepare(draft) if moves_delegations else None
+                run = await self.delegations.prepare(draft) if moves_delegations else None
                 result = await self._run_stages(draft)
             except Refused as refused:
                 result = refused.result
@@ -121,9 +122,17 @@ class ZoneChanges:
                 source = draft.source_at(result.at)
             return result
 
-        result = await retry_conflicts(attempt)
-        if before is not None and result.status is ZoneStatus.DONE:
-            await self.delegations.follow(before)
+        async def reconcile() -> None:
+            """After a rejected change, this reverts what `prepare` has done."""
+            if run is not None:
+                await self.delegations.repair([name.apex], run)
+
+        try:
+            result = await retry_conflicts(attempt)
+        except ZoneError:
+            await reconcile()
+            raise
+        await reconcile()
         return result, source
 
     async def _run_stages(self, draft: ZoneDraft) -> ZoneResult:
@@ -147,7 +156,7 @@ class ZoneChanges:
         try:
             if draft.is_edit:
                 return await submit_edit(self.signing.submit, self.zones, draft.to_change())
-            return await self.signing.submit(draft.to_change(), draft.content)
+            return await self.signing.submit(draft.to_change(), draft.content, draft.parent_edit)
         except CommandTooLarge:
             if not draft.may_rewrite:
                 raise

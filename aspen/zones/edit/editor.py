@@ -144,15 +144,14 @@ class ZoneEditor:
 
         async def build(draft: ZoneDraft) -> None:
             draft.command = ZoneRestore(apex, deletion.number)
+            draft.restored = retained
             await restore_aliases(draft, deletion)
 
         with ZoneHistory(self.zones.store, apex) as history:
             retained = history.retained_copy(deletion)
         if retained is not None and retained.delegation:
             warn_if_interrupted("check the restored zone's delegation in its parent zone")
-        result = await self.commit(ZoneName(apex), build)
-        await self._changes.delegations.restore(apex, () if retained is None else retained.delegation)
-        return result
+        return await self.commit(ZoneName(apex), build)
 
     async def import_zone(
         self,

@@ -23,11 +23,13 @@ from aspen.dns.zones.views import parse_address
 from aspen.errors import ForwardError, InputError, ZoneError, with_advice
 from aspen.identity import Address, format_address
 from aspen.state.level import FORWARD_RULES_LEVEL
-from aspen.state.ports import Consistency, Proposer, propose_setting
+from aspen.state.ports import Consistency, propose_setting
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.forward_rules import DNS_PORT, FORWARD_RULES, ForwardRule, compile_rule, rule_key
-from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
+from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.delegation_plan import Plan, read_child
+from aspen.zones.signing.placement import Placement
 
 log = structlog.get_logger("aspen.zones.forwarding")
 
@@ -36,7 +38,7 @@ class ForwardDetails(ForwardRule, frozen=True):
     """A rule, and what is wrong with it."""
 
     warnings: tuple[str, ...]
-    """Why the rule has no effect, or which zone it hides."""
+    """Why the rule has no effect, which zone it hides, or why validators reject its answers."""
 
 
 class ForwardAdmin:
@@ -44,15 +46,15 @@ class ForwardAdmin:
 
     def __init__(
         self,
-        proposer: Proposer,
-        zones: LmdbZones,
+        changes: ZoneChanges,
         config: DnsServerConfig,
         is_member: Callable[[Address], bool],
     ) -> None:
         """`is_member` tells whether a member of the cluster answers DNS queries at an address."""
-        self.proposer = proposer
-        self._zones = zones
-        self._settings = LmdbSettings(zones.store)
+        self.proposer = changes.proposer
+        self._zones = changes.zones
+        self._delegations = changes.delegations
+        self._settings = LmdbSettings(changes.zones.store)
         self._config = config
         self._is_member = is_member
         self._lock = asyncio.Lock()
@@ -71,6 +73,7 @@ class ForwardAdmin:
             for _ in range(limits.FORWARD_CHANGE_ATTEMPTS):
                 if await self._try_to_store(rule):
                     log.info("forward_rule_configured", suffix=rule.suffix, view=rule.view)
+                    await self._delegations.repair([name_from_text(rule.suffix)])
                     return self._details(rule)
         raise ForwardError.Conflict("other clients keep changing the forwarding rules: try again")
 
@@ -96,6 +99,7 @@ class ForwardAdmin:
         rules = FORWARD_RULES.all(self._settings).values()
         matches = [rule for rule in rules if rule.suffix == suffix and view in (None, rule.view)]
         if not matches:
+            await self._delegations.repair([name_from_text(suffix)])  # A deletion may have been interrupted.
             clients = "" if view is None else f" for {_clients(view)}"
             raise ForwardError.NotFound(f"{suffix} has no forwarding rule{clients}")
         if len(matches) > 1:
@@ -107,10 +111,15 @@ class ForwardAdmin:
         (rule,) = matches
         await propose_setting(self.proposer, FORWARD_RULES.delete(rule_key(rule)))
         log.info("forward_rule_deleted", suffix=rule.suffix, view=rule.view)
+        await self._delegations.repair([name_from_text(suffix)])
         return rule
 
     def _details(self, rule: ForwardRule) -> ForwardDetails:
-        warnings = (*self._client_warnings(rule), *self._zone_warnings(rule))
+        warnings = (
+            *self._client_warnings(rule),
+            *self._zone_warnings(rule),
+            *self._delegation_warnings(rule),
+        )
         return ForwardDetails(**msgspec.structs.asdict(rule), warnings=warnings)
 
     def _client_warnings(self, rule: ForwardRule) -> Iterator[str]:
@@ -130,6 +139,12 @@ class ForwardAdmin:
                 f"the rule has no effect on this node, because no client of the view {rule.view} is in "
                 "dns_server.forward_for"
             )
+
+    def _delegation_warnings(self, rule: ForwardRule) -> Iterator[str]:
+        suffix = name_from_text(rule.suffix)
+        for conflict in Plan(Placement(self._zones), suffix, read_child(self._zones, suffix)).conflicts:
+            if conflict.rule_view == rule.view:
+                yield conflict.describe("the rule's answers")
 
     def _zone_warnings(self, rule: ForwardRule) -> Iterator[str]:
         compiled = compile_rule(rule)

@@ -42,7 +42,9 @@ def find_entry(history: ZoneHistory, serial: int | None, number: int | None) -> 
     """Return the entry with this number or serial, or the newest by default. Raises `ZoneError.NoChange`."""
     entries: Iterable[Entry] = history.entries()
     if number is not None:
-        entries = (entry for entry in history.entries(number + 1) if entry.number == number)
+        entries = (
+            entry for entry in history.entries(number + 1, with_delegations=True) if entry.number == number
+        )
     elif serial is not None:
         # A serial can occur twice if the zone was deleted and restored, or if only annotations were changed.
         # Prefer the change that first produced the serial in the current zone.
@@ -51,7 +53,8 @@ def find_entry(history: ZoneHistory, serial: int | None, number: int | None) -> 
             for entry in current_zone_entries(history)
             if entry.kind is not Kind.RESTORED and not changes_only_annotations(entry)
         )
-        entries = (entry for entry in chain(current_entries, entries) if entry.serial == serial)
+        all_entries = history.entries(with_delegations=True)
+        entries = (entry for entry in chain(current_entries, all_entries) if entry.serial == serial)
     entry = next(iter(entries), None)
     if entry is None:
         which = ""

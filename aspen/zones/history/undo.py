@@ -24,7 +24,7 @@ from aspen.state.idempotency.attempt import warn_if_interrupted
 from aspen.state.zones.apply import Refused
 from aspen.state.zones.catalog_copy import has_access_marks
 from aspen.state.zones.commands import AnnotationChanges, ZoneResult
-from aspen.state.zones.history import Entry, Kind, ZoneHistory
+from aspen.state.zones.history import THE_CLUSTER, Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.aliases.edit import AliasEdit
 from aspen.zones.aliases.importing import add_imported_aliases, stage_alias_records
@@ -52,6 +52,11 @@ async def undo(editor: ZoneEditor, name: ZoneName, entry: Entry, *, since: bool)
 
     Raises `ZoneError` or `ProposalError`.
     """
+    if entry.author == THE_CLUSTER:
+        raise ZoneError.RuleBroken(
+            "the cluster maintains this delegation: change the zone or forwarding rule that it is for",
+            rule="signed",
+        )
     editor = editor.for_purpose(undo_of(name.apex, entry.number, since=since))
     if name.view:
         return await editor.commit(name, partial(undo_in_variant, entry=entry, since=since))

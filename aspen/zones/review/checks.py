@@ -19,6 +19,8 @@ SETTINGS_CHECKS: Final[tuple[Check, ...]] = (
     access.check_catalog,
     delegations.check_published_name,
     delegations.check_delegated_in_views,
+    delegations.check_conflicts,
+    delegations.check_hidden_parent_records,
     delegations.check_shadowing,
     denial.check_nsec3,
     origins.check_generated_names,

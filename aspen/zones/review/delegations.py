@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import islice
 
+from aspen import limits
 from aspen.dns.answer.lookup import get_parent_name
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.server.origin_keys import SIGNED_ORIGINS
 from aspen.dns.wire.message import NS
-from aspen.dns.wire.name import label_offsets, name_to_text
+from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text, relative_to
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import dname_above
 from aspen.state.settings import LmdbSettings
+from aspen.state.zones.forward_rules import FORWARD_RULES
+from aspen.state.zones.history import has_history
 from aspen.state.zones.variant_reader import VariantZone, without_view
-from aspen.zones.edit.delegations import has_history
+from aspen.zones.edit.delegation_plan import Plan, read_child
 from aspen.zones.review.subject import Subject
 from aspen.zones.signing.delegation import delegation_records, is_private_glue, is_signed_here, points_to
-from aspen.zones.signing.placement import Placement, delegates, stores_delegation
+from aspen.zones.signing.placement import Placement, delegates, parent_records, stores_delegation
 
 
 def _placement(subject: Subject) -> Placement:
@@ -32,7 +36,7 @@ def check_published_name(subject: Subject) -> Iterator[ZoneFinding]:
     parent = placement.zones.find(get_parent_name(child.apex), views=())
     if parent is None or placement.answers_throughout(child.settings, parent.settings):
         return
-    if not points_to(parent.node, child):
+    if not points_to(parent.node, child.node, child.apex):
         return
     has_private_glue = any(map(is_private_glue, delegation_records(child.apex, parent.node)))
     published = "name and private glue" if has_private_glue else "name"
@@ -46,21 +50,60 @@ def check_published_name(subject: Subject) -> Iterator[ZoneFinding]:
         yield subject.warning("public-delegation", summary, advice)
 
 
+def check_conflicts(subject: Subject) -> Iterator[ZoneFinding | None]:
+    """Report what keeps the cluster from delegating the zone, or a forwarding rule below it."""
+    placement = _placement(subject)
+    zones = placement.zones
+    apex = subject.zone.apex
+    if not subject.zone.view:
+        for conflict in Plan(placement, apex, read_child(zones, apex)).conflicts:
+            if conflict.rule_view is None and subject.reader.may_read(conflict.layer):
+                yield subject.warning("not-delegated", conflict.describe("the zone"))
+    if subject.zone.view or not (subject.reader.may_read_views and is_signed_here(zones, apex)):
+        return
+    for rule in FORWARD_RULES.all(LmdbSettings(zones.store)).values():
+        suffix = name_from_text(rule.suffix)
+        if relative_to(suffix, apex):
+            yield None
+            for conflict in Plan(placement, suffix, read_child(zones, suffix)).conflicts:
+                if (conflict.layer.apex, conflict.rule_view) == (apex, rule.view):
+                    yield subject.warning("not-delegated", conflict.describe(f"the forwarded {rule.suffix}"))
+
+
+def check_hidden_parent_records(subject: Subject) -> Iterator[ZoneFinding | None]:
+    """Warn if a zone in views takes names of its parent away from its clients, and doesn't replace them."""
+    child = subject.zone
+    zones = without_view(subject.zones)
+    above = get_parent_name(child.apex)
+    found = (zones.find(above, (view,)) for view in child.settings.views if not child.view)
+    for parent in {each.apex: each for each in found if each is not None}.values():
+        if parent.apex == child.apex or not subject.reader.may_read(ZoneName(parent.apex)):
+            continue
+        hidden = []
+        for owner, node in islice(parent_records(parent, child.apex), limits.ZONE_AUTO_CHECK_RECORDS):
+            yield None
+            # The child's apex always has records, so there the types must match too.
+            own = child.node(owner) or {}
+            is_replaced = node.keys() <= own.keys() if owner == child.apex else bool(own)
+            if not is_replaced:
+                hidden.append(owner)
+        if hidden:
+            more = f" and at {len(hidden) - 1} more" if len(hidden) > 1 else ""
+            summary = (
+                f"the zone's clients don't get the records that {name_to_text(parent.apex)} has at "
+                f"{name_to_text(hidden[0])}{more}: add those that they need to this zone"
+            )
+            yield subject.warning("hides-parent-records", summary)
+
+
 def check_delegated_in_views(subject: Subject) -> Iterator[ZoneFinding]:
-    """Warn if the cluster can't add the delegation of a zone in views to its signed parent."""
+    """Warn if the signed parent of a zone in views is one that the cluster can't edit."""
     child = subject.zone
     if child.view or child.settings.exists_in(()):
         return
     placement = _placement(subject)
     places = placement.of(child.apex)
     rejected = "validating resolvers reject the zone"
-    for layer in filter(subject.reader.may_read, places.too_wide):
-        if is_signed_here(placement.zones, layer.apex) and not delegates(placement.read(layer), child.apex):
-            summary = (
-                f"{rejected} if they get {layer}, which can't delegate it without revealing it to others: "
-                f"add the view {layer.view} to the zone, or give the parent a variant for each of its views"
-            )
-            yield subject.warning("not-delegated", summary)
     for apex in dict.fromkeys(layer.apex for layer in filter(subject.reader.may_read, places.layers)):
         parent = placement.zones.existing(apex)
         if parent.presigned is not None and not delegates(parent, child.apex):
@@ -89,7 +132,7 @@ def check_shadowing(subject: Subject) -> Iterator[ZoneFinding]:
     if not isinstance(zone, VariantZone) or not zone.stored_records:
         return
     placement = _placement(subject)
-    if placement.has_own_records(zone) or has_history(placement.zones, subject.name):
+    if placement.has_own_records(zone) or has_history(placement.zones.store, subject.name):
         return
     for view in placement.shadowed_by(zone.base, zone.view):
         if subject.reader.may_read(wider := ZoneName(zone.apex, view)):

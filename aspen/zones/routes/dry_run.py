@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
-from itertools import chain
+from itertools import chain, islice, takewhile
 from typing import Any, NamedTuple
 
 from aspen import limits
@@ -26,7 +26,7 @@ from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.diff import compare
 from aspen.dns.zones.record_input import apex_from_text, owner_from_text
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.variants import RRsetState
+from aspen.dns.zones.variants import ABSENT, RRsetState
 from aspen.dns.zones.zone import Node, canonical_order
 from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Call, Router
@@ -40,8 +40,18 @@ from aspen.state.store.environment import TableStore
 from aspen.state.store.overlay import Layer, Overlay, ReadOnlyLayer
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.audiences import Audiences
-from aspen.state.zones.change import Wrapper, unwrap
-from aspen.state.zones.commands import StagedContent, ZoneAbandon, ZoneChunk, ZoneStage
+from aspen.state.zones.change import Wrapper, ZoneChange, unwrap
+from aspen.state.zones.commands import (
+    StagedContent,
+    VariantAction,
+    ZoneAbandon,
+    ZoneChunk,
+    ZoneEdit,
+    ZoneLayers,
+    ZoneSignedDiff,
+    ZoneStage,
+)
+from aspen.state.zones.history import THE_CLUSTER, ZoneHistory
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import VariantZone, read_in_view, zones_in_view
 from aspen.zones.aliases.reader import TYPE as ALIAS
@@ -71,6 +81,8 @@ class DryRunProposer:
         self.require_level = real.require_level
         self.freshness = real.freshness
         self.stages: dict[bytes, Stage] = {}
+        self.delegating_layers: set[ZoneName] = set()
+        """The zones and variants in which the commands have edited delegations."""
         self._real = real
         self._check = check
         self._now_ms = now_ms
@@ -89,6 +101,8 @@ class DryRunProposer:
             self.stages[inner.stage_id] = Stage(self._real, inner.apex, Pace(), staged)
         else:
             await self._check(command)
+            if isinstance(command, ZoneLayers) and isinstance(inner, ZoneEdit | ZoneSignedDiff):
+                self._note_delegation(inner.apex, unwrap(command))
             layer = self.store.layer or Layer(self.store.read())
             machine = Machine(self.store)
             machine.begin(layer)
@@ -101,6 +115,11 @@ class DryRunProposer:
             self.store.layer = layer if layer.written else None
             return result
         return await self._real.propose(command)
+
+    def _note_delegation(self, apex: bytes, change: ZoneChange) -> None:
+        if change.records_delegation:
+            edited = (each.view for each in change.variants if each.action is not VariantAction.RESIGN)
+            self.delegating_layers.add(ZoneName(apex, next(edited, "")))
 
 
 class DryRunParts(NamedTuple):
@@ -138,6 +157,9 @@ async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Cal
         if operation in (operations.DELETE, operations.UNDO):
             for variant in report.answer.variants:
                 await _report_variant(report, proposer, ZoneName(apex, variant))
+        for layer in sorted(filter(reader_for(call.caller).may_read, proposer.delegating_layers)):
+            if layer != zone_name or operation in (operations.CONFIGURE, operations.CHANGE):
+                _report_delegations(report, proposer, layer)
         new_zones = zones_in_view(LmdbZones(proposer.store), view)
         zone = new_zones.get(apex)
         old_zones = zones_in_view(LmdbZones(proposer.original_store()), view)
@@ -217,6 +239,30 @@ async def _report_variant(report: DryRun, proposer: DryRunProposer, name: ZoneNa
             else:
                 report.records += len(_counted_items(rrset))
                 _add_difference(report, rrset, None, name.view)
+
+
+def _report_delegations(report: DryRun, proposer: DryRunProposer, layer: ZoneName) -> None:
+    """Add the RRsets that the cluster's new entries in the history of a zone or variant concern."""
+    stores = (proposer.original_store(), proposer.store)
+    old, new = (ZoneHistory(store, *layer) for store in stores)
+    entries = takewhile(lambda entry: entry.number >= old.span.end, new.entries(with_delegations=True))
+    records = (
+        each for entry in entries if entry.author == THE_CLUSTER for each in entry.removed + entry.added
+    )
+    rrsets = dict.fromkeys((record.owner, record.rrtype) for record in records if record.rrtype != ABSENT)
+    by_layer = report.delegations or {}
+    room = limits.DRY_RUN_RRSETS - sum(map(len, by_layer.values()))
+    report.more |= len(rrsets) > room
+    for owner, rrtype in islice(rrsets, room):
+        before, after = (_stored_rrset(history.zone, owner, rrtype) for history in (old, new))
+        if before != after:
+            by_layer.setdefault(str(layer), []).append(RRsetDifference(before, after))
+            report.delegations = by_layer
+
+
+def _stored_rrset(layer: LmdbZone | None, owner: bytes, rrtype: int) -> UserRRset | None:
+    stored = layer.own if isinstance(layer, VariantZone) else layer
+    return None if stored is None else _user_rrset(owner, rrtype, (stored.node(owner) or {}).get(rrtype))
 
 
 async def _report_warnings(report: DryRun, before: LmdbZone, subject: Subject, aliases: Aliases) -> None:

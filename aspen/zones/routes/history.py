@@ -26,12 +26,12 @@ from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Call
 from aspen.state.idempotency.attempt import already_applied, has_taken_effect
 from aspen.state.level import LEVELS
-from aspen.state.ports import Consistency, Proposer
+from aspen.state.ports import Consistency
 from aspen.state.zones.commands import ChangeChannel, ZoneAttributed
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
-from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import VariantsOfView, VariantZone
 from aspen.zones.admin import ZoneAdmin
+from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.history.past_change import PastChange, changed_records, find_entry
 from aspen.zones.routes.types import ZoneChanged
 from aspen.zones.routes.variants import hidden_rrset
@@ -87,9 +87,10 @@ class Undone(ZoneChanged, frozen=True, omit_defaults=True):
 
 
 class HistoryRoutes:
-    def __init__(self, proposer: Proposer, zones: LmdbZones, admin_for: Callable[[Call], ZoneAdmin]) -> None:
-        self._proposer = proposer
-        self._zones = zones
+    def __init__(self, changes: ZoneChanges, admin_for: Callable[[Call], ZoneAdmin]) -> None:
+        self._proposer = changes.proposer
+        self._zones = changes.zones
+        self._delegations = changes.delegations
         self._admin_for = admin_for
 
     async def history(self, call: Call, name: ZoneName) -> ChangeList:
@@ -104,7 +105,7 @@ class HistoryRoutes:
                 entry = await self._with_records(history, entry)
                 change = await _change_details(entry, limits.ZONE_PAGE_RECORDS, name.view)
                 return ChangeList(str(name), (change,), more=False)
-            entries = history.entries(query.get("before"))
+            entries = history.entries(query.get("before"), with_delegations=True)
             size_bytes = 0
             # Batches of one entry let the event loop run between entries. Closing the iterator frees the
             # last entry before the next request gets its turn.
@@ -129,6 +130,7 @@ class HistoryRoutes:
         if body.serial is not None and body.number is not None:
             raise InputError("select a change either by its serial or by its number")
         if has_taken_effect():  # The latest change is no longer the one that was undone.
+            await self._delegations.repair([name.apex])
             raise already_applied()
         await self._proposer.barrier(Consistency.CONSISTENT)
         await self._proposer.require_level(LEVELS[ZoneAttributed], "supports zone history")

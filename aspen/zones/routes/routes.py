@@ -95,7 +95,7 @@ class ZoneRoutes:
 
     def add_routes(self, router: Router) -> None:
         ReverseRoutes(self._proposer, self._zones, ZoneEditor(self._changes)).add_routes(router)
-        history = HistoryRoutes(self._proposer, self._zones, self._admin_for)
+        history = HistoryRoutes(self._changes, self._admin_for)
         also_for_variants: dict[Operation, Handler] = {
             operations.SHOW: self.show,
             operations.DELETE: self.delete,
@@ -262,6 +262,7 @@ class ZoneRoutes:
         query = call.query
         options = _import_options(call)
         if (earlier := skip_applied_change()) is not None:
+            await self._changes.delegations.repair([name.apex])
             return types.ZoneImported(str(name), earlier.serial, earlier.changed)
         admin = self._admin_for(call)
         if "from" in query:
@@ -286,6 +287,7 @@ class ZoneRoutes:
         source = zone_name_from_text(call.query["source"])
         call.caller.require_access(zone_resource(*source), write=False)
         if (earlier := skip_applied_change()) is not None:
+            await self._changes.delegations.repair([apex])
             await inherit_nsec3param(self._proposer, self._zones, apex, source.apex)
             return types.ZoneImported(name_to_text(apex), earlier.serial, earlier.changed)
         result = await self._admin_for(call).copy(source, apex, keep_targets=call.query["keep_targets"])

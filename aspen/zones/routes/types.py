@@ -178,6 +178,9 @@ class DryRun(msgspec.Struct):
     """True if more addresses would change than `ptr` covers."""
     variant_rrsets: dict[str, list[RRsetDifference]] | msgspec.UnsetType = msgspec.UNSET
     """By view, the RRsets of variants that are deleted or restored with the zone. The counts include them."""
+    delegations: dict[str, list[RRsetDifference]] | msgspec.UnsetType = msgspec.UNSET
+    """By zone or variant, the cluster's own edits of delegations, as far as the caller may read them. The
+    counts don't include them."""
 
 
 class RecordChanges(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -9,7 +9,6 @@ keeps them there.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
-from functools import partial
 from typing import Final
 
 from aspen.base.networks import Networks
@@ -18,21 +17,17 @@ from aspen.dns.server.origin_keys import SIGNED_ORIGINS
 from aspen.dns.wire.message import AAAA, DS, NS, A
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import Node, ZoneReader, ZoneSettings, make_rrset
+from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
 from aspen.limits import DNSSEC_SCAN_NAMES
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import (
     UNSPECIFIED_TTL,
     ChangeKind,
     RecordUpdate,
-    ZoneActivate,
-    ZoneCreate,
-    ZoneDelete,
     ZoneEdit,
 )
 from aspen.state.zones.reader import LmdbZone, LmdbZones
-from aspen.zones.signing.placement import Placement, delegates, stores_delegation
+from aspen.zones.signing.placement import Placement, delegates
 
 NodeLookup = Callable[[bytes], Node | None]
 """A function that returns the records of a name in one zone."""
@@ -111,55 +106,16 @@ def replace_ds(parent: LmdbZone, apex: bytes, rdatas: Iterable[bytes]) -> ZoneEd
     return ZoneEdit(parent.apex, tuple(changes)) if changes else None
 
 
-def parent_edit(
-    zones: LmdbZones, apex: bytes, command: ZoneCreate | ZoneActivate | ZoneDelete
-) -> ZoneEdit | None:
-    """Return the edit that a signed parent zone needs when `command` creates or deletes a child, if any."""
-    child = zones.get(apex)
-    if isinstance(command, ZoneDelete):
-        if child is None:
-            return None
-        settings = child.settings
-    elif child is None:
-        settings = command.settings or ZoneSettings()
-    else:  # The command replaces an existing zone, so the delegation stays.
-        return None
-    placement = Placement(zones)
-    layer = next((layer for layer in placement.of(apex, settings).layers if not layer.view), None)
-    if layer is None or not (parent := placement.read(layer)).signatures_id:
-        return None
-    if isinstance(command, ZoneDelete):
-        changes = removals(parent.node, apex) if points_to(parent.node, zones.existing(apex)) else []
-    elif stores_delegation(parent, apex):
-        return None
-    else:
-        records = delegation_records(apex, _new_content(zones, command))
-        changes = additions(publishable(placement, layer, settings, records))
-    return ZoneEdit(parent.apex, tuple(changes)) if changes else None
-
-
-def _new_content(zones: LmdbZones, command: ZoneCreate | ZoneActivate) -> NodeLookup:
-    if isinstance(command, ZoneActivate):
-        return partial(zones.staged, command.stage_id)
-    return group_records(command.records).get
-
-
-def delegation_rrsets(source: NodeLookup, apex: bytes) -> list[tuple[bytes, int]]:
-    """Return the owners and types that belong to the delegation of `apex`, if `source` has its NS records."""
-    servers = (source(apex) or {}).get(NS)
-    if servers is None:
-        return []
-    glue = [(server, rrtype) for server in in_bailiwick(apex, servers.rdatas) for rrtype in (A, AAAA)]
-    return [(apex, NS), (apex, DS), *glue]
+def rrset_records(source: NodeLookup, owner: bytes, rrtype: int) -> list[ZoneRecord]:
+    rrset = (source(owner) or {}).get(rrtype)
+    return [] if rrset is None else [ZoneRecord(owner, rrtype, rrset.ttl, rdata) for rdata in rrset.rdatas]
 
 
 def delegation_records(apex: bytes, source: NodeLookup) -> list[ZoneRecord]:
     """Return the NS records and glue of the zone `apex`, from the zone itself or from its parent."""
-    records: list[ZoneRecord] = []
-    for owner, rrtype in delegation_rrsets(source, apex):
-        rrset = (source(owner) or {}).get(rrtype)
-        if rrset is not None and rrtype != DS:
-            records += [ZoneRecord(owner, rrtype, rrset.ttl, rdata) for rdata in rrset.rdatas]
+    records = rrset_records(source, apex, NS)
+    for server in in_bailiwick(apex, [record.rdata for record in records]):
+        records += rrset_records(source, server, A) + rrset_records(source, server, AAAA)
     return records
 
 
@@ -167,31 +123,10 @@ def is_private_glue(record: ZoneRecord) -> bool:
     return record.rrtype in (A, AAAA) and record.rdata in _UNROUTABLE
 
 
-def publishable(
-    placement: Placement, layer: ZoneName, child: ZoneSettings, records: Iterable[ZoneRecord]
-) -> list[ZoneRecord]:
-    """Leave out private glue if the child refuses some of the layer's clients.
-
-    Routable glue stays, because a hidden primary has a query ACL too, and its secondaries answer everybody.
-    """
-    is_allowed = placement.answers_throughout(child, placement.read(layer).settings, layer.view)
-    return [record for record in records if is_allowed or not is_private_glue(record)]
-
-
-def additions(records: Iterable[ZoneRecord]) -> list[RecordUpdate]:
-    return [RecordUpdate(ChangeKind.ADD, *record) for record in records]
-
-
-def removals(parent: NodeLookup, apex: bytes) -> list[RecordUpdate]:
-    """Return the updates that remove the delegation of `apex`."""
-    rrsets = delegation_rrsets(parent, apex)
-    return [RecordUpdate(ChangeKind.DELETE_RRSET, owner, rrtype) for owner, rrtype in rrsets]
-
-
-def points_to(parent: NodeLookup, child: ZoneReader) -> bool:
+def points_to(parent: NodeLookup, child: NodeLookup, apex: bytes) -> bool:
     """Return True if the parent delegates the child's name to at least one of the child's nameservers."""
-    parent_ns = (parent(child.apex) or {}).get(NS)
-    child_ns = (child.node(child.apex) or {}).get(NS)
+    parent_ns = (parent(apex) or {}).get(NS)
+    child_ns = (child(apex) or {}).get(NS)
     if parent_ns is None or child_ns is None:
         return False
     return not set(map(bytes.lower, parent_ns.rdatas)).isdisjoint(map(bytes.lower, child_ns.rdatas))

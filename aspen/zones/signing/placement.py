@@ -16,17 +16,20 @@ has moved it into a variant.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
+from itertools import chain
 
 from aspen.dns.answer.lookup import get_parent_name
 from aspen.dns.answer.views import ViewNames, ViewTable
 from aspen.dns.wire.message import NS
-from aspen.dns.wire.name import ROOT, label_offsets
+from aspen.dns.wire.name import ROOT, label_offsets, relative_to
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import ZoneReader, ZoneSettings
+from aspen.dns.zones.zone import Node, ZoneReader, ZoneSettings
+from aspen.state.settings import LmdbSettings
 from aspen.state.zones.audiences import Audiences
+from aspen.state.zones.forward_rules import rules_at
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import VariantZone, first_variant, in_view
 
@@ -46,7 +49,14 @@ class Places:
 class Placement:
     """It reads the views at most once, so create one for each request or each run of a task."""
 
-    def __init__(self, zones: LmdbZones, audiences: Audiences | None = None) -> None:
+    def __init__(
+        self,
+        zones: LmdbZones,
+        audiences: Audiences | None = None,
+        future_settings: Mapping[bytes, ZoneSettings] | None = None,
+    ) -> None:
+        """`future_settings` take the place of the stored ones in the result of `settings`."""
+        self._future_settings = future_settings or {}
         self.zones = zones
         self._audiences = audiences or Audiences(zones)
 
@@ -73,6 +83,14 @@ class Placement:
         """Return what the clients of a layer see. Raises `ZoneError.NotFound`."""
         return in_view(self.zones.existing(layer.apex), layer.view)
 
+    def stored(self, layer: ZoneName) -> LmdbZone:
+        """Return what a layer doesn't just inherit. Raises `ZoneError.NotFound`."""
+        zone = self.zones.existing(layer.apex)
+        return VariantZone(zone, layer.view).own if layer.view else zone
+
+    def settings(self, apex: bytes) -> ZoneSettings:
+        return self._future_settings.get(apex) or self.zones.existing(apex).settings
+
     def exists_throughout(self, child: ZoneSettings, parent: ZoneSettings, view: str = "") -> bool:
         """Return True if a child exists for all clients of its parent, or of the parent's variant."""
         return self.answers_throughout(
@@ -91,9 +109,14 @@ class Placement:
         return sorted(other for other in enclosing if self.has_own_records(VariantZone(parent, other)))
 
     def has_own_records(self, variant: VariantZone) -> bool:
-        """Return True if a variant stores more than the delegations of the cluster's zones."""
-        closest = map(self.zones.find, variant.differing_names())
-        return any(zone is None or len(zone.apex) <= len(variant.apex) for zone in closest)
+        """Return True if a variant stores more than the delegations of the cluster's zones and rules."""
+        settings = LmdbSettings(self.zones.store)
+        for name in variant.differing_names():
+            closest = self.zones.find(name)
+            is_in_child = closest is not None and len(closest.apex) > len(variant.apex)
+            if not (is_in_child or (stores_delegation(variant, name) and rules_at(settings, name))):
+                return True
+        return False
 
     @cached_property
     def _clients(self) -> list[ViewNames]:
@@ -159,6 +182,15 @@ def delegates(zone: ZoneReader, name: bytes) -> bool:
     apex_labels = len(label_offsets(zone.apex))
     offsets_below_apex = label_offsets(name)[:-apex_labels]
     return any(NS in (zone.node(name[offset:]) or {}) for offset in offsets_below_apex)
+
+
+def parent_records(zone: LmdbZone, name: bytes) -> Iterator[tuple[bytes, Node]]:
+    """Yield the nodes that a zone serves at and below a name, which excludes delegations and glue."""
+    for owner, node in chain([(name, zone.node(name))], zone.walk(name)):
+        if relative_to(owner, name) is None:
+            break
+        if node and not delegates(zone, owner):
+            yield owner, node
 
 
 def stores_delegation(layer: LmdbZone, apex: bytes) -> bool:

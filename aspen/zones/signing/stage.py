@@ -37,8 +37,6 @@ from aspen.state.zones.commands import (
     ChangeKind,
     ZoneActivate,
     ZoneCommand,
-    ZoneCreate,
-    ZoneDelete,
     ZoneEdit,
     ZonePresigned,
     ZoneResult,
@@ -47,7 +45,6 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tables import ZoneTables
-from aspen.zones.signing.delegation import parent_edit
 from aspen.zones.signing.incremental import ChangeSigner, Encryptor, KeyRingUpdate, KeyStore, SignedChange
 from aspen.zones.signing.job import Import
 from aspen.zones.signing.variants import SignedVariant, VariantDraft
@@ -94,10 +91,13 @@ class SigningStage:
         """The queue of each signed zone that has changes in progress, keyed by apex."""
         self._tasks = Tasks()
 
-    async def submit(self, change: ZoneChange, content: Stage | None = None) -> ZoneResult:
+    async def submit(
+        self, change: ZoneChange, content: Stage | None = None, parent_edit: ZoneEdit | None = None
+    ) -> ZoneResult:
         """Try a change once, with signatures if the zone or its parent has them.
 
-        `content` has the records of an import. May also raise `CommandTooLarge`.
+        `content` has the records of an import. `parent_edit` changes the delegation of a zone that is created
+        or deleted. May also raise `CommandTooLarge`.
         """
         command = change.command
         if change.is_only_annotations:
@@ -107,9 +107,11 @@ class SigningStage:
             return await self._change_records(command, change._replace(command=command))
         if isinstance(command, ZonePresigned):
             return await self._full_signer.serve_presigned(command, change)
-        diff = await self._parent_diff(command)
-        if diff is not None:
-            return await self._propose_signed(diff, change)
+        if parent_edit is not None:
+            diff = await self._parent_diff(command, parent_edit)
+            if diff is not None:
+                return await self._propose_signed(diff, change)
+            change = change._replace(records_delegation=False)
         result = await propose_change(self._proposer, change)
         if isinstance(command, ZoneActivate) and content is not None and result.status is ZoneStatus.CONFLICT:
             # The imported records are valid, but replace a signed zone, so they have to be signed first.
@@ -157,17 +159,11 @@ class SigningStage:
 
         return require_success(await retry_conflicts(attempt)) is not not_needed
 
-    async def _parent_diff(self, command: ZoneCommand) -> SignedChange | None:
+    async def _parent_diff(self, command: ZoneCommand, edit: ZoneEdit) -> SignedChange | None:
         """Combine the creation or deletion of a zone with the change of its delegation in a signed parent.
 
-        Returns None if no signed parent zone is affected.
+        Returns None if the parent is no longer signed.
         """
-        if not isinstance(command, ZoneCreate | ZoneActivate | ZoneDelete):
-            return None
-        apex = self._apex_of(command)
-        edit = None if apex is None else parent_edit(self._zones, apex, command)
-        if edit is None:
-            return None
         signed = await self._sign_change(edit)
         if isinstance(signed, ZoneResult):
             reason = f"{name_to_text(edit.apex)} can't delegate the zone: {signed.reason}"

@@ -41,6 +41,7 @@ from aspen.state.zones.commands import (
     ZoneResult,
     ZoneUpdate,
 )
+from aspen.state.zones.history import RetainedCopy
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.transaction.staging import Stage, stage_nodes
 
@@ -111,6 +112,9 @@ class ZoneDraft:
     alias_limit: AliasLimit | None = None
     displaced: tuple[ZoneRecord, ...] = ()
     annotations: AnnotationChanges | None = None
+    records_delegation: bool = False
+    parent_edit: ZoneEdit | None = None
+    """The change of the delegation in a signed parent, if `command` creates or deletes the zone."""
 
     # The versions that the draft is based on. If one of them is outdated, the draft is built again.
     serial: int | None = None
@@ -127,6 +131,8 @@ class ZoneDraft:
     """The number of records that stages add or remove on their own. They aren't reported as changed."""
     content: Stage | None = None
     """The staged records that `command` activates."""
+    restored: RetainedCopy | None = None
+    """The deleted zone that `command` restores."""
     _uploads: list[Stage] = field(default_factory=list)
     _has_caught_up: bool = False
 
@@ -203,6 +209,7 @@ class ZoneDraft:
             self.displaced,
             self.annotations,
             alias_limit=self.alias_limit,
+            records_delegation=self.records_delegation,
         )
 
 

@@ -117,6 +117,7 @@ class VariantStage:
             displaced,
             variants=variants,
             alias_limit=draft.alias_limit,
+            records_delegation=draft.records_delegation,
         )
         expect_changed_records(plan.changed)
         result = await propose_change(draft.proposer, change)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager
 from typing import Final, NamedTuple
 
 import structlog
@@ -42,7 +43,15 @@ class ViewChange(NamedTuple):
 class ViewAdmin:
     """Its methods raise `InputError`, `ViewError` and the errors of `Proposer.propose`."""
 
-    def __init__(self, proposer: Proposer, zones: LmdbZones, intermediaries: Intermediaries) -> None:
+    def __init__(
+        self,
+        proposer: Proposer,
+        zones: LmdbZones,
+        intermediaries: Intermediaries,
+        changing_views: Callable[[Views], AbstractAsyncContextManager[None]],
+    ) -> None:
+        """`changing_views` surrounds each change, so that delegations follow it."""
+        self._changing_views = changing_views
         self._intermediaries = intermediaries
         self._proposer = proposer
         self._zones = zones
@@ -127,8 +136,9 @@ class ViewAdmin:
                 if any(is_negated(text) for view in edited.values() for text in view.networks):
                     await self._proposer.require_level(NEGATED_NETWORKS_LEVEL, "supports negated networks")
                 changed = {name: view for name, view in edited.items() if view != before.get(name)}
-                if not changed or await self._swap(stored, changed):
-                    return before, after
+                async with self._changing_views(after):
+                    if not changed or await self._swap(stored, changed):
+                        return before, after
         raise ViewError.Conflict("other clients keep changing the views: try again")
 
     def _check(self, edited: Views, views: Views) -> None:

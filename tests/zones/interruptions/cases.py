@@ -81,6 +81,9 @@ SIGNED_PARENT = (create(PARENT), sign(PARENT))
 PUBLIC_CHILD = (*SIGNED_PARENT, create(CHILD), sign(CHILD), Site.publish_ds_records)
 PRIVATE_CHILD = (*SIGNED_PARENT, create(CHILD, views=INTERNAL), sign(CHILD), Site.publish_ds_records)
 PRIVATE_FAMILY = (create(PARENT, views=INTERNAL), sign(PARENT), create(CHILD, views=INTERNAL))
+FORWARD_CHILD = Request(
+    "POST", "/v1/forwards", {"suffix": CHILD, "servers": ["127.9.0.1"], "view": "internal"}
+)
 
 DELEGATIONS = {
     "create a private child": Case(SIGNED_PARENT, create(CHILD, views=INTERNAL)),
@@ -95,6 +98,11 @@ DELEGATIONS = {
     "give a child a query ACL": Case(PUBLIC_CHILD, configure(CHILD, query_acl=["127.1.0.0/16"])),
     "make a parent public": Case(PRIVATE_FAMILY, configure(PARENT, views=[])),
     "create a nested variant": Case(PRIVATE_CHILD, set_address(f"{PARENT}..office", "10.0.0.6")),
+    "widen a nested view": Case(
+        (*PRIVATE_CHILD, set_address(f"{PARENT}..office", "10.0.0.6")),
+        set_view("office", "127.1.1.0/24", f"{OUTSIDER}/32", secondaries=[OUTSIDER]),
+    ),
+    "forward a subdomain": Case(SIGNED_PARENT, FORWARD_CHILD),
     "create a zone in the middle": Case((*SIGNED_PARENT, create(GRANDCHILD)), create(CHILD, views=INTERNAL)),
     "delete a zone in the middle": Case((*PUBLIC_CHILD, create(GRANDCHILD)), delete(CHILD)),
 }

@@ -21,6 +21,7 @@ from aspen.state.commands import encode_command
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.settings import SettingPut
 from aspen.state.zones import commands
+from aspen.state.zones.change import unwrap
 from aspen.state.zones.commands import ZoneCreate, ZoneEdit, ZoneResult, ZoneSignedDiff
 from tests.support.dns import signed_world
 from tests.support.dns.signed_world import (
@@ -608,7 +609,7 @@ async def test_signed_local_parent_delegates_automatically(member, denial):
     await member.signed("old.sub A 192.0.2.1")
     before = without(member.served(), SOA, NSEC3, *GENERATED_TYPES)
     await member.create(zone=SUB, servers=("ns1", NS1))
-    assert isinstance(member.commands[-1].child, ZoneCreate)
+    assert isinstance(unwrap(member.commands[-1]).command.child, ZoneCreate)
     assert set(member.node(SUB)[NS].rdatas) == {name_from_text(f"ns1.{SUB}"), name_from_text(NS1)}
     assert A in member.node(f"ns1.{SUB}")
     member.check()
@@ -619,7 +620,7 @@ async def test_signed_local_parent_delegates_automatically(member, denial):
     assert [format_rdata(DS, ds) for ds in member.published(DS)] == [status.ds]
     member.check()
     await member.delete(SUB)
-    assert isinstance(member.commands[-1], ZoneSignedDiff)
+    assert isinstance(unwrap(member.commands[-2]).command, ZoneSignedDiff)  # The last one deletes the note.
     assert without(member.served(), SOA, NSEC3, *GENERATED_TYPES) == before
     member.check()
     await member.bring_in(FILE_HEAD, SUB)
@@ -628,7 +629,7 @@ async def test_signed_local_parent_delegates_automatically(member, denial):
     assert not member.node(SUB)
     # A zone that has moved to other servers stays delegated.
     await member.create(zone=SUB, servers=(NS1,))
-    assert isinstance(member.commands[-1].child, ZoneCreate)
+    assert isinstance(unwrap(member.commands[-1]).command.child, ZoneCreate)
     await member.change("set sub 300 NS ns.example.net.")
     await member.delete(SUB)
     assert NS in member.node(SUB)

@@ -1,6 +1,7 @@
 """A `VariantWorld` with views that have networks, and with private zones below its zone."""
 
 import time
+from unittest.mock import patch
 
 import msgspec
 
@@ -16,11 +17,18 @@ from aspen.state.zones.history import ZoneHistory
 from aspen.state.zones.variant_reader import in_view
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.state.zones.view_reader import ViewReader
+from aspen.zones.edit.delegation_plan import Plan, read_child
+from aspen.zones.signing.placement import Placement
 from tests.support.dns.signed_world import APEX, DAY_S, ZONE
 from tests.support.dns.validators import delv
 from tests.support.dns.variant_world import VariantWorld
 
 CHILD = "corp.example.com"
+
+
+def watch_plans():
+    """Record the plans that the reconciler makes. Their second argument is the name."""
+    return patch("aspen.zones.edit.delegations.Plan", wraps=Plan)
 
 
 class Site(VariantWorld):
@@ -32,8 +40,13 @@ class Site(VariantWorld):
         settings = msgspec.convert(settings, ZoneSettings)
         await self._editor.create(NewZone(zone, ("dc1",), records=records, settings=settings))
 
-    async def configure_child(self, **settings):
-        await self._editor.configure(name_from_text(CHILD), settings)
+    async def configure_child(self, zone=CHILD, **settings):
+        await self._editor.configure(name_from_text(zone), settings)
+
+    def conflicts(self):
+        name = name_from_text(CHILD)
+        plan = Plan(Placement(self.zones), name, read_child(self.zones, name))
+        return [conflict.reason for conflict in plan.conflicts]
 
     async def delete_and_restore_child(self):
         with self.in_view(""):

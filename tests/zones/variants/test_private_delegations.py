@@ -175,6 +175,9 @@ async def test_variant_always_inherits_the_ds_of_a_public_child(site):
         await site.change("set corp NS ns1", f"set corp DS {SOME_DS}")
     files = site.export("internal"), site.export("internal", differences=True), FILE_HEAD
     await site.create_child()
+    assert site.conflicts() == ["has its own DS records for other keys: reset them"]
+    with site.in_view("internal"):
+        await site.change("reset corp DS")
     assert not site.holders(DS)
     await site.trust()
     with site.in_view("internal"):

@@ -185,6 +185,8 @@ class Zone:
     """Empty for NSEC. It matters only while the zone is signed."""
     views: tuple[str, ...] = ()
     query_acl: tuple[str, ...] = ()
+    owns_delegation: bool = False
+    """True if the cluster has added the parent's delegation for this zone, and not for an earlier one."""
     took_delegation: bool = False
     """True if the zone's deletion has removed its delegation, which an undo then restores."""
 

@@ -250,29 +250,25 @@ class Walk(ExitStack):
         self._deleted[target.zone] = zone = self._zones[target.zone]
         self._replace_zone(None, interface, "delete", Target(target.zone))
         self._observers = {key: each for key, each in self._observers.items() if key.zone != target.zone}
-        zone.took_delegation = zone.name == CHILD and PARENT in self._zones and self._zones[PARENT].is_signed
+        zone.took_delegation = (
+            zone.owns_delegation and PARENT in self._zones and self._zones[PARENT].is_signed
+        )
+        zone.owns_delegation = False
         if zone.took_delegation:
             for key in DELEGATION:
                 self._zones[PARENT].layers[""].remove(*key)
 
     def _bring_back(self, target: Target) -> None:
         deleted = self._deleted.pop(target.zone, None)
-        if deleted is not None and self._rng.random() < 0.7 and not self._needs_new_delegation(deleted):
+        if deleted is not None and self._rng.random() < 0.7:
             self._replace_zone(
                 deleted, self._interface(), "undo", target, self._http.latest_change(target), False
             )
             if deleted.took_delegation and PARENT in self._zones:
-                self._zones[PARENT].layers[""].records |= DELEGATION
+                self._add_delegation()
         else:
             self._create(target)
         self._delegate()
-
-    def _needs_new_delegation(self, deleted: Zone) -> bool:
-        """After an undo, a periodic leader task would add such a delegation, but it is stopped here."""
-        zones = self._zones | {deleted.name: deleted}
-        if not zones.keys() >= {PARENT, CHILD} or deleted.took_delegation:
-            return False
-        return zones[PARENT].is_signed and not _delegation_in(zones[PARENT].layers[""])
 
     def _create(self, target: Target) -> None:
         file = self._generator.file(target.zone, may_be_invalid=False)
@@ -339,7 +335,12 @@ class Walk(ExitStack):
 
     def _delegate(self) -> None:
         if self._zones.keys() >= {PARENT, CHILD} and self._zones[PARENT].is_signed:
-            self._zones[PARENT].layers[""].records |= DELEGATION
+            self._add_delegation()
+
+    def _add_delegation(self) -> None:
+        parent = self._zones[PARENT].layers[""]
+        self._zones[CHILD].owns_delegation |= not _delegation_in(parent)
+        parent.records |= DELEGATION
 
     def _back_up_or_restore(self, _: Target) -> None:
         """Take a backup or, if there is one, continue with a new node that is restored from it."""

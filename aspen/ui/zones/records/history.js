@@ -15,6 +15,7 @@ const SOURCE_LABELS = {
   update: "via dynamic update",
   transfer: "via zone transfer",
   python: "via the Python API",
+  delegation: "to maintain a delegation",
 };
 
 function summary({ kind, records, removed, added, complete }, { view }) {
@@ -77,7 +78,8 @@ export function mountHistory(root, draft) {
       : "Show more";
     const isBeingUndone = draft.pendingUndo?.number === number;
     const sets = [...entry.removed, ...entry.added];
-    const mayUndo = entry.complete ? sets.some((set) => draft.mayChange(set)) : !editRestriction(draft);
+    const mayEdit = entry.complete ? sets.some((set) => draft.mayChange(set)) : !editRestriction(draft);
+    const mayUndo = mayEdit && source !== "delegation";
     const isSinceCreation = !entries.some((other) => other.kind === "created" && other.number > number);
     const undo = button("Undo", () => prepareUndo(draft, (other) => other.number === number), {
       class: "small",
