@@ -76,6 +76,7 @@ def test_every_transport_answers_at_every_address(machines, workers):
     assert status["dns"]["addresses"] == [f"{host}:53" for host in ("127.0.0.1", *PUBLIC_HOSTS)]
     assert (status["dns"]["host"], status["dns"]["port"]) == ("127.0.0.1", 53)
     assert status["members"][0]["addresses"] == ["192.0.2.1:7300"]
+    assert ";; SERVER: 2001:db8::1#53" in server.run("aspen dig -6 example.com +stats")
     node.stop()
     assert "Traceback" not in node.log()
 

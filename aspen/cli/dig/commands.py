@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from aspen.dns.text.inspect import FormattedResponse
 
 _STANDARD_PORTS: Final = {"dns": 53, "tls": 853, "https": 443, "http": 80}
-_WILDCARD_HOSTS: Final = ("0.0.0.0", "::")  # noqa: S104 -- only used for comparisons
 
 
 def dig(
@@ -104,7 +103,11 @@ def dig(
         return
     if explain:
         raise InputError("--explain needs a client to answer for: add --as ADDRESS or --as-key KEY")
-    host, port = _given_server(hosts, port, options) if hosts else _node_server(nodes, port, options)
+    if hosts:
+        host, port = _given_server(hosts, port, options)
+    else:
+        ip_version = 4 if ipv4 else 6 if ipv6 else None
+        host, port = _node_server(nodes, port, options, ip_version)
     _query(nodes, _resolve(host, port, ipv4=ipv4, ipv6=ipv6), question, options)
 
 
@@ -208,7 +211,9 @@ def _given_server(hosts: Sequence[str], port: int | None, options: QueryOptions)
     return host, host_port
 
 
-def _node_server(nodes: Nodes, port: int | None, options: QueryOptions) -> tuple[str, int]:
+def _node_server(
+    nodes: Nodes, port: int | None, options: QueryOptions, ip_version: int | None
+) -> tuple[str, int]:
     """Return the host of the node at --addr, and its port for the query's transport.
 
     A node reports only its port for UDP and TCP. For the others, this assumes Aspen's defaults.
@@ -217,7 +222,7 @@ def _node_server(nodes: Nodes, port: int | None, options: QueryOptions) -> tuple
 
     protocol = _protocol(options)
     if port is None and protocol == "dns":
-        return nodes.call(_get_dns_address)
+        return nodes.call(lambda client: _get_dns_address(client, ip_version))
     from aspen.config.sections import DEFAULT_DOT_PORT, DEFAULT_HTTPS_PORT
 
     url = parse_url(nodes.addrs[0])
@@ -226,22 +231,14 @@ def _node_server(nodes: Nodes, port: int | None, options: QueryOptions) -> tuple
     return url.host, port or ports[protocol]
 
 
-async def _get_dns_address(client: NodeCalls) -> tuple[str, int]:
-    """Return the address at which the client's node serves DNS.
-
-    A node on this machine often has its admin routes on loopback, and DNS on one other address. The address
-    that a remote node has bound may be behind a NAT, so the host of its URL is the better choice.
-    """
-    from aspen.config.values import is_loopback
+async def _get_dns_address(client: NodeCalls, ip_version: int | None) -> tuple[str, int]:
+    """Return the address at which the client's node serves DNS."""
+    from aspen.cli.dns_address import choose_dns_address
 
     dns = (await client.status()).get("dns")
     if not dns:
         raise ClientUnavailable(status=0, code="no_dns", reason="the node does not serve DNS")
-    host = client.base.host or "127.0.0.1"
-    bound_host = dns.get("host")
-    if is_loopback(host) and bound_host and bound_host not in _WILDCARD_HOSTS:
-        host = bound_host
-    return host, dns["port"]
+    return choose_dns_address(client.base.host or "127.0.0.1", dns, ip_version)
 
 
 def _resolve(host: str, port: int, *, ipv4: bool, ipv6: bool) -> Server:
