@@ -310,7 +310,12 @@ class EncryptedDns(Part):
         addresses = [(host, port) for host in self.node.config.encrypted_dns_hosts]
         dns = self._dns
         inherited = self.node.sockets.take_tcp("dot")
-        sockets = inherited or bind_each("DoT can't bind", addresses, lambda *address: [bind_tcp(*address)])
+        sockets = inherited or bind_each(
+            "DoT can't bind",
+            addresses,
+            lambda *address: [bind_tcp(*address)],
+            setting="dns_server.https_config.dot_port",
+        )
         dot = TcpServer(dns.context, defer=dns.defer, encrypted=True)
         dns.add_transport("tls", dot)
         self.resources.push_async_callback(dot.close)
@@ -333,7 +338,12 @@ class EncryptedDns(Part):
             inherited = adopt_udp(self.node.sockets.take_udp("doq"), count=1)
         except OSError as error:
             raise BindError("DoQ can't use the sockets from systemd", error) from None
-        sockets = inherited or bind_each("DoQ can't bind", addresses, partial(bind_udp, count=1))
+        sockets = inherited or bind_each(
+            "DoQ can't bind",
+            addresses,
+            partial(bind_udp, count=1),
+            setting="dns_server.https_config.doq_port",
+        )
         answers = MessageAnswers(dns.context, Padding.ALWAYS, defer=dns.defer)
         dns.add_transport("quic", answers)
         # Derive a separate key. With the node's own key, this port could be used to obtain the stateless

@@ -41,7 +41,9 @@ async def test_node_without_a_cluster_says_how_to_get_one(tmp_path, monkeypatch)
             await RaftControlClient(node).current_state()
 
 
-@pytest.mark.parametrize("setting", ["quic_port", "dns_port", "http_addr", "admin_addr", "port"])
+@pytest.mark.parametrize(
+    "setting", ["quic_port", "dns_port", "http_addr", "admin_addr", "port", "dot_port", "doq_port"]
+)
 async def test_port_in_use_names_its_setting(tmp_path, setting):
     is_udp = setting in ("quic_port", "doq_port")
     with socket.socket(type=socket.SOCK_DGRAM if is_udp else socket.SOCK_STREAM) as taken:

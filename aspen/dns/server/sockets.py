@@ -91,7 +91,7 @@ def bind_each(
     bind: Callable[[str, int], Iterable[socket.socket]],
     remedy_if_in_use: Callable[[str, int], str | None] = lambda _host, _port: None,
     *,
-    setting: str = "",
+    setting: str,
 ) -> list[socket.socket]:
     """Call `bind` for each address of a listener, and return all the sockets.
 
