@@ -27,7 +27,7 @@ from aspen.checks.core.verdicts import Ballot, Votes
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.operations import registry
-from aspen.operations.checks import CheckConfig, ServiceAlias
+from aspen.operations.checks import CHECK_SETTING_PREFIX, CheckConfig, ServiceAlias
 from aspen.operations.kv_types import KvEntry
 from aspen.state.kv.reader import KvRange, LmdbKv, prefix_range
 from aspen.state.setting_kinds import Description, Properties, SettingKind, json_codec
@@ -47,7 +47,7 @@ def _describe_check(config: CheckConfig) -> Properties:
 
 
 CHECK_CONFIGS: Final = SettingKind(
-    "check/",
+    CHECK_SETTING_PREFIX,
     json_codec(CheckConfig),
     audit=Description("health_check", _describe_check, hidden_change="query string: replaced"),
 )

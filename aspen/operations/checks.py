@@ -22,6 +22,9 @@ AddressState = Literal["pending", "passing", "failing"]
 Verdict = Literal["passing", "failing", "abstaining", "unknown"]
 Mode = Literal["pending", "primary", "backup", "all_failing"]
 
+CHECK_SETTING_PREFIX: Final = "check/"
+"""With a service's name, this names the cluster setting that holds its check."""
+
 CHECK_OWNER: Final = "aspen-check"
 """The `owner` of the instances that represent checked addresses, which have no lease."""
 

@@ -2,6 +2,7 @@
 
 import socket
 from contextlib import asynccontextmanager
+from itertools import product
 
 import dns.asyncquery
 import dns.message
@@ -144,6 +145,33 @@ async def test_alias_needs_approval_to_publish_generated_names(tmp_path, restric
             assert [warning["rule"] for warning in response.json["warnings"]] == ["alias-publishes"]
         await follow_aliases(node)
         assert await outcomes(node, OUTSIDER, aliases) == {"data"}
+
+
+async def test_private_alias_is_reported_exactly_while_outsiders_see_its_service(tmp_path):
+    async with origin_node(tmp_path) as node:
+        await set_record(node, "pay", "ALIAS", SERVICE_NAME)
+        hidden = await succeed(node, "PATCH", "/v1/zones/example.com", {"settings": VIEWS})
+        (warning,) = hidden.json["warnings"]
+        assert f"`aspen zone configure {ORIGIN}. --view office --include-generated`" in warning["reason"]
+        for acl, views, enabled, included in product(
+            ([], ACL["query_acl"]), ([], ["office"]), (True, False), (True, False)
+        ):
+            await configure(node, query_acl=acl, views=views, enabled=enabled, include_generated=included)
+            findings = (await node.get_json("/v1/zones/example.com/check"))["findings"]
+            is_public = await outcomes(node, OUTSIDER, {SERVICE_NAME: "A"}) == {"data"}
+            assert any(finding["rule"] == "public-service" for finding in findings) == is_public
+
+
+async def test_hidden_service_goes_before_a_wildcard_of_the_enclosing_zone(tmp_path):
+    origin = "aspen.example.com"
+    async with origin_node(tmp_path, has_zone=False, origins=[origin]) as node:
+        await set_record(node, "*", "A", "192.0.2.99")
+        await create_zone(node, origin, include_generated=True, **VIEWS)
+        await set_record(node, "www", "ALIAS", f"web.service.{origin}.")
+        await follow_aliases(node)
+        query = dns.message.make_query("www.example.com", "A")
+        reply = await dns.asyncquery.tcp(query, HOST, 30, node.dns_address[1], OUTSIDER)
+        assert [item.address for item in reply.answer[0]] == ["10.0.0.8"]
 
 
 async def test_uncovered_names_are_reported(tmp_path):

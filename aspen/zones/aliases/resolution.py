@@ -5,6 +5,9 @@ needs an *approval*: when an ALIAS is set, it notes the zones on the way to its 
 read. Whoever redirects a CNAME on that way later gains nothing. The ALIAS's own zone needs no approval. Nor
 do packets and the registered services, unless their origin's zone has `include_generated`. An approved zone
 that doesn't exist for the clients is the *last resort*, which is used while they find nothing at the target.
+
+A name that fails over must keep working when its service is hidden later. So it gets the approval for the
+origin even before that has a zone, and a hidden service goes before whatever the clients find in its place.
 """
 
 from __future__ import annotations
@@ -18,13 +21,15 @@ from aspen import limits
 from aspen.dns.answer.explain import Hop, OutsideName
 from aspen.dns.answer.layers import ServedZone
 from aspen.dns.answer.lookup import PacketLocation
+from aspen.dns.answer.service_names import is_service_name
 from aspen.dns.answer.withholding import matching_owner
 from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.wire.message import NS, Rcode
-from aspen.dns.wire.name import name_to_text
+from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import ZoneReader
 from aspen.http.permissions import zone_resource
+from aspen.operations.checks import CHECK_SETTING_PREFIX
 from aspen.state.audit.actor import actor_may_read
 from aspen.state.level import ALIAS_APPROVAL_LEVEL, cluster_level
 from aspen.state.settings import LmdbSettings
@@ -74,9 +79,25 @@ def approvals(clients: Clients, alias: Alias, old: Alias | None) -> tuple[str, .
         view = zone.view or lookup.viewpoint.main_view
         if is_wanted and actor_may_read(zone_resource(zone.apex, view)):
             approved.add(name_to_text(zone.apex))
+    origin = _origin_of_checked_service(LmdbSettings(clients.zones.store), alias.canonical_target)
+    if (
+        old is None
+        and origin is not None
+        and actor_may_read(zone_resource(origin, lookup.viewpoint.main_view))
+    ):
+        approved.add(name_to_text(origin))
     if old is not None and old.view == alias.view:
         approved.update(old.approved)
     return tuple(sorted(approved))
+
+
+def _origin_of_checked_service(settings: LmdbSettings, name: bytes) -> bytes | None:
+    """Return the origin in `<service>.service.<origin>`, if that service has a health check."""
+    match label_offsets(name):
+        case [_, end, origin_offset, *_] if is_service_name(name, name[origin_offset:]):
+            if settings.get(CHECK_SETTING_PREFIX + name[1:end].decode("latin-1")) is not None:
+                return name[origin_offset:]
+    return None
 
 
 def redirects(lookups: Lookups, name: OutsideName) -> Sequence[bytes]:
@@ -97,6 +118,10 @@ def resolve_target(
     rules = _Rules(lookup, approved, lookups)
     try:
         answer = lookup.answer(target)
+        if any(is_service_name(target, name_from_text(zone)) for zone in approved):
+            revealed = lookup.common_answer(target, revealed=approved)
+            if _is_hidden_service(lookup, revealed.ipv4.hops[0]):
+                return rules.apply(revealed)._replace(is_hidden=True)
         if approved and rules.finds_nothing(answer, previous):
             last_resort = lookup.common_answer(target, revealed=approved)
             if any(lookup.is_hidden(zone) for _, zone in stored_zones(last_resort)):
@@ -104,6 +129,13 @@ def resolve_target(
         return rules.apply(answer)
     except UnknownKey:
         return Resolved({}, "the cluster has no packet for its key")
+
+
+def _is_hidden_service(lookup: AudienceLookup, hop: Hop) -> bool:
+    zone = hop.source
+    if not isinstance(zone, ServedZone) or not zone.lists_services:
+        return False
+    return zone.governor.settings.include_generated and lookup.is_hidden(zone.governor)
 
 
 class _Rules(NamedTuple):
