@@ -107,7 +107,11 @@ def test_web_server_mail_and_signed_delegation_of_a_bakery(page, ui_node, regist
     button(page, "Ask the parent").click()
     shows(page, "signed, but bogus")
     shows(page, "Bogus: validators reject this zone")
+    shows(page, "Unless another provider still serves the zone")
     look(page, "signing-bogus")
+    api(ui_node, "POST", f"/v1/zones/{name}/dnssec", {"step": "ds-seen"})
+    button(page, "Ask the parent").click()
+    expect(page.locator(".steps .done")).to_have_count(3)
 
     choose(page, "Actions", "Delete")
     shows(page, "may still have a DS record")

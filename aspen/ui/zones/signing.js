@@ -49,6 +49,7 @@ const FORCE_DISABLE = [
   ["DELETE", undefined, "?force=true"],
 ];
 const PAUSED = "The next step is paused until the cluster’s clock has settled.";
+const BOGUS_ADVICE = " Unless another provider still serves the zone, remove that record, or replace it.";
 /** The kind and text of the badge for each state of the chain of trust. */
 const CHAIN_BADGES = {
   secure: ["well", "The chain of trust is secure."],
@@ -59,7 +60,7 @@ const CHAIN_BADGES = {
 
 function chainNotice({ state, reason, since_ms: since }, checkButton) {
   const details = since ? `Since ${formatRelativeTime(since)}, ${reason}.` : toSentence(reason);
-  const text = h("p", null, badge(...CHAIN_BADGES[state]), " ", details);
+  const text = h("p", null, badge(...CHAIN_BADGES[state]), " ", details, state === "bogus" && BOGUS_ADVICE);
   return h("div", { class: "callout chain" }, text, checkButton);
 }
 

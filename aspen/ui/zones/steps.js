@@ -117,6 +117,7 @@ function describeCurrentStep(step, status, actions, zone) {
   const waitText = until ? `Waiting until ${formatRelativeTime(until)}. ` : "Determining how long to wait. ";
   if (stage in REGISTRAR_INSTRUCTIONS)
     return p("The parent zone is updated, but the old DS record may still be cached. ", waitText);
+  if (status.chain?.state === "bogus") return p(waitText);
   if (stage !== "settle" || status.parent) return p(waitText, "No action is needed.");
   if (status.keys.some((key) => !key.since_ms))
     return p(
@@ -147,7 +148,8 @@ export function describeSteps(status, actions, zone) {
   if (stage === "leave") return [...steps, { state: "later", title: "Done: the zone is unsigned" }];
   if (stage !== "settle") return [...steps, { state: "later", title: "Done: the old key is removed" }];
   const needsParent = status.needs_signed_parent;
-  const state = steps.at(-1).state === "done" && !needsParent ? "done" : "later";
+  const isBogus = status.chain?.state === "bogus";
+  const state = steps.at(-1).state === "done" && !needsParent && !isBogus ? "done" : "later";
   const parentAdvice = needsParent ? `Sign the parent zone ${stripDot(status.parent)} as well. ` : "";
   const renewalNote = note(parentAdvice, "Signatures are renewed automatically.");
   return [

@@ -24,7 +24,7 @@ from aspen.state.idempotency.attempt import part_of
 from aspen.zones.backlog import zone_backlog
 from aspen.zones.dnssec.chain_status import ChainStatus, ChainStatuses, StoredChain, judge, trusted_tags
 from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
-from aspen.zones.dnssec.parents import Parents, find_parents, is_in_views, name_parent
+from aspen.zones.dnssec.parents import Parents, find_parents, local_answers
 from aspen.zones.dnssec.signers import Signer, Signers
 
 log = structlog.get_logger("aspen.dnssec")
@@ -111,7 +111,7 @@ class ChainChecks:
         """Update a zone's chain status, and return the answers of its outside parent, if it has one."""
         apex = signer.apex
         asked = self._parents(signer)
-        answers = await self._query(apex, asked.listed) if asked.has_outside else []
+        answers = await self._query(apex, asked) if asked.has_outside else []
         link = self._link(signer)  # The zone may have changed during the queries.
         if link is not None and link.parents == asked:
             with part_of(None):  # This is only a side effect of a request.
@@ -119,12 +119,12 @@ class ChainChecks:
             self._observed[apex] = link, self._now_ms()
         return answers
 
-    async def _query(self, apex: bytes, listed: tuple[str, ...]) -> list[ServerAnswer]:
-        if is_in_views(self._zones, apex) and not listed:
-            reason = "for a zone in views, only listed parent servers are asked"
+    async def _query(self, apex: bytes, parents: Parents) -> list[ServerAnswer]:
+        if not parents.listed and not parents.may_look_up:
+            reason = "for a private zone, only listed parent servers are asked"
         else:
             try:
-                return await self._checker.query_parent_ds(apex, listed)
+                return await self._checker.query_parent_ds(apex, parents.listed)
             except NetworkError as error:
                 reason = str(error)
         return [ServerAnswer(UNKNOWN_SERVERS, failure=f"can't be found: {reason}")]
@@ -161,9 +161,7 @@ class ChainChecks:
         has_ds = any(trusted_tags(apex, link.dnskeys, answer) for answer in answered) if answered else had_ds
         # A parent that never had a DS record has lost nothing: resolvers may have a trust anchor instead.
         is_lost = not has_ds and (had_ds or has_broken)
-        local = [
-            ServerAnswer(name_parent(self._zones, each.layer.apex), each.ds) for each in link.parents.local
-        ]
+        local = local_answers(self._zones, link.parents)
         problem = await _rejoin(signer, [*answered, *local] if is_lost else local)
         if problem or has_broken:
             log.warning("ds_lost", zone=signer.name, reason=problem or status.reason)

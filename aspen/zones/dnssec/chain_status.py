@@ -109,7 +109,8 @@ def _usable_ds(answer: ServerAnswer) -> list[bytes]:
 
 def describe_bogus(apex: bytes, status: ChainStatus) -> Message:
     return with_advice(
-        f"validators reject the zone, because {status.reason}. Remove that record, or replace it",
+        f"validators reject the zone, because {status.reason}. Unless another provider still serves the "
+        "zone, remove that record, or replace it",
         f" with the one from `aspen zone ds {name_to_text(apex)}`",
     )
 

@@ -59,7 +59,13 @@ from aspen.zones.backlog import zone_backlog
 from aspen.zones.dnssec.chain_checks import ChainChecks, log_standstill
 from aspen.zones.dnssec.chain_status import trusted_tags
 from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
-from aspen.zones.dnssec.parents import find_parents, is_in_views, local_delegations, name_parent
+from aspen.zones.dnssec.parents import (
+    find_parents,
+    is_in_views,
+    local_answers,
+    local_delegations,
+    name_parent,
+)
 from aspen.zones.dnssec.signers import Signer, Signers
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.signing.delegation import child_ds_records, local_parent, replace_ds
@@ -669,16 +675,22 @@ class KeyRollovers:
         return replace_rollover(ring, rollover, await self._with_ds_deadlines(apex, checked, ttl_s, now_s))
 
     async def _retire_csk(self, signer: Signer, keys: ZoneKeys, rollover: Rollover, now_s: int) -> KeyRing:
-        """Remove the old key. If the parent has gone back to that key's DS, repeat `SUBMIT` instead."""
+        """Remove the old key once the parents answer. If one has gone back to its DS, repeat `SUBMIT`."""
         apex = signer.apex
         ring = keys.ring
-        if rollover.is_confirmed:
-            return with_next_stage(ring, rollover, now_s)
-        for answer in await self._chains.observe(signer):
+        parents = find_parents(self._zones, apex, ring.policy.parents)
+        answers = local_answers(self._zones, parents)
+        if parents.has_outside and not rollover.is_confirmed:
+            if not self._try_reserve_query(apex, ring, rollover.stage, now_s):
+                return ring
+            answers += await self._chains.observe(signer)
+        for answer in answers:
             trusted = trusted_tags(apex, [key.dnskey for key in keys.key_signers], answer)
             if trusted and not any(key.tag in trusted for key in keys.ds_keys):
                 submit = Rollover(Stage.SUBMIT, rollover.new_keys, zsk=rollover.zsk)
                 return replace_rollover(ring, rollover, submit)
+        if failures := [answer.describe_failure() for answer in answers if answer.failure]:
+            return replace_rollover(ring, rollover, msgspec.structs.replace(rollover, waits_for=failures[0]))
         return with_next_stage(ring, rollover, now_s)
 
     async def _with_ds_deadlines(self, apex: bytes, rollover: Rollover, ttl_s: int, now_s: int) -> Rollover:
@@ -720,6 +732,8 @@ def _with_answers(
 def awaits_parent(rollover: Rollover) -> bool:
     """Return True if a stage needs the parent's confirmation, before or after its wait for caches."""
     is_unconfirmed = bool(rollover.waits_for) and not rollover.propagated_by_s
+    if rollover.stage is Stage.RESIGN:
+        return is_unconfirmed
     return rollover.stage in PARENT_STAGES and (not rollover.until_s or is_unconfirmed)
 
 
@@ -739,7 +753,7 @@ def _waits_for_parent(signer: Signer) -> bool:
     for rollover in filter(awaits_parent, keys.ring.rollovers):
         # If the DS has disappeared, `ChainChecks` starts the `JOIN` stage with a non-zero TTL.
         has_lost_ds = rollover.stage is Stage.JOIN and rollover.remote_ttl_s != 0
-        if has_lost_ds or rollover.stage in (Stage.SUBMIT, Stage.LEAVE):
+        if has_lost_ds or rollover.stage is not Stage.JOIN:
             return True
     return False
 

@@ -125,23 +125,23 @@ class ServerChecker:
         """Return the serials of a secondary's copies of a zone, or None if it doesn't tell.
 
         The query is sent like a NOTIFY, so that it reaches the same view. That view must answer with its SOA
-        record, or with SERVFAIL if it has no valid copy. Anything else may come from the wrong view.
+        record. REFUSED may come from the wrong view, and SERVFAIL from a server that is loading an old copy.
 
-        A public zone may have a further copy, in the view that needs no key.
+        A public zone may have a further copy, in the view that needs no key. That view may also lack it.
         """
         key = None if target.key is None else self._keys.get(name_from_text(target.key.lower()))
         if key is None and target.key is not None:
             return None
         reply = await self._query_soa(apex, target, key)
-        if reply is None:
-            return None
-        serials = _serials(reply, apex)
-        if not serials and reply[_RCODE_OFFSET] & _RCODE_MASK != Rcode.SERVFAIL:
+        serials = [] if reply is None else _serials(reply, apex)
+        if not serials:
             return None
         if key is None or not is_public:
             return serials
         reply = await self._query_soa(apex, target, None)
-        return None if reply is None else serials + _serials(reply, apex)
+        if reply is None or reply[_RCODE_OFFSET] & _RCODE_MASK == Rcode.SERVFAIL:
+            return None
+        return serials + _serials(reply, apex)
 
     async def _query_soa(self, apex: bytes, target: NotifyTarget, key: TsigKey | None) -> bytes | None:
         """Return a valid reply with any response code, or None if there is none."""

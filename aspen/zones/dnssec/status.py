@@ -49,6 +49,7 @@ _PAUSED: Final = (
     "The next step is paused, because the clock has jumped or the members disagree about the time."
 )
 _NO_ACTION: Final = "; no action is needed"
+"""Ends the description of an automatic step. It is taken out again if the zone is bogus."""
 _ALGORITHM_OFFSET: Final = 3
 """The position of the algorithm in DNSKEY RDATA (RFC 4034 §2.1)."""
 
@@ -160,7 +161,7 @@ async def _key_status(signers: Signers, apex: bytes) -> SigningStatus:
     keys = signers.get(apex).keys()
     if keys is None:
         return SigningStatus(name, zone.serial, signed=False, next=_NOT_SIGNED.format(name=name))
-    next_step = _describe_next_step(signers, zone, keys) or "Answers are signed online; no action is needed."
+    next_step = _describe_next_step(signers, zone, keys) or f"Answers are signed online{_NO_ACTION}."
     return await _signed_status(signers, zone, next_step, keys.ds_keys[0].dnskey, keys)
 
 
@@ -349,7 +350,7 @@ def _step_statuses(ring: KeyRing) -> tuple[StepStatus, ...]:
     for stage in current.stages:
         name = stage.name.lower()
         if stage is current.stage:
-            asks_parent = stage in (Stage.JOIN, Stage.SUBMIT, Stage.LEAVE)
+            asks_parent = stage in (Stage.JOIN, Stage.SUBMIT, Stage.RESIGN, Stage.LEAVE)
             problem, server = decode_parent_problem(current.waits_for if asks_parent else "")
             steps.append(StepStatus(name, "now", current.until_s * 1_000, current.waits_for, problem, server))
         else:
@@ -421,14 +422,11 @@ def _describe_rollover(name: str, rollover: Rollover, may_have_ds: bool) -> str:
         case Stage.SUBMIT:
             return f"The new key takes over once the parent zone has {ds_hint}, and no old one{detail}."
         case Stage.RESIGN if on_date:
-            return (
-                f"{on_date}, when its signatures have left caches, the old key is removed; "
-                "no action is needed."
-            )
+            return f"{on_date}, when its signatures have left caches, the old key is removed{_NO_ACTION}."
         case Stage.RESIGN:
-            return "The leader is re-signing the zone with the new key; no action is needed."
+            return f"The leader is re-signing the zone with the new key{_NO_ACTION}."
         case Stage.WITHDRAW:
-            return f"{on_date}, the signatures of the old algorithm are removed; no action is needed."
+            return f"{on_date}, the signatures of the old algorithm are removed{_NO_ACTION}."
         case Stage.LEAVE if on_date:
             return f"{on_date}, when the TTL of its DS has passed, the zone becomes unsigned."
     return f"The zone becomes unsigned once its parent zone has removed the DS{detail}."
@@ -442,9 +440,5 @@ def _describe_renewal(now_s: int, renews_s: int, expires_s: int) -> str:
             "can decrypt the zone's key."
         )
     if renews_s <= now_s:
-        return (
-            f"The leader renews the signatures before they start to expire on {expiry}; no action is needed."
-        )
-    return (
-        f"The next signatures are renewed automatically on {format_utc_time(renews_s)}; no action is needed."
-    )
+        return f"The leader renews the signatures before they start to expire on {expiry}{_NO_ACTION}."
+    return f"The next signatures are renewed automatically on {format_utc_time(renews_s)}{_NO_ACTION}."

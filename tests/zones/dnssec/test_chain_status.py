@@ -196,6 +196,38 @@ async def test_old_key_stays_if_the_parent_goes_back_to_it(world):
     assert (len(world.keys().published), bogus(world)) == (1, [APEX])
 
 
+@pytest.mark.parametrize("ending", ["answer", "ds-seen"])
+async def test_old_key_stays_while_the_parent_is_silent(world, ending):
+    await world.roll_over()
+    await world.renew(DAY_S)
+    world.parent.put(*world.published(CDS))
+    await world.renew(2 * DAY_S, 2)
+    world.parent.failure = SILENT
+    assert "aspen zone ds-seen" in await world.next_step(DAY_S, 3)
+    assert (world.stages(), world.waiting) == ({Stage.RESIGN}, 1)
+    assert (await world.status()).steps[-1].parent_problem == "unreachable"
+    if ending == "answer":
+        world.parent.failure = ""
+        await world.check_parent()
+    else:
+        await world.ds_seen()
+    assert (world.stages(), len(world.keys().published)) == (set(), 1)
+
+
+async def test_old_key_stays_if_a_local_parent_goes_back_to_it(world):
+    old = await world.status()
+    await world.signed(zone="com")
+    await world.renew(DAY_S, 2)
+    await world.roll_over()
+    await world.renew(DAY_S, 3)
+    assert world.stages() == {Stage.RESIGN}
+    await world.change(f"set example DS {old.ds}", zone="com")
+    await world.renew(DAY_S)
+    assert (world.stages(), (await world.status()).chain.state) == ({Stage.SUBMIT}, "secure")
+    await world.renew(DAY_S, 4)
+    assert (world.stages(), (await world.status()).chain.state) == (set(), "secure")
+
+
 @pytest.mark.parametrize("caller", ["renew", "check_parent", "secure", "unsecure"])
 async def test_every_caller_pauses_after_a_clock_jump(world, caller):
     if caller == "unsecure":
@@ -238,6 +270,32 @@ async def test_private_zone_is_kept_from_the_resolver(world):
     query_ds.assert_not_called()
     query_dnskeys.assert_not_called()
     query_directly.assert_called_with(APEX, {name_from_text(f"ns1.{ZONE}"): ["192.0.2.53"]})
+
+
+@pytest.mark.parametrize("kind", ["presigned", "below a local zone", "hidden primary"])
+async def test_query_acl_keeps_a_name_from_the_resolver_except_on_a_hidden_primary(world, kind):
+    if kind == "presigned":
+        signed_file = master_file(world.served())
+        await world.delete()
+        await world.bring_in(signed_file, presigned=True)
+    if kind == "below a local zone":
+        await world.create(zone="com")
+    world.configure(query_acl=("10.0.0.0/8",))
+    with patch.object(world.parent, "query_parent_ds", wraps=world.parent.query_parent_ds) as query:
+        await world.renew(DAY_S)
+        state = (await world.check_parent()).chain.state
+    assert (query.called, state) == ((True, "secure") if kind == "hidden primary" else (False, "unknown"))
+    world.configure()
+    await world.renew(1)
+    assert (await world.status()).chain.state == "secure"
+
+
+async def test_parent_with_a_query_acl_is_not_named(world):
+    await world.signed(zone="com")
+    world.configure("com", query_acl=("10.0.0.0/8",))
+    await world.renew(DAY_S, 2)
+    await world.change("delete example DS", zone="com")
+    assert "(a parent zone doesn't have it)" in await world.next_step(1)
 
 
 def test_checks_are_paced(member):

@@ -79,10 +79,10 @@ async def test_dnskeys_are_fetched_from_the_zones_servers(serve):
 
 
 async def test_secondary_serial_check(serve):
-    """A secondary that returns SERVFAIL serves no old version, but an unreachable one might."""
+    """A secondary that fails or is unreachable may come back with an old version."""
     soa = {(ZONE, "SOA"): ["ns1. hostmaster. 7 7200 900 1209600 300"]}
     asker, failing, server = serve(({}, "", dns.rcode.SERVFAIL), (soa, ""))
-    assert await asker.serials(failing.address) == []
+    assert await asker.serials(failing.address) is None
     assert await asker.serials(server.address) == [7]
     assert await asker.serials(f"{server.address}#deleted-key") is None
     server.server_close()
