@@ -5,10 +5,12 @@ request must then lead to the same state as an uninterrupted run. Where the lead
 must reach either that state or the original one.
 """
 
+import re
+
 import pytest
 
 from tests.support.dns.scripted_primary import scripted
-from tests.zones.interruptions.cases import CASES, CHILD, COMMON_SETUP, GRANDCHILD
+from tests.zones.interruptions.cases import CASES, CHILD, COMMON_SETUP, GRANDCHILD, IN_EVERY_RUN, WITHOUT_CASE
 from tests.zones.interruptions.site import Request, copy_of_site, running_site, serve_any_zone
 
 KEY = {"Idempotency_Key": "the request"}
@@ -35,11 +37,34 @@ def differences(actual, expected):
     return [f"{'extra' if line in actual else 'missing'}: {line}" for line in sorted(actual ^ expected)]
 
 
-@pytest.mark.parametrize("name", CASES)
-async def test_interrupted_operation(name, primary, tmp_path, request):
+def has_case(operation):
+    pattern = re.sub(r"\\\{\w+\\\}", "[^/?]+", re.escape(operation.route)) + r"(\?.*)?"
+    return any(re.fullmatch(pattern, f"{case.request.method} {case.request.path}") for case in CASES.values())
+
+
+async def test_every_write_has_a_case_or_needs_none(primary, tmp_path):
+    """A write with `ONE_CHANGE` counts too, because other commands may prepare its change or follow it."""
+    async with running_site(tmp_path, primary) as site:
+        forgotten = [
+            operation.route
+            for operation in site.node.http.router.handlers
+            if operation.idempotency is not None
+            and operation.idempotency.name in ("ONE_CHANGE", "SEVERAL_CHANGES")
+            and WITHOUT_CASE.isdisjoint((operation.path, operation.route))
+            and not has_case(operation)
+        ]
+    assert not forgotten, "Add these to `CASES` or `WITHOUT_CASE` in interruptions/cases.py."
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        *IN_EVERY_RUN,
+        *(pytest.param(name, marks=pytest.mark.nightly) for name in CASES if name not in IN_EVERY_RUN),
+    ],
+)
+async def test_interrupted_operation(name, primary, tmp_path):
     case = CASES[name]
-    if name == "start a rollover":
-        request.applymarker(pytest.mark.xfail(reason="a repeat leaves steps to the leader", strict=False))
     folder = tmp_path / "original"
     async with running_site(folder, primary) as site:
         for step in (*COMMON_SETUP, *case.setup):

@@ -91,6 +91,13 @@ class ZoneChanges:
 
         return await self.try_commit(ZoneName(edit.apex, view), build)
 
+    async def resume(self, apex: bytes) -> ZoneResult | None:
+        """Like `skip_applied_change`, but also update the delegations, which may have been interrupted."""
+        earlier = skip_applied_change()
+        if earlier is not None:
+            await self.delegations.repair([apex])
+        return earlier
+
     async def _commit_delegation(self, name: ZoneName, build: Build) -> ZoneResult:
         result, _ = await self._run(name, build, author=None, moves_delegations=False)
         return result
@@ -99,8 +106,7 @@ class ZoneChanges:
         self, name: ZoneName, build: Build, author: Author | None, *, moves_delegations: bool = True
     ) -> tuple[ZoneResult, str]:
         """Return the result, and the user's text of the record that was rejected, if any."""
-        if (earlier := skip_applied_change()) is not None:
-            await self.delegations.repair([name.apex])  # The earlier attempt may have been interrupted.
+        if (earlier := await self.resume(name.apex)) is not None:
             return earlier, ""
         source = ""
         run: Run | None = None

@@ -24,7 +24,6 @@ from aspen.operations import Operation
 from aspen.state.idempotency.attempt import (
     has_taken_effect,
     possibly_incomplete,
-    skip_applied_change,
     warn_if_interrupted,
 )
 from aspen.zones.aliases.reader import Aliases
@@ -60,6 +59,7 @@ class ZoneRoutes:
         defaults: ZoneDefaults,
         ignored_log: IgnoredInputLog,
     ) -> None:
+        self._changes = changes
         self._proposer = changes.proposer
         self._zones = changes.zones
         self._now_s = changes.now_s
@@ -125,7 +125,7 @@ class ZoneRoutes:
 
         requested_serial = new.serial or _FIRST_SERIAL
         serial = serials.newest_serial(requested_serial, bounds_for(requested_serial))
-        is_resumed = skip_applied_change() is not None
+        is_resumed = await self._changes.resume(apex) is not None
         if not is_resumed:
             await self._import_records(call, apex, new, settings, serial)
         imported_serial = self._zones.existing(apex).serial
@@ -142,7 +142,7 @@ class ZoneRoutes:
             await self._secondary_zones.make_secondary(apex, primaries, request_author(call))
             await self._editor.reconfigure(apex, lambda _: settings)
             return
-        if skip_applied_change() is None:
+        if await self._changes.resume(apex) is None:
             await self._secondary_zones.add_pending(apex, primaries, settings, request_author(call))
         # If the primary responds promptly, the response can already include the records.
         for _ in range(limits.POWERDNS_TRANSFER_WAIT_MS // limits.POWERDNS_TRANSFER_CHECK_MS):

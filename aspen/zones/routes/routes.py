@@ -32,7 +32,6 @@ from aspen.http.server.routing import Call, Caller, Handler, Router
 from aspen.operations import Operation, Permission, bulk
 from aspen.operations import zones as operations
 from aspen.state.audit.commands import DNSSEC, Note
-from aspen.state.idempotency.attempt import has_taken_effect, skip_applied_change
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.reader import LmdbZone, LmdbZones, SecondaryZone, ZoneSummary
 from aspen.state.zones.tables import ZoneCounters
@@ -261,7 +260,7 @@ class ZoneRoutes:
     async def import_zone(self, call: Call, name: ZoneName) -> types.ZoneImported:
         query = call.query
         options = _import_options(call)
-        if (earlier := skip_applied_change()) is not None:
+        if (earlier := await self._changes.resume(name.apex)) is not None:
             await self._changes.delegations.repair([name.apex])
             return types.ZoneImported(str(name), earlier.serial, earlier.changed)
         admin = self._admin_for(call)
@@ -286,7 +285,7 @@ class ZoneRoutes:
             raise bad_query("the parameter source is required")
         source = zone_name_from_text(call.query["source"])
         call.caller.require_access(zone_resource(*source), write=False)
-        if (earlier := skip_applied_change()) is not None:
+        if (earlier := await self._changes.resume(apex)) is not None:
             await self._changes.delegations.repair([apex])
             await inherit_nsec3param(self._proposer, self._zones, apex, source.apex)
             return types.ZoneImported(name_to_text(apex), earlier.serial, earlier.changed)
@@ -377,8 +376,6 @@ class ZoneRoutes:
         return await self._dnssec_admin.status(apex)
 
     async def secure(self, call: Call, apex: bytes, body: types.SigningStep) -> SigningStatus:
-        if body.step != "secure" and has_taken_effect():  # Only signing can be left half done.
-            return await self._dnssec_admin.status(apex)
         if body.step == "rollover":
             return await self._dnssec_admin.roll_over(apex, Role[body.role.upper()])
         if body.step in ("check-parent", "look"):

@@ -84,6 +84,7 @@ PRIVATE_FAMILY = (create(PARENT, views=INTERNAL), sign(PARENT), create(CHILD, vi
 FORWARD_CHILD = Request(
     "POST", "/v1/forwards", {"suffix": CHILD, "servers": ["127.9.0.1"], "view": "internal"}
 )
+NESTED_VARIANT = (*PRIVATE_CHILD, set_address(f"{PARENT}..office", "10.0.0.6"))
 
 DELEGATIONS = {
     "create a private child": Case(SIGNED_PARENT, create(CHILD, views=INTERNAL)),
@@ -103,6 +104,12 @@ DELEGATIONS = {
         set_view("office", "127.1.1.0/24", f"{OUTSIDER}/32", secondaries=[OUTSIDER]),
     ),
     "forward a subdomain": Case(SIGNED_PARENT, FORWARD_CHILD),
+    "stop forwarding a subdomain": Case(
+        (*SIGNED_PARENT, FORWARD_CHILD), Request("DELETE", f"/v1/forwards?suffix={CHILD}")
+    ),
+    "move a view out of another": Case(
+        NESTED_VARIANT, Request("PATCH", "/v1/views/office", {"networks": ["127.2.0.0/16"]})
+    ),
     "create a zone in the middle": Case((*SIGNED_PARENT, create(GRANDCHILD)), create(CHILD, views=INTERNAL)),
     "delete a zone in the middle": Case((*PUBLIC_CHILD, create(GRANDCHILD)), delete(CHILD)),
 }
@@ -116,6 +123,11 @@ SECONDARY_ZONES = {
     "replace a private zone with a public one": Case(PRIVATE_ZONE, follow(PARENT, views=[])),
     "replace a zone with one in another view": Case(
         PRIVATE_ZONE, follow(PARENT, views=["guests"]), may_stay_incomplete=True
+    ),
+    "create a private secondary child": Case(SIGNED_PARENT, follow(CHILD, views=INTERNAL)),
+    "make a secondary child private": Case((*SIGNED_PARENT, follow(CHILD)), follow(CHILD, views=INTERNAL)),
+    "consume a catalog below a signed zone": Case(
+        SIGNED_PARENT, post(f"{CHILD}/consumer", {"primaries": [PRIMARY]})
     ),
     "retransfer": Case((follow(PARENT),), post(f"{PARENT}/retransfer")),
     "promote": Case((follow(PARENT),), delete(f"{PARENT}/primaries")),
@@ -134,6 +146,7 @@ SIGNING = {
     "sign a parent": Case(
         (create(PARENT), create(CHILD, views=INTERNAL), create(f"shop.{PARENT}")), sign(PARENT)
     ),
+    "sign the parent of a forwarding rule": Case((create(PARENT), FORWARD_CHILD), sign(PARENT)),
     "sign an origin": Case((create(ORIGIN), create(f"corp.{ORIGIN}", views=INTERNAL)), sign(ORIGIN)),
     "switch to NSEC3": Case(SIGNED_PARENT, sign(PARENT, denial="nsec3")),
     "start a rollover": Case(PUBLIC_CHILD, post(f"{CHILD}/dnssec", {"step": "rollover"})),
@@ -196,6 +209,11 @@ POWERDNS_REQUESTS = {
         (create(PARENT), IMPORT_KEY, sign(PARENT)),
         powerdns("DELETE", f"zones/{PARENT}./cryptokeys/{IMPORTED_KEY_TAG}"),
     ),
+    "add a nested variant": Case(PRIVATE_CHILD, powerdns("POST", "views/office", name=f"{PARENT}..office")),
+    "remove a nested variant": Case(NESTED_VARIANT, powerdns("DELETE", f"views/office/{PARENT}..office")),
+    "add a network to a nested view": Case(
+        NESTED_VARIANT, powerdns("PUT", "networks/127.2.0.0/16", view="office")
+    ),
     "add a variant to a new view": Case(
         (create(PARENT),), powerdns("POST", "views/lab", name=f"{PARENT}..lab")
     ),
@@ -208,3 +226,40 @@ CASES = {
     **BULK_CHANGES,
     **{f"PowerDNS: {name}": case for name, case in POWERDNS_REQUESTS.items()},
 }
+
+IN_EVERY_RUN = (
+    "create a private child",
+    "make a child private",
+    "make a parent public",
+    "forward a subdomain",
+    "replace a private zone with a public one",
+    "publish a catalog",
+    "consume a catalog",
+    "import a private child",
+    "unsign by force",
+    "PowerDNS: delete a private child",
+)
+"""The other cases run at night, because each interruption starts a node."""
+
+WITHOUT_CASE = {
+    # These write one setting.
+    "/v1/grants/{subject}",
+    "/v1/packets/allowed/{key}",
+    "/v1/packets/denied/{key}",
+    "/v1/tokens/{name}",
+    "/v1/tsig-keys/{name}",
+    "/v1/zone-defaults",
+    "/v1/zones/{zone}/consumer/removals",
+    "DELETE /v1/views/{view}",
+    f"{POWERDNS}/tsigkeys",
+    f"{POWERDNS}/tsigkeys/{{name}}",
+    f"DELETE {POWERDNS}/views/{{view}}",
+    # These only change a zone's settings, or share the handler of another case.
+    f"{POWERDNS}/zones/{{zone}}/metadata",
+    f"{POWERDNS}/zones/{{zone}}/metadata/{{kind}}",
+    f"{POWERDNS}..{{view}}/zones/{{zone}}",
+    # Only drains take a second command, and tests/http/test_idempotency.py interrupts those.
+    "/v1/checks/{service}",
+    "/v1/services/{instance}",
+}
+"""The paths and routes of the writes that need no case."""

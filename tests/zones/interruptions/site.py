@@ -101,6 +101,8 @@ class Site:
         """Describe what the operator sees, in lines that are the same for every complete run."""
         await self._update_catalog()
         lines = {f"there is the key {entry.key}" for entry in (await KvClient(self.node).scan("")).entries}
+        for path in ("/v1/views", "/v1/forwards"):
+            lines.add(f"{path} shows {await self.handle.get_json(path)}")
         for apex, zone in (await self._zones()).items():
             facts = zone["settings"] | {
                 "primaries": zone["secondary"] and zone["secondary"]["primaries"],
