@@ -32,10 +32,14 @@ from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, NamedTuple
 
 NOT_INITIALIZED = (
-    "not initialized: this node is not part of a cluster yet. To create a cluster, start its first node with "
-    "--init, or run `aspen cluster init` (in Python, `RaftControlClient.init`). To join one, use --ticket"
+    "not initialized: this node has no cluster's data yet. If it is starting or joining, wait or try another "
+    "node. To join an existing cluster, use --ticket. Only if no cluster exists yet, create one with --init "
+    "or `aspen cluster init` (in Python, `RaftControlClient.init`)"
 )
-"""The reason why a node that has no cluster can't serve a request, with the missing step."""
+"""The reason why an empty node can't serve a request, with the missing step.
+
+A node that is joining or has lost its disk is empty too. Initializing it would create a second cluster.
+"""
 
 _REJOIN_HINT = (
     "To use this machine again: run `aspen cluster remove` if the node is still a member, delete its data "

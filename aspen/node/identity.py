@@ -15,7 +15,7 @@ import structlog
 
 from aspen.base.files import sync_directory
 from aspen.config import ClusterBootstrapConfig
-from aspen.errors import NOT_INITIALIZED, ControlPlaneError
+from aspen.errors import ControlPlaneError
 from aspen.http.admin.cluster import Rotated, add_rotation
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Identity
@@ -75,7 +75,7 @@ class IdentityRotation(Part):
             )
         member = consensus.roster.member(consensus.node_id)
         if member is None:
-            raise ControlPlaneError.NotInitialized(NOT_INITIALIZED)
+            raise ControlPlaneError.NotInitialized("this node is not a member of a cluster")
         if member.endpoint_id != consensus.endpoint_id:
             # The node already runs with the new key from the last rotation, which the membership still lists
             # as its next key. Announcing a third key would overwrite that entry, and the other members would

@@ -13,7 +13,10 @@ from aspen.errors import ClientError, ConfigError, ControlPlaneError, KeyValueSt
 from aspen.node import bootstrap_node
 from tests.support.real_node import COOKIE, HOST, config_of, url_of
 
-INIT_STEP = "not initialized.*--init.*aspen cluster init"
+# A node that is joining or has lost its disk says the same, so the harmless steps must come first.
+INIT_STEP = (
+    "not initialized.*try another node.*--ticket.*Only if no cluster exists.*--init.*aspen cluster init"
+)
 
 
 @pytest.mark.source
