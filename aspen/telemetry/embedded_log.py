@@ -52,16 +52,20 @@ class _Diversion:
             if logger.isEnabledFor(level):
                 fields = _complete(event)
                 logger.log(level, _format_message(fields), extra={"fields": fields})
-        elif level >= self._lowest_printed_level(logger):
+        elif level >= self._lowest_printed_level(logger) and level > logger.manager.disable:
             self._print(logger.name, logging.getLevelName(level).lower(), _complete(event))
         raise structlog.DropEvent
 
     def _lowest_printed_level(self, logger: logging.Logger) -> int:
-        """A level that the program has set for Aspen overrides the setting. The root's default doesn't."""
+        """A level that the program has set overrides the setting. The root's default doesn't."""
         while logger.parent is not None:
             if logger.level:
                 return logger.level
+            if not logger.propagate:
+                return logging.WARNING  # This is what `logging` prints of any logger that is cut off.
             logger = logger.parent
+        if logger.level != logging.WARNING:
+            return logger.level
         return _LEVELS[self.log_level.value.upper()]
 
     def _print(self, name: str, level: str, fields: EventDict) -> None:
@@ -91,6 +95,9 @@ def divert_log(log_format: LogFormat, log_level: LogLevel) -> None:
     """Divert Aspen's entries, unless structlog is configured. The arguments apply to standard error."""
     _DIVERSION.log_format = log_format
     _DIVERSION.log_level = log_level
-    if not structlog.is_configured():
-        defaults = structlog.get_config()["processors"]
-        structlog.configure(processors=[_DIVERSION, *defaults], logger_factory=_create_logger)
+    processors = structlog.get_config()["processors"]
+    if structlog.is_configured() or _DIVERSION in processors:
+        return
+    structlog.configure(processors=[_DIVERSION, *processors], logger_factory=_create_logger)
+    # Otherwise, structlog would ignore the program's later `configure_once`. It has no public way to do this.
+    structlog._config._CONFIG.is_configured = False

@@ -20,6 +20,8 @@ def aspen_logger(monkeypatch):
     monkeypatch.setattr(logger, "handlers", [])
     yield logger
     logger.setLevel(logging.NOTSET)
+    logger.propagate = True
+    logging.disable(logging.NOTSET)
 
 
 async def test_log_goes_to_standard_error_and_names_each_node(aspen_logger, tmp_path, capsys):
@@ -56,6 +58,25 @@ async def test_log_can_be_silenced(aspen_logger, tmp_path, capsys):
     assert capsys.readouterr() == ("", "")
 
 
+@pytest.mark.parametrize(
+    ("reduce_log", "printed"),
+    [
+        (lambda _: logging.disable(), []),
+        (lambda logger: logger.parent.setLevel(logging.ERROR), ["error"]),
+        (lambda logger: setattr(logger, "propagate", False), ["warning", "error"]),
+    ],
+    ids=["disable", "root level", "no propagation"],
+)
+async def test_log_can_be_reduced_without_a_handler(aspen_logger, tmp_path, capsys, reduce_log, printed):
+    reduce_log(aspen_logger)
+    async with real_node(tmp_path, settle=False):
+        pass
+    capsys.readouterr()
+    for level in logging.INFO, logging.WARNING, logging.ERROR:
+        structlog.get_logger("aspen.raft").log(level, "leadership")
+    assert [json.loads(line)["level"] for line in capsys.readouterr().err.splitlines()] == printed
+
+
 async def test_handler_gets_redacted_entries(aspen_logger, tmp_path, capsys, caplog):
     aspen_logger.addHandler(caplog.handler)
     aspen_logger.setLevel(logging.INFO)
@@ -77,8 +98,9 @@ async def test_program_keeps_its_structlog_configuration(aspen_logger, tmp_path,
     assert capsys.readouterr() == ("", "")
 
 
-async def test_program_can_configure_structlog_after_the_start(aspen_logger, tmp_path, capsys):
+@pytest.mark.parametrize("function", ["configure", "configure_once"])
+async def test_program_can_configure_structlog_after_the_start(aspen_logger, tmp_path, capsys, function):
     async with real_node(tmp_path) as node:
-        structlog.configure(processors=[structlog.processors.LogfmtRenderer()])
+        getattr(structlog, function)(processors=[structlog.processors.LogfmtRenderer()])
         await ViewClient(node).set_view("office", networks=["192.0.2.0/24"])
     assert "event=view_configured" in capsys.readouterr().out
