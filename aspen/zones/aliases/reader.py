@@ -28,6 +28,7 @@ from aspen.dns.answer.lookup import (
 )
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.client import DnsClient
+from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.placeholder import ADDRESS_TYPES, has_addresses
@@ -275,14 +276,19 @@ def _lacks_addresses(clients: Clients, zone: LmdbZone, alias: Alias, resolved: R
     is_in_zone = resolved.answered_by is not None or clients.zones.find(target, views=()) is not None
     if not is_in_zone or not resolved.addresses:
         return False
-    for name, served in stored_zones(clients.lookup_for(alias).answer(target)):
+    try:  # The check of a variant is about what its clients see, even if it only inherits the ALIAS.
+        answer = clients.lookup_for(msgspec.structs.replace(alias, view=zone.view)).answer(target)
+    except UnknownKey:
+        return False
+    for name, served in stored_zones(answer):
         # In a dry run, `zone` has changes that the DNS server doesn't know.
         if name == target and served.apex == zone.apex:
             if _leads_to_addresses(zone, target):
                 return False
             if _leads_to_addresses(served, target):
                 return True
-    return not has_addresses(resolved.addresses)
+    has_records = answer.ipv4.resolution.answer or answer.ipv6.resolution.answer
+    return not has_records and not has_addresses(resolved.addresses)
 
 
 def _leads_to_addresses(zone: ZoneReader, name: bytes) -> bool:
