@@ -90,6 +90,11 @@ def _revert_displaced_in_variant() -> None:
     VariantStage._plan_and_propose = plan_and_propose
 
 
+def omit_new_warnings() -> None:
+    """No release has the finding `alias-differs`."""
+    patch("aspen.zones.review.aliases._check_agreement", lambda *_: ()).start()
+
+
 def delay_delegations(*, is_714f7384: bool) -> None:
     """The releases look for a missing delegation only for a new zone, or after a change of the variants.
 

@@ -83,6 +83,7 @@ def fix_environment(level: int, seed: int) -> None:
     if str(Path(aspen.__file__).parents[1]) == os.environ.get("CURRENT_TREE"):
         is_714f7384 = bool(os.environ.get("WITHOUT_CORRECTIONS"))
         importlib.import_module("zone_corrections").delay_delegations(is_714f7384=is_714f7384)
+        importlib.import_module("zone_corrections").omit_new_warnings()
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
 
 

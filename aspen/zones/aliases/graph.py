@@ -113,6 +113,14 @@ class AliasGraph:
         del self._by_zone[alias.apex][alias.owner, alias.view]
         if not self._by_zone[alias.apex]:
             del self._by_zone[alias.apex]
+        self._leave_target(tracked)
+
+    def move(self, tracked: TrackedAlias, pattern: Pattern) -> None:
+        self._leave_target(tracked)
+        tracked.target = self.targets.setdefault(pattern, Target(pattern))
+        tracked.target.aliases.add(tracked)
+
+    def _leave_target(self, tracked: TrackedAlias) -> None:
         target = tracked.target
         target.aliases.remove(tracked)
         if not target.aliases:
@@ -152,4 +160,5 @@ class AliasGraph:
             seen.add(tracked)
             answered_by = tracked.target.resolved.answered_by
             tracked = None if answered_by is None else self.find(*answered_by)
-        return tracked is not None
+        # A loop in another layer keeps its last addresses, which this alias may copy.
+        return tracked is not None and tracked.alias.view == start.alias.view

@@ -287,8 +287,9 @@ def _lacks_addresses(clients: Clients, zone: LmdbZone, alias: Alias, resolved: R
                 return False
             if _leads_to_addresses(served, target):
                 return True
-    has_records = answer.ipv4.resolution.answer or answer.ipv6.resolution.answer
-    return not has_records and not has_addresses(resolved.addresses)
+    if resolved.is_hidden or answer.ipv4.outside_names:
+        return not has_addresses(resolved.addresses)
+    return not (answer.ipv4.resolution.answer or answer.ipv6.resolution.answer)
 
 
 def _leads_to_addresses(zone: ZoneReader, name: bytes) -> bool:

@@ -142,12 +142,12 @@ class AliasWatch:
                 self._forget(alias)
         if value is not None:
             for alias in read_aliases([(name, value)]):
-                self._track(alias, is_new=True)
+                self._track(alias)
             self._stored[name] = value
 
-    def _track(self, alias: Alias, *, is_new: bool) -> None:
+    def _track(self, alias: Alias) -> None:
         self._forget(alias)
-        self._examine(self._graph.add(alias, Pattern.of(alias, self._zones.get(alias.apex)), is_new=is_new))
+        self._examine(self._graph.add(alias, Pattern.of(alias, self._zones.get(alias.apex)), is_new=True))
 
     def _forget(self, alias: Alias) -> None:
         tracked = self._graph.find(alias.apex, alias.owner, alias.view)
@@ -273,8 +273,11 @@ class AliasWatch:
             if stored is None or stored.primaries:
                 self._set_difference(tracked, NO_DIFFERENCE, wall_s)
                 return
-            if Pattern.of(alias, stored) != tracked.target.pattern:
-                self._track(alias, is_new=tracked.is_new)  # The name has other clients now.
+            if (pattern := Pattern.of(alias, stored)) != tracked.target.pattern:
+                # The name has other clients now. A failure keeps its age, but pending updates are void.
+                self._graph.move(tracked, pattern)
+                tracked.difference = tracked.difference._replace(updates=())
+                self._examine(tracked)
                 return
             zone = in_view(stored, alias.view)
             node = zone.node(alias.owner) or {}

@@ -7,6 +7,7 @@ import pytest
 from aspen.zones.aliases import watch
 from tests.support.dns.split_site import DEV, INTERNAL, NETWORKS, OUTSIDER, publish, split_site
 from tests.support.real_node import set_limit
+from tests.support.state.zone_helpers import follow_aliases
 
 PUBLIC = "192.0.2.1"
 PRIVATE = "10.0.0.5"
@@ -63,6 +64,17 @@ async def test_alias_notices_a_new_or_deleted_rule(site, monkeypatch):
     assert await followed(site) == FROM_RULE
     await site.send("DELETE", "forwards?suffix=ad.example.com")
     assert await followed(site) == PUBLIC
+
+
+async def test_failure_stays_reported_when_the_zone_gets_a_variant(site):
+    await site.set("example.com", "sub NS ns.example.net.")
+    await site.node.zones.configure("example.com", views=["internal"])
+    await site.set("example.com", "web ALIAS www.sub")
+    for at_s in (0, 60):
+        await follow_aliases(site.node, at_s)
+    await site.set("example.com..dev", "other TXT text")
+    await follow_aliases(site.node, 61)
+    assert site.node.node.aliases.reader.watch.failures().persistent_count == 1
 
 
 async def test_secondaries_of_a_hidden_primary_count_as_outsiders(site):
