@@ -14,7 +14,7 @@ from functools import cached_property, partial
 
 import msgspec
 
-from aspen.base.networks import packed_address
+from aspen.base.networks import is_negated, packed_address
 from aspen.dns.answer.views import ViewTable
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.notification import parse_target
@@ -37,13 +37,24 @@ class SecondaryAccess:
         self._inherited = ZoneSettings() if catalog is None else catalog.settings
 
     def may_transfer(self, settings: ZoneSettings, address: bytes, key: bytes) -> bool:
-        if settings.transfer_acl or settings.transfer_keys:
+        if _has_rules(settings):
             rules = settings
             is_eligible = not settings.views or settings.exists_in(self._table.for_transfer(address, key))
         else:
             rules = self._inherited
             is_eligible = self._is_in_audience(settings, address, key)
         return is_eligible and is_allowed(rules.transfer_acl, rules.transfer_keys, address, key)
+
+    def includes(self, settings: ZoneSettings, other: ZoneSettings) -> bool:
+        """Return True if `settings` certainly admit every query and transfer that `other` admits."""
+        if not (settings.enabled and other.enabled):
+            return not other.enabled
+        if not self._audiences.with_settings(settings).includes(self._audiences.with_settings(other)):
+            return False
+        if not _has_rules(other):
+            return _includes_rules(settings if _has_rules(settings) else self._inherited, self._inherited)
+        has_all_views = not settings.views or (bool(other.views) and set(settings.views) >= set(other.views))
+        return has_all_views and _includes_rules(settings, other)
 
     def notify_targets(self, apex: bytes) -> tuple[str, ...]:
         """Return the secondaries to notify of a zone's changes."""
@@ -94,3 +105,18 @@ class SecondaryAccess:
     @cached_property
     def _table(self) -> ViewTable:
         return ViewTable(self._transfer_views)
+
+
+def _has_rules(settings: ZoneSettings) -> bool:
+    return bool(settings.transfer_acl or settings.transfer_keys)
+
+
+def _includes_rules(settings: ZoneSettings, other: ZoneSettings) -> bool:
+    """Compare transfer rules entry by entry. Lists that exclude networks must be equal."""
+    if not _has_rules(other):
+        return True
+    if not set(settings.transfer_keys) >= set(other.transfer_keys):
+        return False
+    if any(map(is_negated, settings.transfer_acl)):
+        return settings.transfer_acl == other.transfer_acl
+    return set(settings.transfer_acl) >= set(other.transfer_acl)

@@ -9,17 +9,22 @@ know of it (see `aspen.state.zones.catalog_copy`).
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from itertools import islice
 from typing import Any, Final
 
 import structlog
-from msgspec.structs import replace
 
 from aspen.base.backlog import Backlog
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import PTR
 from aspen.dns.wire.name import name_to_text, relative_to
-from aspen.dns.zones.record_input import NewZone, RecordSet, apex_from_text, apply_setting_changes
-from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.zones.record_input import (
+    NewZone,
+    RecordSet,
+    apex_from_text,
+    apply_setting_changes,
+    new_zone_records,
+)
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.errors import ZoneError, with_advice
 from aspen.limits import CATALOG_CHANGES, CATALOG_CHECK_MS, ZONE_CHECK_NAMES, ZONE_TTL_DEFAULT_S
@@ -28,12 +33,12 @@ from aspen.state.ports import Consistency, propose_setting
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.catalog_apex import CATALOG_APEX
 from aspen.state.zones.catalog_copy import ACCESS_MARK, ACCESS_MARK_PREFIX, ZONES_LABEL
-from aspen.state.zones.commands import Author, ChangeKind, RecordUpdate, ZoneEdit, ZoneReconfigure, ZoneStatus
+from aspen.state.zones.commands import Author, ChangeKind, RecordUpdate, ZoneEdit, ZoneStatus
+from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.secondary_access import SecondaryAccess
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.edit.editor import ZoneEditor
-from aspen.zones.transaction.draft import ZoneDraft
 from aspen.zones.transaction.proposing import check_result
 
 log = structlog.get_logger("aspen.dns.catalog")
@@ -43,7 +48,11 @@ _PLACEHOLDER_NAME: Final = "invalid."
 
 
 async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, Any], author: Author) -> None:
-    """Create the catalog zone. Raises `ZoneError` or `ProposalError`."""
+    """Create the catalog zone. Raises `ZoneError` or `ProposalError`.
+
+    Until the second command names it, it is an ordinary zone, with only the records that all catalogs share.
+    The name can't come first, because the leader clears a name that has no zone.
+    """
     await changes.proposer.barrier(Consistency.CONSISTENT)
     apex = apex_from_text(name)
     catalog = changes.zones.catalog()
@@ -55,18 +64,26 @@ async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, An
         )
     version = RecordSet("version", "TXT", ZONE_TTL_DEFAULT_S, ("2",))
     zone_settings = apply_setting_changes(ZoneSettings(), settings)
-    # Until it is the catalog, the zone would answer everyone.
-    disabled = replace(zone_settings, enabled=False)
-    new = NewZone(name, (_PLACEHOLDER_NAME,), _PLACEHOLDER_NAME, records=(version,), settings=disabled)
-    await ZoneEditor(changes, author).create(new)
+    new = NewZone(name, (_PLACEHOLDER_NAME,), _PLACEHOLDER_NAME, records=(version,), settings=zone_settings)
+    if has_taken_effect() or not _exists_unchanged(changes.zones, apex, new):
+        await ZoneEditor(changes, author).create(new)
     await propose_setting(changes.proposer, CATALOG_APEX.put(apex))
 
-    async def enable(draft: ZoneDraft) -> None:
-        old = draft.read().settings
-        draft.command = ZoneReconfigure(apex, replace(old, enabled=zone_settings.enabled), expected=old)
-        draft.is_cancelled = old.enabled == zone_settings.enabled
 
-    await changes.commit(ZoneName(apex), enable)
+def _exists_unchanged(zones: LmdbZones, apex: bytes, new: NewZone) -> bool:
+    """Return True if the zone is exactly what an interrupted request for `new` leaves behind."""
+    with zones.reading(apex) as zone:
+        if zone is None or zone.primaries or zone.variants or zone.settings != new.settings:
+            return False
+        expected = {
+            (each.owner, each.rrtype, each.rdata) for each in new_zone_records(new, apex, zone.serial)
+        }
+        return expected == {
+            (owner, rrtype, rdata)
+            for owner, node in islice(zone.walk(), len(expected) + 1)
+            for rrtype, rrset in node.items()
+            for rdata in rrset.rdatas
+        }
 
 
 class CatalogTask:

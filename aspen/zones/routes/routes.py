@@ -261,7 +261,6 @@ class ZoneRoutes:
         query = call.query
         options = _import_options(call)
         if (earlier := await self._changes.resume(name.apex)) is not None:
-            await self._changes.delegations.repair([name.apex])
             return types.ZoneImported(str(name), earlier.serial, earlier.changed)
         admin = self._admin_for(call)
         if "from" in query:
@@ -286,7 +285,6 @@ class ZoneRoutes:
         source = zone_name_from_text(call.query["source"])
         call.caller.require_access(zone_resource(*source), write=False)
         if (earlier := await self._changes.resume(apex)) is not None:
-            await self._changes.delegations.repair([apex])
             await inherit_nsec3param(self._proposer, self._zones, apex, source.apex)
             return types.ZoneImported(name_to_text(apex), earlier.serial, earlier.changed)
         result = await self._admin_for(call).copy(source, apex, keep_targets=call.query["keep_targets"])

@@ -6,6 +6,8 @@ Scheduled transfers, and their failures, are handled by `aspen.zones.secondary.r
 
 from __future__ import annotations
 
+import hashlib
+import json
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
@@ -17,22 +19,24 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneError, with_advice
 from aspen.limits import ZONE_FIRST_TRANSFER_RETRY_S
-from aspen.state.idempotency.attempt import has_taken_effect, warn_if_interrupted
+from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.level import LEVELS, cluster_level
 from aspen.state.ports import Consistency
 from aspen.state.settings import LmdbSettings
-from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.commands import (
     Author,
     StagedZone,
     ZoneAddSecondary,
     ZoneAttributed,
+    ZoneConfigure,
     ZoneReconfigure,
     ZoneRefresh,
     ZoneResult,
     ZoneSetPrimaries,
 )
+from aspen.state.zones.secondary_access import SecondaryAccess
 from aspen.state.zones.tables import ZoneInfo
+from aspen.state.zones.validation import validate_zone_command
 from aspen.zones.aliases.stage import alias_deletions
 from aspen.zones.edit.commit import ZoneChanges
 from aspen.zones.secondary.catalog_state import active_membership
@@ -45,6 +49,9 @@ from aspen.zones.transaction.settings import require_settings
 
 _PLACEHOLDER_NAME: Final = "invalid."
 _AUDIENCE_SETTINGS: Final = ("views", "query_acl", "enabled")
+_TRANSFER_SETTINGS: Final = ("transfer_acl", "transfer_keys")
+_PAUSED_FOR: Final = "paused-for"
+"""A zone attribute: the digest of the setting changes for which a replacement has disabled the zone."""
 
 
 class SecondaryZoneAdmin:
@@ -82,7 +89,7 @@ class SecondaryZoneAdmin:
         await require_settings(self._proposer, self._zones, new_settings)
 
         if zone is not None and zone.primaries:
-            await self._configure(apex, zone, settings)
+            await self._configure_and_resume(apex, zone, settings or {})
             result = await self._set_primaries(apex, zone.zone_id, primaries)
             if is_resumed and require_secondary(self._zones, apex).awaits_first_transfer:
                 return await self.retransfer(apex, author)
@@ -112,36 +119,48 @@ class SecondaryZoneAdmin:
         """Replace both the records and the settings, which no single command can do.
 
         The old records must not reach the new clients, nor the new records the old ones. So the narrower
-        audience applies in between. If neither includes the other, the zone is disabled for that moment.
+        settings apply in between. If there are none, the zone is disabled for that moment.
         """
         apex = command.apex
+        attributes = ZoneAttributes(self._proposer, self._zones, apex)
         old = self._zones.existing(apex).settings
-        new = apply_setting_changes(old, changes)
-        early = changes
-        late = {}
-        if not self._serves_all_clients(old, new):
-            early = {name: value for name, value in changes.items() if name not in _AUDIENCE_SETTINGS}
-            late = changes
-        is_paused = bool(late) and not self._serves_all_clients(new, old)
-        if is_paused:
-            warn_if_interrupted("the zone may have been left disabled")
-            early = early | {"enabled": False}
-            late = late | {"enabled": True}
-        await self._configure(apex, zone, early)
+        # Once the records are gone, it is too late to refuse the settings.
+        validate_zone_command(ZoneConfigure(apex, apply_setting_changes(old, changes)))
+        early = self._early_changes(old, changes)
+        if early is None:
+            await attributes.put_first(_PAUSED_FOR, _digest(changes))
+        await self._configure(apex, zone, {"enabled": False} if early is None else early)
         try:
             result = await self._activate(command, author, zone.zone_id)
         except ZoneError:
-            if is_paused:
+            if early is None:
                 await self._configure(apex, zone, {"enabled": True})
+                await attributes.delete(_PAUSED_FOR)
             raise
-        await self._configure(apex, zone, late)
+        await self._configure_and_resume(apex, zone, changes)
         return result
 
-    def _serves_all_clients(self, settings: ZoneSettings, other: ZoneSettings) -> bool:
-        if not (settings.enabled and other.enabled):
-            return not other.enabled
-        audiences = Audiences(self._zones)
-        return audiences.with_settings(settings).includes(audiences.with_settings(other))
+    def _early_changes(self, old: ZoneSettings, changes: dict[str, Any]) -> dict[str, Any] | None:
+        """Return a part of `changes` that admits only clients of both the old and the new settings."""
+        if not old.enabled:  # The old records must keep their settings, in case somebody enables them.
+            return {}
+        access = SecondaryAccess(self._zones)
+        new = apply_setting_changes(old, changes)
+        for late in ((), _TRANSFER_SETTINGS, _AUDIENCE_SETTINGS, _TRANSFER_SETTINGS + _AUDIENCE_SETTINGS):
+            early = {name: value for name, value in changes.items() if name not in late}
+            between = apply_setting_changes(old, early)
+            if access.includes(old, between) and access.includes(new, between):
+                return early
+        return None
+
+    async def _configure_and_resume(self, apex: bytes, zone: ZoneInfo, changes: dict[str, Any]) -> None:
+        """Apply `changes`, and enable the zone if any request has disabled it for these same changes."""
+        attributes = ZoneAttributes(self._proposer, self._zones, apex)
+        if attributes.get(_PAUSED_FOR) == _digest(changes):
+            await self._configure(apex, zone, changes | {"enabled": True})
+            await attributes.delete(_PAUSED_FOR)
+        else:
+            await self._configure(apex, zone, changes)
 
     async def _configure(self, apex: bytes, zone: ZoneInfo, changes: dict[str, Any] | None) -> None:
         """Apply `changes` to the zone's current settings, which its catalog may change at any time."""
@@ -239,6 +258,10 @@ class SecondaryZoneAdmin:
         result = await self._changes.commit(ZoneName(apex), build)
         await ZoneAttributes(self._proposer, self._zones, apex).mark_reconfigured()
         return result
+
+
+def _digest(changes: dict[str, Any]) -> bytes:
+    return hashlib.sha256(json.dumps(changes, sort_keys=True).encode()).digest()
 
 
 def _require_same_zone(draft: ZoneDraft, zone_id: int) -> None:

@@ -48,6 +48,11 @@ class ZoneAttributes:
         if self._prefix is not None and self.get(name) != value:
             await self._propose(ZONE_ATTRIBUTES.put(self._prefix + name, value))
 
+    async def put_first(self, name: str, value: bytes) -> None:
+        """Store an attribute before a change that relies on it. Unlike `put`, this raises `ProposalError`."""
+        if self._prefix is not None:
+            await propose_setting(self._proposer, ZONE_ATTRIBUTES.put(self._prefix + name, value))
+
     async def delete(self, name: str) -> None:
         if self._prefix is not None and self.get(name) is not None:
             await self._propose(ZONE_ATTRIBUTES.delete(self._prefix + name))
