@@ -1,8 +1,8 @@
 """Interrupts every operation of several commands after each of them.
 
 In between, no outsider may get a record that they get neither before nor after the operation. Repeating the
-request must then lead to the same state as an uninterrupted run. Where the leader repairs the operation, it
-must reach either that state or the original one.
+request, with or without its idempotency key, must then lead to the same state as an uninterrupted run. Where
+the leader repairs the operation, it must reach either that state or the original one.
 """
 
 import re
@@ -10,8 +10,28 @@ import re
 import pytest
 
 from tests.support.dns.scripted_primary import scripted
-from tests.zones.interruptions.cases import CASES, CHILD, COMMON_SETUP, GRANDCHILD, IN_EVERY_RUN, WITHOUT_CASE
-from tests.zones.interruptions.site import Request, copy_of_site, running_site, serve_any_zone
+from tests.zones.interruptions.cases import (
+    CASES,
+    CATALOG,
+    CHILD,
+    COMMON_SETUP,
+    GRANDCHILD,
+    IN_EVERY_RUN,
+    NEEDS_KEY,
+    WITHOUT_CASE,
+    configure,
+    create,
+    follow,
+    set_address,
+)
+from tests.zones.interruptions.site import (
+    GUEST,
+    OUTSIDER,
+    Request,
+    copy_of_site,
+    running_site,
+    serve_any_zone,
+)
 
 KEY = {"Idempotency_Key": "the request"}
 
@@ -56,6 +76,23 @@ async def test_every_write_has_a_case_or_needs_none(primary, tmp_path):
     assert not forgotten, "Add these to `CASES` or `WITHOUT_CASE` in interruptions/cases.py."
 
 
+async def test_edited_zone_is_not_taken_for_an_interrupted_catalog(primary, tmp_path):
+    request = CASES["publish a catalog"].request
+    async with running_site(tmp_path, primary) as site:
+        await site.interrupt(request, 1)
+        await site.require(set_address(CATALOG, "192.0.2.1"))
+        assert (await site.send(request)).status == 409
+
+
+async def test_replacement_keeps_a_disabled_zone_disabled(primary, tmp_path):
+    request = follow(CHILD, query_acl=[OUTSIDER])
+    async with running_site(tmp_path, primary) as site:
+        await site.require(create(CHILD, query_acl=[GUEST]))
+        assert (await site.require(request)).json["settings"]["enabled"]
+        await site.require(configure(CHILD, enabled=False))
+        assert not (await site.require(request)).json["settings"]["enabled"]
+
+
 @pytest.mark.parametrize(
     "name",
     [
@@ -77,8 +114,10 @@ async def test_interrupted_operation(name, primary, tmp_path):
         commands = [type(command).__name__ for command in site.handle.commands[:-1]]
         public |= await site.exposure()
         assert commands
+        finished = await site.state()
         expected = await outcome(site)
 
+    public |= {f"a query by {client} gets {each}" for client in (OUTSIDER, GUEST) for each in case.harmless}
     problems = {}
     for count in range(1, len(commands) + 1):
         async with copy_of_site(folder, primary) as site:
@@ -89,6 +128,14 @@ async def test_interrupted_operation(name, primary, tmp_path):
                 problems[count, "repeated"] = differences(await outcome(site), expected)
             elif not (case.may_stay_incomplete and b"only a part of this write" in response.body):
                 problems[count, "refused"] = [response.body]
+        # After the last command, a request without a key is a second operation.
+        if count < len(commands) and not case.may_stay_incomplete and name not in NEEDS_KEY:
+            async with copy_of_site(folder, primary) as site:
+                await site.interrupt(case.request, count)
+                await site.send(case.request)
+                if await site.state() != finished:  # Delegations and DS records may be left to the leader.
+                    await site.repair()
+                problems[count, "repeated without a key"] = differences(await outcome(site), expected)
         if case.is_repaired:
             async with copy_of_site(folder, primary) as site:
                 await site.interrupt(case.request, count, **KEY)

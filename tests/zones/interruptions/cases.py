@@ -24,6 +24,8 @@ class Case(NamedTuple):
     """True if the leader completes or reverts the operation, even if nobody repeats the request."""
     may_stay_incomplete: bool = False
     """True if `docs/reference/idempotency.md` says that a repeat may get `possibly_incomplete`."""
+    harmless: Sequence[str] = ()
+    """Records without any user data, which a query may get in between."""
 
 
 def post(path: str, body: Any = None) -> Request:
@@ -121,8 +123,13 @@ SECONDARY_ZONES = {
     "create a private secondary zone": Case((), follow(PARENT, views=INTERNAL)),
     "replace a public zone with a private one": Case((create(PARENT),), follow(PARENT, views=INTERNAL)),
     "replace a private zone with a public one": Case(PRIVATE_ZONE, follow(PARENT, views=[])),
-    "replace a zone with one in another view": Case(
-        PRIVATE_ZONE, follow(PARENT, views=["guests"]), may_stay_incomplete=True
+    "replace a zone with one in another view": Case(PRIVATE_ZONE, follow(PARENT, views=["guests"])),
+    "replace a zone and allow more transfers": Case(
+        (create(PARENT, query_acl=[GUEST], transfer_acl=[GUEST]),),
+        follow(PARENT, transfer_acl=[GUEST, OUTSIDER]),
+    ),
+    "replace a zone and allow other transfers": Case(
+        (create(PARENT, query_acl=[GUEST], transfer_acl=[GUEST]),), follow(PARENT, transfer_acl=[OUTSIDER])
     ),
     "create a private secondary child": Case(SIGNED_PARENT, follow(CHILD, views=INTERNAL)),
     "make a secondary child private": Case((*SIGNED_PARENT, follow(CHILD)), follow(CHILD, views=INTERNAL)),
@@ -132,7 +139,9 @@ SECONDARY_ZONES = {
     "retransfer": Case((follow(PARENT),), post(f"{PARENT}/retransfer")),
     "promote": Case((follow(PARENT),), delete(f"{PARENT}/primaries")),
     "publish a catalog": Case(
-        (delete(CATALOG), create(PARENT)), post(f"{CATALOG}/catalog", {"settings": {}})
+        (delete(CATALOG), create(PARENT)),
+        post(f"{CATALOG}/catalog", {"settings": {}}),
+        harmless=(f"{CATALOG}. SOA", f"{CATALOG}. NS invalid."),
     ),
     "consume a catalog": Case((), CONSUME),
     "stop consuming": Case((CONSUME,), delete(f"{CONSUMED}/consumer")),
@@ -233,6 +242,7 @@ IN_EVERY_RUN = (
     "make a parent public",
     "forward a subdomain",
     "replace a private zone with a public one",
+    "replace a zone and allow other transfers",
     "publish a catalog",
     "consume a catalog",
     "import a private child",
@@ -240,6 +250,21 @@ IN_EVERY_RUN = (
     "PowerDNS: delete a private child",
 )
 """The other cases run at night, because each interruption starts a node."""
+
+NEEDS_KEY = {
+    # Without its key, the request undoes the undo.
+    "restore a private child",
+    # The zone or key exists by now, so the request doesn't get to its later steps.
+    "copy a zone",
+    "PowerDNS: create a signed zone",
+    "PowerDNS: add a key",
+    # The first transfer is left to the leader's refresher, which a `Site` doesn't run.
+    "create a private secondary zone",
+    "create a private secondary child",
+    # The rollover is in progress by now, and waits for the leader to renew the signatures.
+    "start a rollover",
+}
+"""The cases that a repeat finishes only if it has the idempotency key of the first attempt."""
 
 WITHOUT_CASE = {
     # These write one setting.
