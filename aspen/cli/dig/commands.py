@@ -159,7 +159,7 @@ def _query_as(
         if has_comments:
             print(f";; {describe_views(answer)}")
         if explain or (has_comments and sys.stdout.isatty()):
-            print(*format_steps(answer), sep="\n")
+            sys.stdout.writelines(f"{line}\n" for line in format_steps(answer))
         elif has_comments and any(step["kind"] in ("rule", "resolver") for step in answer.steps):
             nodes.note("the query was forwarded to another server: add --explain to see why")
         sys.stdout.writelines(f"{line}\n" for line in format_response(response, options))

@@ -21,11 +21,8 @@ import msgspec
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.explain import OutsideName
-from aspen.dns.answer.lookup import (
-    AnswerContext,
-    Verdict,
-    search,
-)
+from aspen.dns.answer.forward_rules import NO_RULES
+from aspen.dns.answer.lookup import AnswerContext, Verdict, search
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.client import DnsClient
 from aspen.dns.server.dht_fallback import UnknownKey
@@ -136,13 +133,14 @@ class Aliases:
         """Return the name that a resolver must be asked for, or nothing if the lower-cased target is local.
 
         It differs from the target if local CNAME records lead to it. A node without DNS can't tell, and
-        treats all targets as local.
+        treats all targets as local. Forwarding rules are ignored, so that they never get an ALIAS rejected.
         """
         clients = self._clients()
         if clients is None:
             return b""
         alias = Alias(name.apex, name.apex, name_to_text(target), limits.ALIAS_TTL_S, name.view)
         alias = msgspec.structs.replace(alias, approved=approvals(Clients(clients.zones), alias, old=None))
+        clients.rules = NO_RULES
         outside = _resolve(clients, alias).external_name
         return b"" if outside is None else outside.name
 

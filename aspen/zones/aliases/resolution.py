@@ -113,19 +113,22 @@ def resolve_target(
     previous: Resolved = UNKNOWN,
 ) -> Resolved:
     """`lookups` is None if this node doesn't follow external targets."""
+    # The leader asks for every name that `lookups` is called with. Merely looking for a hidden zone must not
+    # cause that, because the common answer may lack the rule that keeps a name from the general resolvers.
+    local = lookup
     if lookups is not None:
         lookup = lookup._replace(redirects=partial(redirects, lookups))
     rules = _Rules(lookup, approved, lookups)
     try:
         answer = lookup.answer(target)
         if any(is_service_name(target, name_from_text(zone)) for zone in approved):
-            revealed = lookup.common_answer(target, revealed=approved)
+            revealed = local.common_answer(target, revealed=approved)
             if _is_hidden_service(lookup, revealed.ipv4.hops[0]):
-                return rules.apply(revealed)._replace(is_hidden=True)
+                return rules.apply(lookup.common_answer(target, revealed=approved))._replace(is_hidden=True)
         if approved and rules.finds_nothing(answer, previous):
-            last_resort = lookup.common_answer(target, revealed=approved)
+            last_resort = local.common_answer(target, revealed=approved)
             if any(lookup.is_hidden(zone) for _, zone in stored_zones(last_resort)):
-                return rules.apply(last_resort)._replace(is_hidden=True)
+                return rules.apply(lookup.common_answer(target, revealed=approved))._replace(is_hidden=True)
         return rules.apply(answer)
     except UnknownKey:
         return Resolved({}, "the cluster has no packet for its key")
@@ -211,11 +214,12 @@ class _Rules(NamedTuple):
         """A resolver inside a view may have got its answer from a hidden zone, which then counts as empty.
 
         Public addresses are no sign of that, because an internal copy of a domain often repeats them.
+        The answer of a rule's servers is no secret, because the clients get it too.
         """
         private = {
             each for rdatas in result.addresses.values() for each in rdatas if not ip_address(each).is_global
         }
-        for name in (hop.name, *hop.redirects) if private else ():
+        for name in (hop.name, *hop.redirects) if private and hop.rule is None else ():
             for zone, hidden in self.lookup.hidden_answers(name):
                 if private & hidden.rdatas() and not self._is_approved(zone):
                     return dict.fromkeys(result.addresses, RRset(0, ()))

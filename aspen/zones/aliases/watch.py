@@ -43,6 +43,7 @@ log = structlog.get_logger("aspen.dns.aliases")
 _REFRESH: Final = "the list of aliases"
 _NO_DNS: Final = Resolved({}, "the leader doesn't serve DNS: make another node the leader")
 _NOT_FOLLOWED: Final = f"the cluster doesn't serve the target: enable its zone or, {ENABLE_HINT}"
+_RULE_NOT_FOLLOWED: Final = f"the target is forwarded to other servers: {ENABLE_HINT}"
 _TARGET_OUTDATED: Final = "the target is an ALIAS that is outdated"
 
 
@@ -288,7 +289,8 @@ class AliasWatch:
         if not stored.settings.enabled:  # The name has no answer that could be wrong.
             difference = Difference(difference.updates, is_replaced=difference.is_replaced)
         elif is_leader and resolved.external_name and self.lookups is None:
-            difference = difference._replace(delay=_NOT_FOLLOWED)
+            delay = _RULE_NOT_FOLLOWED if resolved.external_name.servers else _NOT_FOLLOWED
+            difference = difference._replace(delay=delay)
         addresses = tuple(node[rrtype] for rrtype in ADDRESS_TYPES if rrtype in node)
         if addresses != tracked.addresses and not (difference.error or difference.delay):
             # The name is following a target that keeps changing, so any difference is a new one.

@@ -83,8 +83,10 @@ class Viewpoint(NamedTuple):
 
 
 def _inherits(zone: LmdbZone, view: str, owner: bytes) -> bool:
+    own = VariantZone(zone, view).own.node(owner)
+    if not own:
+        return True
     base = zone.node(owner) or {}
-    own = VariantZone(zone, view).own.node(owner) or {}
     return any(inherits(base, own, rrtype, is_apex=owner == zone.apex) for rrtype in ADDRESS_TYPES)
 
 
@@ -172,9 +174,8 @@ class Clients:
         policy = self.context.policy
         definitions = self.audiences.views
         audience = self.audience(viewpoint)
+        # This node's own query ACL doesn't count, because other members may serve everybody.
         addresses = audience.addresses
-        if policy.allowed_clients is not None:
-            addresses = addresses.intersection(policy.allowed_clients)
         forwarded = (
             policy.upstream_clients if policy.upstream_clients and self.rules.by_suffix else NO_ADDRESS
         )
@@ -189,8 +190,11 @@ class Clients:
         for view in definitions if audience.views is None else audience.views:
             if definitions[view].keys or (definitions[view].secondaries and viewpoint.is_transferred):
                 yield Group((view,), has_rules)
-        if viewpoint.is_transferred and not viewpoint.views:
-            yield Group(())  # Whatever the query ACL says, a secondary may serve the zone to anybody.
+        # A secondary, or a resolver that names its clients' subnets, may serve those whom the ACL refuses.
+        resolvers = policy.subnet_clients or NO_ADDRESS
+        is_relayed = bool(viewpoint.query_acl) and resolvers.overlaps(audience.acl)
+        if (viewpoint.is_transferred or is_relayed) and not viewpoint.views:
+            yield Group(())
 
     def lookup_for(self, alias: Alias) -> AudienceLookup:
         return AudienceLookup(self, Viewpoint.of(self.zones.get(alias.apex), alias), self.context)
@@ -223,6 +227,26 @@ class AudienceLookup(NamedTuple):
     def real_answer(self, group: Group, name: bytes) -> Addresses:
         """Return what a group's queries get. Unlike the record, they also see its own zone's variants."""
         return self._replace(viewpoint=Viewpoint())._answer_for(group, name)
+
+    def may_differ(self, others: list[Group], group: Group, answer: Addresses) -> list[Group]:
+        """Return those of the `others` that may not get the `answer` of `group`.
+
+        There can be hundreds of groups. Most differ only in views that no zone or rule on the way mentions.
+        """
+        names = [name for hop in answer.ipv4.hops for name in (hop.name, *hop.redirects)]
+        views = set[str]()
+        rule_views = set[str]()
+        for suffix in {name[offset:] for name in names for offset in label_offsets(name)}:
+            rule_views.update(self.clients.rules.by_suffix.get(suffix, ()))
+            if (zone := self.read_zone(suffix)) is not None:
+                views.update(zone.settings.views, (variant.view for variant in zone.variants))
+        views |= rule_views
+
+        def relevant_part(each: Group) -> object:
+            return [view for view in each.views if view in views], each.has_rules and bool(rule_views)
+
+        known = relevant_part(group)
+        return [other for other in others if relevant_part(other) != known]
 
     def _answer_for(self, group: Group, name: bytes) -> Addresses:
         return self._look_up(name, group, lambda zone: zone.settings.exists_in(group.views))

@@ -12,6 +12,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
+from aspen.dns.answer.client_subnet import echoed_subnet
 from aspen.dns.answer.explain import Hop, OutsideName, explain
 from aspen.dns.answer.layers import ServedZone
 from aspen.dns.answer.lookup import (
@@ -84,7 +85,8 @@ def describe_query(
     """Return the steps for a valid query. `reply` shows what other servers have said. Raises `UnknownKey`."""
     source = served.view_source
     assert source is not None  # A node always has one.
-    views = source.begin().for_query(client, key=key)
+    subnet = echoed_subnet(reply)
+    views = source.begin().for_query(client, subnet, key)
     try:
         narrator = _Narrator(served.seen_by(views), parse_query(query).qtype, client, key)
         return list(narrator.steps(query, reply))

@@ -40,7 +40,9 @@ def _check_agreement(subject: Subject, alias: Alias, lookup: AudienceLookup) -> 
     zone = subject.zone.base if isinstance(subject.zone, VariantZone) else subject.zone
     lookup = lookup._replace(redirects=subject.redirects)
     copied = lookup.answer(target).outcome()
-    for group in lookup.groups:
+    groups = list(lookup.groups)
+    while groups:
+        group = groups.pop(0)
         layer = first_variant(zone, group.views)
         if isinstance(layer, VariantZone) and not alias.view:
             has_own_finding = bool(layer.own.node(target))  # That is `inherited-alias`.
@@ -51,6 +53,7 @@ def _check_agreement(subject: Subject, alias: Alias, lookup: AudienceLookup) -> 
             reason = _describe_difference(alias, group if subject.reader.may_read_views else None, answer)
             yield ZoneFinding("warning", name_to_text(alias.owner), TYPE, "alias-differs", reason)
             return
+        groups = lookup.may_differ(groups, group, answer)
         del answer  # It holds database readers.
         yield None
 

@@ -154,9 +154,8 @@ class QueryAsRoute:
         async def describe() -> list[LookupStep]:
             return describe_query(self._answers.context, query, client, key, message)
 
-        steps = await answer_with_lookups(
-            describe, (host, 0), wait_ms=0
-        )  # The answer has waited for the DHT.
+        # The answer has already waited for the DHT.
+        steps = await answer_with_lookups(describe, (host, 0), wait_ms=0)
         return QueryAnswered(matches, message, response_to_json(message), steps)
 
     async def _answer(self, query: bytes, client: bytes, peer: tuple[str, int], key: bytes) -> bytes:

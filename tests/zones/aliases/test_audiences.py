@@ -6,6 +6,7 @@ import pytest
 
 from aspen.zones.aliases import watch
 from tests.support.dns.split_site import DEV, INTERNAL, NETWORKS, OUTSIDER, publish, split_site
+from tests.support.http.powerdns_requests import SERVER
 from tests.support.real_node import set_limit
 from tests.support.state.zone_helpers import follow_aliases
 
@@ -145,3 +146,73 @@ async def test_chain_passes_from_a_rule_to_the_resolver(site):
     await site.set("office.lan", "web ALIAS app.ad.lan.")
     assert await followed(site) == await site.address(DEV, "app.ad.lan") == PUBLIC
     assert not await site.findings("office.lan")
+
+
+async def test_query_acl_of_the_leader_does_not_make_a_zone_private(tmp_path):
+    """The other members may serve the same zone to everybody."""
+    async with split_site(tmp_path, query_acl=[NETWORKS["internal"]]) as site:
+        await site.create("shop.example")
+        await point_at_split_name(site, "shop.example")
+        assert await followed(site, name="web.shop.example") == PUBLIC
+
+
+async def test_clients_behind_a_trusted_proxy_count_as_outsiders(tmp_path):
+    async with split_site(tmp_path, subnet_from=[INTERNAL]) as site:
+        await site.create("shop.example", query_acl=[INTERNAL])
+        await point_at_split_name(site, "shop.example")
+        assert await followed(site, INTERNAL, "web.shop.example") == PUBLIC
+
+
+async def point_at_split_name(site, zone):
+    await site.create("example.com")
+    await site.set("example.com", f"www A {PUBLIC}")
+    await site.set("example.com..internal", f"www A {PRIVATE}")
+    await site.set(zone, "web ALIAS www.example.com.")
+
+
+async def test_name_that_a_rule_lacks_is_not_sent_to_the_resolver(site):
+    site.resolver.respond = Mock(wraps=site.resolver.respond)
+    await site.create("office.lan", views=["dev"])
+    await site.forward("ad.lan", "internal")
+    await site.set("example.com", "link CNAME gone.ad.lan.")
+    await site.set("office.lan", "web ALIAS link.example.com.")
+    assert not await followed(site)
+    site.resolver.respond.assert_not_called()
+
+
+async def test_answer_of_a_rule_may_equal_that_of_a_hidden_zone(site):
+    publish(site.directory, f"dc.ad.lan. A {FROM_RULE}")
+    await site.create("office.lan", views=["internal"])
+    await site.forward("ad.lan", "internal")
+    await site.set("office.lan", "web ALIAS dc.ad.lan.")
+    await site.create("ad.lan", views=["guest"])
+    await site.set("ad.lan", f"dc A {FROM_RULE}")
+    assert await followed(site) == FROM_RULE
+
+
+async def test_rule_without_alias_outside_is_accepted_and_reported(tmp_path):
+    async with split_site(tmp_path, alias_outside=False) as site:
+        await site.create("example.com")
+        await site.create("office.lan", views=["internal"])
+        await site.forward("ad.example.com")
+        rrset = {
+            "name": "web.office.lan.",
+            "type": "ALIAS",
+            "ttl": 60,
+            "changetype": "REPLACE",
+            "records": [{"content": "dc.ad.example.com."}],
+        }
+        response = await site.node.send("PATCH", f"{SERVER}/zones/office.lan.", {"rrsets": [rrset]})
+        assert response.status == 204, response.json
+        await site.settle()
+        (finding,) = await site.findings("office.lan")
+        assert "the target is forwarded to other servers" in finding["reason"]
+
+
+async def test_unrelated_views_do_not_use_up_the_review(site, monkeypatch):
+    for number in range(40):
+        await site.send("PUT", f"views/branch{number}", {"networks": [f"10.{number}.0.0/16"]})
+    await site.create("shop.example")
+    set_limit(monkeypatch, "ZONE_CHECK_NAMES", 1)
+    set_limit(monkeypatch, "REVIEW_STEPS", 30)
+    assert await site.set("shop.example", "web ALIAS www.example.com.") == ["alias-differs"]

@@ -1,5 +1,10 @@
 """The steps of `/v1/query-as`. `test_zone_model.py` compares them with real queries."""
 
+import base64
+
+import dns.edns
+import dns.message
+
 from tests.support.dns.split_site import GUEST, INTERNAL, NETWORKS, OUTSIDER, publish, split_site
 
 
@@ -37,3 +42,13 @@ async def test_each_source_has_its_step(tmp_path):
             (OUTSIDER, f"{'y' * 52}.aspen.test"): "view packet",
         }
         assert {question: await kinds(site, *question) for question in expected} == expected
+
+
+async def test_steps_use_the_subnet_of_a_trusted_resolver(tmp_path):
+    query = dns.message.make_query("ns1.office.lan", "A", options=[dns.edns.ECSOption(INTERNAL, 32)])
+    encoded = base64.urlsafe_b64encode(query.to_wire()).decode().rstrip("=")
+    async with split_site(tmp_path, subnet_from=[OUTSIDER]) as site:
+        await site.create("office.lan", views=["internal"])
+        result = await site.send("GET", f"query-as?address={OUTSIDER}&dns={encoded}")
+    assert result["response"]["Answer"]
+    assert [step["subject"] for step in result["steps"]] == ["internal", "office.lan."]
