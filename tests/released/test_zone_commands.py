@@ -68,8 +68,9 @@ def test_zone_operations_match_the_latest_release(tmp_path):
     """Unlike the comparison with 714f7384, this one must hold for every `--seed`."""
     release = RELEASES[-1]
     steps = scaled(150, nightly=2_000)
-    released = transcript("zone", release.tree(), tmp_path / "released", release.level, seeded(2), steps)
-    current = transcript("zone", CURRENT, tmp_path / "current", release.level, seeded(2), steps)
+    numbers = (release.level, seeded(2), steps)
+    released = transcript("zone", release.tree(), tmp_path / "released", *numbers, REPAIRS_DELEGATIONS="1")
+    current = transcript("zone", CURRENT, tmp_path / "current", *numbers, REPAIRS_DELEGATIONS="1")
     assert sum(line.startswith("proposed") for line in released) > steps // 4
     for operation, expected, line in differences(released, current):
         assert line == expected, f"after {operation}"

@@ -41,6 +41,7 @@ def switch_off() -> None:
     _revert_displaced_by_edit()
     _revert_displaced_by_import()
     _revert_displaced_in_variant()
+    _delay_delegations()
 
 
 def _revert_displaced_by_edit() -> None:
@@ -95,13 +96,9 @@ def omit_new_warnings() -> None:
     patch("aspen.zones.review.aliases._check_agreement", lambda *_: ()).start()
 
 
-def delay_delegations(*, is_714f7384: bool) -> None:
-    """The releases look for a missing delegation only for a new zone, or after a change of the variants.
-
-    They leave the rest to the leader's repair. 714f7384 also leaves restored zones and variants to it.
-    """
+def _delay_delegations() -> None:
+    """714f7384 looks for a missing delegation only for a new zone, and leaves the rest to the leader."""
     prepare = Delegations.prepare
-    repair = Delegations.repair
     before = {}
 
     def exists(self, name):
@@ -116,9 +113,9 @@ def delay_delegations(*, is_714f7384: bool) -> None:
         draft = before.get("draft")
         if run is None or exists(self, draft.name) == before["existed"]:
             return
-        if is_714f7384 and (draft.name.view or (draft.restored and not draft.restored.delegation)):
+        if draft.name.view or (draft.restored and not draft.restored.delegation):
             return
-        await (repair(self, names, run) if draft.name.view else self._reconcile(names, run))
+        await self._reconcile(names, run)
 
     Delegations.prepare = remember
     Delegations.repair = repair_less

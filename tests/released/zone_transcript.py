@@ -81,8 +81,6 @@ def fix_environment(level: int, seed: int) -> None:
     if os.environ.get("WITHOUT_CORRECTIONS"):
         importlib.import_module("zone_corrections").switch_off()
     if str(Path(aspen.__file__).parents[1]) == os.environ.get("CURRENT_TREE"):
-        is_714f7384 = bool(os.environ.get("WITHOUT_CORRECTIONS"))
-        importlib.import_module("zone_corrections").delay_delegations(is_714f7384=is_714f7384)
         importlib.import_module("zone_corrections").omit_new_warnings()
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
 
@@ -121,6 +119,18 @@ async def alias_task(node):
     tasks = runpy.run_path(str(Path(__file__).parents[1] / "support/state/alias_tasks.py"))["AliasTasks"]
     await node.aliases.close()
     return partial(tasks(node).run, compares_result=False)
+
+
+def delegation_task():
+    """Return a function that runs the leader's repair of delegations.
+
+    The latest release leaves some edits to that repair, which a request now makes itself. They must be the
+    same commands.
+    """
+    if not os.environ.get("REPAIRS_DELEGATIONS"):
+        return AsyncMock()
+    (rollovers,) = (each for each in gc.get_objects() if type(each).__name__ == "KeyRollovers")
+    return lambda: rollovers._repair_delegations([signer.apex for signer in rollovers._signers.signed()])
 
 
 def with_sorted_aliases(part):
@@ -168,13 +178,15 @@ def without_new_fields(text: str) -> str:
     return msgspec.json.encode(reduced).decode()
 
 
-async def send(session: aiohttp.ClientSession, request: Request) -> None:
+async def send(session: aiohttp.ClientSession, request: Request, repair_delegations=None) -> None:
     method, path, body = request
     data = json.dumps(body) if isinstance(body, dict) else body
     print("request", method, path, repr(data)[:500])
     async with session.request(method, path, data=data) as response:
         text = await response.text()
     assert response.status != 500, text
+    if repair_delegations is not None:
+        await repair_delegations()
     if response.status >= 400:  # The wording of an error may change. The PowerDNS API has nothing else.
         error = {} if path.startswith("/api") else json.loads(text)
         text = str([error.get(field) for field in ("error", "rule", "record")])
@@ -189,20 +201,22 @@ async def main(folder: Path, level: int, seed: int, steps: int) -> None:
     async with await bootstrap_node(node_config(folder)) as node:
         await settle(node, level)
         follow_aliases = await alias_task(node)
+        repair_delegations = delegation_task()
         print_proposals(node)
         operations = Operations(random.Random(seed))
         url = "http://{}:{}".format(*node.http.address)
         async with aiohttp.ClientSession(url, headers={"Authorization": f"Bearer {TOKEN}"}) as session:
             for request in SET_UP:
-                await send(session, request)
+                await send(session, request, repair_delegations)
             for step in range(steps):
                 for operation in operations.next():
                     if isinstance(operation, dns.update.UpdateMessage):
                         host, port = node.dns_address
                         response = await dns.asyncquery.tcp(operation, host, port=port)
+                        await repair_delegations()
                         print("update", repr(operation.to_text()), response.rcode())
                     else:
-                        await send(session, operation)
+                        await send(session, operation, repair_delegations)
                 if step % 5 == 0:
                     with sorted_output():  # 714f7384 deletes all replaced aliases before it writes any zone.
                         await follow_aliases(step)
