@@ -539,6 +539,7 @@ class NodeZones:
         """Return one page of the zone's change history, newest first.
 
         Page through it with `limit` and `before` (a change number), or pass `serial` to get a single change.
+        With `delegations=True`, the page includes Aspen's own edits of delegations.
         """
         # Finding a change by serial can take as long as a zone check.
         timeout_ms = ZONE_CHECK_MS + CLIENT_REQUEST_MS if query.get("serial") else None

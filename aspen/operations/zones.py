@@ -330,6 +330,7 @@ HISTORY: Final = _zone_or_variant(
     parameters=(
         Parameter("serial", "Return only the change with this serial, and include more of its records.", int),
         Parameter("before", "Return only the changes that precede the change with this `number`.", int),
+        Parameter("delegations", "Also list Aspen's own edits of delegations.", bool, default=False),
         Parameter(
             "limit",
             "The maximum number of changes.",

@@ -41,6 +41,9 @@ def log(
     limit: Annotated[int, option("N", "Maximum number of changes.", min=1)] = 20,
     number: Number = None,
     consistency: Consistency = "consistent",
+    delegations: Annotated[
+        bool, option("--delegations", "Include Aspen's own edits of delegations.")
+    ] = False,
 ) -> None:
     """Show a zone's change history: who changed what, and when.
 
@@ -48,8 +51,14 @@ def log(
     3 if the zone or change does not exist.
     """
     _check_selection(serial, number)
+
+    def read(**query: int | None) -> responses.ChangeList:
+        if delegations:  # Older nodes reject this parameter.
+            query["delegations"] = True
+        return nodes.call_zones(lambda zones: zones.history(name, consistency, **query))
+
     if number is not None:
-        found = nodes.call_zones(lambda zones: zones.history(name, consistency, before=number + 1, limit=1))
+        found = read(before=number + 1, limit=1)
         if [change["number"] for change in found["changes"]] != [number]:
             raise ClientNotFound(
                 404, "no_such_change", f"the history of {name} has no change with number {number}"
@@ -59,10 +68,8 @@ def log(
     changes: list[responses.ChangeDetails] = []
     page: responses.ChangeList = {"zone": name, "changes": [], "more": True}
     while page["more"] and len(changes) < limit:
-        query = {"serial": serial, "limit": min(limit - len(changes), HISTORY_PAGE)}
-        query["before"] = changes[-1]["number"] if changes else None
-        # The lambda is called before the next iteration, so it is safe for it to use `query`.
-        page = nodes.call_zones(lambda zones: zones.history(name, consistency, **query))  # noqa: B023
+        before = changes[-1]["number"] if changes else None
+        page = read(serial=serial, limit=min(limit - len(changes), HISTORY_PAGE), before=before)
         changes += page["changes"]
     if serial is not None:
         nodes.show(page, lambda: print_record_lines(_describe_change(changes[0])))
@@ -92,7 +99,10 @@ def undo(
     _check_selection(serial, number)
     selector: requests.Undo = {"serial": serial, "number": number, "since": since}
     if serial is None and number is None and not (yes or nodes.dry_run):
-        latest = _latest_change(nodes, name)
+        changes = nodes.call_zones(lambda zones: zones.history(name, limit=1))["changes"]
+        if not changes:
+            raise AspenError(f"the history of {name} is empty")
+        latest = changes[0]
         explanation = _describe_change(latest)
         if latest["kind"] in ("created", "restored"):
             explanation.append("Undoing it deletes the zone.")
@@ -121,21 +131,6 @@ def undo(
         lines.append(f"undid {undone}: {result['changed']} changed, serial {result['serial']}")
     nodes.show(result, lambda: print_record_lines(lines))
     nodes.print_findings(result.get("warnings", ()))
-
-
-def _latest_change(nodes: DryRunNodes, name: str) -> responses.ChangeDetails:
-    """Pass over the cluster's edits of delegations, which can't be undone."""
-
-    def read(limit: int, before: int | None = None) -> list[responses.ChangeDetails]:
-        return nodes.call_zones(lambda zones: zones.history(name, limit=limit, before=before))["changes"]
-
-    changes = read(limit=1)
-    while changes:
-        for change in changes:
-            if change["way"] != "delegation":
-                return change
-        changes = read(HISTORY_PAGE, before=changes[-1]["number"])
-    raise AspenError(f"the history of {name} is empty, or has only automatic changes")
 
 
 def _check_selection(serial: int | None, number: int | None) -> None:

@@ -12,8 +12,8 @@ Each variant has a history of its own, which lists the changes to what the varia
 result of `variant_history_name` takes the place of the apex.
 
 Commands wrapped in a `ZoneAttributed` create entries, and so do the cluster's edits of delegations. Other
-automatic changes don't: signatures, the DS records of a rollover, ALIAS addresses, the catalog, and ACME
-challenges. That is why the serials of consecutive entries can have gaps.
+automatic changes don't: signatures, ALIAS addresses, the catalog, and ACME challenges. That is why the
+serials of consecutive entries can have gaps.
 """
 
 from __future__ import annotations

@@ -651,7 +651,7 @@ class KeyRollovers:
             with Placement(self._zones).read(layer) as parent:
                 edit = replace_ds(parent, apex, _desired_ds(signer, keys, child_ds_records(parent, apex)))
             if edit is not None:
-                require_success(await self._changes.submit(edit, layer.view))
+                require_success(await self._changes.delegations.edit_ds(layer, edit))
                 has_changed = True
         if has_changed and rollover.until_s:  # The DS was changed back, so the wait starts again.
             return replace_rollover(ring, rollover, msgspec.structs.replace(rollover, until_s=0))

@@ -110,6 +110,7 @@ class Plan:
         self._restored = restored
         self._signing = signing
         self._places = Places() if child is None else placement.of(name, child.settings)
+        self._note = read_note(self._settings, name)
         self._noted = self._read_claims(remembered)
         self.owned: Claims = self._find_owned()
         self.wanted: Claims = {}
@@ -147,7 +148,9 @@ class Plan:
         """Return the note to store. One without claims says that there is nothing to adopt."""
         child = self._child
         if is_upgraded(self._settings):
-            is_needed = bool(claims or (child and signed_ancestors(self._zones, self.name)))
+            # A note stays as long as its zone, because a parent may be in the middle of being signed.
+            may_be_adopted = self._note or self._signing or signed_ancestors(self._zones, self.name)
+            is_needed = bool(claims or (child and may_be_adopted))
         else:  # Older members change public delegations without updating a note.
             has_views = bool(child and child.settings.views) or any(layer.view for layer in claims)
             is_needed = bool(claims) and (has_views or len(claims) > 1)
@@ -156,7 +159,7 @@ class Plan:
     # --- what the cluster owns ----------------------------------------------------------------
 
     def _read_claims(self, remembered: Claims | None) -> Claims:
-        note = read_note(self._settings, self.name)
+        note = self._note
         claims = merge(dict(note.claims or ()) if note else {}, remembered or {})
         is_public = self._child is not None and self._zones.has(self.name) and not self._child.settings.views
         # An operator hands a delegation over by moving it into a variant (see `placement`).
@@ -251,11 +254,21 @@ class Plan:
                 new += filter(is_private_glue, current)
             if self._leads_to(child, layer) and not self._stored(layer, DS):
                 new += self._owned_ds(self.owned.keys() - {*self._places.layers, *self._heirs()})
+            if self._restored and not layer.view and self._leads_to(child, layer):
+                # The operator's records have outlasted the deletion, so the others return to their side.
+                new += self._restored
+                kept += self._restored_servers(layer)
         elif self._restored and not layer.view:
             kept, new = [], list(self._restored)
         else:
             kept, new = [], current + self._new_ds(layer) if current else []
         return kept + [record for record in _without(new, kept) if self._has_room(layer, record)]
+
+    def _restored_servers(self, layer: ZoneName) -> list[ZoneRecord]:
+        """Return the deleted NS records that a layer lacks, with the TTL of those that it has."""
+        stored = self._stored(layer, NS)
+        restored = (each._replace(ttl=stored[0].ttl) for each in self._restored if each.rrtype == NS)
+        return _without(restored, stored)
 
     def _new_ds(self, layer: ZoneName) -> list[ZoneRecord]:
         """Return the DS records for a new delegation, so that the child stays secure when it moves."""

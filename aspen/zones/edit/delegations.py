@@ -158,6 +158,15 @@ class Delegations:
         for _, _, result in run.rejections:
             check_result(result)
 
+    async def edit_ds(self, layer: ZoneName, edit: ZoneEdit) -> ZoneResult:
+        """Apply a step of a key rollover, which alone knows when caches are ready for other DS records."""
+
+        async def build(draft: ZoneDraft) -> None:
+            draft.command = edit
+            draft.records_delegation = is_upgraded(self._settings)
+
+        return await self._try_commit(layer, build)
+
     # --- reconciling --------------------------------------------------------------------------
 
     async def _reconcile(self, names: Iterable[bytes], run: Run) -> None:

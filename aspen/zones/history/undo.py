@@ -53,9 +53,8 @@ async def undo(editor: ZoneEditor, name: ZoneName, entry: Entry, *, since: bool)
     Raises `ZoneError` or `ProposalError`.
     """
     if entry.author == THE_CLUSTER:
-        raise ZoneError.RuleBroken(
-            "the cluster maintains this delegation: change the zone or forwarding rule that it is for",
-            rule="signed",
+        raise ZoneError.NoChange(
+            "the cluster maintains this delegation: change the zone or forwarding rule that it is for"
         )
     editor = editor.for_purpose(undo_of(name.apex, entry.number, since=since))
     if name.view:

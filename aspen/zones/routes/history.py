@@ -105,7 +105,7 @@ class HistoryRoutes:
                 entry = await self._with_records(history, entry)
                 change = await _change_details(entry, limits.ZONE_PAGE_RECORDS, name.view)
                 return ChangeList(str(name), (change,), more=False)
-            entries = history.entries(query.get("before"), with_delegations=True)
+            entries = history.entries(query.get("before"), with_delegations=query["delegations"])
             size_bytes = 0
             # Batches of one entry let the event loop run between entries. Closing the iterator frees the
             # last entry before the next request gets its turn.
@@ -115,8 +115,7 @@ class HistoryRoutes:
                     size_bytes += json_bytes(changes[-1])
                     if size_bytes > limits.ZONE_PAGE_BYTES:
                         break
-            more = bool(changes) and changes[-1].number > history.span.first
-            return ChangeList(str(name), tuple(changes), more)
+            return ChangeList(str(name), tuple(changes), more=next(entries, None) is not None)
 
     def _estimate_memory(self, call: Call, name: ZoneName) -> int:
         """An entry is decoded as a whole, and that of an import may be nearly as large as the history."""

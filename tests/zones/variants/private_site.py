@@ -52,9 +52,16 @@ class Site(VariantWorld):
         with self.in_view(""):
             await self.delete(CHILD)
             assert not self.holders()
-            with ZoneHistory(self.store, name_from_text(CHILD)) as history:
-                deletion = next(history.entries())
-            await self._editor.restore(name_from_text(CHILD), deletion)
+            await self.restore_child()
+
+    async def restore_child(self):
+        with ZoneHistory(self.store, name_from_text(CHILD)) as history:
+            deletion = next(history.entries())
+        await self._editor.restore(name_from_text(CHILD), deletion)
+
+    def latest_entry(self, view):
+        with ZoneHistory(self.store, APEX, view) as history:
+            return next(history.entries(with_delegations=True))
 
     async def trust(self, zone=CHILD):
         await self.secure(zone=zone)

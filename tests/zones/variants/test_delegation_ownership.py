@@ -61,6 +61,46 @@ async def test_ds_of_the_child_leaves_the_delegation_of_the_operator(site):
     assert site.shown("") == before
 
 
+@pytest.mark.parametrize("view", ["", "internal"])
+async def test_history_lists_the_ds_that_signing_replaces(site, view):
+    with site.in_view(view):
+        await site.change("set corp NS dc1.corp", "set dc1.corp A 192.0.2.1", f"set corp DS {SOME_DS}")
+    await site.create_child(views=[view] if view else [])
+    (old,) = site.holders(DS).values()
+    await site.trust()
+    (new,) = site.holders(DS).values()
+    entry = site.latest_entry(view)
+    assert entry.author.way == "delegation"
+    assert tuple(record.rdata for record in entry.removed) == old
+    assert tuple(record.rdata for record in entry.added) == new
+
+
+async def test_signing_the_parent_does_not_adopt_the_delegation_of_a_disabled_child(site):
+    parent, child = "example.net", "corp.example.net"
+    await site.create_child(parent)
+    await site.create_child(child, enabled=False)
+    await site.change("set corp NS dc1.corp", "set dc1.corp A 10.20.0.1", zone=parent)
+    await site.secure(zone=parent)
+    await site.delete(child)
+    assert site.zones.existing(name_from_text(parent)).node(name_from_text(child))
+
+
+@pytest.mark.parametrize("is_written_first", [True, False])
+async def test_undo_completes_a_delegation_that_has_records_of_the_operator(site, is_written_first):
+    if is_written_first:
+        await site.change("set corp NS dc1.corp", "set dc1.corp A 192.0.2.1")
+    await site.create_child()
+    await site.change("add corp NS ns.example.net.")
+    await site.change("add @ NS ns.example.net.", zone=CHILD)
+    await site.trust()
+    before = site.shown("")
+    with site.in_view(""):
+        await site.delete(CHILD)
+        assert site.shown("") != before
+        await site.restore_child()
+    assert site.shown("") == before
+
+
 async def test_server_that_the_operator_has_added_stays(site):
     await site.create_child()
     await site.change("add corp NS ns.example.net.")

@@ -109,10 +109,6 @@ class Http:
 
     def latest_change(self, target: Target) -> int:
         changes = self.send("GET", f"{target}/history?limit=1").json["changes"]
-        while changes and changes[0]["source"] == "delegation":
-            changes = self.send("GET", f"{target}/history?limit=1&before={changes[0]['number']}").json[
-                "changes"
-            ]
         return changes[0]["number"] if changes else 0
 
 

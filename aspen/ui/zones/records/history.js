@@ -118,6 +118,7 @@ export function mountHistory(root, draft) {
   const read = async (earlier) => {
     const page = await readHistory(draft, {
       limit: PAGE_SIZE,
+      delegations: true,
       ...(earlier && { before: entries.at(-1).number }),
     });
     // Keep the entries already loaded if they are contiguous with the new page.
