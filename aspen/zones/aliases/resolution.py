@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from ipaddress import ip_address
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 from aspen import limits
@@ -163,7 +164,7 @@ class _Rules(NamedTuple):
 
     def apply(self, answer: Addresses) -> Resolved:
         if error := self._obstacle(answer):
-            return Resolved({}, error)
+            return self._from_secondaries(answer) or Resolved({}, error)
         last = answer.ipv4.hops[-1]
         names = answer.ipv4.outside_names
         if not names:
@@ -182,8 +183,7 @@ class _Rules(NamedTuple):
     def _obstacle(self, answer: Addresses) -> str:
         hops, resolution, error = answer.ipv4
         for position, hop in enumerate(hops):
-            zone = self._guarding_zone(hop)
-            if zone is not None and self.lookup.is_refused(zone) and not self._is_approved(zone):
+            if self._lacks_approval(hop):
                 reason = (
                     "fewer clients may query it than the ALIAS: somebody who may read it must set the ALIAS"
                 )
@@ -196,6 +196,22 @@ class _Rules(NamedTuple):
         if resolution.rcode not in (Rcode.NOERROR, Rcode.NXDOMAIN):
             return f"a query for the target fails with {resolution.rcode.name}"
         return error
+
+    def _from_secondaries(self, answer: Addresses) -> Resolved | None:
+        """Return the resolver's own addresses, if its CNAME leads into a zone that the ALIAS may not read.
+
+        That zone may be a hidden primary, whose secondaries are public. Only routable addresses suggest that.
+        """
+        readable = takewhile(lambda hop: not self._lacks_approval(hop), answer.ipv4.hops)
+        outside = next((hop.outside for hop in readable if hop.outside), None)
+        result = None if outside is None or self.lookups is None else self.lookups(outside)
+        if result is None or not any(result.addresses.values()) or _private_addresses(result):
+            return None
+        return Resolved(_looked_up(result), result.error, outside, tuple(result.chain))
+
+    def _lacks_approval(self, hop: Hop) -> bool:
+        zone = self._guarding_zone(hop)
+        return zone is not None and self.lookup.is_refused(zone) and not self._is_approved(zone)
 
     def _is_approved(self, zone: ZoneReader) -> bool:
         return name_to_text(zone.apex) in self.approved
@@ -216,14 +232,20 @@ class _Rules(NamedTuple):
         Public addresses are no sign of that, because an internal copy of a domain often repeats them.
         The answer of a rule's servers is no secret, because the clients get it too.
         """
-        private = {
-            each for rdatas in result.addresses.values() for each in rdatas if not ip_address(each).is_global
-        }
+        private = _private_addresses(result)
         for name in (hop.name, *hop.redirects) if private and hop.rule is None else ():
             for zone, hidden in self.lookup.hidden_answers(name):
                 if private & hidden.rdatas() and not self._is_approved(zone):
                     return dict.fromkeys(result.addresses, RRset(0, ()))
-        return {rrtype: RRset(_NO_TTL_LIMIT, rdatas) for rrtype, rdatas in result.addresses.items()}
+        return _looked_up(result)
+
+
+def _looked_up(result: Lookup) -> dict[int, RRset]:
+    return {rrtype: RRset(_NO_TTL_LIMIT, rdatas) for rrtype, rdatas in result.addresses.items()}
+
+
+def _private_addresses(result: Lookup) -> set[bytes]:
+    return {each for rdatas in result.addresses.values() for each in rdatas if not ip_address(each).is_global}
 
 
 def _answering_owner(hop: Hop) -> tuple[bytes, bytes, str] | None:

@@ -98,6 +98,9 @@ def _check_privacy(subject: Subject, alias: Alias, lookup: AudienceLookup) -> Zo
             rule = "alias-private"
             reason = f"the ALIAS gets no addresses from {source}: somebody who may read it must set the ALIAS"
             if name not in dict(lookup.possible_zones(target)):  # Another server's CNAME can't be approved.
-                reason += f" to {name_to_text(name)}"
+                reason = (
+                    f"the target leads into {source}, so the ALIAS gets at most the resolver's routable "
+                    f"addresses: somebody who may read that zone must set the ALIAS to {name_to_text(name)}"
+                )
         return ZoneFinding("warning", name_to_text(alias.owner), TYPE, rule, reason)
     return None

@@ -129,6 +129,15 @@ async def test_outside_cname_publishes_no_private_zone(site, zone, settings):
     assert reasons["alias-private"].endswith(f"must set the ALIAS to db.{zone}.")
 
 
+async def test_outside_cname_into_a_hidden_primary_gets_what_its_secondaries_publish(site):
+    routable = "192.88.99.1"  # The networks for documentation don't count as routable.
+    publish(site.resolver, f"lb.example.org. CNAME db.example.net.\ndb.example.net. A {routable}")
+    await site.create("example.net", query_acl=[NETWORKS["internal"]])
+    await site.set("example.net", f"db A {PRIVATE}")
+    await site.set("example.com", "web ALIAS lb.example.org.")
+    assert await followed(site, OUTSIDER, "web.example.com") == routable
+
+
 async def test_outside_cname_leads_to_the_clients_override(site):
     publish(site.resolver, f"lb.example.org. CNAME db.example.net.\ndb.example.net. A {PUBLIC}")
     await site.create("example.net", views=["internal"])
