@@ -18,10 +18,10 @@ import re
 import runpy
 import sys
 import time
-from contextlib import contextmanager, redirect_stdout
+from contextlib import contextmanager, nullcontext, redirect_stdout
 from functools import partial
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import aiohttp
 import dns.asyncquery
@@ -178,12 +178,22 @@ def without_new_fields(text: str) -> str:
     return msgspec.json.encode(reduced).decode()
 
 
+def released_preview(path: str):
+    """The release's dry run of an import counts a delegation as removed, although the cluster restores it."""
+    if os.environ.get("REPAIRS_DELEGATIONS") and re.match(
+        r"/v1/dry-run/zones/signed\.test/(import|undo)", path
+    ):
+        return patch("aspen.zones.edit.delegations.Delegations.repair", AsyncMock())
+    return nullcontext()
+
+
 async def send(session: aiohttp.ClientSession, request: Request, repair_delegations=None) -> None:
     method, path, body = request
     data = json.dumps(body) if isinstance(body, dict) else body
     print("request", method, path, repr(data)[:500])
-    async with session.request(method, path, data=data) as response:
-        text = await response.text()
+    with released_preview(path):
+        async with session.request(method, path, data=data) as response:
+            text = await response.text()
     assert response.status != 500, text
     if repair_delegations is not None:
         await repair_delegations()
