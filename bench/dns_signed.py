@@ -17,7 +17,7 @@ from aspen.state.ports import Consistency, Freshness
 from aspen.state.settings import SettingPut
 from aspen.state.store.environment import Store
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.commit import ZoneCommitter
 
 
 class _Applier:
@@ -47,12 +47,12 @@ class _Applier:
         return Freshness(self._index, 1, 0)
 
 
-async def zone_changes(store: Store) -> ZoneChanges:
+async def zone_changes(store: Store) -> ZoneCommitter:
     """Return an object that changes the zones in a store as a node would."""
     proposer = _Applier(store)
     await proposer.propose(SettingPut(CLUSTER_SETTING, str(LEVEL).encode()))
     encryptor = KeyEncryptor(ClusterSecrets.of(["a secret of the benchmark, long enough"]))
-    return ZoneChanges(proposer, LmdbZones(store), encryptor, time.time)
+    return ZoneCommitter(proposer, LmdbZones(store), encryptor, time.time)
 
 
 def sign(store: Store, apex: bytes, policy: PolicyChange, file: Path) -> None:

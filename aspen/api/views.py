@@ -10,7 +10,7 @@ from aspen.api.calls import acting_on
 from aspen.api.kv import Handle
 from aspen.dns.zones.views import ViewDefinition
 from aspen.state.ports import Consistency
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.review.views import ReviewedViews
 from aspen.zones.variants.views import ViewAdmin, ViewChange
 
@@ -25,7 +25,7 @@ class ViewClient:
     def __init__(self, node: Handle) -> None:
         self._node_id = node.control.member.node_id
         self._proposer = node.proposer
-        changes = getattr(node, "zone_changes", None) or ZoneChanges(node.proposer, node.zones)
+        changes = getattr(node, "zone_changes", None) or ZoneCommitter(node.proposer, node.zones)
         self._admin = ViewAdmin(
             node.proposer, node.zones, node.intermediaries, changes.delegations.changing_views
         )

@@ -37,7 +37,7 @@ from aspen.zones.bulk.reverse_zones import (
     create_reverse_zones,
     find_reverse_zones,
 )
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.importing import ImportResult
 from aspen.zones.review.change import as_remarks
@@ -96,7 +96,7 @@ class ZoneClient:
         self._node = node
         # A real node has `zone_changes`, which signs each change to a DNSSEC zone. A handle without that
         # attribute proposes its changes unsigned.
-        changes = getattr(node, "zone_changes", None) or ZoneChanges(node.proposer, node.zones)
+        changes = getattr(node, "zone_changes", None) or ZoneCommitter(node.proposer, node.zones)
         # The author under which this client's changes appear in the zone history.
         author = Author("this process", ChangeChannel.PYTHON)
         self._editor = ZoneEditor(changes, author)

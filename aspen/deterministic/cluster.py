@@ -40,7 +40,7 @@ from aspen.state.packets.table import LmdbPackets
 from aspen.state.ports import Consistency, Freshness
 from aspen.state.store.memory import MemoryStore
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.variants.intermediaries import Intermediaries
 
 START_MS: Final = 1_700_000_000_000
@@ -196,7 +196,7 @@ class DeterministicMember(ClusterMember):
         self.intermediaries: Intermediaries = {}
         self.control = MembershipControl(self)
         self.proposer = DeterministicProposer(self)
-        self.zone_changes = ZoneChanges(self.proposer, self.zones)
+        self.zone_changes = ZoneCommitter(self.proposer, self.zones)
         # Three methods of the `Shell` protocol. Both of its clocks read the simulated time.
         self.now_s = self.time.time
         self.boot_s = self.time.time

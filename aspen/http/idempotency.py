@@ -13,7 +13,7 @@ recognized by a hash of the request and its caller, and their key passes through
 A request that is refused or changes nothing is finished too. Otherwise a delayed attempt could still be
 applied after the client has been told the opposite.
 
-To resume a request, the handler runs again (see `Idempotency`). `ZoneChanges` and the proposer skip the
+To resume a request, the handler runs again (see `Idempotency`). `ZoneCommitter` and the proposer skip the
 change that was made, so most handlers needn't know. One that would trip over its own change, for example
 because the zone now exists, calls `skip_applied_change` first. Failing that, the client is told
 `already_applied`. A response that can't be stored is reproduced in the same way.

@@ -17,10 +17,10 @@ from aspen.state.zones.tsig_keys import STORED_TSIG_KEYS
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.zones.aliases.failures import FAILURE_REPORT
 from aspen.zones.dnssec.chain_status import BOGUS_CHAINS, CHAINS
+from aspen.zones.draft.attributes import ZONE_ATTRIBUTES
 from aspen.zones.edit.delegation_notes import KEPT_DELEGATIONS
 from aspen.zones.routes.defaults import DEFAULT_NAMESERVERS
 from aspen.zones.secondary.catalog_state import CONSUMER_CONFIGS, CONSUMER_STATUSES
-from aspen.zones.transaction.attributes import ZONE_ATTRIBUTES
 
 AUDITED_SETTINGS: Final[tuple[Declaration[Any], ...]] = (
     ALLOWED,

@@ -57,7 +57,7 @@ from aspen.state.zones.tsig_keys import TsigKeys
 from aspen.tcp.proxies import Proxies
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.dnssec.parent_checks import ServerChecker
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.variants.intermediaries import Intermediaries
 
 log = structlog.get_logger("aspen.node")
@@ -252,7 +252,7 @@ class NodeBase:
         origins = {name: origin.zone for name, origin in compile_origins(dns_settings(config)).items()}
         resolvers = [parse_resolver(text) for text in config.dns_server.resolvers]
         server_checker = ServerChecker(PlainDns(resolvers), keys=self.tsig_keys, now_s=self.now_s)
-        changes = ZoneChanges(self.proposer, self.zones, encryptor, self.now_s, origins)
+        changes = ZoneCommitter(self.proposer, self.zones, encryptor, self.now_s, origins)
         self.dnssec = DnssecAdmin(changes, origins, server_checker, self.is_clock_settled)
         """Manages DNSSEC for zones and pkarr origins."""
         self.zone_changes = changes

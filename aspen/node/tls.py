@@ -50,7 +50,7 @@ from aspen.tls.listener import TlsListener
 from aspen.tls.order_conditions import Conditions, NameAddresses
 from aspen.tls.order_selection import CertificateRequest, requested_certificate
 from aspen.zones.dnssec.parent_checks import ServerChecker
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
 
 _RESET_CONTEXT: Final = "aspen 2026 doq reset identity v1"
@@ -227,7 +227,7 @@ def check_certificate(certificates: Certificates | None, wall_s: float) -> Check
 class AcmeRecords:
     """Publishes DNS-01 challenges (RFC 8555 §8.4) in the cluster's zones. See `acme.ChallengeRecords`."""
 
-    def __init__(self, changes: ZoneChanges, server_checker: ServerChecker) -> None:
+    def __init__(self, changes: ZoneCommitter, server_checker: ServerChecker) -> None:
         self._editor = ZoneEditor(changes)
         self._zones = changes.zones
         self._server_checker = server_checker

@@ -32,7 +32,7 @@ from aspen.telemetry.metrics import counters, gauge
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.dnssec.chain_status import ChainStatuses
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.history.expiry import HistoryExpiry
 from aspen.zones.powerdns.routes import PowerDnsRoutes
@@ -127,7 +127,7 @@ class Zones(Part):
         store = dry_run.store
         zones = LmdbZones(store)
         encryptor = KeyEncryptor(node.cluster_secrets)
-        changes = ZoneChanges(dry_run, zones, encryptor, node.now_s, node.zone_changes.origins)
+        changes = ZoneCommitter(dry_run, zones, encryptor, node.now_s, node.zone_changes.origins)
         # A dry run signs no pkarr origins.
         dnssec = DnssecAdmin(changes, {}, node.dnssec.server_checker, node.is_clock_settled)
         aliases = Aliases(LmdbSettings(store), dry_run, self._aliases.served, self._aliases.resolver)

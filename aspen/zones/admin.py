@@ -27,7 +27,8 @@ from aspen.zones.aliases.reader import TYPE as ALIAS
 from aspen.zones.aliases.reader import Aliases, AliasLookup
 from aspen.zones.bulk.copying import copy_zone
 from aspen.zones.bulk.ptr import PtrOffer, PtrRecords
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.draft.draft import PermissionCheck, ZoneDraft
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.expected import Change, check_expected
 from aspen.zones.edit.importing import ImportResult
@@ -38,7 +39,6 @@ from aspen.zones.review.change import Review, as_remarks
 from aspen.zones.review.subject import ADMINISTRATOR, Reader
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.signing.previous_nsec3 import inherit_nsec3param
-from aspen.zones.transaction.draft import PermissionCheck, ZoneDraft
 from aspen.zones.user_zone import read_owner
 
 
@@ -83,7 +83,7 @@ class ZoneAdmin:
     """Changes zones for one user. It raises the same errors as `ZoneEditor`."""
 
     def __init__(
-        self, changes: ZoneChanges, user: User, aliases: Aliases | None = None, *, is_dry_run: bool = False
+        self, changes: ZoneCommitter, user: User, aliases: Aliases | None = None, *, is_dry_run: bool = False
     ) -> None:
         """With `aliases`, the external targets of new ALIAS records are looked up at once."""
         self._changes = changes

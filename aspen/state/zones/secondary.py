@@ -156,8 +156,8 @@ def _apply_full_transfer(
 ) -> ZoneResult:
     """Start serving a full transfer that has been uploaded in chunks. The primary's serial is kept."""
     stage_ids, stages = apply.find_stages(tables, apex, transfer.records, transfer.signatures, transfer.nsec3)
-    record_stage, *dnssec_stages = stages
-    content = tables.content(record_stage.content_id, apex)
+    record_upload, *dnssec_stages = stages
+    content = tables.content(record_upload.content_id, apex)
     content.check(apex)
     zone_id = tables.allocate_id() if old is None else old.zone_id
     settings = ZoneSettings() if old is None else old.settings
@@ -170,8 +170,8 @@ def _apply_full_transfer(
     else:
         signatures_id = 0
         tables.put_garbage(*(stage.content_id for stage in dnssec_stages))
-    new = ZoneInfo(zone_id, record_stage.content_id, settings, signatures_id, presigned, primaries)
-    record_count = record_stage.records
+    new = ZoneInfo(zone_id, record_upload.content_id, settings, signatures_id, presigned, primaries)
+    record_count = record_upload.records
     return serve_contents(context, tables, apex, new, content.serial(), record_count, stage_ids=stage_ids)
 
 

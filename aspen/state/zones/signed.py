@@ -113,8 +113,8 @@ def apply_zone_presigned(context: ApplyContext, tables: ZoneTables, command: Zon
     old = check_can_create(tables, apex, command.replace)
     apply.check_no_variants(old)
     stage_ids, stages = find_stages(tables, apex, command.content, command.signatures, command.nsec3)
-    record_stage, signature_stage, *nsec3_stages = stages
-    content = tables.content(record_stage.content_id, apex)
+    record_upload, signature_stage, *nsec3_stages = stages
+    content = tables.content(record_upload.content_id, apex)
     old_serial = 0 if old is None else tables.serial(old.zone_id)
     try:
         content.check(apex)
@@ -130,12 +130,12 @@ def apply_zone_presigned(context: ApplyContext, tables: ZoneTables, command: Zon
     nsec3_id = nsec3_stages[0].content_id if nsec3_stages else 0
     new = ZoneInfo(
         zone_id=tables.allocate_id() if old is None else old.zone_id,
-        content_id=record_stage.content_id,
+        content_id=record_upload.content_id,
         settings=command.settings or (ZoneSettings() if old is None else old.settings),
         signatures_id=signature_stage.content_id,
         presigned=Presigned(command.expires_s, nsec3_id, command.nsec3param),
     )
-    return serve_contents(context, tables, apex, new, serial, record_stage.records, stage_ids=stage_ids)
+    return serve_contents(context, tables, apex, new, serial, record_upload.records, stage_ids=stage_ids)
 
 
 def apply_zone_unsign(context: ApplyContext, tables: ZoneTables, command: ZoneUnsign) -> ZoneResult:

@@ -29,8 +29,8 @@ from aspen.state.zones.commands import UNSPECIFIED_TTL, ChangeKind, RecordUpdate
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import without_view
 from aspen.zones.aliases.resolution import approvals
+from aspen.zones.draft.draft import DraftEntry, RecordEntry
 from aspen.zones.lookup.audiences import Clients
-from aspen.zones.transaction.draft import DraftEntry, RecordEntry
 
 
 def deletes_alias(update: RecordUpdate) -> bool:

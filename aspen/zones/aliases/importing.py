@@ -19,8 +19,8 @@ from aspen.zones.aliases.displaced import displaced_by_import
 from aspen.zones.aliases.edit import AliasEdit
 from aspen.zones.aliases.limit import count_excess, limit_error
 from aspen.zones.aliases.placeholders import records_to_stage
-from aspen.zones.transaction.draft import ZoneDraft
-from aspen.zones.transaction.staging import Stage
+from aspen.zones.draft.draft import ZoneDraft
+from aspen.zones.draft.staging import Upload
 
 
 async def imported_aliases(
@@ -83,22 +83,22 @@ def _skip_excess(zones: LmdbZones, edit: AliasEdit) -> list[ImportRemark]:
 
 
 async def stage_alias_records(
-    zones: LmdbZones, apex: bytes, stage: Stage, aliases: AliasEdit, *, keeps_addresses: bool
+    zones: LmdbZones, apex: bytes, upload: Upload, aliases: AliasEdit, *, keeps_addresses: bool
 ) -> list[ZoneRecord]:
     """Stage and return the records that keep names with an ALIAS in the zone (see `records_to_stage`)."""
-    stage_id = stage.staged.stage_id
+    stage_id = upload.staged.stage_id
     records: list[ZoneRecord] = []
     async for owners in Pace().batches(aliases.after, limits.ZONE_SLICE):
         records += records_to_stage(zones, apex, stage_id, owners, keeps_addresses=keeps_addresses)
     for record in records:
-        await stage.add(ZoneFileRecord(line=0, record=record))
-    await stage.flush()
+        await upload.add(ZoneFileRecord(line=0, record=record))
+    await upload.flush()
     return records
 
 
-def add_imported_aliases(draft: ZoneDraft, aliases: AliasEdit, stage: Stage) -> None:
+def add_imported_aliases(draft: ZoneDraft, aliases: AliasEdit, upload: Upload) -> None:
     """Call this after `stage_alias_records`."""
     draft.aliases = aliases.changes()
     draft.displaced = displaced_by_import(
-        draft.zones, draft.apex, aliases.new_owners(), stage.staged.stage_id
+        draft.zones, draft.apex, aliases.new_owners(), upload.staged.stage_id
     )

@@ -15,7 +15,7 @@ from aspen.state.store.environment import TableStore
 from aspen.state.zones.apply import ALIAS_LIMIT_RULE, too_many_aliases
 from aspen.state.zones.change import AliasChanges, alias_bytes, exists_after
 from aspen.state.zones.commands import AliasLimit, ZoneResult
-from aspen.zones.transaction.draft import ZoneDraft
+from aspen.zones.draft.draft import ZoneDraft
 
 
 def limit_aliases(draft: ZoneDraft) -> None:

@@ -27,7 +27,7 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import alias_setting
 from aspen.state.zones.commands import ChangeKind, RecordUpdate
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.transaction.draft import AliasEntry, ZoneDraft
+from aspen.zones.draft.draft import AliasEntry, ZoneDraft
 
 _RELEVANT_TYPES: Final = (*ADDRESS_TYPES, HINFO, CNAME)
 

@@ -21,9 +21,9 @@ from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.aliases.displaced import displaced_by_edit
 from aspen.zones.aliases.edit import AliasEdit, current_aliases, deletes_alias
 from aspen.zones.aliases.placeholders import node_after, placeholder_updates
-from aspen.zones.transaction.downgrade import require_atomic_changes
-from aspen.zones.transaction.draft import AliasEntry, DraftEntry, RecordEntry, ZoneDraft
-from aspen.zones.transaction.proposing import check_editable
+from aspen.zones.draft.downgrade import require_atomic_changes
+from aspen.zones.draft.draft import AliasEntry, DraftEntry, RecordEntry, ZoneDraft
+from aspen.zones.draft.proposing import check_editable
 
 
 async def derive_alias_changes(draft: ZoneDraft) -> None:

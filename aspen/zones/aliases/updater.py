@@ -16,7 +16,7 @@ from aspen.zones.aliases.graph import TrackedAlias
 from aspen.zones.aliases.placeholders import may_write_placeholders
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.aliases.watch import AliasWatch
-from aspen.zones.transaction.draft import Commit, ZoneDraft
+from aspen.zones.draft.draft import Commit, ZoneDraft
 
 log = structlog.get_logger("aspen.dns.aliases")
 

@@ -29,7 +29,7 @@ from aspen.dns.zones.zone_file import ZoneFileAnnotation
 from aspen.errors import LevelTooLow, MasterFileError, ZoneRuleError
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.annotations.stage import AnnotationEdit, annotation_record, require_annotations
-from aspen.zones.transaction.staging import Stage
+from aspen.zones.draft.staging import Upload
 
 _HEADER_BYTES: Final = 13
 """An upper bound on the encoded size of an annotation, not counting its comments and disabled records."""
@@ -41,10 +41,10 @@ _RRsetKey = tuple[bytes, int]
 class ImportedAnnotations:
     """The annotations of one import. They are held in memory until all records have been staged."""
 
-    def __init__(self, apex: bytes, validator: ImportValidator, stage: Stage) -> None:
+    def __init__(self, apex: bytes, validator: ImportValidator, upload: Upload) -> None:
         self._apex = apex
         self._validator = validator
-        self._stage = stage
+        self._upload = upload
         self._annotations: dict[_RRsetKey, Annotation] = {}
         self._rrset_bytes = Counter[_RRsetKey]()
         self._total_bytes = 0
@@ -151,15 +151,15 @@ class ImportedAnnotations:
                 warnings += await self._merge(zones, zone)
         try:
             if self._annotations:
-                await require_annotations(self._stage.proposer)
+                await require_annotations(self._upload.proposer)
             async for batch in Pace().batches(self._annotations.items(), limits.ZONE_SLICE):
                 for (owner, rrtype), annotation in batch:
                     if annotation.disabled or annotation.texts:
                         self._prune(zones, owner, rrtype, annotation)
                     record = annotation_record(owner, rrtype, annotation)
                     if record.rdata:
-                        await self._stage.add_annotation(record)
-            await self._stage.flush()
+                        await self._upload.add_annotation(record)
+            await self._upload.flush()
         except LevelTooLow:
             if self._is_explicit:
                 raise
@@ -179,11 +179,11 @@ class ImportedAnnotations:
                     for rrtype, rrset in node.items():
                         if comments := Annotation.decode(rrset).comments:
                             record = annotation_record(owner, annotated_type(rrtype), Annotation(comments))
-                            await self._stage.add_annotation(record)
-        await self._stage.flush()
+                            await self._upload.add_annotation(record)
+        await self._upload.flush()
 
     def _staged_node(self, zones: LmdbZones, owner: bytes) -> Node:
-        return zones.staged(self._stage.staged.stage_id, owner) or {}
+        return zones.staged(self._upload.staged.stage_id, owner) or {}
 
     def _prune(self, zones: LmdbZones, owner: bytes, rrtype: int, annotation: Annotation) -> None:
         if rrtype != ALIAS:  # Aliases aren't staged, so their annotations are pruned when they are read.
@@ -211,7 +211,7 @@ class ImportedAnnotations:
                         kept.add(owner, rrtype)
                     if _items(old) - merged:
                         lost.add(owner, rrtype)
-            await self._stage.keep_alive()
+            await self._upload.keep_alive()
         reasons = []
         if kept.count:
             reasons.append(f"the zone keeps comments or disabled records that the file lacks, at {kept}")

@@ -36,8 +36,8 @@ from aspen.state.zones.aliases import Alias
 from aspen.state.zones.apply import ANNOTATIONS_CHANGED, Refused
 from aspen.state.zones.commands import AnnotationChanges, ChangeChannel, ZoneLayers
 from aspen.state.zones.reader import LmdbZone
-from aspen.zones.transaction.draft import ZoneDraft
-from aspen.zones.transaction.proposing import check_editable
+from aspen.zones.draft.draft import ZoneDraft
+from aspen.zones.draft.proposing import check_editable
 
 
 async def require_annotations(proposer: Proposer) -> None:

@@ -40,9 +40,9 @@ from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import VariantZone, in_view
 from aspen.zones.bulk.ptr import Addresses, Apexes, PtrOffer, PtrRecords
+from aspen.zones.draft.draft import ZoneDraft
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.record_changes import add_changes
-from aspen.zones.transaction.draft import ZoneDraft
 
 _TYPES_THAT_MENTION_ADDRESSES: Final = frozenset(map(type_number, ("TXT", "SPF", "HTTPS", "SVCB", "APL")))
 _ADDRESS_IN_TEXT: Final = re.compile(

@@ -44,9 +44,9 @@ from aspen.state.idempotency.attempt import note_partial_failure, warn_if_interr
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.aliases.edit import AliasEdit
+from aspen.zones.draft.draft import ZoneDraft
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.record_changes import add_changes
-from aspen.zones.transaction.draft import ZoneDraft
 
 _T = TypeVar("_T")
 Status = Literal[

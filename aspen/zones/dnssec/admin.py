@@ -45,14 +45,14 @@ from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.dnssec.parents import find_parents, serving_ancestor
 from aspen.zones.dnssec.signers import Signers
 from aspen.zones.dnssec.status import SigningStatus, signing_status
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.draft.attributes import ZoneAttributes
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.signing.delegation import child_ds_records
 from aspen.zones.signing.incremental import KeyRingUpdate, new_keys
 from aspen.zones.signing.placement import stores_delegation
 from aspen.zones.signing.previous_keys import forget_previous_keys, key_warnings, previous_keys
 from aspen.zones.signing.previous_nsec3 import default_nsec3param, remember_nsec3param
 from aspen.zones.signing.whole_zone import PRESIGNED
-from aspen.zones.transaction.attributes import ZoneAttributes
 
 log = structlog.get_logger("aspen.dnssec")
 
@@ -95,7 +95,7 @@ class DnssecAdmin:
 
     def __init__(
         self,
-        changes: ZoneChanges,
+        changes: ZoneCommitter,
         origins: Mapping[bytes, ZoneReader],
         server_checker: ServerChecker,
         is_clock_settled: Callable[[], bool],

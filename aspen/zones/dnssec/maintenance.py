@@ -67,7 +67,7 @@ from aspen.zones.dnssec.parents import (
     name_parent,
 )
 from aspen.zones.dnssec.signers import Signer, Signers
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.signing.delegation import child_ds_records, local_parent, replace_ds
 from aspen.zones.signing.incremental import new_keys
 from aspen.zones.signing.placement import Placement
@@ -89,7 +89,7 @@ class KeyReencryption:
     name: Final = "encryption of zone keys"
     interval_ms: ClassVar[int] = limits.DNSSEC_REENCRYPT_MS
 
-    def __init__(self, changes: ZoneChanges) -> None:
+    def __init__(self, changes: ZoneCommitter) -> None:
         self._changes = changes
         self._zones = changes.zones
         self._apexes: dict[str, bytes] = {}
@@ -148,7 +148,7 @@ class SignatureRenewal:
     name: Final = "renewal of signatures"
     has_long_runs: Final = True
 
-    def __init__(self, changes: ZoneChanges) -> None:
+    def __init__(self, changes: ZoneCommitter) -> None:
         self._changes = changes
         self._zones = changes.zones
         self._scans: dict[bytes, _Scan] = {}

@@ -46,7 +46,10 @@ from aspen.state.zones.commands import (
     ZoneStatus,
     ZoneUnsign,
 )
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.draft.conflicts import CONFLICT, retry_conflicts
+from aspen.zones.draft.downgrade import propose_zone
+from aspen.zones.draft.proposing import check_editable
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.signing.delegation import (
     child_ds_records,
     find_undelegated,
@@ -57,9 +60,6 @@ from aspen.zones.signing.denial import DENIAL_RULE, choose_nsec3param
 from aspen.zones.signing.incremental import KeyRingUpdate
 from aspen.zones.signing.placement import delegates
 from aspen.zones.signing.whole_zone import PRESIGNED
-from aspen.zones.transaction.conflicts import CONFLICT, retry_conflicts
-from aspen.zones.transaction.downgrade import propose_zone
-from aspen.zones.transaction.proposing import check_editable
 
 log = structlog.get_logger("aspen.dnssec")
 
@@ -70,7 +70,7 @@ _RING_NAME: Final = "{}/{:010}"
 class Signers:
     """Creates the `Signer` for a zone or origin."""
 
-    def __init__(self, changes: ZoneChanges, origins: Mapping[bytes, ZoneReader]) -> None:
+    def __init__(self, changes: ZoneCommitter, origins: Mapping[bytes, ZoneReader]) -> None:
         """`origins` maps each pkarr origin to its built-in zone, which is used if no such zone is stored."""
         self.changes = changes
         self.origins = origins

@@ -6,7 +6,7 @@ A caller fills a `ZoneDraft`, and these stages follow:
    `aliases.limit` adds the precondition that limits their number.
 2. `variants.stage` reduces a change in a view to what the variant stores.
 3. `signing.stage` adds the DNSSEC records.
-4. `transaction.downgrade` encodes the change for the cluster's feature level, and proposes it.
+4. `draft.downgrade` encodes the change for the cluster's feature level, and proposes it.
 
 The second and third stage call the later ones themselves, because they hold the zone's lock until the change
 has been applied. A stage tries only once. After a conflict, the transaction starts again with a new draft.
@@ -37,18 +37,18 @@ from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import zones_in_view
 from aspen.zones.aliases.limit import check_alias_result, limit_aliases
 from aspen.zones.aliases.stage import derive_alias_changes
+from aspen.zones.draft.conflicts import ZoneLocks, retry_conflicts
+from aspen.zones.draft.downgrade import submit_edit
+from aspen.zones.draft.draft import Build, ZoneDraft
+from aspen.zones.draft.proposing import check_result
 from aspen.zones.edit.delegations import Delegations, Run
 from aspen.zones.edit.rewrite import rewrite_zone
 from aspen.zones.signing.incremental import Encryptor, NoClusterSecret
 from aspen.zones.signing.stage import SigningStage
-from aspen.zones.transaction.conflicts import ZoneLocks, retry_conflicts
-from aspen.zones.transaction.downgrade import submit_edit
-from aspen.zones.transaction.draft import Build, ZoneDraft
-from aspen.zones.transaction.proposing import check_result
 from aspen.zones.variants.stage import VariantStage
 
 
-class ZoneChanges:
+class ZoneCommitter:
     """Commits zone changes. Each node has one instance."""
 
     def __init__(

@@ -49,13 +49,13 @@ from aspen.state.zones.forward_rules import FORWARD_RULES
 from aspen.state.zones.history import has_history
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import VariantZone
+from aspen.zones.draft.draft import Commit, VariantPlan, ZoneDraft
+from aspen.zones.draft.proposing import check_result
 from aspen.zones.edit.delegation_notes import KEPT_DELEGATIONS, Claims, is_upgraded, merge, write_notes
 from aspen.zones.edit.delegation_plan import Child, Plan, read_child
 from aspen.zones.signing.delegation import NodeLookup, group_records, rrset_records
 from aspen.zones.signing.incremental import KeyStore
 from aspen.zones.signing.placement import Placement
-from aspen.zones.transaction.draft import Commit, VariantPlan, ZoneDraft
-from aspen.zones.transaction.proposing import check_result
 
 log = structlog.get_logger("aspen.dnssec")
 

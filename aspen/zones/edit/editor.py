@@ -42,13 +42,13 @@ from aspen.state.zones.commands import (
 from aspen.state.zones.history import Entry, ZoneHistory
 from aspen.zones.aliases.stage import restore_aliases
 from aspen.zones.annotations.stage import annotate_new_zone
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.draft.attributes import ZoneAttributes
+from aspen.zones.draft.draft import Build, ZoneDraft
+from aspen.zones.draft.proposing import check_editable
+from aspen.zones.draft.settings import require_settings
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.importing import ImportResult, ZoneImport
 from aspen.zones.edit.record_changes import add_changes, with_user_count
-from aspen.zones.transaction.attributes import ZoneAttributes
-from aspen.zones.transaction.draft import Build, ZoneDraft
-from aspen.zones.transaction.proposing import check_editable
-from aspen.zones.transaction.settings import require_settings
 from aspen.zones.variants.importing import check_variant_import
 
 log = structlog.get_logger("aspen.dns.updates")
@@ -63,7 +63,7 @@ class ZoneEditor:
     that takes a `ZoneName` also works on a variant.
     """
 
-    def __init__(self, changes: ZoneChanges, author: Author | None = None) -> None:
+    def __init__(self, changes: ZoneCommitter, author: Author | None = None) -> None:
         """`author` is recorded in the zone history. It is None for changes that the cluster makes itself."""
         self._changes = changes
         self._proposer = changes.proposer

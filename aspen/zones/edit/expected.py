@@ -17,7 +17,7 @@ from aspen.dns.zones.annotation import Comment, annotated_type
 from aspen.dns.zones.record_input import RecordChange, owner_from_text
 from aspen.errors import HttpError
 from aspen.state.zones.history import ZoneHistory
-from aspen.zones.transaction.draft import ZoneDraft
+from aspen.zones.draft.draft import ZoneDraft
 from aspen.zones.user_zone import UserRRset, UserZone, read_user_type
 
 

@@ -31,11 +31,11 @@ from aspen.state.ports import Proposer
 from aspen.state.zones.commands import Author, StagedZone, ZonePresigned, ZoneResult
 from aspen.zones.aliases.importing import add_imported_aliases, imported_aliases, stage_alias_records
 from aspen.zones.annotations.importing import ImportedAnnotations
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.draft.draft import ZoneDraft
+from aspen.zones.draft.staging import Upload
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.signing.previous_keys import remember_previous_keys
 from aspen.zones.signing.previous_nsec3 import remember_nsec3param
-from aspen.zones.transaction.draft import ZoneDraft
-from aspen.zones.transaction.staging import Stage
 from aspen.zones.variants.importing import ImportScope, find_import_scope
 
 _MAX_TIMESTAMP_S: Final = (1 << 32) - 1
@@ -65,12 +65,12 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         self._reader.annotations = self._parsed_annotations
         self._reader.on_warning = validator.add_parse_warning
         self._pace = Pace()
-        self._stages = {part: Stage(proposer, apex, self._pace, validator=validator) for part in ZonePart}
-        self.record_stage = self._stages[ZonePart.RECORDS]
+        self._uploads = {part: Upload(proposer, apex, self._pace, validator=validator) for part in ZonePart}
+        self.record_upload = self._uploads[ZonePart.RECORDS]
         self.aliases: list[RecordChange] = []
         """The ALIAS records of the file, which aren't staged."""
         self._reader.aliases = self.aliases
-        self.annotations = ImportedAnnotations(apex, validator, self.record_stage)
+        self.annotations = ImportedAnnotations(apex, validator, self.record_upload)
         """The comments and disabled records of the file."""
         self._nsec3param = b""
         self._expires_s = _MAX_TIMESTAMP_S  # The earliest RRSIG expiration so far.
@@ -106,14 +106,14 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
 
     async def _finish(self, may_be_unsigned: bool) -> None:
         """Flush the remaining records. Raises `ZoneError` if the import had errors, or `ProposalError`."""
-        await self._stages[ZonePart.RECORDS].flush()
-        is_accepted_unsigned = may_be_unsigned and not self._stages[ZonePart.SIGNATURES].is_used
+        await self._uploads[ZonePart.RECORDS].flush()
+        is_accepted_unsigned = may_be_unsigned and not self._uploads[ZonePart.SIGNATURES].is_used
         if self._validator.presigned and not is_accepted_unsigned:
-            await self._stages[ZonePart.SIGNATURES].flush()
-            if not self._stages[ZonePart.NSEC3].is_used:
+            await self._uploads[ZonePart.SIGNATURES].flush()
+            if not self._uploads[ZonePart.NSEC3].is_used:
                 self._nsec3param = b""
             elif self._nsec3param:
-                await self._stages[ZonePart.NSEC3].flush()
+                await self._uploads[ZonePart.NSEC3].flush()
             # NSEC3 records without an NSEC3PARAM are tolerated in a secondary zone (`may_be_unsigned`),
             # because its primary may still be building the NSEC3 chain.
             elif not may_be_unsigned:
@@ -124,7 +124,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
 
     @property
     def staged(self) -> StagedZone:
-        records, signatures, nsec3 = (stage.staged for stage in self._stages.values())
+        records, signatures, nsec3 = (upload.staged for upload in self._uploads.values())
         return StagedZone(
             records,
             signatures if signatures.chunks else None,
@@ -135,7 +135,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
 
     async def activate(
         self,
-        changes: ZoneChanges,
+        changes: ZoneCommitter,
         name: ZoneName,
         author: Author | None,
         settings: ZoneSettings | None,
@@ -147,22 +147,22 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
 
         The caller must have passed a read barrier since the upload.
         """
-        stage = self.record_stage
-        zones, scope, warnings = find_import_scope(changes.zones, name, stage)
+        upload = self.record_upload
+        zones, scope, warnings = find_import_scope(changes.zones, name, upload)
         aliases, alias_warnings = await imported_aliases(
-            zones, name.apex, stage.staged.stage_id, self.aliases, exact_aliases
+            zones, name.apex, upload.staged.stage_id, self.aliases, exact_aliases
         )
         warnings += alias_warnings
         if self._reader.marker_warning:
             warnings.append(ImportRemark(0, self._reader.marker_warning, "wider-audience"))
         alias_records: list[ZoneRecord] = []
         if self.staged.signatures is None:  # A presigned zone can't take additional records.
-            alias_records = await stage_alias_records(zones, name.apex, stage, aliases, keeps_addresses=True)
+            alias_records = await stage_alias_records(zones, name.apex, upload, aliases, keeps_addresses=True)
         self.annotations.note_deleted_aliases(aliases.before.keys() - aliases.after.keys())
         warnings += await self.annotations.stage(zones)
 
         async def build(draft: ZoneDraft) -> None:
-            add_imported_aliases(draft, aliases, stage)
+            add_imported_aliases(draft, aliases, upload)
             draft.derived_count = len(alias_records)
             self._add_activation(draft, settings, replace)
 
@@ -178,7 +178,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
     def _add_activation(self, draft: ZoneDraft, settings: ZoneSettings | None, replace: bool) -> None:
         zone = self.staged
         if zone.signatures is None:
-            draft.activate(self.record_stage, settings, replace=replace)
+            draft.activate(self.record_upload, settings, replace=replace)
         else:
             draft.command = ZonePresigned(
                 self._apex,
@@ -192,8 +192,8 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
             )
 
     async def __aexit__(self, exc_type: object, error: BaseException | None, trace: object) -> None:
-        for stage in self._stages.values():
-            await stage.__aexit__(exc_type, error, trace)
+        for upload in self._uploads.values():
+            await upload.__aexit__(exc_type, error, trace)
 
     def _has_valid_rdata(self, entry: ZoneFileRecord) -> bool:
         """Return True if the RDATA is valid for its type. For zone files, the parser checks this."""
@@ -237,4 +237,4 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
                     flags = record.rdata[_NSEC3PARAM_FLAGS_OFFSET]
                     if flags == 0:  # Records with other flags must be ignored (RFC 5155 §4.1.2).
                         self._nsec3param = record.rdata
-                await self._stages[part].add(entry)
+                await self._uploads[part].add(entry)

@@ -18,7 +18,7 @@ from aspen.dns.zones.zone_file import record_text
 from aspen.errors import ZoneError
 from aspen.state.zones.commands import UNSPECIFIED_TTL, ChangeKind, RecordUpdate, ZoneResult
 from aspen.zones.annotations.stage import annotate
-from aspen.zones.transaction.draft import AliasEntry, DraftEntry, RecordEntry, Reset, ZoneDraft
+from aspen.zones.draft.draft import AliasEntry, DraftEntry, RecordEntry, Reset, ZoneDraft
 
 
 async def add_changes(draft: ZoneDraft, changes: Sequence[RecordChange]) -> None:

@@ -18,10 +18,10 @@ from aspen.state.zones.commands import AnnotationChanges, ZoneResult, ZoneStatus
 from aspen.state.zones.content import Content
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.update import compute_update
+from aspen.zones.draft.draft import ZoneDraft
+from aspen.zones.draft.proposing import check_editable
 from aspen.zones.signing.stage import SigningStage
 from aspen.zones.signing.whole_zone import with_zonemd_removed
-from aspen.zones.transaction.draft import ZoneDraft
-from aspen.zones.transaction.proposing import check_editable
 
 
 async def rewrite_zone(draft: ZoneDraft, signing: SigningStage) -> ZoneResult:

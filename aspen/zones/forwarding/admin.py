@@ -27,7 +27,7 @@ from aspen.state.ports import Consistency, propose_setting
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.forward_rules import DNS_PORT, FORWARD_RULES, ForwardRule, compile_rule, rule_key
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.delegation_plan import Plan, read_child
 from aspen.zones.signing.placement import Placement
 
@@ -46,7 +46,7 @@ class ForwardAdmin:
 
     def __init__(
         self,
-        changes: ZoneChanges,
+        changes: ZoneCommitter,
         config: DnsServerConfig,
         is_member: Callable[[Address], bool],
     ) -> None:

@@ -13,7 +13,7 @@ from aspen.state.ports import Cutoff, Proposer
 from aspen.state.store.environment import TableStore
 from aspen.state.zones.commands import ChangeChannel, ZoneTrimHistory
 from aspen.state.zones.history import HistoryTable, Kind, RetainedCopy, Span, parse_variant_history_name
-from aspen.zones.transaction.attributes import ZONE_ATTRIBUTES, orphaned_attributes
+from aspen.zones.draft.attributes import ZONE_ATTRIBUTES, orphaned_attributes
 
 
 class _Cutoffs(NamedTuple):

@@ -29,7 +29,7 @@ from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.aliases.edit import AliasEdit
-from aspen.zones.transaction.draft import AliasEntry, DraftEntry, RecordEntry
+from aspen.zones.draft.draft import AliasEntry, DraftEntry, RecordEntry
 from aspen.zones.user_zone import RecordedZone
 
 _ADDRESS_TYPES: Final = (A, AAAA)

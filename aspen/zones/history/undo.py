@@ -28,6 +28,9 @@ from aspen.state.zones.history import THE_CLUSTER, Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.aliases.edit import AliasEdit
 from aspen.zones.aliases.importing import add_imported_aliases, stage_alias_records
+from aspen.zones.draft.attributes import ZoneAttributes
+from aspen.zones.draft.draft import DraftEntry, ZoneDraft
+from aspen.zones.draft.proposing import check_editable
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.history.past_change import (
     PastChange,
@@ -39,9 +42,6 @@ from aspen.zones.history.past_change import (
 )
 from aspen.zones.history.variant_undo import undo_in_variant
 from aspen.zones.signing.whole_zone import PRESIGNED_READ_ONLY
-from aspen.zones.transaction.attributes import ZoneAttributes
-from aspen.zones.transaction.draft import DraftEntry, ZoneDraft
-from aspen.zones.transaction.proposing import check_editable
 
 _EDIT_ONLY_RULES: Final = ("target-address", "dname-and-ns")
 """Rules that apply to edits but not to imports."""

@@ -19,8 +19,8 @@ from aspen.state.zones.commands import VariantAction, ZoneDelete
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.variant_reader import VariantsOfView, VariantZone
 from aspen.zones.aliases.edit import AliasEdit
+from aspen.zones.draft.draft import VariantPlan, ZoneDraft
 from aspen.zones.history.past_change import PastChange, changed_records
-from aspen.zones.transaction.draft import VariantPlan, ZoneDraft
 from aspen.zones.variants.plans import records_of
 
 

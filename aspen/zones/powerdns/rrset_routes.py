@@ -20,14 +20,14 @@ from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.tables import next_serial
 from aspen.state.zones.variant_reader import in_view
 from aspen.zones.aliases.reader import Aliases
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.draft.draft import ZoneDraft
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.record_changes import add_changes
 from aspen.zones.powerdns import apex_records, record_changes, serials, zone_settings
 from aspen.zones.powerdns.representations import content_as_sent
 from aspen.zones.powerdns.requests import PowerDnsChanges, decode_body, request_author
 from aspen.zones.routes.defaults import ZoneDefaults
-from aspen.zones.transaction.draft import ZoneDraft
 from aspen.zones.user_zone import UserRRset, UserZone
 
 
@@ -35,7 +35,7 @@ class RRsetRoutes:
     """The caller of a handler must have checked that the zone exists and that the client may access it."""
 
     def __init__(
-        self, changes: ZoneChanges, aliases: Aliases, defaults: ZoneDefaults, ignored_log: IgnoredInputLog
+        self, changes: ZoneCommitter, aliases: Aliases, defaults: ZoneDefaults, ignored_log: IgnoredInputLog
     ) -> None:
         self._proposer = changes.proposer
         self._zones = changes.zones

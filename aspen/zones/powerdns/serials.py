@@ -24,8 +24,8 @@ from aspen.state.zones.commands import ChangeKind, RecordUpdate
 from aspen.state.zones.history import Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.tables import is_newer, next_serial
+from aspen.zones.draft.draft import ZoneDraft
 from aspen.zones.edit.editor import ZoneEditor
-from aspen.zones.transaction.draft import ZoneDraft
 
 _DATE_POLICIES: Final = ("DEFAULT", "INCEPTION-INCREMENT")
 _TIME_POLICIES: Final = ("EPOCH", "INCEPTION-EPOCH")

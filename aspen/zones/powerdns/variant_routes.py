@@ -24,7 +24,7 @@ from aspen.state.idempotency.attempt import has_taken_effect, part_of
 from aspen.state.zones.tables import is_newer
 from aspen.state.zones.variant_reader import in_view
 from aspen.zones.aliases.reader import Aliases
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.powerdns import record_changes, zone_settings
 from aspen.zones.powerdns.dnssec_routes import DnssecRoutes
@@ -37,7 +37,7 @@ _PLACEHOLDER_SERIAL: Final = 1
 class VariantRoutes:
     def __init__(
         self,
-        changes: ZoneChanges,
+        changes: ZoneCommitter,
         views: ViewAdmin,
         dnssec: DnssecRoutes,
         aliases: Aliases,

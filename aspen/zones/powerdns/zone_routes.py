@@ -27,7 +27,7 @@ from aspen.state.idempotency.attempt import (
     warn_if_interrupted,
 )
 from aspen.zones.aliases.reader import Aliases
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.powerdns import (
     apex_records,
@@ -52,7 +52,7 @@ class ZoneRoutes:
 
     def __init__(
         self,
-        changes: ZoneChanges,
+        changes: ZoneCommitter,
         dnssec: DnssecRoutes,
         transfers: TransferClient,
         aliases: Aliases,

@@ -37,9 +37,9 @@ from aspen.state.zones.commands import Author, ChangeKind, RecordUpdate, ZoneEdi
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.secondary_access import SecondaryAccess
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.draft.proposing import check_result
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
-from aspen.zones.transaction.proposing import check_result
 
 log = structlog.get_logger("aspen.dns.catalog")
 
@@ -47,7 +47,7 @@ _PLACEHOLDER_NAME: Final = "invalid."
 """The name in the catalog's NS and SOA records. A catalog zone is only transferred, never resolved."""
 
 
-async def create_catalog(changes: ZoneChanges, name: str, settings: dict[str, Any], author: Author) -> None:
+async def create_catalog(changes: ZoneCommitter, name: str, settings: dict[str, Any], author: Author) -> None:
     """Create the catalog zone. Raises `ZoneError` or `ProposalError`.
 
     Until the second command names it, it is an ordinary zone, with only the records that all catalogs share.
@@ -93,7 +93,7 @@ class CatalogTask:
     has_long_runs: Final = True
     interval_ms: Final = CATALOG_CHECK_MS
 
-    def __init__(self, changes: ZoneChanges, unlisted: Callable[[], Collection[bytes]]) -> None:
+    def __init__(self, changes: ZoneCommitter, unlisted: Callable[[], Collection[bytes]]) -> None:
         """`unlisted` returns the zones that the catalog must not list."""
         self._unlisted = unlisted
         self._submit = changes.submit

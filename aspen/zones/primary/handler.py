@@ -56,7 +56,7 @@ from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.secondary_access import SecondaryAccess
 from aspen.state.zones.tables import ZoneInfo
 from aspen.state.zones.view_reader import ViewReader
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.primary.notify import NotifyRecorder
 from aspen.zones.primary.request import (
     FLAGS_OFFSET,
@@ -89,7 +89,7 @@ class PrimaryHandler:
     def __init__(
         self,
         keys: KnownTsigKeys,
-        changes: ZoneChanges,
+        changes: ZoneCommitter,
         context: Callable[[], AnswerContext],
         now_s: Callable[[], float],
     ) -> None:

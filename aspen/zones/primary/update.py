@@ -73,11 +73,11 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.variant_reader import zones_in_view
 from aspen.state.zones.view_reader import ViewReader
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.draft.draft import ZoneDraft
+from aspen.zones.draft.proposing import NotApplied
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.primary.request import NOT_AUTHORITATIVE, DnsRequest, Outcome, RefusalLog
 from aspen.zones.primary.update_access import find_forbidden_name, narrow_name_deletions, policy_for
-from aspen.zones.transaction.draft import ZoneDraft
-from aspen.zones.transaction.proposing import NotApplied
 
 log = structlog.get_logger("aspen.dns.updates")
 
@@ -222,7 +222,7 @@ class Updates:
     """Handles UPDATE messages and deduplicates retransmissions. `now_s` returns Unix time."""
 
     def __init__(
-        self, changes: ZoneChanges, views: ViewReader, now_s: Callable[[], float], refusals: RefusalLog
+        self, changes: ZoneCommitter, views: ViewReader, now_s: Callable[[], float], refusals: RefusalLog
     ) -> None:
         self._changes = changes
         self._views = views

@@ -4,7 +4,7 @@ A dry run calls the handler of the real operation, but its commands are applied 
 local replica. It therefore reports exactly the errors and warnings that the real operation would.
 
 An import is the exception, because a zone may not fit in memory. Its records are uploaded to the cluster in
-chunks as usual (see `aspen.zones.transaction.staging`), but they are discarded when the dry run ends.
+chunks as usual (see `aspen.zones.draft.staging`), but they are discarded when the dry run ends.
 """
 
 from __future__ import annotations
@@ -57,12 +57,12 @@ from aspen.state.zones.variant_reader import VariantZone, read_in_view, zones_in
 from aspen.zones.aliases.reader import TYPE as ALIAS
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.bulk.ptr import Addresses, served_addresses
+from aspen.zones.draft.staging import Upload
 from aspen.zones.review.subject import Subject
 from aspen.zones.review.variants import check_layers
 from aspen.zones.routes.callers import reader_for, user_for
 from aspen.zones.routes.types import DryRun, RRsetDifference
 from aspen.zones.routes.variants import stored_rrsets
-from aspen.zones.transaction.staging import Stage
 from aspen.zones.user_zone import UserRRset, UserZone, annotation_rrset, record_sets
 
 
@@ -80,7 +80,7 @@ class DryRunProposer:
         self.barrier = real.barrier
         self.require_level = real.require_level
         self.freshness = real.freshness
-        self.stages: dict[bytes, Stage] = {}
+        self.uploads: dict[bytes, Upload] = {}
         self.delegating_layers: set[ZoneName] = set()
         """The zones and variants in which the commands have edited delegations."""
         self._real = real
@@ -95,10 +95,10 @@ class DryRunProposer:
     async def propose(self, command: Command) -> Result:
         inner = unwrap(command).command if isinstance(command, Wrapper) else command
         if isinstance(inner, ZoneAbandon):
-            self.stages.pop(inner.stage_id, None)
+            self.uploads.pop(inner.stage_id, None)
         elif isinstance(inner, ZoneChunk | ZoneStage):
             staged = StagedContent(inner.stage_id, inner.sequence + 1)
-            self.stages[inner.stage_id] = Stage(self._real, inner.apex, Pace(), staged)
+            self.uploads[inner.stage_id] = Upload(self._real, inner.apex, Pace(), staged)
         else:
             await self._check(command)
             if isinstance(command, ZoneLayers) and isinstance(inner, ZoneEdit | ZoneSignedDiff):
@@ -189,8 +189,8 @@ async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Cal
         return report
     finally:
         proposer.store.layer = None
-        for stage in proposer.stages.values():
-            await stage.abandon()
+        for upload in proposer.uploads.values():
+            await upload.abandon()
 
 
 async def _served_addresses(zones: LmdbZones, apex: bytes, names: set[bytes]) -> Addresses:
@@ -222,8 +222,8 @@ async def _report_differences(
     async for batch in Pace().batches(changes, limits.ZONE_SLICE):
         for owner, rrtype, before, after in filter(None, batch):
             _add_difference(report, _user_rrset(owner, rrtype, before), _user_rrset(owner, rrtype, after))
-        for stage in proposer.stages.values():
-            await stage.keep_alive()  # This also counts as progress for a client that polls the import.
+        for upload in proposer.uploads.values():
+            await upload.keep_alive()  # This also counts as progress for a client that polls the import.
 
 
 async def _report_variant(report: DryRun, proposer: DryRunProposer, name: ZoneName) -> None:

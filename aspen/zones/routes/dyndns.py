@@ -43,7 +43,8 @@ from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import in_view
 from aspen.zones.aliases.reader import Aliases
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.draft.proposing import check_editable
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.routes.dyndns_request import (
     PARAMETERS,
@@ -51,7 +52,6 @@ from aspen.zones.routes.dyndns_request import (
     parse_host_name,
     parse_request,
 )
-from aspen.zones.transaction.proposing import check_editable
 from aspen.zones.variants.stage import require_view
 
 log = structlog.get_logger("aspen.http")
@@ -103,7 +103,7 @@ class DynDns:
 
     def __init__(
         self,
-        changes: ZoneChanges,
+        changes: ZoneCommitter,
         aliases: Aliases,
         find_token: Callable[[bytes], Caller | None],
         clients: ClientAddressResolver,

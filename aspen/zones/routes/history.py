@@ -31,7 +31,7 @@ from aspen.state.zones.commands import ChangeChannel, ZoneAttributed
 from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.variant_reader import VariantsOfView, VariantZone
 from aspen.zones.admin import ZoneAdmin
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.history.past_change import PastChange, changed_records, find_entry
 from aspen.zones.routes.types import ZoneChanged
 from aspen.zones.routes.variants import hidden_rrset
@@ -87,7 +87,7 @@ class Undone(ZoneChanged, frozen=True, omit_defaults=True):
 
 
 class HistoryRoutes:
-    def __init__(self, changes: ZoneChanges, admin_for: Callable[[Call], ZoneAdmin]) -> None:
+    def __init__(self, changes: ZoneCommitter, admin_for: Callable[[Call], ZoneAdmin]) -> None:
         self._proposer = changes.proposer
         self._zones = changes.zones
         self._delegations = changes.delegations

@@ -38,14 +38,14 @@ from aspen.state.zones.secondary_access import SecondaryAccess
 from aspen.state.zones.tables import ZoneInfo
 from aspen.state.zones.validation import validate_zone_command
 from aspen.zones.aliases.stage import alias_deletions
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.draft.attributes import ZoneAttributes
+from aspen.zones.draft.conflicts import TooManyConflicts
+from aspen.zones.draft.draft import ZoneDraft
+from aspen.zones.draft.settings import require_settings
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.secondary.catalog_state import active_membership
 from aspen.zones.secondary.full_transfer import FullTransfers, require_secondary
 from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
-from aspen.zones.transaction.attributes import ZoneAttributes
-from aspen.zones.transaction.conflicts import TooManyConflicts
-from aspen.zones.transaction.draft import ZoneDraft
-from aspen.zones.transaction.settings import require_settings
 
 _PLACEHOLDER_NAME: Final = "invalid."
 _AUDIENCE_SETTINGS: Final = ("views", "query_acl", "enabled")
@@ -57,7 +57,7 @@ _PAUSED_FOR: Final = "paused-for"
 class SecondaryZoneAdmin:
     """Manages secondary zones. Every method can raise `ZoneError` or `ProposalError`."""
 
-    def __init__(self, changes: ZoneChanges, transfers: TransferClient) -> None:
+    def __init__(self, changes: ZoneCommitter, transfers: TransferClient) -> None:
         self._changes = changes
         self._proposer = changes.proposer
         self._zones = changes.zones

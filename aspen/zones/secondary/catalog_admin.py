@@ -24,7 +24,7 @@ from aspen.state.level import LEVELS
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import Author, ZoneCatalogMember, ZoneConfigure
 from aspen.state.zones.validation import validate_zone_command
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.secondary.admin import SecondaryZoneAdmin, check_primaries
 from aspen.zones.secondary.catalog_state import (
@@ -43,7 +43,7 @@ _LOOPBACK: Final = ("127.0.0.0/8", "::1/128")
 class CatalogAdmin:
     """Manages consumed catalogs. Every method can raise `ZoneError` or `ProposalError`."""
 
-    def __init__(self, changes: ZoneChanges, secondaries: SecondaryZoneAdmin) -> None:
+    def __init__(self, changes: ZoneCommitter, secondaries: SecondaryZoneAdmin) -> None:
         self._changes = changes
         self._proposer = changes.proposer
         self._zones = changes.zones

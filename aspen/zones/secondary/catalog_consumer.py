@@ -42,6 +42,8 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.backlog import zone_backlog
+from aspen.zones.draft.downgrade import propose_zone
+from aspen.zones.draft.proposing import check_result
 from aspen.zones.secondary.catalog_plan import CatalogPlan, CatalogPlanner, MemberChange
 from aspen.zones.secondary.catalog_state import (
     ConsumedCatalogs,
@@ -55,8 +57,6 @@ from aspen.zones.secondary.catalog_state import (
 from aspen.zones.secondary.full_transfer import FullTransfers
 from aspen.zones.secondary.sharing import check_free_space
 from aspen.zones.secondary.transfer_client import TransferClient
-from aspen.zones.transaction.downgrade import propose_zone
-from aspen.zones.transaction.proposing import check_result
 
 log = structlog.get_logger("aspen.dns.catalog")
 

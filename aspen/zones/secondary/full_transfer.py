@@ -17,10 +17,10 @@ from aspen.state.zones.commands import (
     ZoneResult,
 )
 from aspen.state.zones.reader import LmdbZones, SecondaryZone
+from aspen.zones.draft.downgrade import propose_zone
 from aspen.zones.edit.importing import ZoneImport
 from aspen.zones.secondary.sharing import check_free_space
 from aspen.zones.secondary.transfer_client import IncomingTransfer, TransferClient, parse_primary
-from aspen.zones.transaction.downgrade import propose_zone
 
 
 class FullTransfers:

@@ -64,11 +64,11 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.reader import LmdbZones, SecondaryZone
 from aspen.zones.backlog import WHOLE_TASK, zone_backlog
+from aspen.zones.draft.downgrade import propose_change, propose_zone
 from aspen.zones.secondary.catalog_state import active_membership
 from aspen.zones.secondary.full_transfer import require_secondary, stage_transfer
 from aspen.zones.secondary.sharing import check_free_space
 from aspen.zones.secondary.transfer_client import Difference, IncomingTransfer, TransferClient, parse_primary
-from aspen.zones.transaction.downgrade import propose_change, propose_zone
 
 log = structlog.get_logger("aspen.dns.secondary")
 

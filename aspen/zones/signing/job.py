@@ -52,6 +52,9 @@ from aspen.state.zones.tables import (
     next_serial,
 )
 from aspen.state.zones.variant_reader import VariantZone
+from aspen.zones.draft.conflicts import CONFLICT, ZoneLocks, is_conflict, repeat_after_conflicts
+from aspen.zones.draft.downgrade import propose_change
+from aspen.zones.draft.staging import Upload
 from aspen.zones.signing.incremental import ChangeSigner, dnssec_difference
 from aspen.zones.signing.variants import (
     Nodes,
@@ -60,9 +63,6 @@ from aspen.zones.signing.variants import (
     fits_in_command,
     layer_changes,
 )
-from aspen.zones.transaction.conflicts import CONFLICT, ZoneLocks, is_conflict, repeat_after_conflicts
-from aspen.zones.transaction.downgrade import propose_change
-from aspen.zones.transaction.staging import Stage
 
 # Chunks are small because concurrent writes have to wait while a chunk is applied.
 _CHUNK_RECORDS: Final = limits.ZONE_STAGE_RECORDS // 8
@@ -76,7 +76,7 @@ class Import(NamedTuple):
 
     change: ZoneChange
     command: ZoneActivate
-    content: Stage
+    content: Upload
 
 
 class _Outdated(Exception):
@@ -106,15 +106,15 @@ class SigningJob:
         self._content_id = self._zone.content_id
         if self.imported is not None:
             self._content_id = staged_content_id(self._tables, self.imported.content.staged)
-        self._stages: dict[str, Stage] = {}
+        self._uploads: dict[str, Upload] = {}
         """The uploaded DNSSEC records, by view."""
 
     async def __aenter__(self) -> SigningJob:
         return self
 
     async def __aexit__(self, exc_type: object, error: BaseException | None, trace: object) -> None:
-        for stage in self._stages.values():
-            await stage.abandon(error)
+        for upload in self._uploads.values():
+            await upload.abandon(error)
 
     async def run(self, previous: PreviousRecords | None) -> ZoneResult:
         """Sign the zone. A conflict means that it has changed too much, and needs a newer snapshot."""
@@ -127,14 +127,14 @@ class SigningJob:
         except (_Outdated, CommandTooLarge):
             return CONFLICT
         if result.status is ZoneStatus.DONE:
-            self._stages.clear()  # The command has used them up.
+            self._uploads.clear()  # The command has used them up.
         return result
 
     def staged_zone(self, txn: Txn) -> LmdbZone:
         """Return a reader that has the staged DNSSEC records instead of the zone's own."""
         tables = ZoneTables(self.store, txn)
         zone = zone_info(tables, self.apex, self._zone.zone_id)
-        ids = {view: staged_content_id(tables, stage.staged) for view, stage in self._stages.items()}
+        ids = {view: staged_content_id(tables, upload.staged) for view, upload in self._uploads.items()}
         variants = tuple(
             VariantInfo(variant.view, variant.content_id, ids.get(variant.view, 0))
             for variant in zone.variants
@@ -197,16 +197,16 @@ class SigningJob:
             return len(ZoneTables(self.store, txn).stages()) < limits.ZONE_STAGES // 2
 
     async def _stage(self, view: str, nodes: Iterator[tuple[bytes, Node]]) -> None:
-        earlier = list(self._stages.values())
+        earlier = list(self._uploads.values())
         if self.imported is not None:
             earlier.append(self.imported.content)
         pace = Pace()
         chunk_type = dnssec_chunk_type(self.nsec3param)
-        stage = Stage(self.proposer, self.apex, pace, chunk_records=_CHUNK_RECORDS, chunk_type=chunk_type)
-        self._stages[view] = stage
+        upload = Upload(self.proposer, self.apex, pace, chunk_records=_CHUNK_RECORDS, chunk_type=chunk_type)
+        self._uploads[view] = upload
         async for owner, node in paced(nodes, pace, keep_alive=earlier):
-            await stage.add_node(owner, node)
-        await stage.flush()
+            await upload.add_node(owner, node)
+        await upload.flush()
 
     # --- activating ---------------------------------------------------------------------------
 
@@ -249,7 +249,7 @@ class SigningJob:
             VariantChanges(view, zone_id, VariantAction.RESIGN, chain=chains[view])
             for view in sorted(chains, key=lambda view: len(chains[view].nodes))
         )
-        signatures = self._stages[_NO_VIEW].staged
+        signatures = self._uploads[_NO_VIEW].staged
         command = ZoneSign(
             apex,
             zone_id,
@@ -274,19 +274,19 @@ class SigningJob:
             return True  # An import has replaced the records.
         if not self.sealed_keys and self.change_signer.keys.of(zone.zone_id) is not self.keys:
             return True  # A key rollover has changed the keys.
-        staged = {variant.content_id for variant in zone.variants if variant.view in self._stages}
+        staged = {variant.content_id for variant in zone.variants if variant.view in self._uploads}
         return not staged <= {variant.content_id for variant in current.variants}
 
     def _variant_chain(
         self, txn: Txn, zone: LmdbZone, variant: VariantInfo, signer: VariantSigner
     ) -> LayerChanges:
-        stage = self._stages.get(variant.view)
-        if stage is None:
+        upload = self._uploads.get(variant.view)
+        if upload is None:
             return layer_changes(signer.new_chain(_own_records(zone, variant)))
         now = ZoneTables(self.store, txn).content(variant.content_id, self.apex)
         records = _ChangesSinceSnapshot(now, self._tables.content(variant.content_id, self.apex))
         changed = self._changed_owners(txn, variant.view, variant.content_id)
-        return layer_changes(signer.repair_chain(variant.view, records, changed), stage.staged)
+        return layer_changes(signer.repair_chain(variant.view, records, changed), upload.staged)
 
     def _changed_owners(self, txn: Txn, view: str, content_id: int) -> set[bytes]:
         """Return the names at which the zone or one variant has changed since the snapshot."""
@@ -334,14 +334,14 @@ def staged_content_id(tables: ZoneTables, staged: StagedContent) -> int:
     return stage.content_id
 
 
-async def paced(results: Iterator[_T], pace: Pace, keep_alive: Iterable[Stage]) -> AsyncIterator[_T]:
+async def paced(results: Iterator[_T], pace: Pace, keep_alive: Iterable[Upload]) -> AsyncIterator[_T]:
     """Iterate over a slow computation, regularly yielding to the event loop and keeping stages alive."""
     while True:
         with pace:
             batch = list(islice(results, limits.DNSSEC_SIGN_NAMES))
         await pace.throttle()
-        for stage in keep_alive:
-            await stage.keep_alive()
+        for upload in keep_alive:
+            await upload.keep_alive()
         if not batch:
             return
         for result in batch:

@@ -14,7 +14,7 @@ from aspen.dns.dnssec.keys import DNSKEY_ALGORITHM_OFFSET, Role, StoredKey, Zone
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.state.ports import Proposer
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.transaction.attributes import ZoneAttributes
+from aspen.zones.draft.attributes import ZoneAttributes
 
 _ATTRIBUTE: Final = "previous-keys"
 _SEP_FLAG: Final = 1

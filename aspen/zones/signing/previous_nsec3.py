@@ -10,7 +10,7 @@ from typing import Final
 from aspen.dns.dnssec.nsec3 import RECOMMENDED_NSEC3PARAM
 from aspen.state.ports import Proposer
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.transaction.attributes import ZoneAttributes
+from aspen.zones.draft.attributes import ZoneAttributes
 
 _ATTRIBUTE: Final = "previous-nsec3"
 

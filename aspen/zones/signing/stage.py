@@ -45,13 +45,13 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tables import ZoneTables
+from aspen.zones.draft.conflicts import CONFLICT, ZoneLocks, retry_conflicts
+from aspen.zones.draft.downgrade import propose_change
+from aspen.zones.draft.staging import Upload
 from aspen.zones.signing.incremental import ChangeSigner, Encryptor, KeyRingUpdate, KeyStore, SignedChange
 from aspen.zones.signing.job import Import
 from aspen.zones.signing.variants import SignedVariant, VariantDraft
 from aspen.zones.signing.whole_zone import PRESIGNED_READ_ONLY, FullZoneSigner, with_zonemd_removed
-from aspen.zones.transaction.conflicts import CONFLICT, ZoneLocks, retry_conflicts
-from aspen.zones.transaction.downgrade import propose_change
-from aspen.zones.transaction.staging import Stage
 
 _DNSKEY_IN_UNSIGNED_ZONE: Final = ZoneResult(
     ZoneStatus.REFUSED,
@@ -92,7 +92,7 @@ class SigningStage:
         self._tasks = Tasks()
 
     async def submit(
-        self, change: ZoneChange, content: Stage | None = None, parent_edit: ZoneEdit | None = None
+        self, change: ZoneChange, content: Upload | None = None, parent_edit: ZoneEdit | None = None
     ) -> ZoneResult:
         """Try a change once, with signatures if the zone or its parent has them.
 

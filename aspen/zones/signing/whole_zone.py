@@ -45,12 +45,12 @@ from aspen.state.zones.commands import (
 from aspen.state.zones.content import Content
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.tables import Presigned, ZoneInfo, ZoneTables
+from aspen.zones.draft.conflicts import CONFLICT, ZoneLocks, is_conflict, retry_conflicts
+from aspen.zones.draft.downgrade import propose_change
+from aspen.zones.draft.staging import Upload
 from aspen.zones.signing.denial import choose_nsec3param
 from aspen.zones.signing.incremental import ChangeSigner
 from aspen.zones.signing.job import Import, SigningJob, paced, staged_content_id, zone_info
-from aspen.zones.transaction.conflicts import CONFLICT, ZoneLocks, is_conflict, retry_conflicts
-from aspen.zones.transaction.downgrade import propose_change
-from aspen.zones.transaction.staging import Stage
 
 PRESIGNED: Final = "presigned"
 """The rule reported for a change to a presigned zone, and for invalid signatures in a presigned import."""
@@ -160,7 +160,7 @@ class FullZoneSigner:
             staged.append(command.nsec3)
         pace = Pace()
         faults: list[Fault] = []
-        stages = [Stage(self._proposer, command.apex, pace, content) for content in staged]
+        uploads = [Upload(self._proposer, command.apex, pace, content) for content in staged]
         with self._store.read() as txn:
             tables = ZoneTables(self._store, txn)
             content_id = staged_content_id(tables, command.content)
@@ -173,7 +173,7 @@ class FullZoneSigner:
             verifier = ZoneVerifier(
                 LmdbZone(self._store, txn, command.apex, info), int(self._change_signer.now_s())
             )
-            async for fault in paced(verifier.faults(), pace, stages):
+            async for fault in paced(verifier.faults(), pace, uploads):
                 if fault:
                     faults.append(fault)
                 if len(faults) == limits.ZONE_FILE_ERRORS:
@@ -183,9 +183,9 @@ class FullZoneSigner:
             raise ZoneError.RuleBroken(mistakes[0].reason, rule=PRESIGNED, mistakes=mistakes)
         verified = msgspec.structs.replace(
             command,
-            content=stages[0].staged,
-            signatures=stages[1].staged,
-            nsec3=stages[2].staged if command.nsec3 else None,
+            content=uploads[0].staged,
+            signatures=uploads[1].staged,
+            nsec3=uploads[2].staged if command.nsec3 else None,
             expires_s=verifier.expires_s,
         )
         return await propose_change(self._proposer, change._replace(command=verified))

@@ -26,7 +26,7 @@ from aspen.dns.zones.zone import Node
 from aspen.limits import ALIAS_TTL_S
 from aspen.state.zones.commands import VariantAction
 from aspen.state.zones.variant_reader import VariantZone
-from aspen.zones.transaction.draft import VariantPlan
+from aspen.zones.draft.draft import VariantPlan
 from aspen.zones.variants.plans import AliasOwners
 
 

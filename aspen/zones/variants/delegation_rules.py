@@ -15,9 +15,9 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import combine, hidden_types, inherits, reset_type, with_marks
 from aspen.dns.zones.zone import Node
 from aspen.state.zones.variant_reader import VariantZone
+from aspen.zones.draft.draft import VariantPlan
 from aspen.zones.signing.delegation import in_bailiwick, is_signed_here
 from aspen.zones.signing.placement import Placement, stores_delegation
-from aspen.zones.transaction.draft import VariantPlan
 from aspen.zones.variants.plans import refusal
 
 

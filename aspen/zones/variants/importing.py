@@ -15,8 +15,8 @@ from aspen.errors import ZoneError
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import VariantsOfView, ZonesInView
 from aspen.state.zones.variant_table import NOT_OUR_ZONE
-from aspen.zones.transaction.proposing import check_result
-from aspen.zones.transaction.staging import Stage
+from aspen.zones.draft.proposing import check_result
+from aspen.zones.draft.staging import Upload
 from aspen.zones.variants.stage import require_view
 
 ImportScope = Literal["view", "differences"]
@@ -33,12 +33,12 @@ def check_variant_import(zones: LmdbZones, name: ZoneName, *, has_keys_or_settin
 
 
 def find_import_scope(
-    zones: LmdbZones, name: ZoneName, stage: Stage
+    zones: LmdbZones, name: ZoneName, upload: Upload
 ) -> tuple[LmdbZones, ImportScope | None, list[ImportRemark]]:
     """Return a reader for what the staged records replace, the scope of the import, and warnings."""
     if not name.view:
         return zones, None, []
-    staged = zones.staged(stage.staged.stage_id, name.apex) or {}
+    staged = zones.staged(upload.staged.stage_id, name.apex) or {}
     if SOA not in staged:
         return VariantsOfView(zones, name.view), "differences", []
     with zones.existing(name.apex) as zone:

@@ -49,7 +49,7 @@ from aspen.state.zones.content import count_records
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.update import compute_update
 from aspen.state.zones.variant_reader import VariantZone
-from aspen.zones.transaction.draft import Reset, VariantPlan
+from aspen.zones.draft.draft import Reset, VariantPlan
 
 TOO_MANY_RECORDS: Final = ZoneResult(
     ZoneStatus.LIMIT,

@@ -47,13 +47,13 @@ from aspen.state.zones.tables import ZoneInfo, ZoneTables
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.state.zones.variant_table import NOT_OUR_ZONE
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
+from aspen.zones.draft.conflicts import ZoneLocks, is_conflict
+from aspen.zones.draft.downgrade import propose_change
+from aspen.zones.draft.draft import VariantPlan, ZoneDraft
 from aspen.zones.signing.placement import Placement
 from aspen.zones.signing.stage import SigningStage
 from aspen.zones.signing.variants import VariantDraft, fits_in_command, layer_changes
 from aspen.zones.signing.whole_zone import with_zonemd_removed
-from aspen.zones.transaction.conflicts import ZoneLocks, is_conflict
-from aspen.zones.transaction.downgrade import propose_change
-from aspen.zones.transaction.draft import VariantPlan, ZoneDraft
 from aspen.zones.variants.alias_rules import apply_alias_rules, displaced_by_plan
 from aspen.zones.variants.delegation_rules import apply_delegation_rules
 from aspen.zones.variants.plans import TOO_MANY_RECORDS, plan_deletion, plan_edit, plan_import, records_of

@@ -56,7 +56,7 @@ from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.dnssec.chain_status import ChainStatuses, judge
 from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
 from aspen.zones.dnssec.parents import Parents
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.primary.handler import PrimaryHandler
 from aspen.zones.signing.incremental import ChangeSigner, new_keys
@@ -152,7 +152,7 @@ class SignedWorld(OneMember):
         self._origin_keys = OriginKeys(self._online, self._settings, self._made, self._security.keys_of)
 
     def _node(self) -> DnssecAdmin:
-        changes = ZoneChanges(self, self.zones, self._seal, lambda: self.now_s)
+        changes = ZoneCommitter(self, self.zones, self._seal, lambda: self.now_s)
         return DnssecAdmin(changes, self._made, self.parent, lambda: self.is_clock_settled)
 
     def change_leader(self) -> None:

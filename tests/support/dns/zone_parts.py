@@ -18,7 +18,7 @@ from aspen.dns.zones.zone import MemoryZone
 from aspen.errors import NoLeader
 from aspen.node.zones import check_secondary_zones
 from aspen.state.zones.commands import Author, ChangeChannel
-from aspen.zones.edit.commit import ZoneChanges
+from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.primary.notify import Notifier, NotifyRecorder
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.refresh import ZoneRefresher
@@ -97,7 +97,7 @@ class RefreshingLeader(Leader):
         super().__init__()
         self.refuses: list[type] = []  # command types that fail once with NoLeader
         transfers = Mock(wraps=TransferClient({}, time.time))
-        secondaries = SecondaryZoneAdmin(ZoneChanges(self, self.zones), transfers)
+        secondaries = SecondaryZoneAdmin(ZoneCommitter(self, self.zones), transfers)
         self.follow = partial(secondaries.make_secondary, author=Author("a test", ChangeChannel.PYTHON))
         self.unfollow = secondaries.promote
         self.asked = transfers.transfer

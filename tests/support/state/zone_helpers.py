@@ -16,12 +16,12 @@ from aspen.state.level import CLUSTER_SETTING, MEMBER_LEVELS
 from aspen.state.settings import SettingPut
 from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.history import ZoneHistory
+from aspen.zones.draft.draft import ZoneDraft
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.expected import check_expected
 from aspen.zones.edit.record_changes import add_changes
 from aspen.zones.history.expiry import HistoryExpiry
 from aspen.zones.primary.catalog import CatalogTask
-from aspen.zones.transaction.draft import ZoneDraft
 from tests.support.http.http_fakes import Answer
 from tests.support.node_handle import NodeHandle
 from tests.support.state.alias_tasks import AliasTasks

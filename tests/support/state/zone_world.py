@@ -16,7 +16,7 @@ from aspen.state.zones import commands as c
 from aspen.state.zones.commands import ChangeKind, RecordUpdate
 from aspen.state.zones.content import Content
 from aspen.state.zones.reader import LmdbZone, SharedSnapshotZones
-from aspen.zones.transaction.downgrade import to_strict_update, with_lowest_ttls
+from aspen.zones.draft.downgrade import to_strict_update, with_lowest_ttls
 from tests.support.state.one_member import OneMember
 
 A = 1

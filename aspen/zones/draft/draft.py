@@ -43,7 +43,7 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.history import RetainedCopy
 from aspen.state.zones.reader import LmdbZone, LmdbZones
-from aspen.zones.transaction.staging import Stage, stage_nodes
+from aspen.zones.draft.staging import Upload, stage_nodes
 
 PermissionCheck = Callable[[bytes, Iterable[tuple[bytes, str]], str], None]
 """A permission check such as `Caller.require_record_access`. It receives a zone's apex, (name, type) pairs
@@ -129,11 +129,11 @@ class ZoneDraft:
     """Set this if there turns out to be nothing to change."""
     derived_count: int = 0
     """The number of records that stages add or remove on their own. They aren't reported as changed."""
-    content: Stage | None = None
+    content: Upload | None = None
     """The staged records that `command` activates."""
     restored: RetainedCopy | None = None
     """The deleted zone that `command` restores."""
-    _uploads: list[Stage] = field(default_factory=list)
+    _uploads: list[Upload] = field(default_factory=list)
     _has_caught_up: bool = False
 
     @property
@@ -164,23 +164,25 @@ class ZoneDraft:
 
     async def upload(
         self, nodes: Iterable[tuple[bytes, Node]], chunk_type: type[ZoneChunk] = ZoneChunk
-    ) -> Stage:
+    ) -> Upload:
         """Stage records for this attempt. They are discarded unless it succeeds."""
-        stage = Stage(self.proposer, self.apex, Pace(), chunk_type=chunk_type)
-        self._uploads.append(stage)
-        await stage_nodes(stage, nodes)
-        return stage
+        upload = Upload(self.proposer, self.apex, Pace(), chunk_type=chunk_type)
+        self._uploads.append(upload)
+        await stage_nodes(upload, nodes)
+        return upload
 
     async def discard_uploads(self, error: BaseException | None = None) -> None:
         while self._uploads:
             await self._uploads.pop().abandon(error)
 
-    def activate(self, content: Stage, settings: ZoneSettings | None = None, *, replace: bool = True) -> None:
+    def activate(
+        self, content: Upload, settings: ZoneSettings | None = None, *, replace: bool = True
+    ) -> None:
         """Make staged records the content of the zone."""
         self.content = content
         self.command = ZoneActivate(content.staged.stage_id, content.staged.chunks, settings, replace)
 
-    def activate_copy(self, content: Stage, serial: int, annotation_revision: int) -> None:
+    def activate_copy(self, content: Upload, serial: int, annotation_revision: int) -> None:
         """Activate an edited copy of the zone, provided that the zone hasn't changed since it was read."""
         self.activate(content)
         self.serial = serial
@@ -216,4 +218,4 @@ class ZoneDraft:
 Build = Callable[[ZoneDraft], Awaitable[None]]
 """Fills a draft from the current state of its zone. It may raise `ZoneError` or `Refused`."""
 Commit = Callable[[ZoneName, Build], Awaitable[ZoneResult]]
-"""`ZoneChanges.commit`, for the tasks of features that are themselves stages."""
+"""`ZoneCommitter.commit`, for the tasks of features that are themselves stages."""

@@ -1,4 +1,4 @@
-"""Uploads imported records or signatures to the cluster in chunks. Such an upload is called a *stage*.
+"""Uploads imported records or signatures to the cluster in chunks. The cluster keeps them in a *stage*.
 
 Proposing a chunk is idempotent. A chunk with an unknown outcome is simply proposed again, so a stage survives
 a leader change. Staged records aren't served until a separate command activates them.
@@ -32,12 +32,12 @@ from aspen.state.zones.commands import (
     ZoneResult,
     ZoneStatus,
 )
-from aspen.zones.transaction.downgrade import propose_change, propose_zone
-from aspen.zones.transaction.proposing import check_result
+from aspen.zones.draft.downgrade import propose_change, propose_zone
+from aspen.zones.draft.proposing import check_result
 
 
 @dataclass(eq=False)
-class Stage(AbstractAsyncContextManager["Stage"]):
+class Upload(AbstractAsyncContextManager["Upload"]):
     """A set of records being uploaded. Its methods can raise `ZoneError` or `ProposalError`.
 
     When used as an async context manager, the stage is abandoned if the block fails. If the cluster isn't
@@ -162,9 +162,9 @@ class Stage(AbstractAsyncContextManager["Stage"]):
         return await propose_change(self.proposer, chunk)
 
 
-async def stage_nodes(stage: Stage, nodes: Iterable[tuple[bytes, Node]]) -> None:
+async def stage_nodes(upload: Upload, nodes: Iterable[tuple[bytes, Node]]) -> None:
     """Upload nodes, which may include annotations."""
     async for batch in Pace().batches(nodes, limits.ZONE_SLICE):
         for owner, node in batch:
-            await stage.add_node(owner, node)
-    await stage.flush()
+            await upload.add_node(owner, node)
+    await upload.flush()

@@ -42,7 +42,7 @@ from aspen.state.zones.commands import (
     ZoneUpdate,
 )
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.transaction.proposing import NotApplied
+from aspen.zones.draft.proposing import NotApplied
 
 
 async def propose_zone(proposer: Proposer, command: ZoneCommand) -> ZoneResult:
