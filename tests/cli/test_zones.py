@@ -630,6 +630,11 @@ STEPS = [
     ("zone delete sub.example", 0),
     ("zone delete sub.example", 3),
 ]
+DELEGATION_PREVIEWS = {
+    line: f"; Aspen would also change delegations in example.\n"
+    f"; {sign}sub.example. 3600 IN NS ns1.sub.example.\n"
+    for line, sign in (("zone create sub.example --ns ns1", "+"), ("zone delete sub.example", "-"))
+}
 
 
 def stable_records(text):
@@ -650,7 +655,9 @@ def test_dry_run_matches_the_real_command(sh, signed):
         before = stable_records(aspen(*listing, code=None).stdout)
         dry = sh(f"{line} --dry-run", code)
         assert stable_records(aspen(*listing, code=None).stdout) == before, line
-        assert sh(line, code).stderr == dry.stderr, line
+        delegation = DELEGATION_PREVIEWS.get(line, "") if signed and code == 0 else ""
+        assert delegation in dry.stderr
+        assert sh(line, code).stderr == dry.stderr.replace(delegation, ""), line
         after = stable_records(aspen(*listing, code=None).stdout)
         diff = {f"-{each}" for each in before - after} | {f"+{each}" for each in after - before}
         assert stable_records(dry.stdout.partition("dry run")[0]) == diff, line

@@ -79,7 +79,7 @@ def replicate(
     ours = contents_at(primary.port)
     assert [contents_at(secondary.port) == ours for secondary in secondaries] == [True] * len(secondaries)
     wait_until(
-        lambda: primary.log().count("form=IXFR") == len(changes) * len(secondaries),
+        lambda: primary.log().count('"form": "IXFR"') == len(changes) * len(secondaries),
         "all changes were sent by IXFR",
     )
     return contents
@@ -173,7 +173,7 @@ def test_zone_signed_by_bind_is_migrated(primary, stack, tmp_path):
     assert serial > 3
     secondary.wait_serial(serial)
     assert contents_at(secondary.port) == contents_at(primary.port, signed=True)
-    wait_until(lambda: primary.log().count("form=IXFR") >= 2, "changes go out by IXFR")
+    wait_until(lambda: primary.log().count('"form": "IXFR"') >= 2, "changes go out by IXFR")
     assert "validation failed" not in secondary.log()
     (tmp_path / "out").mkdir()
     (tmp_path / "out" / next(tmp_path.glob("K*.private")).name).touch(0o644)
