@@ -212,6 +212,8 @@ def described_host(owner: bytes, apex: bytes) -> bytes | None:
     """Return the host that an underscored name describes (RFC 8552), such as `www` for `_443._tcp.www`."""
     if b"_" not in owner:
         return None
+    if b"\x07_dns-sd\x04_udp" in owner:
+        return None  # These names describe a domain or a network (RFC 6763 §11).
     host = None
     for offset in label_offsets(owner):
         if len(owner) - offset > len(apex) and owner.startswith(b"_", offset + 1):
