@@ -448,7 +448,7 @@ class KeyRollovers:
         stage = rollover.stage
         needs_clock = stage is not Stage.JOIN or not rollover.is_confirmed
         if needs_clock and not self.is_clock_settled():
-            return ring
+            return replace_rollover(ring, rollover, await self._while_paused(apex, rollover, now_s))
         if rollover.until_s > now_s + limits.DNSSEC_LONGEST_WAIT_S + limits.DNSSEC_CLOCK_SKEW_S:
             # This deadline was set by a clock that was ahead. Restart the wait.
             return replace_rollover(
@@ -482,6 +482,13 @@ class KeyRollovers:
                 return with_next_stage(ring, rollover, now_s)  # Caches don't need the new ZSK's signatures.
             ttl_s = max(longest_s, rollover.remote_ttl_s)
         return replace_rollover(ring, rollover, await self._with_deadlines(apex, rollover, ttl_s, now_s))
+
+    async def _while_paused(self, apex: bytes, rollover: Rollover, now_s: int) -> Rollover:
+        """Note whether a secondary lags, so that it can be repaired during the pause. No deadline changes."""
+        if not 0 < rollover.propagated_by_s <= now_s < rollover.expires_s:
+            return rollover
+        checked = await self._check_secondaries(apex, rollover, now_s)
+        return msgspec.structs.replace(rollover, waits_for=checked.waits_for)
 
     async def _with_deadlines(
         self, changed_apex: bytes, rollover: Rollover, ttl_s: int, now_s: int

@@ -246,6 +246,21 @@ async def test_every_caller_pauses_after_a_clock_jump(world, caller):
     assert world.stages() != stages
 
 
+async def test_lagging_secondary_is_reported_during_a_pause(world):
+    world.configure(notify=("192.0.2.9",))
+    world.parent.serials["192.0.2.9"] = world.serial()
+    await world.roll_over()
+    stages = world.stages()
+    world.now_s += 2 * DAY_S
+    world.is_clock_settled = False
+    await world.check_parent()
+    assert "192.0.2.9:53 lacks the last change" in (await world.status()).next
+    del world.parent.serials["192.0.2.9"]
+    await world.check_parent()
+    assert "lacks" not in (await world.status()).next
+    assert world.stages() == stages
+
+
 async def test_secondary_from_before_a_restore_delays_a_rollover(world):
     world.configure(notify=("192.0.2.9",))
     world.parent.serials["192.0.2.9"] = world.serial() + 1_000_000
