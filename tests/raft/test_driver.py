@@ -80,6 +80,17 @@ def test_node_with_term_or_log_does_not_bootstrap():
             node.driver.bootstrap(FOUNDERS, raft_driven.CLUSTER)
 
 
+@pytest.mark.parametrize(("has_cluster", "reason"), [(True, "^no leader"), (False, "^not initialized")])
+def test_expired_request_says_if_there_is_no_cluster(has_cluster, reason):
+    node = Node() if has_cluster else Node(Roster())
+    requests = [node.propose(), node.read()]
+    node.time_s += 60
+    node.tick()
+    for request in requests:
+        with pytest.raises(NoLeader, match=reason):
+            request.result(timeout=0)
+
+
 def test_ticks_stay_on_schedule_without_catching_up():
     node = Node()
     assert node.driver.tick(node.time_s - TICK_S / 2) == node.time_s + TICK_S / 2
