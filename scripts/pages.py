@@ -54,6 +54,7 @@ from aspen.config import (
     DnsServerConfig,
     HttpsConfig,
     IrohConfig,
+    LogLevel,
     SsoConfig,
     expected,
 )
@@ -352,6 +353,7 @@ async def document() -> dict[str, Any]:
             dns_port=0,
             quic_port=0,
             http_addr="127.0.0.1:0",
+            log_level=LogLevel.WARNING,
             iroh=IrohConfig(enable_mdns=False),
         )
         async with await bootstrap_node(config) as node:
