@@ -82,7 +82,9 @@ def test_node_with_term_or_log_does_not_bootstrap():
 
 @pytest.mark.parametrize(("has_cluster", "reason"), [(True, "^no leader"), (False, "^not initialized")])
 def test_expired_request_says_if_there_is_no_cluster(has_cluster, reason):
-    node = Node() if has_cluster else Node(Roster())
+    node = Node(Roster())
+    if has_cluster:
+        node.driver.bootstrap(FOUNDERS, raft_driven.CLUSTER)
     requests = [node.propose(), node.read()]
     node.time_s += 60
     node.tick()
