@@ -174,7 +174,10 @@ async def undrain(nodes: WritingNodes, service: Name, id_or_address: InstanceOrA
 async def list_(
     nodes: Nodes,
     service: Annotated[str | None, argument("SERVICE", "List the instances of this service.")] = None,
-    passing: Annotated[bool, option("--passing", "Only instances whose checks pass.")] = False,
+    passing: Annotated[
+        bool,
+        option("--passing", "Only instances in DNS. If all checked addresses fail, they may stay there."),
+    ] = False,
     tag: Annotated[str | None, option("TAG", "Only instances with this tag.")] = None,
     consistency: Consistency = "consistent",
 ) -> None:
@@ -188,7 +191,12 @@ async def list_(
         if passing or tag is not None:
             raise InputError("--passing and --tag need a service")
         response = await _services(nodes.kv).list_all(consistency)
-        rows = [(s.name, f"{s.passing} of {s.instances}", " ".join(s.tags)) for s in response.services]
+        rows = []
+        for summary in response.services:
+            count = summary.passing if summary.healthy is None else summary.healthy
+            rows.append((summary.name, f"{count} of {summary.instances}", " ".join(summary.tags)))
+        if any(summary.healthy is None for summary in response.services):
+            nodes.note("this node runs an older version, which counts every address in DNS as passing")
         nodes.show_table(msgspec.to_builtins(response), ("service", "passing", "tags"), rows)
         return
     matching = await _services(nodes.kv).instances(service, passing=passing, tag=tag, consistency=consistency)

@@ -70,6 +70,8 @@ class Services:
     ) -> ServiceInstances:
         """Return the instances of a service, optionally only those that are `passing` or have a `tag`.
 
+        `passing` means "in DNS". The result of an instance's check is its `health`.
+
         To long-poll, pass the revision of an earlier response as `after`. The call then waits up to `wait_ms`
         for a change. If the node stalls, a `Client` moves to another. A `NodeClient` keeps waiting, unless
         `end_if_stalled` makes it raise `ClientUnavailable`.
@@ -250,7 +252,12 @@ class Services:
                 else:
                     effective = replace(current, passing=current.passing and not result.drained)
                     # `ListedInstance` is the instance as other clients see it.
-                    listed = ListedInstance(**asdict(effective), id=instance_id, drained=result.drained)
+                    listed = ListedInstance(
+                        **asdict(effective),
+                        id=instance_id,
+                        drained=result.drained,
+                        health="passing" if current.passing else "failing",
+                    )
                     if listed != registered:
                         on_change(listed)
                     is_waiting_for_owner = False

@@ -111,10 +111,7 @@ class ServiceRoutes:
         summaries = []
         # Process one service per batch, so that `Pace` can yield to the event loop between services.
         async for [(service, instances)] in Pace().batches(services.items(), 1):
-            listed = instances.values()
-            tags = sorted({tag for instance in listed for tag in instance.tags})
-            passing_count = sum(instance.passing for instance in listed)
-            summaries.append(registry.ServiceSummary(service, len(listed), passing_count, tuple(tags)))
+            summaries.append(registry.summarize(service, instances.values()))
         return registry.ServiceList(revision, tuple(summaries))
 
     async def targets(self, call: Call) -> list[TargetGroup]:
@@ -447,7 +444,7 @@ class _CachedInstances:
         self._encoded: dict[tuple[bool, str | None], bytes] = {}
 
     def encoded(self, only_passing: bool, tag: str | None) -> bytes:
-        """Return the instances as JSON, optionally only those that pass their health check or have `tag`."""
+        """Return the instances as JSON, optionally only those that are in DNS or have `tag`."""
         encoded = self._encoded.get((only_passing, tag))
         if encoded is None:
             services: dict[str, dict[str, ListedInstance]] = {}

@@ -22,7 +22,7 @@ from aspen.base.z32 import encode_key
 from aspen.http.permissions import ScopedCaller
 from aspen.http.server.routing import Call, Caller
 from aspen.http.text_query import compile_text_query
-from aspen.operations.registry import DRAINED, PREFIX, read_instances
+from aspen.operations.registry import DRAINED, PREFIX, check_result, read_instances
 from aspen.pkarr.core.explain import explain
 from aspen.state.kv.reader import LmdbKv, prefix_range
 from aspen.state.packets.table import LmdbPackets
@@ -39,7 +39,7 @@ class Hit(msgspec.Struct, frozen=True):
     `kind` is `zone`, `record`, `disabled` (a disabled record), `comment`, `service`, `key` or `packet`.
 
     `within` identifies where the hit was found: a zone name, a service name, a percent-encoded key, or a
-    packet's public key. For a service, `type` is `passing`, `failing` or `drained`.
+    packet's public key. For a service, `type` is `passing`, `failing`, `pending` or `drained`.
     """
 
     kind: str
@@ -132,22 +132,17 @@ class Search:
             # Don't limit the number or size of the entries. `get` stops iterating when it has enough.
             for batch in self._kv.slices(prefix_range(prefix), sys.maxsize, sys.maxsize):
                 for entry in batch.entries:
-                    hit = self._describe_key(entry.key, entry.value)
+                    hit = self._describe_key(entry.key, entry.value, entry.lease)
                     yield hit.kind, [hit]
 
-    def _describe_key(self, key: bytes, value: bytes) -> Hit:
+    def _describe_key(self, key: bytes, value: bytes, lease: int) -> Hit:
         """Describe an entry as a service instance if it is one, and otherwise as a plain key."""
         instances = read_instances([(key, value)]) if key.startswith(PREFIX) else []
         if not instances:
             return Hit("key", quote(key), key.decode(errors="replace"), value=value.decode(errors="replace"))
         [(instance_id, instance)] = instances
         service = key.decode().split("/")[-2]  # The key ends with "<service>/<instance ID>".
-        if self._kv.get(key + DRAINED):
-            state = "drained"
-        elif instance.passing:
-            state = "passing"
-        else:
-            state = "failing"
+        state = "drained" if self._kv.get(key + DRAINED) else check_result(instance, lease)
         details = list(instance.addresses)
         if instance.port:
             details.append(f"port {instance.port}")

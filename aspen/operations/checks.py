@@ -27,6 +27,14 @@ CHECK_SETTING_PREFIX: Final = "check/"
 
 CHECK_OWNER: Final = "aspen-check"
 """The `owner` of the instances that represent checked addresses, which have no lease."""
+PENDING_OUTPUT: Final = "waiting for a majority of the voters"
+STANDBY_OUTPUT: Final = "passing, but not in use"
+STATE_BY_OUTPUT: Final[dict[str, AddressState]] = {
+    "": "passing",
+    STANDBY_OUTPUT: "passing",
+    PENDING_OUTPUT: "pending",
+}
+"""The state of a checked address, by the `output` of its instance. Any other output describes a failure."""
 
 _Threshold = Annotated[int, msgspec.Meta(ge=1, le=limits.CHECK_THRESHOLD_MAX)]
 

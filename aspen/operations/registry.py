@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Annotated, Final, TypeVar
 
 import msgspec
@@ -27,6 +27,7 @@ import msgspec
 from aspen.base.files import DECODE_ERRORS
 from aspen.errors import InputError
 from aspen.limits import DNS_LABEL_BYTES, SERVICE_ADDRESSES, SERVICE_OUTPUT_CHARS, SERVICE_TAGS
+from aspen.operations.checks import CHECK_OWNER, STATE_BY_OUTPUT, AddressState
 from aspen.operations.kv_types import KvEntry
 
 T = TypeVar("T", bound="ServiceInstance")
@@ -197,12 +198,22 @@ class ServiceRemoved(msgspec.Struct, frozen=True):
 class ListedInstance(OwnedInstance, frozen=True, kw_only=True, omit_defaults=False):
     """An instance in a listing.
 
-    For a drained instance, `passing` is always false, but `output` still shows its health check's output.
+    Here, `passing` means that the instance is in DNS. It is false for a drained instance and an unused
+    backup, and true for a failing address that is served because all others fail too.
     """
 
     id: str
     lease: int = 0
     drained: bool = False
+    health: AddressState | None = None
+    """The result of the health check, whether or not the instance is in DNS. An older node omits it."""
+
+
+def check_result(instance: OwnedInstance, lease: int) -> AddressState:
+    """Return the result of a stored instance's health check."""
+    if instance.owner == CHECK_OWNER and not lease:
+        return STATE_BY_OUTPUT.get(instance.output, "failing")
+    return "passing" if instance.passing else "failing"
 
 
 def collect_instances(services: dict[str, dict[str, ListedInstance]], entries: Iterable[KvEntry]) -> None:
@@ -220,7 +231,12 @@ def collect_instances(services: dict[str, dict[str, ListedInstance]], entries: I
         decoded = read_instances([(entry.key, entry.value)])
         if decoded:  # It is empty for a drain marker, a successor or an invalid instance.
             _, instance = decoded[0]
-            listed = ListedInstance(**msgspec.structs.asdict(instance), id=instance_id, lease=entry.lease)
+            listed = ListedInstance(
+                **msgspec.structs.asdict(instance),
+                id=instance_id,
+                lease=entry.lease,
+                health=check_result(instance, entry.lease),
+            )
             services.setdefault(service, {})[instance_id] = listed
 
 
@@ -235,7 +251,24 @@ class ServiceSummary(msgspec.Struct, frozen=True):
     name: str
     instances: int
     passing: int
+    """The number of instances in DNS, which may include failing addresses."""
     tags: tuple[str, ...]
+    healthy: int | None = None
+    """The number of instances that pass their check and aren't drained. An older node omits it."""
+    failing: tuple[str, ...] | None = None
+    """The first address of each instance that fails its check and isn't drained. An older node omits it."""
+
+
+def summarize(service: str, instances: Collection[ListedInstance]) -> ServiceSummary:
+    active = [instance for instance in instances if not instance.drained]
+    return ServiceSummary(
+        name=service,
+        instances=len(instances),
+        passing=sum(instance.passing for instance in instances),
+        tags=tuple(sorted({tag for instance in instances for tag in instance.tags})),
+        healthy=sum(instance.health == "passing" for instance in active),
+        failing=tuple(instance.addresses[0] for instance in active if instance.health == "failing"),
+    )
 
 
 class ServiceList(msgspec.Struct, frozen=True):

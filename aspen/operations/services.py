@@ -51,7 +51,7 @@ TARGETS: Final = _service(
     "GET /v1/prometheus/services",
     "List all service instances as Prometheus targets",
     "The targets. Each has the labels `__meta_aspen_service`, `__meta_aspen_id`, `__meta_aspen_tags` (such "
-    "as `,blue,metrics,`) and `__meta_aspen_health` (`passing`, `failing` or `drained`).",
+    "as `,blue,metrics,`) and `__meta_aspen_health` (`passing` if in DNS, or else `failing` or `drained`).",
     answer=list[TargetGroup],
     parameters=(CONSISTENCY,),
     monitored=True,
@@ -64,7 +64,7 @@ SHOW: Final = _service(
     answer=ServiceInstances,
     parameters=(
         CONSISTENCY,
-        Parameter("passing", "Return only the instances whose health check passes.", bool),
+        Parameter("passing", "Return only the instances that are in DNS.", bool),
         Parameter("tag", "Return only the instances with this tag."),
         Parameter("after", "Long poll: wait for a change after this revision.", int),
         Parameter(

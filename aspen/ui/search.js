@@ -29,7 +29,7 @@ export const title = "Search";
 const SEARCH_TIMEOUT_MS = 30_000;
 const MAX_QUERY_CHARS = 255;
 const INITIAL_HITS = 10; // Per section, so that many records don't push the other sections out of view.
-const HEALTH_BADGES = { passing: "well", failing: "bad", drained: "off" };
+const HEALTH_BADGES = { passing: "well", failing: "bad", pending: "off", drained: "off" };
 const NOUNS = { zone: "zone", service: "service instance", key: "key", packet: "packet" };
 const STOP_ADVICE = {
   hits: "Try a more specific search.",

@@ -64,6 +64,24 @@ def test_name_follows_the_passing_addresses(check, servers):
     wait_until(lambda: records().get("A") == [SECOND], "the name has only the second address")
 
 
+@pytest.mark.parametrize(
+    ("addresses", "count", "in_dns"),
+    [(DEAD, "0 of 1", DEAD), (f"{DEAD} {FIRST} --backup {BACKUP}", "2 of 3", FIRST)],
+)
+def test_list_tells_the_result_of_the_check_from_being_in_dns(check, addresses, count, in_dns):
+    check(addresses)
+    assert table("service list")[1][:2] == ["web", count]
+    (summary,) = json.loads(sh("service list --json").stdout)["services"]
+    assert (summary["passing"], summary["failing"]) == (1, [DEAD])
+    for instance in json.loads(sh("service list web --json").stdout)["instances"]:
+        assert instance["health"] == ("failing" if instance["addresses"] == [DEAD] else "passing")
+    (served,) = json.loads(sh("service list web --passing --json").stdout)["instances"]
+    assert served["addresses"] == [in_dns]
+
+    sh(f"service drain web {DEAD}")
+    assert json.loads(sh("service list --json").stdout)["services"][0]["failing"] == []
+
+
 def test_check_in_a_view_never_changes_the_zone(check):
     sh("view set internal --network 10.0.0.0/8")
     assert f"{NAME}..internal is an ALIAS" in check(f"{SECOND} --name {NAME}..internal").stdout

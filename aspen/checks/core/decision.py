@@ -18,7 +18,14 @@ from msgspec.structs import replace
 from aspen import limits
 from aspen.checks.core.config import ServiceCheck, Target
 from aspen.checks.core.verdicts import Votes
-from aspen.operations.checks import CHECK_OWNER, AddressState, CheckChange, Mode
+from aspen.operations.checks import (
+    CHECK_OWNER,
+    PENDING_OUTPUT,
+    STANDBY_OUTPUT,
+    AddressState,
+    CheckChange,
+    Mode,
+)
 from aspen.operations.registry import OwnedInstance
 
 
@@ -166,15 +173,15 @@ def _explain(before: AddressRecord, after: AddressRecord, mode: Mode, *, is_drai
 def build_instance(check: ServiceCheck, target: Target, record: AddressRecord) -> OwnedInstance:
     """Return the instance that represents an address. For such an instance, `passing` means "in DNS".
 
-    The dashboard derives the address's state from the output (see `ui/services/services.js`).
+    `registry.check_result` and `ui/services/services.js` derive the address's state from the output.
     """
     output = ""
     if record.state == "pending":
-        output = "waiting for a majority of the voters"
+        output = PENDING_OUTPUT
     elif record.state == "failing":
         output = record.last_failure
     elif not record.in_dns:
-        output = "passing, but not in use"
+        output = STANDBY_OUTPUT
     return OwnedInstance(
         addresses=(record.address,),
         port=check.config.port,

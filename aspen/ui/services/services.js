@@ -190,7 +190,8 @@ export function mount(root, { signal, query, go, rest }) {
       const members = services.get(name);
       const inDns = members.filter((item) => item.inDns).length;
       const isChecked = members.some((item) => item.isChecked);
-      return { name, instances, size: members.length, inDns, isChecked };
+      const failing = members.filter((item) => item.inDns && item.health === "failing").length;
+      return { name, instances, size: members.length, inDns, failing, isChecked };
     });
     redraw(place, [groups, filter.hidden, live.status?.dns], () => {
       if (!all.length)
@@ -209,12 +210,13 @@ export function mount(root, { signal, query, go, rest }) {
     );
   }
 
-  function group({ name, instances, size, inDns, isChecked }) {
+  function group({ name, instances, size, inDns, failing, isChecked }) {
     const origin = live.status?.dns?.origins[0];
     const domain = origin && `${name}.service.${origin}`.replace(/\.+$/, "");
     const copy = domain && copyButton(domain, `the name of ${name}`);
     copy?.setAttribute("data-key", name);
-    const state = h("span", { class: inDns ? "quiet" : "bad" }, `${inDns} of ${size} in DNS`);
+    const counts = `${inDns} of ${size} in DNS${failing ? `, but ${failing} failing` : ""}`;
+    const state = h("span", { class: inDns > failing ? "quiet" : "bad" }, counts);
     const linkProperties = {
       href: checkPage(name),
       "aria-label": `Health check of ${name}`,
