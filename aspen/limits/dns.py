@@ -261,8 +261,43 @@ QUERY_LOG_PER_S: Final = 10_000
 QUERY_LOG_ZONES: Final = 1_000
 # The same for views, including those that have been deleted since the node started.
 QUERY_LOG_VIEWS: Final = 256
-# The maximum number of sampled replies per second from each UDP worker.
-QUERY_SAMPLES_PER_S: Final = 5_000
+# The maximum number of replies per second that each UDP worker samples for the log.
+QUERY_SAMPLES_PER_S = 5_000
+
+# --- Query statistics and watches ---
+
+# Each process counts every query up to this rate. Above it, it takes about this many samples per second.
+QUERY_EXACT_PER_S = 300
+# Counts stay exact during a burst of this many further queries.
+QUERY_EXACT_BURST = 5_000
+# A busy process collects samples for this long before it reports them.
+QUERY_REPORT_MS: Final = 100
+# The maximum number of samples in a report. The node process handles one report at a time.
+QUERY_REPORT_SAMPLES: Final = 64
+# The maximum size of a message between a worker's sampler and the node process, in either direction.
+QUERY_MESSAGE_BYTES: Final = 96 * 1_024
+# A worker keeps this much of its reports while the node process is busy.
+QUERY_BACKLOG_BYTES: Final = 1_024 * 1_024
+# The room for names in each time bucket. A name takes 25 bytes more than its length.
+QUERY_NAME_TABLE_BYTES: Final = 320 * 1_024
+# The room for each of the other tables of a time bucket, such as that of the clients.
+QUERY_TABLE_BYTES: Final = 96 * 1_024
+# The maximum number of rows, and their size, in each ranking that a node contributes to a summary.
+QUERY_SUMMARY_ROWS: Final = 5_000
+QUERY_RANKING_BYTES: Final = 256 * 1_024
+# The maximum number of watches on a node.
+QUERY_WATCHES: Final = 16
+# A watch shows every match up to this rate on each node.
+QUERY_WATCH_PER_S = 100
+# It also shows a burst of this many matches, and keeps as many for a reader that has fallen behind.
+QUERY_WATCH_BURST = 1_000
+# A watch shows up to this many records of an answer, if they are within the first bytes of the reply.
+QUERY_WATCH_ANSWERS: Final = 4
+QUERY_WATCH_REPLY_BYTES: Final = 768
+# The maximum number of entries that a watch returns at once.
+QUERY_WATCH_BATCH: Final = 100
+# The room for the names of zones and views in a watch's filter. Beyond it, only the node process checks them.
+QUERY_FILTER_BYTES: Final = 4_096
 
 # These relations must hold however the values above are tuned.
 assert DNS_UDP_PLAIN_BYTES <= DNS_UDP_EDNS_BYTES <= DNS_QUERY_BYTES <= DNS_TCP_MESSAGE_BYTES

@@ -1,0 +1,1 @@
+"""Counts queries and summarizes the counts, without any I/O."""
