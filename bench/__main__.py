@@ -35,6 +35,7 @@ NAMES: Final = (
     "learners",
     "net",
     "put",
+    "queries",
     "shares",
     "signing",
     "size",

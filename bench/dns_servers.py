@@ -13,6 +13,7 @@ import socket
 import struct
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -28,6 +29,7 @@ from aspen.dns.dnssec.keys import StoredKey
 from aspen.dns.dnssec.rollover import UNCHANGED, KeyRing, PolicyChange
 from aspen.dns.server.cookie_secret import COOKIE_SECRETS
 from aspen.dns.server.origin_keys import SIGNED_ORIGINS
+from aspen.dns.server.query_samples import SampleChannel
 from aspen.dns.server.sockets import bind_udp, bind_udp_and_tcp
 from aspen.dns.server.udp import UdpWorkers
 from aspen.dns.wire.cookie_secrets import CookieSecrets
@@ -98,11 +100,21 @@ def make_message(z32: str) -> bytes:
 def fill(store: Store, data: Data) -> None:
     """Write the data directly into the store, as DNS would see it after PUTs and a zone import."""
     apply(store, [COOKIE_SECRETS.put(CookieSecrets(COOKIE_SECRET, bytes(16)))])
+    fill_packets(store, data.keys)
+    if data.zone_names:
+        _fill_zone(store, data.zone_names)
+    if data.zone_file is not None:
+        sign(store, wire_name(ZONE), data.policy, data.zone_file)
+    if data.has_views:
+        asyncio.run(add_views(store, wire_name(ZONE), data.zone_names))
+
+
+def fill_packets(store: Store, keys: Sequence[bytes]) -> None:
     message = make_message(TEMPLATE_Z32)
     # Names are stored relative to the key, so all keys can share the same precomputed answers.
     answers = build_answer_block(message, TEMPLATE_Z32.encode())
     record = PacketRecord(bytes(32), 1, time.time_ns() // 1_000_000, False, answers, b"")
-    keys = sorted(data.keys)
+    keys = sorted(keys)
     for start in range(0, len(keys), 50_000):
         with store.write() as txn:
             for key in keys[start : start + 50_000]:
@@ -110,12 +122,6 @@ def fill(store: Store, data: Data) -> None:
                 payload += message.replace(TEMPLATE_Z32.encode(), encode_key(key).encode())
                 value = encode_record(record._replace(public_key=key, payload=payload))
                 txn.put(key, value, db=store.tables["packets"], append=True)
-    if data.zone_names:
-        _fill_zone(store, data.zone_names)
-    if data.zone_file is not None:
-        sign(store, wire_name(ZONE), data.policy, data.zone_file)
-    if data.has_views:
-        asyncio.run(add_views(store, wire_name(ZONE), data.zone_names))
 
 
 def _fill_zone(store: Store, names: int) -> None:
@@ -188,7 +194,28 @@ def aspen_over(
             stack.callback(Preloader(store).close)
         runner.run(udp.start())
         stack.callback(lambda: runner.run(udp.close()))
+        assert udp.samples is not None
+        stack.enter_context(discarding_reports(udp.samples))
         yield wait_for_answer(Server("aspen", port, tuple(udp.pids)), started_at)
+
+
+@contextmanager
+def discarding_reports(channel: SampleChannel) -> Iterator[None]:
+    """Take the workers' samples, as a node would. `bench.queries` measures what it costs to count them."""
+    done = threading.Event()
+
+    def discard() -> None:
+        while not done.is_set():
+            if channel.receive() is None:
+                done.wait(0.1)
+
+    thread = threading.Thread(target=discard)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
 
 
 def evict(folder: Path) -> None:

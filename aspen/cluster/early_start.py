@@ -40,6 +40,7 @@ def dns_settings(config: ClusterBootstrapConfig) -> DnsSettings:
         version=dns.version,
         minimal_responses=dns.minimal_responses,
         log_every=dns.query_log_every,
+        has_statistics=dns.query_statistics,
         query_acl=tuple(dns.query_acl),
         forward_for=tuple(dns.forward_for),
         proxy_from=tuple(config.proxy_from),

@@ -670,6 +670,11 @@ def _warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
     yield from _public_service_warnings(config)
     yield from forwarding_warnings(config.dns_server)
     yield from proxy_warnings(config.proxy_from, has_admin_listener=config.admin_listen is not None)
+    if config.dns_server.query_log is not None and not config.dns_server.query_log_every:
+        yield (
+            "dns_server.query_log has no effect, because dns_server.query_log_every is 0: "
+            "set it to 1 to log every query, or to 100 to log one in a hundred"
+        )
     if config.pkarr.tombstone_secs < config.pkarr.retention_secs:
         yield (
             f"pkarr.tombstone_secs ({config.pkarr.tombstone_secs}) is below pkarr.retention_secs "

@@ -198,10 +198,16 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     minimal_responses: bool = False
     """Omit optional records from the additional section."""
     query_log: str | None = None
-    """Path of the query log (JSON lines), relative to `data_dir`. Off by default. The log contains client IP
-    addresses."""
+    """Path of the query log (JSON lines), relative to `data_dir`. It is written only if `query_log_every` is
+    set too. The log contains whole client IP addresses."""
     query_log_every: Annotated[int, msgspec.Meta(ge=0, le=1_000_000)] = 0
-    """Sample one in this many queries for `query_log` and the per-zone metrics. 0 disables sampling."""
+    """Sample one in this many queries for `query_log` and the per-zone metrics. 0 disables both."""
+    query_statistics: bool = True
+    """Keep the most frequent names and clients of the last day in memory, and allow queries to be watched."""
+    query_client_ipv4_bits: Annotated[int, msgspec.Meta(ge=0, le=32)] = 32
+    """How many leading bits of a client's IPv4 address the statistics and watches keep."""
+    query_client_ipv6_bits: Annotated[int, msgspec.Meta(ge=0, le=128)] = 128
+    """How many leading bits of a client's IPv6 address the statistics and watches keep."""
     resolvers: list[str] = []
     """Recursive resolvers, as `host` or `host:port`. The node forwards queries to them (see `forward_for`),
     and uses them to look up ALIAS targets (see `alias_outside`), and name servers when it checks a DS record

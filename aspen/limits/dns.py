@@ -272,7 +272,7 @@ QUERY_EXACT_PER_S = 300
 QUERY_EXACT_BURST = 5_000
 # A busy process collects samples for this long before it reports them.
 QUERY_REPORT_MS: Final = 100
-# The maximum number of samples in a report. The node process handles one report at a time.
+# The maximum number of samples in a report.
 QUERY_REPORT_SAMPLES: Final = 64
 # The maximum size of a message between a worker's sampler and the node process, in either direction.
 QUERY_MESSAGE_BYTES: Final = 96 * 1_024
@@ -307,6 +307,9 @@ assert DNS_UPSTREAM_LIGHT_BURST < DNS_UPSTREAM_RESERVE < DNS_UPSTREAM_BURST
 # A query above the limits still has room to get its SERVFAIL.
 assert DNS_UPSTREAM_WAITING + FORWARD_RULES_WAITING < DNS_FORWARDED
 assert DNS_CHANGE_RING_SIZE % 4 == 0  # The status page works with halves and quarters of the ring.
+# A full report fits in a message, and so do the filters of all watches.
+assert QUERY_REPORT_SAMPLES * (QUERY_WATCH_REPLY_BYTES + DNS_NAME_BYTES + 128) < QUERY_MESSAGE_BYTES
+assert QUERY_WATCHES * (QUERY_FILTER_BYTES + 1_024) < QUERY_MESSAGE_BYTES
 assert DNS_ZONE_LOOKUPS > ZONES  # The cache has room for every zone.
 assert DNS_COOKIE_RENEW_S < DNS_COOKIE_LIFE_S
 assert PKARR_PAYLOAD_BYTES == 1_072 < DNS_TCP_MESSAGE_BYTES

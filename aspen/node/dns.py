@@ -12,7 +12,7 @@ import asyncio
 import socket
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import structlog
 from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily
@@ -21,6 +21,7 @@ from prometheus_client.metrics_core import Metric
 from aspen import limits
 from aspen.base.backlog import Backlog
 from aspen.base.internal_errors import INTERNAL_ERRORS
+from aspen.base.networks import packed_address
 from aspen.cluster.duties import LeaderTask
 from aspen.cluster.early_start import bind_dns_sockets, dns_settings
 from aspen.cluster.lag import LagCause
@@ -35,7 +36,6 @@ from aspen.dns.server.dht_fallback import FallbackPacketSource
 from aspen.dns.server.forward import Defer
 from aspen.dns.server.members_file import write_nodes
 from aspen.dns.server.origin_keys import OriginKeys
-from aspen.dns.server.query_log import QueryLog
 from aspen.dns.server.registry_reader import RegistryReader
 from aspen.dns.server.sockets import is_wildcard
 from aspen.dns.server.stream import TcpServer
@@ -51,6 +51,9 @@ from aspen.identity import Address
 from aspen.node.base import NodeBase, Part
 from aspen.node.pkarr import Dht
 from aspen.node.upstream import NodeUpstream
+from aspen.queries.core.text import ClientPrefixes
+from aspen.queries.log import QueryLog
+from aspen.queries.recorder import QueryRecorder
 from aspen.raft.node.disk_faults import DiskFault
 from aspen.state.kv.reader import LmdbKvSource
 from aspen.state.packets.table import LmdbRecords
@@ -137,7 +140,12 @@ class NodeDns(Part):
         self._seen_udp_failures = 0
         self._tallies: dict[str, ResponseTally] = {}
         """Statistics of the responses sent by this process, by transport."""
-        self._query_log: QueryLog | None = None
+        dns = node.config.dns_server
+        self._query_log = QueryLog(None if dns.query_log is None else node.config.data_path / dns.query_log)
+        prefixes = ClientPrefixes(dns.query_client_ipv4_bits, dns.query_client_ipv6_bits)
+        self.queries = QueryRecorder(
+            context, node.zones, self._page, self.settings, prefixes, self._query_log, node.now_s
+        )
         self._seen_generation = 0
         self._seen_changes = 0
         """The status page's generation and change count when this process last read them."""
@@ -168,16 +176,15 @@ class NodeDns(Part):
             self.run_in_background(self._upstream.retire_rules_forever(), "forwarding rules")
         self.resources.push_async_callback(self.tcp.close)
         self.addresses = [await self.tcp.start_on(sock) for sock in tcp_sockets]
-        handle_deferred = (self._dht_answers or self.primary).datagram
         if early_start.workers is not None:
             self.udp = early_start.workers
             self.resources.push_async_callback(self.udp.close)
-            self.udp.serve_forwarded(handle_deferred, upstream_datagrams)
+            self.udp.serve_forwarded(self._answer_deferred, upstream_datagrams)
         else:
             self.udp = InProcessUdp(
                 udp_sockets,
                 self.context,
-                handle_deferred,
+                self._answer_deferred,
                 cookies=self._cookies,
                 settings=self.settings,
                 upstream=upstream_datagrams,
@@ -186,16 +193,11 @@ class NodeDns(Part):
             await self.udp.start()
         if self.udp.forwarded is not None:
             self._tallies["udp"] = self.udp.forwarded.tally
-        if self.settings.log_every:
-            file = config.dns_server.query_log
-            path = None if file is None else config.data_path / file
-            self._query_log = QueryLog(path, self.settings.log_every, self.context)
-            self.resources.callback(self._query_log.close)
-            if self.udp.samples is not None:
-                read_end = self.udp.samples[0]
-                self._query_log.read_from(read_end)
+        if self.settings.takes_samples:
+            self.resources.callback(self.queries.close)
+            self.queries.start(self.udp)
             if upstream_datagrams is not None:
-                upstream_datagrams.on_answer = partial(_log_upstream_reply, self._query_log, "udp")
+                upstream_datagrams.on_answer = partial(self._sample_upstream_reply, "udp")
         if self._upstream is not None:
             self._upstream.check_listen_addresses(self.addresses)
         self.add_transport("tcp", self.tcp)
@@ -208,14 +210,25 @@ class NodeDns(Part):
         await asyncio.gather(self.tcp.drain(), self.udp.forwarded.drain())
 
     def add_transport(self, name: str, answers: MessageAnswers) -> None:
-        """Enable metrics, the slow log, the query log and forwarding for a transport."""
+        """Enable metrics, the slow log, sampling and forwarding for a transport."""
         if self._upstream is not None:
             answers.upstream = self._upstream.answers
         self._tallies[name] = answers.tally
         answers.slow_log = SlowLog(self.node.config.slow_operation_ms)
-        if self._query_log is not None:
-            answers.on_answer = partial(self._query_log.on_answer, name)
-            answers.on_upstream_answer = partial(_log_upstream_reply, self._query_log, name)
+        if self.settings.takes_samples:
+            answers.on_answer = partial(self.queries.sampler.sample_reply, name)
+            answers.on_deferred_answer = partial(self.queries.sampler.sample_reply, name, is_deferred=True)
+            answers.on_upstream_answer = partial(self._sample_upstream_reply, name)
+
+    def _sample_upstream_reply(self, transport: str, client: bytes, reply: UpstreamReply) -> None:
+        self.queries.sampler.sample_reply(transport, client, reply.message, is_forwarded=reply.is_forwarded)
+
+    async def _answer_deferred(self, message_untrusted: bytes, peer: Any) -> bytes | None:
+        """Answer a datagram that needs more than the local replica, but no resolver."""
+        reply = await (self._dht_answers or self.primary).datagram(message_untrusted, peer)
+        if reply is not None:
+            self.queries.sampler.sample_reply("udp", packed_address(peer), reply, is_deferred=True)
+        return reply
 
     def routes(self, http: HttpServer) -> None:
         clients = ClientAddressResolver(self.node.config.proxy_networks)
@@ -428,10 +441,12 @@ class NodeDns(Part):
             yield counter(name, help_text, udp[metric])
         cookies = {status: udp[metric] for status, metric in _COOKIE_METRICS.items()}
         yield counters("aspen_dns_udp_cookies", "Queries with a DNS cookie.", "standing", cookies)
-        zones = {} if self._query_log is None else dict(self._query_log.zones)
+        zones = dict(self._query_log.zones)
         yield counters("aspen_dns_zone_queries", "Queries per zone, estimated by sampling.", "zone", zones)
-        views = {} if self._query_log is None else dict(self._query_log.views)
+        views = dict(self._query_log.views)
         yield counters("aspen_dns_view_queries", "Queries per view, estimated by sampling.", "view", views)
+        help_text = "Queries per type, estimated by sampling at high rates."
+        yield counters("aspen_dns_type_queries", help_text, "type", dict(self.queries.types))
         signatures = self.context.online.signed_count
         if isinstance(self.udp, UdpWorkers):  # In-process UDP is already included in the count above.
             signatures += udp[WorkerMetric.SIGNATURES]
@@ -489,10 +504,6 @@ _UDP_METRICS: Final = (
     ),
     ("aspen_dns_udp_flushes", "Response cache flushes, caused by other changes.", WorkerMetric.FLUSHED),
 )
-
-
-def _log_upstream_reply(query_log: QueryLog, transport: str, client: bytes, reply: UpstreamReply) -> None:
-    query_log.on_answer(transport, client, reply.message, is_forwarded=reply.is_forwarded)
 
 
 def _worker_metrics(pids: Sequence[int]) -> Iterator[Metric]:

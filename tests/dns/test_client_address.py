@@ -25,6 +25,7 @@ from aspen.client.zones import NodeZones
 from aspen.config import HttpsConfig
 from aspen.dns.wire.message import FLAG_TC, FLAGS_OFFSET
 from aspen.errors import ConfigError
+from aspen.queries.core.summary import Row, Selection
 from tests.support.dns.split_zone import WWW, ZONE, add_split_zone, admin_url, chunks, view_of
 from tests.support.e2e.ports import free_port
 from tests.support.net.proxy_headers import LOCAL_HEADER, proxy_header
@@ -57,8 +58,9 @@ def ask_by_udp(port: int, source: str, *datagrams: bytes) -> bytes:
 class Served:
     """A node with one UDP worker, which has the response cache."""
 
-    def __init__(self, node, dot_port: int) -> None:
-        self.node = node
+    def __init__(self, thread, dot_port: int) -> None:
+        self.thread = thread
+        self.node = node = thread.node
         self.ports = {"udp": node.dns.address[1], "tcp": node.dns.address[1], "tls": dot_port}
         self.ports |= {"http": node.http.address[1], "https": node.http.https_address[1]}
 
@@ -116,7 +118,7 @@ def served(tmp_path_factory):
     with node_in_thread(folder, dns=settings, proxy_from=[PROXY], trusted_proxies=[PROXY]) as thread:
         thread.run(add_split_zone(thread.node, NETWORKS))
         thread.run(add_other_zones(thread.node))
-        yield Served(thread.node, port)
+        yield Served(thread, port)
 
 
 def query_for(name: str = WWW, *options: dns.edns.Option, payload: int = 1232) -> dns.message.Message:
@@ -228,6 +230,19 @@ def test_query_log_names_the_client(served, transport):
     served.ask(query_for(), transport, header=proxy_header(client))
     log = served.node.config.data_path / "queries.log"
     wait_until(lambda: log.exists() and client in log.read_text(), "the query is logged", poll_s=0.02)
+
+
+@pytest.mark.parametrize("transport", TRANSPORTS)
+def test_statistics_count_the_client(served, transport):
+    client = f"192.0.2.{200 + TRANSPORTS.index(transport)}"
+    served.ask(signed(query_for()), transport, header=proxy_header(client))
+    served.ask(query_for(), transport, header=proxy_header(client))
+
+    def is_counted() -> bool:
+        summary = served.thread.run(served.node.dns.queries.summary("5m", Selection(), 1_000))
+        return Row(client, 2) in summary.clients.rows
+
+    wait_until(is_counted, "both queries are counted", poll_s=0.02)
 
 
 def test_header_may_arrive_in_pieces(served):

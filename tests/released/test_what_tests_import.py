@@ -25,6 +25,8 @@ ALLOWED = {
     "the rules by which an ALIAS is examined and reported": """zones.aliases.external zones.aliases.failures
         zones.aliases.watch""",
     "the rules by which voters decide on checked addresses": "checks.core.*",
+    "the rules by which queries are sampled, counted and filtered": """queries.core.* queries.watches
+        dns.server.query_sampler dns.server.query_samples""",
     "the rules by which members admit clients": """base.networks dns.answer.views dns.zones.acl
         dns.zones.audience dns.zones.views""",
     "text of records": """dns.text.* dns.zones.zone_file dns.zones.record_input dns.dnssec.records

@@ -80,8 +80,14 @@ class DnsSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     rrl: RrlSettings = RrlSettings()
     log_every: int = 0
     """Log one in this many queries, and count the logged queries by zone. 0 disables the query log."""
+    has_statistics: bool = True
+    """Sample queries for the statistics and for watches."""
     packet_ttl_strict: bool = False
     """Stop serving each record of a packet once its TTL has elapsed since the packet was published."""
+
+    @property
+    def takes_samples(self) -> bool:
+        return self.has_statistics or self.log_every > 0
 
 
 class Staleness(Enum):

@@ -67,6 +67,8 @@ class MessageAnswers:
         """A callback that receives the client's packed address and each reply."""
         self.on_upstream_answer: Callable[[bytes, UpstreamReply], None] | None = None
         """The same for the replies of `upstream`."""
+        self.on_deferred_answer: Callable[[bytes, bytes], None] | None = None
+        """The same for the first message of each response of `defer`."""
         self._failure_logged_at = -float("inf")
 
     def answer(self, query_untrusted: bytes, client: bytes = UNKNOWN_ADDRESS) -> bytes | None:
@@ -167,15 +169,17 @@ class MessageAnswers:
         """
         started_ns = time.perf_counter_ns()
         is_recorded = False
+        upstream = self._upstream_for(query_untrusted, client)
 
         async def pad_and_send(message: bytes) -> None:
             nonlocal is_recorded
             if not is_recorded:
                 is_recorded = True
                 self._record_latency(message, started_ns)
+                if upstream is None and self.on_deferred_answer is not None:
+                    self.on_deferred_answer(client, message)
             await send(self.pad(query_untrusted, message))
 
-        upstream = self._upstream_for(query_untrusted, client)
         if upstream is None:
             assert self.defer is not None  # Without a handler, nothing is deferred.
             await self.defer(query_untrusted, peer, pad_and_send)

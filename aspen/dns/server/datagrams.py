@@ -190,6 +190,14 @@ class Datagrams:
                 first += sent
         return rejected
 
+    def reply(self, slot: int) -> bytes:
+        """Return the reply in a slot, or nothing if the datagram hasn't been answered."""
+        size = self.reply_sizes[slot]
+        if size == SLOT_BYTES:  # This is still the value that `receive` has set.
+            return b""
+        start = slot * SLOT_BYTES
+        return self.area[start : start + size]
+
     def client(self, slot: int) -> bytes:
         """Return the packed address of a slot's client. IPv4-mapped addresses are returned as four bytes."""
         if self._proxies is not None and slot in self._proxied_clients:

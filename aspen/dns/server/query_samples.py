@@ -1,71 +1,139 @@
-"""Samples UDP replies in a worker and sends them to the node process for the query log.
+"""The messages between the samplers (see `query_sampler`) and the node process, and their transport.
 
-Each datagram is one `Sample` in MessagePack.
+All UDP workers share one socket pair with the node process. They send their reports through it. In the other
+direction, it always holds one message, with the filters of the current watches. Workers peek at that message
+without removing it, so every worker finds it, also after a restart, and no filter is ever written to disk.
 """
 
 from __future__ import annotations
 
 import socket
-from typing import Final, NamedTuple
+from collections import deque
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
 
 import msgspec
 
-from aspen.dns.answer.client_subnet import echoed_subnet
-from aspen.dns.answer.views import Subnet
-from aspen.dns.server.datagrams import SLOT_BYTES, Datagrams
-from aspen.dns.wire.message import FLAG_QR, FLAGS_OFFSET, QUESTION_FIXED_BYTES
-from aspen.dns.wire.name import HEADER_BYTES
-from aspen.limits import DNS_NAME_BYTES, QUERY_SAMPLES_PER_S
-
-SAMPLE_BYTES: Final = HEADER_BYTES + DNS_NAME_BYTES + QUESTION_FIXED_BYTES
-"""Enough bytes for the header and question of any reply."""
+from aspen.dns.answer.views import Subnet, ViewNames
+from aspen.limits import QUERY_BACKLOG_BYTES, QUERY_MESSAGE_BYTES
 
 
-class Sample(NamedTuple):
+class Sample(msgspec.Struct, array_like=True, gc=False):
+    """One answered query."""
+
+    transport: str
     client: bytes
     subnet: Subnet | None
     """The Client Subnet option, if that has selected the views."""
+    key: bytes
+    """The name of the TSIG key that has signed the query, if any."""
+    is_forwarded: bool
+    name: bytes
+    qtype: int
+    rcode: int
     reply_bytes: int
+    weight: int
+    """The number of queries that the sample stands for."""
+
+
+class Match(msgspec.Struct, array_like=True, gc=False):
+    """A sample that has passed the filter of a watch."""
+
+    watch_id: int
+    sample: Sample
+    time_ms: int
     reply_start: bytes
 
 
-_DECODER: Final = msgspec.msgpack.Decoder(Sample)
+class Report(msgspec.Struct, array_like=True):
+    """What a sampler has collected since its last report."""
+
+    logged: list[Sample] = []
+    counted: list[Sample] = []
+    matches: list[Match] = []
+    has_uncounted: bool = False
+    """Whether some queries aren't in `counted`."""
+    skipped: dict[int, int] = {}
+    """For each watch, the number of queries that have passed its filter but aren't in `matches`."""
+    follows_loss: bool = False
+    """Whether earlier reports have been lost."""
 
 
-class QuerySampler:
-    """Sends one in `sample_interval` replies to a socket, up to `QUERY_SAMPLES_PER_S` per second."""
+class QueryFilter(msgspec.Struct, kw_only=True):
+    """The conditions of a watch, as a sampler checks them. Names are lower-cased, and in wire format."""
 
-    def __init__(self, sock: socket.socket, sample_interval: int) -> None:
-        self._socket = sock
-        self._sample_interval = sample_interval
-        self._until_next_sample = sample_interval
-        self._budget = QUERY_SAMPLES_PER_S
-
-    def sample_batch(self, datagrams: Datagrams, count: int) -> None:
-        """Sample a batch of `count` datagrams that has just been answered."""
-        self._until_next_sample -= count
-        while self._until_next_sample <= 0:
-            # A countdown of 0 means that the last slot is due, -1 the slot before it, and so on.
-            slot = count - 1 + self._until_next_sample
-            self._until_next_sample += self._sample_interval
-            start = slot * SLOT_BYTES
-            # A slot without the QR flag still holds its query, which wasn't answered.
-            if self._budget > 0 and datagrams.area[start + FLAGS_OFFSET] & FLAG_QR:
-                self._budget -= 1
-                reply = datagrams.area[start : start + datagrams.reply_sizes[slot]]
-                try:
-                    self._socket.send(msgspec.msgpack.encode(take_sample(datagrams.client(slot), reply)))
-                except OSError:
-                    pass  # The node process is busy. Losing a sample is acceptable.
-
-    def tick(self) -> None:
-        """Reset the rate limit. Call this once per second."""
-        self._budget = QUERY_SAMPLES_PER_S
+    watch_id: int = 0
+    first_client: bytes = b""
+    last_client: bytes = b""
+    """The range of packed addresses. Both ends are empty for all clients."""
+    name: bytes = b""
+    is_wildcard: bool = False
+    """Whether the filter is for the names below `name`."""
+    qtype: int = -1
+    rcode: int = -1
+    zones: tuple[bytes, ...] = ()
+    """If there are any, the name must be in one of them."""
+    child_zones: dict[bytes, ViewNames] = {}
+    """Zones below `zones` that don't match, each with the views to which it is limited."""
+    views: ViewNames = ()
+    """If there are any, the client must be in one of them. An empty string stands for no view."""
 
 
-def take_sample(client: bytes, reply: bytes) -> Sample:
-    return Sample(client, echoed_subnet(reply), len(reply), reply[:SAMPLE_BYTES])
+_REPORT_DECODER: Final = msgspec.msgpack.Decoder(Report)
+_FILTERS_DECODER: Final = msgspec.msgpack.Decoder(list[QueryFilter])
+_LOSS: Final = msgspec.msgpack.encode(Report(follows_loss=True))
 
 
-def read_sample(datagram: bytes) -> Sample:
-    return _DECODER.decode(datagram)
+class SampleChannel:
+    """The socket pair, as the node process uses it."""
+
+    def __init__(self) -> None:
+        self.node_end, self.worker_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
+        for end in (self.node_end, self.worker_end):
+            end.setblocking(False)
+            end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, QUERY_BACKLOG_BYTES // 4)
+        self.node_end.send(msgspec.msgpack.encode([]))
+
+    def receive(self) -> Report | None:
+        try:
+            return _REPORT_DECODER.decode(self.node_end.recv(QUERY_MESSAGE_BYTES))
+        except BlockingIOError:
+            return None
+
+    def replace_filters(self, filters: Sequence[QueryFilter]) -> None:
+        self.node_end.send(msgspec.msgpack.encode(filters))
+        self.worker_end.recv(1)  # This discards the whole previous message.
+
+    def close(self) -> None:
+        self.node_end.close()
+        self.worker_end.close()
+
+
+class WorkerChannel:
+    """The socket pair, as a worker uses it. It never waits for the node process."""
+
+    def __init__(self, worker_end: socket.socket) -> None:
+        self._socket = worker_end
+        self._backlog: deque[bytes] = deque()
+        self._backlog_bytes = 0
+
+    def read_filters(self) -> list[QueryFilter]:
+        return _FILTERS_DECODER.decode(self._socket.recv(QUERY_MESSAGE_BYTES, socket.MSG_PEEK))
+
+    def send(self, report: Report) -> None:
+        if self._backlog_bytes < QUERY_BACKLOG_BYTES:
+            self._enqueue(msgspec.msgpack.encode(report))
+        elif self._backlog[-1] is not _LOSS:
+            self._enqueue(_LOSS)
+        self.send_backlog()
+
+    def send_backlog(self) -> None:
+        with suppress(OSError):  # The node process is busy, or is shutting down.
+            while self._backlog:
+                self._socket.send(self._backlog[0])
+                self._backlog_bytes -= len(self._backlog.popleft())
+
+    def _enqueue(self, message: bytes) -> None:
+        self._backlog.append(message)
+        self._backlog_bytes += len(message)

@@ -30,7 +30,7 @@ from aspen.dns.server.forward import (
     UpstreamHandler,
     create_forward_sockets,
 )
-from aspen.dns.server.query_samples import QuerySampler
+from aspen.dns.server.query_samples import SampleChannel
 from aspen.dns.server.sockets import group_by_address
 from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.server.worker import WorkerOptions
@@ -38,18 +38,6 @@ from aspen.dns.wire.cookies import CookieMaker
 from aspen.errors import invariant
 
 log = structlog.get_logger("aspen.dns.udp")
-
-
-def create_sample_sockets(sample_interval: int) -> tuple[socket.socket, socket.socket] | None:
-    """Create the (reader, writer) socket pair for query log samples.
-
-    Return None if `sample_interval` is 0, which means that the query log is disabled.
-    """
-    if not sample_interval:
-        return None
-    reader, writer = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
-    writer.setblocking(False)
-    return reader, writer
 
 
 class UdpWorkers:
@@ -81,9 +69,10 @@ class UdpWorkers:
         """One socket pair per worker: the node's end and the worker's end."""
         self.forwarded: ForwardedQueries | None = None
         """Answers and counts the queries that workers forward."""
-        self.samples = create_sample_sockets(settings.log_every)
-        """The (reader, writer) socket pair for query log samples, or None if the query log is disabled."""
-        samples_descriptor = -1 if self.samples is None else self.samples[1].fileno()
+        self.samples = SampleChannel() if settings.takes_samples else None
+        self.on_samples_lost: Callable[[], None] = lambda: None
+        """Called after a worker has ended, and has taken its latest samples with it."""
+        samples_descriptor = -1 if self.samples is None else self.samples.worker_end.fileno()
         self._options = [
             WorkerOptions(
                 index=index,
@@ -148,8 +137,10 @@ class UdpWorkers:
         if self.forwarded is not None:
             await self.forwarded.close()
         pair_ends = [end for pair in self._forward_pairs for end in pair]
-        for sock in (*self._sockets, *pair_ends, *(self.samples or ())):
+        for sock in (*self._sockets, *pair_ends):
             sock.close()
+        if self.samples is not None:
+            self.samples.close()
 
     async def _spawn(self, options: WorkerOptions) -> asyncio.subprocess.Process:
         descriptors = *options.descriptors, options.forward_descriptor, options.samples_descriptor
@@ -173,6 +164,7 @@ class UdpWorkers:
             if time.monotonic() - started_at > limits.DNS_WORKER_RESTART_MAX_MS / 1_000:
                 delay_ms = limits.DNS_WORKER_RESTART_MIN_MS
             self._on_crash()
+            self.on_samples_lost()
             log.warning("worker_ended", worker=options.index, status=status, restart_ms=delay_ms)
             await asyncio.sleep(delay_ms / 1_000)
             delay_ms = min(2 * delay_ms, limits.DNS_WORKER_RESTART_MAX_MS)
@@ -251,8 +243,8 @@ class InProcessUdp:
         self.answers = UdpAnswers(
             context, policy=settings.cookies, rrl=settings.rrl, caching=False, forwards=True
         )
-        self.samples = create_sample_sockets(settings.log_every)
-        self._sampler = None if self.samples is None else QuerySampler(self.samples[1], settings.log_every)
+        self.on_batch: Callable[[Datagrams, int], None] | None = None
+        """A callback that receives each answered batch, and its number of datagrams."""
         self._cookies = cookies
         self._proxy_from = settings.proxy_from
         self._ticker: asyncio.TimerHandle | None = None
@@ -272,13 +264,11 @@ class InProcessUdp:
             if sock.fileno() >= 0:
                 loop.remove_reader(sock.fileno())
         await self.forwarded.close()
-        for sock in (*self._sockets, *(self.samples or ())):
+        for sock in self._sockets:
             sock.close()
 
     def _tick(self) -> None:
         self.answers.tick()
-        if self._sampler is not None:
-            self._sampler.tick()
         self._ticker = asyncio.get_running_loop().call_later(1, self._tick)
 
     def _on_readable(self, sock: socket.socket, datagrams: Datagrams) -> None:
@@ -287,5 +277,5 @@ class InProcessUdp:
         sizes = datagrams.receive()
         for slot in self.answers.serve(datagrams, sizes):
             self.forwarded.submit(sock, datagrams.copy_for_forwarding(slot, sizes[slot]))
-        if self._sampler is not None:
-            self._sampler.sample_batch(datagrams, len(sizes))
+        if self.on_batch is not None:
+            self.on_batch(datagrams, len(sizes))

@@ -39,7 +39,7 @@ from aspen.dns.answer.response_stats import EXTENDED_RCODES, RESPONSE_WORDS, Res
 from aspen.dns.answer.rrl import RateDecision, ResponseRateLimiter, truncate_reply
 from aspen.dns.answer.settings import CookiePolicy, RrlSettings
 from aspen.dns.answer.templates import Templates
-from aspen.dns.answer.views import NO_VIEW, NO_VIEWS, Subnet
+from aspen.dns.answer.views import NO_VIEW, NO_VIEWS, Subnet, ViewTable
 from aspen.dns.server.datagrams import SLOT_BYTES, Datagrams
 from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.server.forward import EDE_UPSTREAM_BUSY, may_ask_upstream, needs_node, upstream_rate_limiter
@@ -330,6 +330,10 @@ class UdpAnswers:
             self._clear_caches()
 
     # --- views --------------------------------------------------------------------------------
+
+    def view_table(self) -> ViewTable:
+        """Return the views with which the last batch was answered."""
+        return self._view_table
 
     def _begin_snapshot(self) -> None:
         """Take the snapshot from which zones are read, and adopt its views."""

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import gc
 import os
+import random
 import select
 import signal
 import socket
@@ -50,7 +51,8 @@ from aspen.dns.server.dht_fallback import ForwardingPacketSource
 from aspen.dns.server.forward import forward_to_node, is_node_behind
 from aspen.dns.server.members_file import read_nodes
 from aspen.dns.server.origin_keys import ReceivedKeys, signed_origins
-from aspen.dns.server.query_samples import QuerySampler
+from aspen.dns.server.query_sampler import QuerySampler
+from aspen.dns.server.query_samples import WorkerChannel
 from aspen.dns.server.registry_reader import RegistryReader
 from aspen.dns.server.udp_answers import COUNTER_COUNT, UdpAnswers, WorkerMetric
 from aspen.errors import AspenError, StorageError, invariant
@@ -60,7 +62,7 @@ from aspen.state.packets.overdue import OverduePackets
 from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketClock, SnapshotRecords
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import Store
-from aspen.state.store.status_page import CHANGES, EPOCH, HEARTBEAT_COUNTER, StatusPage
+from aspen.state.store.status_page import CHANGES, EPOCH, FILTERS_VERSION, HEARTBEAT_COUNTER, StatusPage
 from aspen.state.zones.reader import SharedSnapshotZones
 from aspen.state.zones.view_reader import ViewReader
 from aspen.telemetry.descriptors import close_inherited
@@ -87,7 +89,7 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     forward_descriptor: int
     """The inherited file descriptor of the socket pair that connects the worker to the node process."""
     samples_descriptor: int = -1
-    """The inherited file descriptor for query log samples, or -1 if the query log is disabled."""
+    """The inherited file descriptor for samples of the queries, or -1 if none are taken."""
     parent_pid: int
     data_dir: str
     status_page: str
@@ -160,8 +162,14 @@ class Worker:
             self._turns = _readable_sockets(self._sockets, options.settings.proxy_from)
         self._sampler: QuerySampler | None = None
         if options.samples_descriptor >= 0:
-            samples = socket.socket(fileno=options.samples_descriptor)
-            self._sampler = QuerySampler(samples, options.settings.log_every)
+            self._samples = WorkerChannel(socket.socket(fileno=options.samples_descriptor))
+            self._sampler = QuerySampler(
+                options.settings,
+                self._samples.send,
+                self._answers.view_table,
+                random.random,
+                time.monotonic(),
+            )
 
     def stop(self, _signal: int, _frame: object) -> None:
         self._is_stopping = True
@@ -171,6 +179,7 @@ class Worker:
         answers = self._answers
         shared_counters = self._status_page.words
         sampler = self._sampler
+        filters_version = _NEVER_READ
         is_waiting_for_data = self._context.status.staleness is Staleness.NO_DATA
         self._counters.add(HEARTBEAT_COUNTER, 1)  # The first heartbeat signals that the worker is ready.
         next_tick_s = time.monotonic() + _TICK_S
@@ -187,9 +196,12 @@ class Worker:
                 for slot in answers.serve(datagrams, sizes):
                     if forward_to_node(self._node_socket, datagrams.copy_for_forwarding(slot, sizes[slot])):
                         answers.event_counts[WorkerMetric.FORWARDED] += 1
-                if sampler is not None:
-                    sampler.sample_batch(datagrams, len(sizes))
                 now_s = time.monotonic()
+                if sampler is not None:
+                    if shared_counters[FILTERS_VERSION] != filters_version:
+                        filters_version = shared_counters[FILTERS_VERSION]
+                        sampler.set_filters(self._samples.read_filters())
+                    sampler.sample_batch(datagrams, len(sizes), now_s)
                 if now_s >= next_tick_s:
                     next_tick_s = now_s + _TICK_S
                     self._tick()
@@ -292,7 +304,7 @@ class Worker:
         self._publish_counters()
         self._answers.tick()
         if self._sampler is not None:
-            self._sampler.tick()
+            self._samples.send_backlog()
         self._reload_members()
         self._update_signing_keys()
         if self._read_status():

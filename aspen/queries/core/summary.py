@@ -6,7 +6,7 @@ All text is printable ASCII. Names are in presentation format, so any other byte
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from heapq import nsmallest
 from typing import Final, Literal, NamedTuple
 
@@ -173,13 +173,9 @@ def _merge_rankings(rankings: Iterable[Ranking], limit: int) -> Ranking:
         for row in ranking.rows:
             counts[row.key, row.rcode] += row.count
             ruled_out[row.key, row.rcode] += ranking.omitted_count
-    top = most_frequent(counts, limit)
+    top = dict(nsmallest(limit, counts.items(), key=lambda item: (-item[1], item[0])))
     others = (count + all_omitted - ruled_out[key] for key, count in counts.items() if key not in top)
     omitted_count = max(others, default=all_omitted)
     is_estimate |= any(ruled_out[key] < all_omitted or count < omitted_count for key, count in top.items())
     rows = tuple(Row(key, count, rcode) for (key, rcode), count in top.items())
     return Ranking(rows, is_estimate, omitted_count)
-
-
-def most_frequent(counts: Mapping[tuple[str, str], int], limit: int) -> dict[tuple[str, str], int]:
-    return dict(nsmallest(limit, counts.items(), key=lambda item: (-item[1], item[0])))

@@ -1,0 +1,263 @@
+"""Counts one node's queries for the last five minutes, hour and day.
+
+Each window is a ring of time *buckets*, and each bucket has a few tables of a fixed size (see `table`). Only
+the current bucket consists of Python objects. Earlier ones are packed, and are read only for a summary. A
+summary covers whole buckets, so it reaches back up to one bucket further than its window.
+
+Every count is kept under its `Scope`, so that a summary can be limited to some zones and views. The types and
+the time series are also kept for the node as a whole, so that its totals hold however many zones it has.
+
+A sample may stand for thousands of queries. In a flood of random names, each sampled name would then seem to
+have been asked that often, and would outrank the real leaders. The first sample of a name or a client in a
+bucket therefore counts as the one query that it proves, and only further samples count with their weight.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
+from heapq import nsmallest
+from typing import Final, NamedTuple
+
+import msgspec
+
+from aspen import limits
+from aspen.dns.text.presentation import type_name
+from aspen.dns.wire.name import name_to_text
+from aspen.queries.core.summary import Point, Ranking, Row, Scope, Selection, Summary, Window
+from aspen.queries.core.table import Contents, Table
+from aspen.queries.core.text import ClientPrefixes, rcode_name
+
+
+class _Layout(NamedTuple):
+    window_s: int
+    bucket_s: int
+    step_s: int
+    """The resolution of the time series."""
+
+
+_LAYOUTS: Final[dict[Window, _Layout]] = {
+    "5m": _Layout(300, 60, 10),
+    "1h": _Layout(3_600, 300, 60),
+    "24h": _Layout(86_400, 3_600, 1_800),
+}
+# The tables of a bucket. The key of a name or a step ends with a byte for the response code.
+_NAMES, _CLIENTS, _TYPES, _STEPS, _NODE_TYPES, _NODE_STEPS = _TABLES = range(6)
+_NO_SCOPE: Final = b""
+_SUM_CAPACITY: Final = 2
+"""The tables that add up a window are this many times as large as those of a bucket."""
+_ROW_OVERHEAD_BYTES: Final = 32
+_CONTENTS_DECODER: Final = msgspec.msgpack.Decoder(Contents)
+_SCOPE_DECODER: Final = msgspec.msgpack.Decoder(Scope)
+
+
+@lru_cache(maxsize=256)  # The keys of a scope then share one object.
+def _encode_scope(scope: Scope) -> bytes:
+    return msgspec.msgpack.encode(scope)
+
+
+def _capacity_bytes(table: int) -> int:
+    return limits.QUERY_NAME_TABLE_BYTES if table == _NAMES else limits.QUERY_TABLE_BYTES
+
+
+class _PackedBucket(NamedTuple):
+    start_s: int
+    is_estimate: bool
+    tables: list[bytes]
+
+
+class _Bucket:
+    def __init__(self, start_s: int) -> None:
+        self.start_s = start_s
+        self.is_estimate = False
+        self.tables = [Table(_capacity_bytes(table)) for table in _TABLES]
+
+    def pack(self) -> _PackedBucket:
+        # The encoder's result has spare room at its end, which a copy doesn't.
+        tables = [bytes(memoryview(msgspec.msgpack.encode(table.contents()))) for table in self.tables]
+        return _PackedBucket(self.start_s, self.is_estimate, tables)
+
+
+class _Ring:
+    def __init__(self, layout: _Layout, now_s: int) -> None:
+        self.layout = layout
+        self.current = _Bucket(now_s - now_s % layout.bucket_s)
+        self.earlier: deque[_PackedBucket] = deque(maxlen=layout.window_s // layout.bucket_s)
+
+    def advance(self, now_s: int) -> None:
+        start_s = now_s - now_s % self.layout.bucket_s
+        first_s = start_s - self.layout.window_s
+        # If the clock is set back a little, the current bucket just lasts longer.
+        if start_s <= self.current.start_s <= start_s + self.layout.bucket_s:
+            return
+        buckets = [*self.earlier, self.current.pack()]
+        self.earlier.clear()
+        self.earlier.extend(bucket for bucket in buckets if first_s <= bucket.start_s < start_s)
+        is_set_back = start_s < self.current.start_s
+        self.current = _Bucket(start_s)
+        self.current.is_estimate = is_set_back
+
+    def step(self, now_s: int) -> int:
+        """Return the number of the current step within its bucket."""
+        return max(0, now_s - self.current.start_s) // self.layout.step_s
+
+
+Query = tuple[Scope, bytes, int, int, bytes, int]
+"""A query's scope, lower-cased name, type, response code, packed client address and weight."""
+
+
+class Statistics:
+    """All times are Unix time."""
+
+    def __init__(self, prefixes: ClientPrefixes, now_s: int) -> None:
+        self._prefixes = prefixes
+        self._started_s = now_s
+        self._rings = {window: _Ring(layout, now_s) for window, layout in _LAYOUTS.items()}
+
+    def advance(self, now_s: int) -> None:
+        """Forget the queries that are too old."""
+        for ring in self._rings.values():
+            ring.advance(now_s)
+
+    def add(self, queries: list[Query], now_s: int, *, is_complete: bool = True) -> None:
+        """Count some queries. Pass `is_complete=False` if there have been others."""
+        self.advance(now_s)
+        names = []
+        clients = []
+        # These have few values, so it pays to add them up before they go into the tables of each window.
+        kinds: dict[tuple[bytes, int, int], int] = {}
+        for scope, name, qtype, rcode, client, weight in queries:
+            encoded = _encode_scope(scope)
+            names.append(((encoded, name + rcode.to_bytes()), weight))
+            clients.append(((encoded, self._prefixes.shorten(client)), weight))
+            kind = (encoded, qtype, rcode)
+            kinds[kind] = kinds.get(kind, 0) + weight
+        is_estimate = not is_complete or sum(kinds.values()) > len(queries)
+        for ring in self._rings.values():
+            ring.current.is_estimate |= is_estimate
+            tables = ring.current.tables
+            for table, samples in ((tables[_NAMES], names), (tables[_CLIENTS], clients)):
+                for key, weight in samples:
+                    table.add(key, weight, 1)
+            for (encoded, qtype, rcode), count in kinds.items():
+                step = bytes((ring.step(now_s), rcode))
+                tables[_TYPES].add((encoded, qtype.to_bytes(2)), count, count)
+                tables[_STEPS].add((encoded, step), count, count)
+                tables[_NODE_TYPES].add((_NO_SCOPE, qtype.to_bytes(2)), count, count)
+                tables[_NODE_STEPS].add((_NO_SCOPE, step), count, count)
+
+    def summarize(
+        self, window: Window, selection: Selection, limit: int, now_s: int
+    ) -> Iterator[Summary | None]:
+        """Yield None after each piece of work, and finally the summary. Counting may go on meanwhile."""
+        ring = self._rings[window]
+        ring.advance(now_s)
+        step_s = ring.layout.step_s
+        first_s = ring.current.start_s - ring.layout.window_s
+        totals = _Totals(selection, range(first_s, now_s + 1, step_s))
+        for bucket in [*ring.earlier, ring.current.pack()]:
+            yield from totals.add(bucket)
+        rankings = {}
+        for name, ranking in totals.rankings(self._prefixes, limit):
+            rankings[name] = ranking
+            yield None
+        yield Summary(
+            since_s=max(first_s, min(self._started_s, now_s)),
+            step_s=step_s,
+            total=sum(rcodes.total() for rcodes in totals.series.values()),
+            is_estimate=rankings["rcodes"].is_estimate,
+            series=tuple(Point(start_s, dict(rcodes)) for start_s, rcodes in sorted(totals.series.items())),
+            **rankings,
+        )
+
+
+class _Totals:
+    """Adds up the counts of the selected scopes in several buckets."""
+
+    def __init__(self, selection: Selection, steps: range) -> None:
+        self._selection = selection
+        self._step_s = steps.step
+        is_whole_node = selection == Selection()
+        self._types_table = _NODE_TYPES if is_whole_node else _TYPES
+        self._steps_table = _NODE_STEPS if is_whole_node else _STEPS
+        self._sums = {
+            table: Table(_SUM_CAPACITY * _capacity_bytes(table))
+            for table in (_NAMES, _CLIENTS, self._types_table)
+        }
+        self._zones: Counter[bytes] = Counter()
+        self._views: Counter[bytes] = Counter()
+        self._estimated_tables: set[int] = set()
+        self.series: dict[int, Counter[str]] = {start_s: Counter() for start_s in steps}
+
+    def add(self, bucket: _PackedBucket) -> Iterator[None]:
+        for table, total in self._sums.items():
+            yield
+            for counts in self._read(bucket, table).values():
+                for item, count in counts.items():
+                    total.add((_NO_SCOPE, item), count, count)
+        for counts in self._read(bucket, self._steps_table).values():
+            for item, count in counts.items():
+                rcodes = self.series.setdefault(bucket.start_s + item[0] * self._step_s, Counter())
+                rcodes[rcode_name(item[1])] += count
+        for encoded, counts in self._read(bucket, _STEPS).items():
+            scope = _SCOPE_DECODER.decode(encoded)
+            view = next(iter(self._selection.visible_views(scope)), "")
+            self._zones[scope.zone.encode()] += sum(counts.values())
+            self._views[view.encode()] += sum(counts.values())
+
+    def _read(self, bucket: _PackedBucket, table: int) -> dict[bytes, dict[bytes, int]]:
+        counts, lossy_scopes = _CONTENTS_DECODER.decode(bucket.tables[table])
+        if bucket.is_estimate or lossy_scopes is None or any(map(self._is_selected, lossy_scopes)):
+            self._estimated_tables.add(table)
+        return {scope: items for scope, items in counts.items() if self._is_selected(scope)}
+
+    def _is_selected(self, scope: bytes) -> bool:
+        return scope == _NO_SCOPE or self._selection.includes(_SCOPE_DECODER.decode(scope))
+
+    def _sum(self, table: int) -> dict[bytes, int]:
+        counts, lossy_scopes = self._sums.pop(table).contents()
+        if lossy_scopes:
+            self._estimated_tables.add(table)
+        return counts.get(_NO_SCOPE, {})
+
+    def rankings(self, prefixes: ClientPrefixes, limit: int) -> Iterator[tuple[str, Ranking]]:
+        def rank(table: int, counts: Mapping[bytes, int], to_text: Callable[[bytes], str]) -> Ranking:
+            return _rank(counts, lambda key, count: Row(to_text(key), count), limit, table in estimated)
+
+        estimated = self._estimated_tables
+        by_rcode = self._sum(_NAMES)
+        names: Counter[bytes] = Counter()
+        for key, count in by_rcode.items():
+            names[key[:-1]] += count
+        yield "names", rank(_NAMES, names, name_to_text)
+        failing = {key: count for key, count in by_rcode.items() if key[-1]}
+        yield "failing", _rank(failing, _failing_row, limit, _NAMES in estimated)
+        yield "clients", rank(_CLIENTS, self._sum(_CLIENTS), prefixes.to_text)
+        types = self._sum(self._types_table)
+        yield "types", rank(self._types_table, types, lambda key: type_name(int.from_bytes(key)))
+        yield "zones", rank(_STEPS, self._zones, bytes.decode)
+        yield "views", rank(_STEPS, self._views, bytes.decode)
+        rcodes = {name.encode(): count for name, count in sum(self.series.values(), Counter()).items()}
+        yield "rcodes", rank(self._steps_table, rcodes, bytes.decode)
+
+
+def _failing_row(key: bytes, count: int) -> Row:
+    return Row(name_to_text(key[:-1]), count, rcode_name(key[-1]))
+
+
+def _rank(
+    counts: Mapping[bytes, int], to_row: Callable[[bytes, int], Row], limit: int, is_estimate: bool
+) -> Ranking:
+    rows: list[Row] = []
+    size = 0
+    omitted_count = 0
+    for key, count in nsmallest(limit + 1, counts.items(), key=lambda item: (-item[1], item[0])):
+        row = to_row(key, count)
+        size += len(row.key) + _ROW_OVERHEAD_BYTES
+        if len(rows) == limit or size > limits.QUERY_RANKING_BYTES:
+            omitted_count = count
+            break
+        rows.append(row)
+    rows.sort(key=lambda row: (-row.count, row.key, row.rcode))
+    return Ranking(tuple(rows), is_estimate, omitted_count)
