@@ -86,6 +86,42 @@ def test_port_conflict_suggests_a_command(use, protocol, tmp_path, monkeypatch, 
         assert re.search(rf": run make cluster ARGS='--profile lan --{use}-port \d+'$", refused())
 
 
+def test_another_address_needs_a_token_and_forwards_only_on_request(tmp_path):
+    def configured(*options):
+        aspen(*dev(tmp_path / "dev", 1), *options, code=Exit.FAILED)
+        file = tmp_path / "dev" / "node-1" / "node.toml"
+        loaded = load_config(config_file=file, environment={"ASPEN_CLUSTER_SECRET": "s" * 32}, flags={})
+        loaded.validate()
+        return loaded.config
+
+    config = configured("--host=127.0.0.2")
+    token_file = tmp_path / "dev" / "admin-token"
+    assert config.admin_token == token_file.read_text().strip()
+    assert stat.S_IMODE(token_file.stat().st_mode) == 0o600
+    for addresses in (config.dns_addresses, config.http_addresses):
+        assert [host for host, _ in addresses] == ["127.0.0.1", "127.0.0.2"]
+    assert (config.quic_host, config.dns_server.forward_for) == ("127.0.0.1", [])
+
+    config = configured("--forward-for=10.0.0.0/8", "--resolver=127.0.0.3")
+    assert (config.dns_server.forward_for, config.dns_server.resolvers) == (["10.0.0.0/8"], ["127.0.0.3"])
+    assert config.admin_token is None
+
+
+@pytest.mark.parametrize(
+    ("options", "says"),
+    [
+        ("--host=laptop", "not an IP address"),
+        ("--host=192.0.2.77", "not an address of this machine"),
+        ("--forward-for=10.0.0.0/8", "--forward-for requires --resolver"),
+        ("--forward-for=0.0.0.0/0 --resolver=127.0.0.3", "open resolver"),
+        ("--forward-for=10.0.0.0/8 --resolver=127.0.0.1:5301 --dns-port=5300", "would loop"),
+    ],
+)
+def test_bad_network_options_start_nothing(tmp_path, options, says):
+    aspen(*dev(tmp_path / "dev", 2), *options.split(), code=Exit.USAGE, says=says)
+    assert not (tmp_path / "dev").exists()
+
+
 def test_address_is_not_printed_before_a_node_listens(tmp_path):
     assert "http://" not in aspen(*dev(tmp_path / "dev", 1), code=Exit.FAILED).stdout
 

@@ -4,6 +4,7 @@
 
     <data-dir>/dev.lock           locked while `aspen dev` is running
     <data-dir>/cookie             the cluster secret (mode 0600)
+    <data-dir>/admin-token        the admin token (mode 0600), which is used only with --host
     <data-dir>/node-<i>/          the data directory of node i
         identity.key              created up front, because each node.toml lists the other endpoint IDs
         node.toml                 the configuration, rewritten at every start; contains no secrets
@@ -31,6 +32,7 @@ import time
 from asyncio.subprocess import Process
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
@@ -40,9 +42,11 @@ from aspen.cli.failures import Exit
 from aspen.cli.node.run import PARENT_VARIABLE, PID_FILE, remove_pid, write_pid
 from aspen.cli.ports import bind_error
 from aspen.client import NodeClient
+from aspen.config.forwarding import forwarding_errors
+from aspen.config.sections import DnsServerConfig
 from aspen.config.sources import read_secrets
 from aspen.errors import AspenError, ConfigError
-from aspen.identity import Identity
+from aspen.identity import Identity, format_address
 from aspen.limits import DEV_LINE_BYTES, DEV_PORTS_MS, DEV_READY_MS, SHUTDOWN_MS
 
 HOST: Final = "127.0.0.1"
@@ -56,6 +60,7 @@ _MAX_PORT: Final = 65_535
 _DEFAULT_HTTP_PORT: Final = 8080
 # The file's name dates from when the cluster secret was called a cookie.
 _SECRET_FILE: Final = "cookie"  # noqa: S105  a file name, not a secret
+_ADMIN_FILE: Final = "admin-token"
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +72,22 @@ class DevNode:
     dns_port: int
     http_port: int
     quic_port: int
+    hosts: tuple[str, ...]
+    """The addresses for DNS and HTTP. QUIC always stays on loopback."""
+
+    @property
+    def is_exposed(self) -> bool:
+        return self.hosts != (HOST,)
+
+    @property
+    def token_file(self) -> Path | None:
+        """The generated admin token, if the node needs one and doesn't inherit it from the environment."""
+        is_inherited = os.environ.get("ASPEN_ADMIN_TOKEN") or os.environ.get("ASPEN_ADMIN_TOKEN_FILE")
+        return self.directory.parent / _ADMIN_FILE if self.is_exposed and not is_inherited else None
+
+    def bind_error(self, service: str, port: int, socket_type: socket.SocketKind) -> OSError | None:
+        hosts = (HOST,) if service == "quic" else self.hosts
+        return next(filter(None, (bind_error(host, port, socket_type) for host in hosts)), None)
 
     @property
     def http_url(self) -> str:
@@ -97,6 +118,30 @@ class DevNode:
         yield "quic", socket.SOCK_DGRAM, self.quic_port
 
 
+def listen_hosts(host_untrusted: str) -> tuple[str, ...]:
+    """Return the addresses to bind for --host, which always cover `HOST`. Raises `ConfigError`."""
+    try:
+        address = ip_address(host_untrusted)
+    except ValueError:
+        raise ConfigError(f"--host {host_untrusted[:100]!r} is not an IP address") from None
+    host = str(address)
+    if address.is_multicast or bind_error(host, 0, socket.SOCK_STREAM) is not None:
+        raise ConfigError(f"--host {host} is not an address of this machine: see `ip address`")
+    return (host,) if address.is_unspecified or host == HOST else (HOST, host)
+
+
+def forwarding_settings(
+    clients: list[str], resolvers: list[str], dns_addresses: Sequence[tuple[str, int]]
+) -> dict[str, object]:
+    """Return the settings for --forward-for and --resolver. Raises `ConfigError` if a node would."""
+    config = DnsServerConfig(forward_for=clients, resolvers=resolvers)
+    if errors := "; ".join(forwarding_errors(config, dns_addresses)):
+        errors = errors.replace("dns_server.forward_for", "--forward-for")
+        raise ConfigError(errors.replace("dns_server.resolvers", "--resolver"))
+    settings = {"dns_server.forward_for": clients, "dns_server.resolvers": resolvers}
+    return {name: value for name, value in settings.items() if value}
+
+
 @contextlib.contextmanager
 def lock_data_dir(data_dir: Path) -> Iterator[None]:
     """Lock the data directory. Raises `AspenError` if another process holds the lock."""
@@ -121,15 +166,23 @@ def lock_data_dir(data_dir: Path) -> Iterator[None]:
 def load_or_create_secret(data_dir: Path) -> str:
     """Return the cluster secret, generating it on first use."""
     file = data_dir / _SECRET_FILE
+    _create_secret_once(file)
+    return read_secrets("the secret of `aspen dev`", file)[0]
+
+
+def _create_secret_once(file: Path) -> None:
     with contextlib.suppress(FileExistsError):
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         with os.fdopen(descriptor, "w", encoding="ascii") as stream:
             stream.write(secrets.token_urlsafe(24) + "\n")
-    return read_secrets("the secret of `aspen dev`", file)[0]
 
 
 def prepare(
-    data_dir: Path, node_count: int, ports: Sequence[int], settings: Mapping[str, str]
+    data_dir: Path,
+    node_count: int,
+    hosts: tuple[str, ...],
+    ports: Sequence[int],
+    settings: Mapping[str, object],
 ) -> list[DevNode]:
     """Create each node's directory, identity and configuration file.
 
@@ -151,11 +204,14 @@ def prepare(
             dns_port=dns_port + index,
             http_port=http_port + index,
             quic_port=quic_port + index,
+            hosts=hosts,
         )
         for index in range(node_count)
     ]
     _check_overlaps(dev_nodes)
     _check_ports(dev_nodes)
+    if token_file := dev_nodes[0].token_file:
+        _create_secret_once(token_file)
     peers = {}
     for node in dev_nodes:
         node.directory.mkdir(mode=0o700, exist_ok=True)
@@ -167,7 +223,7 @@ def prepare(
     return dev_nodes
 
 
-def _render_node_toml(node: DevNode, peers: list[str], settings: Mapping[str, str]) -> str:
+def _render_node_toml(node: DevNode, peers: list[str], settings: Mapping[str, object]) -> str:
     values: dict[str, object] = {
         "node_id": node.node_id,
         "node_name": f"dev-{node.node_id}",
@@ -180,6 +236,11 @@ def _render_node_toml(node: DevNode, peers: list[str], settings: Mapping[str, st
         "init": node.node_id == 1,
         **settings,
     }
+    if node.is_exposed:
+        values["dns_server.host"] = node.hosts
+        values["http_addr"] = [format_address((host, node.http_port)) for host in node.hosts]
+    if node.token_file:
+        values["admin_token_file"] = str(node.token_file)
     # JSON strings, numbers, booleans and lists of strings are also valid TOML.
     lines = "".join(f"{name} = {json.dumps(value)}\n" for name, value in values.items())
     return (
@@ -219,7 +280,7 @@ def _first_port_error(nodes: list[DevNode]) -> str | None:
     """Return an error message for the first port that cannot be bound, or None if all are free."""
     for node in nodes:
         for service, socket_type, port in node.listeners:
-            if (error := bind_error(HOST, port, socket_type)) is not None:
+            if (error := node.bind_error(service, port, socket_type)) is not None:
                 name = "UDP" if socket_type == socket.SOCK_DGRAM else "TCP"
                 problem = f"{name} port {port} of node {node.node_id} can't be bound ({error.strerror})"
                 return f"{problem}: {_suggest_free_port(service, nodes)}"
@@ -248,7 +309,9 @@ def _find_free_range(service: str, nodes: list[DevNode]) -> int | None:
     search_end = min(requested + _PORT_SEARCH_STEPS * _PORT_STEP, _MAX_PORT + 1 - len(nodes))
     for first in range(requested + _PORT_STEP, search_end, _PORT_STEP):
         ports = range(first, first + len(nodes))
-        bind_errors = (bind_error(HOST, port, socket_type) for port in ports for socket_type in socket_types)
+        bind_errors = (
+            nodes[0].bind_error(service, port, socket_type) for port in ports for socket_type in socket_types
+        )
         if other_services_ports.isdisjoint(ports) and not any(bind_errors):
             return first
     return None
@@ -396,10 +459,13 @@ def _ready_banner(nodes: Sequence[DevNode], data_dir: Path) -> list[str]:
     addr_option = f" --addr {last.http_url}" if len(nodes) > 1 else ""
     lines = ["", f"Aspen is ready: {len(nodes)} node{'s' if len(nodes) > 1 else ''}, data in {data_dir}"]
     for node in nodes:
-        dns = f"DNS {HOST}:{node.dns_port} (UDP, TCP)"
+        dns = f"DNS {format_address((node.hosts[-1], node.dns_port))} (UDP, TCP)"
+        http = f"HTTP http://{format_address((node.hosts[-1], node.http_port))}"
         quic = f"QUIC {HOST}:{node.quic_port}"
-        lines.append(f"  node {node.node_id}:  {dns}   HTTP {node.http_url}   {quic}")
+        lines.append(f"  node {node.node_id}:  {dns}   {http}   {quic}")
     lines += ["", "Try, in another terminal:"]
+    if first.token_file:
+        lines.append(f'  export ASPEN_ADMIN_TOKEN="$(cat {shlex.quote(str(first.token_file))})"')
     if first.http_port != _DEFAULT_HTTP_PORT:
         lines.append(f"  export ASPEN_ADDR={first.http_url}")
     lines += [
@@ -414,6 +480,8 @@ def _ready_banner(nodes: Sequence[DevNode], data_dir: Path) -> list[str]:
     if len(nodes) > 1:
         lines.append(f"  kill -9 $(cat {last.pid_file})    # then check the status again")
     lines += ["", f"Dashboard: {first.http_url}/ui/"]
+    if first.is_exposed:
+        lines.append("Sign in with the admin token. HTTP isn't encrypted, so use a network that you trust.")
     return [*lines, "Ctrl-C stops all nodes. The data is kept for the next run.", ""]
 
 
