@@ -84,6 +84,36 @@ def test_record_fails_over_until_the_check_ends(page, ui_node, servers, width):
     assert records(ui_node, name) == {"A": [SECOND]}
 
 
+def test_records_page_shows_the_state_of_a_failover_name(page, ui_node, servers, width):
+    service = f"state{width}"
+    name = f"{service}.example"
+    config = {"check": f"tcp:{servers.port}", "addresses": [FIRST], "backups": [BACKUP], "every_ms": 200}
+    target = api(ui_node, "PUT", f"/v1/checks/{service}", config | {"timeout_ms": 200})["names"][0]
+    zone(ui_node, name)
+    change = {"op": "set", "name": "www", "type": "ALIAS", "data": [target]}
+    api(ui_node, "POST", f"/v1/zones/{name}/records", {"changes": [change]})
+    visit(page, f"zones/{name}")
+    lines = page.locator(".alias-state > div")
+    expect(lines).to_have_text(["2 of 2 passing", f"Answers with {FIRST}"])
+    servers.stop(FIRST)
+    expect(lines).to_have_text(["failed over to the backup", f"Answers with {BACKUP}", f"Failing: {FIRST}"])
+    shows(page, "1 name degraded")
+    servers.stop(BACKUP)
+    outage = ["nothing passes", f"Answers with {FIRST}", f"Failing: {FIRST}, {BACKUP}"]
+    expect(lines).to_have_text(outage)
+    shows(page, "1 name down")
+    look(page, "records-failover")
+    visit(page, f"services?q={service}")
+    shows(page, "1 of 2 in DNS, but 1 failing")
+
+    rights = [f"zone:{name}", f"keys:aspen/services/{service}/"]
+    visit(page, f"zones/{name}", token(ui_node, f"{service}-both", read=rights))
+    expect(lines).to_have_text(outage)
+    visit(page, f"zones/{name}", token(ui_node, f"{service}-zone", read=rights[:1]))
+    expect(lines).to_have_text([f"Answers with {FIRST}"])
+    api(ui_node, "DELETE", f"/v1/checks/{service}")
+
+
 def test_review_of_a_private_name_warns_that_the_service_is_public(page, ui_node, servers, width):
     name = f"private{width}.example"
     zone(ui_node, name, ("www", "A", FIRST))

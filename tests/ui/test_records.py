@@ -282,10 +282,42 @@ def test_record_is_disabled_with_a_comment(page, ui_node):
     look(page, "annotated")
     link(page, "History").click()
     button(page, "Undo the change").first.click()
-    page.get_by_role("dialog").get_by_role("button", name="Undo").click()
-    shows(page, "Undid the change.")
+    unsaved(page, "− api A 192.0.2.17 (disabled)", "+ api A 192.0.2.17", "− api A ; until Monday")
     look(page, "annotated-history")
+    assert len(shop.answers("api")) == 1
+    save(page, "2 changes")  # The comment is shown with the other record now.
     assert len(shop.answers("api")) == 2
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        {"op": "comment", "comments": [{"content": "new"}]},
+        {"op": "set", "ttl": 60, "data": ["192.0.2.3"], "comments": []},
+        {"op": "set", "name": "fresh", "data": ["192.0.2.3"], "comments": [{"content": "new"}]},
+        {"op": "disable"},
+        {"op": "enable"},
+        {"op": "delete"},
+    ],
+    ids=lambda edit: edit["op"],
+)
+def test_staged_undo_restores_comments_and_disabled_records(wide, shop, edit):
+    def change(**fields):
+        api(shop.node, "POST", f"{shop.path}/records", {"changes": [{"name": "db", "type": "A"} | fields]})
+
+    def addresses():
+        return api(shop.node, "GET", f"{shop.path}/records?type=A&inactive=true")["records"]
+
+    change(op="set", ttl=77, data=["192.0.2.1"], disabled=["192.0.2.2"], comments=[{"content": "old"}])
+    before = addresses()
+    change(**edit)
+    visit(wide, f"{shop.place}/history")
+    button(wide, "Undo the change").first.click()
+    shows(wide, "To undo the change made")
+    assert addresses() != before
+    button(wide, "Save").click()
+    shows(wide, "Saved")
+    assert addresses() == before
 
 
 def test_comment_of_another_user_appears(wide, shop):

@@ -19,6 +19,7 @@ import { zoneRoute } from "./hosts.js";
 import { restoreButton, variantMenu, zoneMenu } from "./menu.js";
 import { zoneWarnings } from "./overdue.js";
 import { Draft } from "./records/draft.js";
+import { FailoverNames } from "./records/failover.js";
 import { mountHistory } from "./records/history.js";
 import { parseOwner, toUnicode } from "./records/names.js";
 import { Records } from "./records/records.js";
@@ -93,12 +94,13 @@ export async function mount(root, { signal: pageSignal, go, rest, query }) {
     };
     let zone;
     let draft;
+    let failover;
     let saveController;
     let status;
     let isPolling;
     let viewNames = [];
     const drawHead = () => {
-      show(state, badges(zone, status));
+      show(state, badges(zone, status), failover?.badge());
       const menuState = [zone.settings, zone.signed, zone.secondary?.primaries, zone.variants, zone.exists];
       redraw(actions, menuState, () => [
         viewPicker(zone, viewNames, { go, suffix: tab === "history" ? "/history" : "" }),
@@ -113,6 +115,7 @@ export async function mount(root, { signal: pageSignal, go, rest, query }) {
         Object.assign(zone, { variants: undefined, exists: undefined }, await read()); // The node may omit them.
         drawHead();
         await draft?.refresh(zone);
+        await failover?.poll();
       } catch (error) {
         if (error.status === 404) reload(); // The header reports other failures.
       }
@@ -136,11 +139,13 @@ export async function mount(root, { signal: pageSignal, go, rest, query }) {
         await { signing, settings }[tab].mount(element, { zone, signal, go, query, reload });
       } else {
         draft = new Draft(zone, signal);
+        failover = new FailoverNames(draft);
+        failover.addEventListener("change", drawHead);
         let records = null;
         saveController = new SaveController(draft, tab === "" && ((target) => records.add(target)));
         showBody(element, saveController.saveBar.element);
         if (tab === "history") mountHistory(element, draft);
-        else records = new Records(element, draft, { query, signal, go });
+        else records = new Records(element, draft, { query, signal, go, failover });
         await draft.load();
       }
       live.subscribe(poll, signal);

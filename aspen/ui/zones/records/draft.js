@@ -41,6 +41,7 @@ warnBeforeUnload(() => unpersistedZones.size > 0);
 
 export const rrsetKey = ({ name, type }) => `${name} ${type}`;
 export const liveRecords = (set) => [...new Set(set.data)].filter((data) => data !== null);
+export const servedRecords = (set) => liveRecords(set).filter((data) => !isDisabled(data));
 
 /** Return true if two RRsets have the same records. The SOA serial is ignored, as every change raises it. */
 export function sameRecords(a, b, type = a.type) {
@@ -98,6 +99,8 @@ export function recordRows(set) {
  */
 export class Draft extends EventTarget {
   saved = new Map();
+  /** The served ALIAS records by name, as `{name, target, addresses}`. `saved` omits their addresses. */
+  aliases = new Map();
   /** A number that changes whenever `saved` does. */
   savedVersion = 0;
   /** The serial of `saved`, or null until the first records have loaded. */
@@ -268,16 +271,23 @@ export class Draft extends EventTarget {
 
   #setSaved(sets, serial, isWhole) {
     const isServedAlias = ({ type, data }) => type === "ALIAS" && !data.every(isDisabled);
-    const aliases = new Set(sets.filter(isServedAlias).map(({ name }) => name));
+    const aliases = new Map();
+    for (const set of sets.filter(isServedAlias)) {
+      // An RRset that is taken over from `saved` comes without its addresses.
+      const addresses = set === this.saved.get(rrsetKey(set)) ? this.aliases.get(set.name).addresses : [];
+      aliases.set(set.name, { name: set.name, target: servedRecords(set)[0], addresses });
+    }
     const saved = new Map();
     for (const set of sets) {
       const old = this.saved.get(rrsetKey(set));
       const isDerived = aliases.has(set.name) && ["A", "AAAA"].includes(set.type);
       const isUnchanged = old?.ttl === set.ttl && `${old.data}` === `${set.data}` && sameComments(old, set);
       const hasSameOrigin = old?.state === set.state && `${old?.zone_data}` === `${set.zone_data}`;
-      if (!isDerived) saved.set(rrsetKey(set), isUnchanged && hasSameOrigin ? old : set);
+      const alias = aliases.get(set.name);
+      if (isDerived) alias.addresses = [...new Set([...alias.addresses, ...servedRecords(set)])];
+      else saved.set(rrsetKey(set), isUnchanged && hasSameOrigin ? old : set);
     }
-    Object.assign(this, { saved, serial, isComplete: isWhole });
+    Object.assign(this, { saved, aliases, serial, isComplete: isWhole });
     this.savedVersion++;
     this.persist();
   }

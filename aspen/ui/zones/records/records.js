@@ -10,6 +10,7 @@ import {
   h,
   loadingState,
   note,
+  redraw,
   refocus,
   row,
   setText,
@@ -25,6 +26,7 @@ import * as origins from "../views/origins.js";
 import { copyRecords, setDisabled, setTtls } from "./bulk.js";
 import { rrsetKey } from "./draft.js";
 import { Editor } from "./editor.js";
+import { aliasRemark } from "./failover.js";
 import { compileFilter } from "./filter.js";
 import { Grid } from "./grid.js";
 import { parseOwner, relativeName, toUnicode } from "./names.js";
@@ -67,10 +69,12 @@ export class Records {
   #filtered = { all: null, state: "", shown: [] };
   #timer = 0;
   #go;
+  #failover;
 
-  constructor(root, draft, { query, signal, go }) {
+  constructor(root, draft, { query, signal, go, failover }) {
     this.draft = draft;
     this.#go = go;
+    this.#failover = failover;
     this.#index = new RowIndex(draft, () => this.#onSort());
     const hint = "Filter by name, value or network";
     const value = query.get("q") ?? query.get("name");
@@ -84,7 +88,7 @@ export class Records {
     this.notices = h("div");
     this.grid = new Grid(`Records of ${draft.zone.name}`, COLUMNS, {
       renderRow: (record) => this.#row(record),
-      refreshRow: (record) => this.#selection.sync(record),
+      refreshRow: (record) => this.#refreshRow(record),
       signal,
     });
     this.#index.order.attach(this.grid.table);
@@ -95,7 +99,12 @@ export class Records {
     const originFilter = view && labelledCheck("Only differences", this.onlyDifferences);
     const controls = [this.filter, this.types, originFilter, this.count, this.bulkMenu, this.addButton];
     this.bar = h("div", { class: "filter", oninput: () => this.#onFilterInput() }, controls);
-    show(root, this.bar, editRestriction(draft) && h("p", { class: "lead quiet" }, editRestriction(draft)));
+    const warnings = h("div", { "aria-live": "polite" });
+    failover.addEventListener("change", () => {
+      redraw(warnings, failover.problems, () => failover.warnings());
+      this.#draw();
+    });
+    show(root, warnings, this.bar, editRestriction(draft) && h("p", { class: "lead quiet" }, editRestriction(draft)));
     const apex = note(`@ is the zone apex, ${toUnicode(stripDot(draft.zone.name))}.`);
     const scope = `You are editing the view ${view}. Changes here don’t affect the zone’s other clients.`;
     if (view && draft.mayChange()) root.append(h("p", { class: "lead quiet" }, scope));
@@ -361,6 +370,15 @@ export class Records {
     );
   }
 
+  #refreshRow(record) {
+    this.#selection.sync(record);
+    const place = record.set?.type === "ALIAS" && record.element.querySelector(".alias-state");
+    if (!place) return;
+    const alias = this.draft.aliases.get(record.set.name);
+    const state = this.#failover.states.get(record.set.name);
+    redraw(place, [alias, state], () => alias?.target === record.data && aliasRemark(alias, state));
+  }
+
   #row({ set, at, data, state }) {
     const { zone } = this.draft;
     const name = relativeName(set.name, zone.name);
@@ -396,6 +414,7 @@ export class Records {
           hasUnicodeTarget && aside(plainRdata(data)),
           set.state === "inherited" && aside("inherited"),
         ),
+        set.type === "ALIAS" && h("div", { class: "remark alias-state" }),
         zone.view && at === 0 && origins.originRemark(this.draft, set),
         isDisabled(data) && h("div", { class: "remark" }, badge("off", "disabled")),
         at === 0 && commentLines(set).map((text) => h("div", { class: "remark" }, text)),

@@ -7,7 +7,7 @@ import { dialog } from "../../dialog.js";
 import { announce, h, refocus } from "../../dom.js";
 import { pluralize } from "../../format.js";
 import { formatRelativeTime } from "../wording.js";
-import { alignRecords, liveRecords, rrsetKey, sameRecords } from "./draft.js";
+import { alignRecords, rrsetKey, sameContent, servedRecords } from "./draft.js";
 import { findingText, warningList } from "./findings.js";
 import { displayNameIn } from "./names.js";
 import { PtrOffers } from "./ptr.js";
@@ -60,11 +60,19 @@ export function entryDiff({ removed, added }, zone) {
 function revertEntry(sets, entry) {
   for (const set of entry.added.filter((item) => sets.has(rrsetKey(item)))) {
     const current = sets.get(rrsetKey(set));
-    const data = current.data.filter((item) => set.type !== "SOA" && !set.data.includes(item));
-    sets.set(rrsetKey(set), { ...current, data });
+    const isAdded = (item) => set.type === "SOA" || set.data.includes(item);
+    const reverted = isAnnotation(set)
+      ? { data: servedRecords(current), comments: [] }
+      : { data: current.data.filter((item) => !isAdded(item)) };
+    sets.set(rrsetKey(set), { ...current, ...reverted });
   }
-  for (const set of entry.removed.filter((item) => sets.has(rrsetKey(item))))
-    sets.set(rrsetKey(set), { ...set, data: [...sets.get(rrsetKey(set)).data, ...set.data] });
+  for (const set of entry.removed.filter((item) => sets.has(rrsetKey(item)))) {
+    const current = sets.get(rrsetKey(set));
+    const removed = fromApi(set);
+    const { comments } = isAnnotation(set) ? removed : current;
+    const { ttl } = isAnnotation(set) && servedRecords(current).length ? current : removed;
+    sets.set(rrsetKey(set), { ...current, ttl, comments, data: [...current.data, ...removed.data] });
+  }
 }
 
 /** Preview and run an undo on the node, for changes that the browser can't stage. */
@@ -112,48 +120,52 @@ export async function prepareUndo(draft, isTarget) {
     laterEntries.push(await loadFullEntry(draft, item));
   const canUndoLocally = draft.isComplete && laterEntries.every(({ complete }) => complete);
   const entry = laterEntries.pop();
-  const items = ({ removed, added }) => [...removed, ...added];
-  const keys = new Set(items(entry).map(rrsetKey));
-  const hasAnnotations = [entry, ...laterEntries]
-    .flatMap(items)
-    .some((set) => isAnnotation(set) && keys.has(rrsetKey(set)));
-  if (!canUndoLocally || hasAnnotations) return undoOnServer(draft, entry);
+  const items = [...entry.added, ...entry.removed];
+  // Restoring an ALIAS also restores the address records derived from it, which the draft doesn't have.
+  const aliases = entry.removed
+    .filter((set) => set.type === "ALIAS" && !isAnnotation(set))
+    .map(({ name }) => name);
+  const isAddressOf = (names, { name, type }) => names.includes(name) && /^A+$/.test(type);
+  const allAliases = [...aliases, ...draft.aliases.keys()];
+  const hasHiddenAnnotation = items.some((set) => isAnnotation(set) && isAddressOf(allAliases, set));
+  if (!canUndoLocally || hasHiddenAnnotation) return undoOnServer(draft, entry);
 
-  // Restoring an ALIAS also restores the address records derived from it.
-  const aliases = entry.removed.filter(({ type }) => type === "ALIAS").map(({ name }) => name);
-  const affected = [...entry.added, ...entry.removed].filter(
-    ({ name, type }) => !(aliases.includes(name) && /^A+$/.test(type)),
-  );
+  const affected = items.filter((set) => !isAddressOf(aliases, set));
   const sets = new Map(affected.map((set) => [rrsetKey(set), draft.stored(set)]));
   for (const item of laterEntries) revertEntry(sets, item);
   const afterEntry = new Map(sets);
   revertEntry(sets, entry);
+  // In a draft, deleting the last record of an RRset deletes its comments too.
+  const keepsOnlyComments = (old) => !old.data.length && old.comments.length && draft.stored(old).data.length;
+  if ([...sets.values()].some(keepsOnlyComments)) return undoOnServer(draft, entry);
 
   const names = Map.groupBy(draft.sets(), ({ name }) => name);
   const cnameConflicts = ({ name, type, data }) =>
-    (data.length ? (names.get(name) ?? []) : [])
+    (servedRecords({ data }).length ? (names.get(name) ?? []) : [])
       .map((set) => draft.get(set))
-      .filter((set) => liveRecords(set).length && (set.type === "CNAME") !== (type === "CNAME"));
+      .filter((set) => servedRecords(set).length && (set.type === "CNAME") !== (type === "CNAME"));
   const restore = (old) => {
     const current = draft.get(old);
     draft.put(current, {
       ttl: old.data.length ? old.ttl : current.ttl,
       data: alignRecords((current.was ?? current).data, old.data),
+      comments: old.comments,
     });
   };
   const notes = [];
   const title = draft.changes.size ? "" : `To undo the change made ${formatRelativeTime(entry.at_ms)}, save `;
   // Apply deletions first, because they may make room for a CNAME.
-  for (const old of [...sets.values()].sort((a, b) => Math.sign(a.data.length) - Math.sign(b.data.length))) {
+  const rank = (set) => Math.sign(servedRecords(set).length);
+  for (const old of [...sets.values()].sort((a, b) => rank(a) - rank(b))) {
     const key = rrsetKey(old);
     const conflicting = cnameConflicts(old);
     const mayEdit = [old, ...conflicting].every((set) => draft.mayChange(set));
-    if (sameRecords(old, draft.get(old))) continue;
+    if (sameContent(old, draft.get(old))) continue;
     if (
       mayEdit &&
       !conflicting.length &&
       !draft.changes.has(key) &&
-      sameRecords(afterEntry.get(key), draft.stored(old))
+      sameContent(afterEntry.get(key), draft.stored(old))
     ) {
       restore(old);
       continue;
