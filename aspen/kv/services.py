@@ -25,7 +25,7 @@ from aspen.base.tasks import Pace
 from aspen.errors import HttpError, InputError, KeyValueStoreError, with_advice
 from aspen.http.audit_notes import record_note
 from aspen.http.server.connection import streaming
-from aspen.http.server.request import bad_query
+from aspen.http.server.request import bad_query, unquote_text
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.service import Request, StreamSignal
 from aspen.http.server.stall_guard import StallGuard
@@ -388,7 +388,7 @@ class ServiceRoutes:
 
 def parse_instance_path(path: str) -> tuple[str, str, bytes]:
     """Parse `<service>/<id>` into the service name, instance ID and key. Raises `HttpError`, `InputError`."""
-    service, _, instance_id = path.partition("/")
+    service, _, instance_id = map(unquote_text, path.partition("/"))
     if not instance_id:
         raise HttpError(404, "not_found", "the path of an instance is /v1/services/<service>/<id>")
     return service, instance_id, service_key(service, instance_id)

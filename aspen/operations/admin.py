@@ -187,7 +187,13 @@ _ACCESS_TYPES: Final = "aspen.http.tokens:"
 _token: Final = partial(
     Operation,
     tag="tokens",
-    in_path=(PathParameter("name", "The token's name. It may contain a-z, 0-9, `-` and `_`."),),
+    in_path=(
+        PathParameter(
+            "name",
+            "The token's name. It may contain a-z, 0-9, `-` and `_`.",
+            reader="aspen.http.server.request:unquote_text",
+        ),
+    ),
 )
 TOKENS: Final = Operation(
     "GET /v1/tokens",

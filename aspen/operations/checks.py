@@ -184,7 +184,11 @@ class CheckList(msgspec.Struct, frozen=True):
     checks: tuple[CheckSummary, ...]
 
 
-_SERVICE: Final = PathParameter("service", "The service's name, which must be a DNS label.")
+_SERVICE: Final = PathParameter(
+    "service",
+    "The service's name, which must be a DNS label.",
+    reader="aspen.http.server.request:unquote_text",
+)
 _DRY_RUN: Final = Parameter(
     "dry_run", "Validate the request and report its effect, but change nothing.", bool
 )

@@ -31,7 +31,11 @@ from aspen.operations.registry import (
     TargetGroup,
 )
 
-_SERVICE: Final = PathParameter("service", "The service's name, which must be a DNS label.")
+_SERVICE: Final = PathParameter(
+    "service",
+    "The service's name, which must be a DNS label.",
+    reader="aspen.http.server.request:unquote_text",
+)
 _INSTANCE: Final = PathParameter(
     "instance",
     "`<service>/<id>`, where both parts are DNS labels.",

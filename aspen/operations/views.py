@@ -18,7 +18,7 @@ from aspen.operations import (
 
 _TYPES: Final = "aspen.zones.routes.views:"
 _NAME: Final = PathParameter(
-    "view", "The view's name.", reader="aspen.dns.zones.variant_name:check_view_name", slashes=False
+    "view", "The view's name.", reader="aspen.zones.routes.types:view_from_path", slashes=False
 )
 _NO_VIEW: Final = {404: "The view doesn't exist."}
 _CONFLICT: Final = {409: "Another view has one of the networks, keys or secondaries."}

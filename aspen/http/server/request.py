@@ -59,6 +59,11 @@ def unquote(text_untrusted: str) -> bytes:
     return unquote_to_bytes(raw)
 
 
+def unquote_text(text_untrusted: str) -> str:
+    """Decode a name in a path, so that an error message can quote it as the user typed it."""
+    return unquote(text_untrusted).decode("utf-8", "replace")
+
+
 def parse_query_string(
     request: Request, parsers: Mapping[str, Callable[[bytes], object]], *, ignore_unknown: bool
 ) -> Query:

@@ -47,7 +47,7 @@ _ZONE_ID: Final = PathParameter(
     slashes=False,
 )
 _VIEW_NAME: Final = PathParameter(
-    "view", "The view's name.", reader="aspen.dns.zones.variant_name:check_view_name", slashes=False
+    "view", "The view's name.", reader="aspen.zones.routes.types:view_from_path", slashes=False
 )
 _INVALID_REQUEST: Final = {422: "The request is invalid, breaks a rule, or exceeds the token's permissions."}
 # The handlers decode the bodies themselves, so that an unknown zone gives 404 even if the body is invalid.
@@ -64,7 +64,11 @@ _zone_operation: Final = partial(
     _operation, errors={404: "There is no such zone or key.", **_INVALID_REQUEST}, in_path=(_ZONE_ID,)
 )
 _key_operation: Final = partial(
-    _zone_operation, in_path=(_ZONE_ID, PathParameter("key", "The key tag.", slashes=False))
+    _zone_operation,
+    in_path=(
+        _ZONE_ID,
+        PathParameter("key", "The key tag.", reader="aspen.http.server.request:unquote_text", slashes=False),
+    ),
 )
 _metadata_operation: Final = partial(
     _zone_operation, in_path=(_ZONE_ID, PathParameter("kind", "The kind of metadata.", slashes=False))

@@ -14,9 +14,9 @@ from aspen.dns.text.reverse import address_of
 from aspen.dns.zones.acl import AclWarning
 from aspen.dns.zones.import_checks import ImportRemark
 from aspen.dns.zones.record_input import apex_from_text, zone_name_from_text
-from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.zones.variant_name import ZoneName, check_view_name
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.http.server.request import unquote
+from aspen.http.server.request import unquote_text
 from aspen.zones.aliases.reader import AliasLookup
 from aspen.zones.bulk.ptr import PtrOffer
 from aspen.zones.dnssec.admin import SigningKeyDetails
@@ -266,7 +266,11 @@ def zone_name_from_path(raw_untrusted: str) -> ZoneName:
     return zone_name_from_text(_name_in_path(raw_untrusted))
 
 
+def view_from_path(raw_untrusted: str) -> str:
+    return check_view_name(unquote_text(raw_untrusted))
+
+
 def _name_in_path(raw_untrusted: str) -> str:
-    text = unquote(raw_untrusted).decode("utf-8", "replace")
+    text = unquote_text(raw_untrusted)
     # The root zone is written `...`, because browsers remove `.` and `%2E` from a path.
     return "." if text == "..." else text
