@@ -23,7 +23,7 @@ from msgspec import inspect
 from aspen.http.server.routing import resolve_declared
 from aspen.operations import Operation, admin, bulk, forwards, grants, kv, reverse, views, zones
 
-_WITHOUT_CLIENT: Final = (admin.METRICS_HISTORY, admin.SEARCH, admin.TARGETS)
+_WITHOUT_CLIENT: Final = (admin.METRICS_HISTORY, admin.TARGETS)
 OPERATIONS: Final = (
     *(
         declared

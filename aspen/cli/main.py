@@ -27,6 +27,7 @@ COMMANDS: Final = {
     "config": "config:app",
     "zone": "zone.commands:app",
     "record": "record:app",
+    "search": "search:search",
     "view": "view:app",
     "forward": "forward:app",
     "migrate": "migrate:app",
@@ -51,7 +52,7 @@ app = Group(
     "come before or after the command. Durations take a unit, as in 500ms, 10s, 5m, 1h30m or 2d.",
     sections={
         "Run nodes": ["dev", "node", "cluster", "config", "relay"],
-        "Serve DNS": ["zone", "record", "view", "forward", "pkarr", "migrate"],
+        "Serve DNS": ["zone", "record", "search", "view", "forward", "pkarr", "migrate"],
         "Coordinate applications": ["kv", "service"],
         "Control access": ["token", "grant", "audit"],
         "Diagnose problems": ["doctor", "health", "peers", "dig", "version"],

@@ -6,6 +6,7 @@ Each command receives a `Nodes` object, which holds the common options and sends
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
@@ -35,7 +36,7 @@ from aspen.cli.ptr import (
     print_ptr_results,
 )
 from aspen.dns.zones.variant_name import split_view
-from aspen.errors import ClientNotFound, ConfigError
+from aspen.errors import ClientNotFound, ConfigError, InputError
 
 if TYPE_CHECKING:
     from aspen.client import requests, responses
@@ -335,6 +336,19 @@ app.command(name="replace-address")(bulk.replace_address)
 
 _SINGLE_WORD_TYPES: Final = frozenset(("A", "AAAA", "ALIAS", "CNAME", "DNAME", "EUI48", "EUI64", "NS", "PTR"))
 """Types whose data is a single word, so that each argument is always a separate record."""
+_COMMON_TYPES: Final = _SINGLE_WORD_TYPES | {"ANY", "CAA", "DS", "HTTPS", "MX", "SOA", "SRV", "TXT"}
+
+
+def _is_type(word: str) -> bool:
+    if word.upper() in _COMMON_TYPES:  # This saves most commands a slow import.
+        return True
+    from aspen.dns.text.presentation import type_number
+
+    try:
+        type_number(word)
+    except InputError:
+        return False
+    return True
 
 
 def _parse_record_arguments(words: list[str], output: Output) -> tuple[int | None, str, list[str]]:
@@ -358,7 +372,7 @@ def _is_unquoted_record(rrtype: str, data: list[str]) -> bool:
     if len(data) < 2 or len(data[0].split()) != 1 or rrtype in _SINGLE_WORD_TYPES:
         return False
     if rrtype not in ("TXT", "SPF"):
-        return True
+        return _is_type(rrtype)
     # Join text only if it is a single policy, such as SPF (`v=spf1 mx -all`) or DKIM (`k=rsa; p=…`).
     first, *others = data
     starts_policy = first.lower().startswith("v=") or first.endswith(";")
@@ -388,7 +402,15 @@ async def _find_zone_and_owner(
     is_ds = (rrtype or "").upper() == "DS"
     if name != typed_name and not view:
         return await _find_reverse_owner(zones, typed_name, absolute, rrtype)
-    return await zones.find_zone(with_view(parent if is_ds else absolute, view)), absolute
+    zone = await zones.find_zone(with_view(parent if is_ds else absolute, view))
+    is_apex = split_view(zone)[0].removesuffix(".") == name.lower().removesuffix(".")
+    if is_apex and rrtype and not _is_type(rrtype):
+        # pdnsutil and knotc take ZONE NAME TYPE. The node goes on to reject the type.
+        arguments = shlex.join(["--zone", with_view(name, view), rrtype])
+        output.note(
+            printable(f"if {rrtype} is a name in the zone, put --zone before the zone: {arguments} …")
+        )
+    return zone, absolute
 
 
 async def _find_reverse_owner(

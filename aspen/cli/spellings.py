@@ -64,6 +64,11 @@ _NOTIFY: Final = "Every change sends NOTIFY. Set the targets with `aspen zone co
 _NO_FLUSH: Final = "There is nothing to flush: every change to a zone is stored and served at once."
 _ZONE_SETTINGS: Final = "Use `aspen zone configure ZONE` to change settings, and `aspen zone show ZONE`."
 _METRICS: Final = "A node serves its statistics at /metrics. For its state, use `aspen cluster status`."
+_FAILOVER: Final = (
+    "Use `aspen service check SERVICE ADDRESS --check URL --name NAME` to make a name follow the servers "
+    "that work, and `aspen service list` for their state."
+)
+_SEARCH: Final = "Use `aspen search TEXT`."
 _DIG: Final = "Use `aspen dig NAME TYPE`."
 
 COMMAND_HINTS: Final = {
@@ -139,6 +144,8 @@ COMMAND_HINTS: Final = {
     "services register": "Use `aspen service register NAME --address ADDRESS --port PORT`.",
     "deregister": "Use `aspen service remove NAME ID`.",
     "service|services deregister|unregister": "Use `aspen service remove NAME ID`.",
+    "failover|fail-over|healthcheck|health-check|checks|gslb": _FAILOVER,
+    "service|record|zone failover|fail-over|healthcheck|health-check": _FAILOVER,
     "maint": _DRAIN,
     "service maint|maintenance|disable|enable": _DRAIN,
     "connect|intention|peering": "Aspen has no service mesh. For service discovery, see `aspen service`.",
@@ -163,6 +170,8 @@ COMMAND_HINTS: Final = {
     "kv lease keepalive|renew": "Use `aspen kv lease keep-alive LEASE`.",
     # Zones and records
     "zones|list-all-zones": "Use `aspen zone list`.",
+    "find|grep|search-data": _SEARCH,
+    "zone|record|kv|service search|find|grep": _SEARCH,
     "zone list-all": "Use `aspen zone list`.",
     "create-zone|addzone": "Use `aspen zone create ZONE --ns NAME`.",
     "delete-zone|delzone|zone-purge": "Use `aspen zone delete ZONE`.",

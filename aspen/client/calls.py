@@ -30,6 +30,8 @@ from aspen.limits import (
     KV_SCAN_DEFAULT,
     PKARR_LIST_DEFAULT,
     PROFILE_FETCH_TIMEOUT_MS,
+    SEARCH_SCAN_MS,
+    ZONE_SEARCH_MS,
 )
 from aspen.operations import (
     Idempotency,
@@ -893,6 +895,16 @@ class NodeCalls(KvCalls):
         """
         response = await self.perform(admin.TICKET, Json, signed=signed, ttl=ttl_s)
         return cast("responses.TicketResponse", response)
+
+    async def search(self, text: str) -> responses.SearchAnswer:
+        """Find text in the zones, services, keys and packets that the token may read.
+
+        The results are incomplete if `stopped` isn't empty.
+        """
+        timeout_ms = ZONE_SEARCH_MS + 2 * SEARCH_SCAN_MS + CLIENT_REQUEST_MS
+        return cast(
+            "responses.SearchAnswer", await self.perform(admin.SEARCH, Json, q=text, timeout_ms=timeout_ms)
+        )
 
     async def peers(self) -> responses.PeersStatus:
         """Return the peers that this node knows, with their addresses and connections."""

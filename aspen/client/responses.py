@@ -691,6 +691,22 @@ class TokenRevoked(TypedDict):
     name: str
 
 
+class Hit(TypedDict):
+    kind: str
+    within: str
+    name: str
+    type: str
+    value: str
+
+
+class SearchAnswer(TypedDict):
+    hits: list[Hit]
+    searched: dict[str, int]
+    stopped: list[str]
+    stop_reasons: dict[str, Literal["hits", "time"]]
+    readable_zones: int
+
+
 class Grant(TypedDict):
     subject: str
     read: list[str]

@@ -6,6 +6,7 @@ import ipaddress
 import re
 from contextlib import suppress
 
+from aspen.dns.text.lenient import ascii_name
 from aspen.errors import InputError
 from aspen.limits import ZONE_SEARCH_CHARS
 
@@ -25,4 +26,14 @@ def compile_text_query(text_untrusted: str) -> re.Pattern[str]:
         digit = r"\d" if "." in text else r"[\da-f]"
         # Match any of the spellings, unless a digit comes directly before or after it.
         return re.compile(rf"(?<!{digit})({'|'.join(map(re.escape, spellings))})(?!{digit})")
-    return re.compile(re.escape(text))
+    spellings = [text] if text.isascii() else [text, *_dns_spellings(text_untrusted.strip())]
+    return re.compile("|".join(map(re.escape, spellings)))
+
+
+def _dns_spellings(text: str) -> list[str]:
+    """Return non-ASCII text as it is written in strings (RFC 1035 §5.1) and in names (RFC 5890)."""
+    octets = text.encode(errors="surrogateescape").lower()
+    spellings = ["".join(chr(octet) if octet < 0x80 else f"\\{octet}" for octet in octets)]
+    with suppress(InputError):
+        spellings.append(ascii_name(text, lambda _note: None).lower())
+    return spellings

@@ -15,7 +15,7 @@ import {
   table,
   truncatedId,
 } from "./dom.js";
-import { formatCount, keyFromText, keyFromUrl, keyText, pluralize, visibleText } from "./format.js";
+import { formatCount, keyFromUrl, keyText, pluralize, visibleText } from "./format.js";
 import { PUBLIC_KEY } from "./packets/packets.js";
 import { mayRead } from "./rights.js";
 import { zonePage } from "./zones/hosts.js";
@@ -27,7 +27,6 @@ import { zoneLabel } from "./zones/wording.js";
 export const title = "Search";
 
 const SEARCH_TIMEOUT_MS = 30_000;
-const MAX_QUERY_CHARS = 255;
 const INITIAL_HITS = 10; // Per section, so that many records don't push the other sections out of view.
 const HEALTH_BADGES = { passing: "well", failing: "bad", pending: "off", drained: "off" };
 const NOUNS = { zone: "zone", service: "service instance", key: "key", packet: "packet" };
@@ -62,11 +61,7 @@ export async function mount(root, { signal, query, go }) {
     return show(root, heading(title), emptyState("Enter a name, an address or any text in the search box"));
   show(root, heading(title), loadingState());
   try {
-    const responses = await Promise.all(spellings(term).map((text) => search(text, signal)));
-    const hits = new Map(
-      responses.flatMap((response) => response.hits).map((hit) => [JSON.stringify(hit), hit]),
-    );
-    return show(root, results(term, [...hits.values()], responses));
+    return show(root, results(term, await search(term, signal)));
   } catch (error) {
     return show(
       root,
@@ -80,22 +75,10 @@ export function search(text, signal) {
   return json(`/v1/search?q=${encodeURIComponent(text)}`, { signal, timeoutMs: SEARCH_TIMEOUT_MS });
 }
 
-/**
- * Return the encodings to search for. Zones store non-ASCII text as xn-- labels in names (RFC 5890) and as
- * \DDD escapes in strings (RFC 1035 §5.1).
- */
-function spellings(text) {
-  if (/^[ -~]*$/.test(text)) return [text];
-  const escaped = keyFromText(text).replace(/[\x80-\xff]/g, (octet) => `\\${octet.charCodeAt(0)}`);
-  const name = /^[\p{L}\p{N}._-]+$/u.test(text) && URL.parse(`http://${text}`)?.hostname;
-  return [text, ...[escaped, name].filter((form) => form && form.length <= MAX_QUERY_CHARS)];
-}
-
-/** Describe what was searched for all spellings of the term, as in ["10 of 317 zones", "5 keys"]. */
-function describeSearched(responses) {
-  const zoneCount = responses[0].readable_zones;
+/** Describe what was searched, as in ["10 of 317 zones", "5 keys"]. */
+function describeSearched({ searched, readable_zones: zoneCount }) {
   return Object.entries(NOUNS).flatMap(([kind, noun]) => {
-    const number = Math.min(...responses.map(({ searched }) => searched[kind] ?? 0));
+    const number = searched[kind] ?? 0;
     if (kind === "zone" && number < zoneCount)
       return `${formatCount(number)} of ${pluralize(zoneCount, noun)}`;
     return number ? pluralize(number, noun) : [];
@@ -103,19 +86,20 @@ function describeSearched(responses) {
 }
 
 /** Return a warning for each reason why the search stopped early. */
-function stopWarnings(responses) {
-  const stops = responses.flatMap((response) => Object.entries(response.stop_reasons));
+function stopWarnings(response) {
+  const stops = Object.entries(response.stop_reasons);
   return [...Map.groupBy(stops, ([, reason]) => reason)].map(([reason, group]) => {
-    const sources = listFormat.format(new Set(group.map(([source]) => source)));
+    const sources = listFormat.format(group.map(([source]) => source));
     return `Results in ${sources} may be incomplete. ${STOP_ADVICE[reason]}`;
   });
 }
 
-function results(term, hits, responses) {
-  const warnings = stopWarnings(responses);
+function results(term, response) {
+  const { hits } = response;
+  const warnings = stopWarnings(response);
   const total = `${warnings.length ? "at least " : ""}${pluralize(hits.length, "result")}`;
   const nothing = warnings.length ? ": no results so far" : ": no results";
-  const searchedCounts = describeSearched(responses);
+  const searchedCounts = describeSearched(response);
   const key = mayRead("packets") && PUBLIC_KEY.exec(term.toLowerCase())?.[0];
   return [
     heading([h("mark", null, term), hits.length ? `: ${total}` : nothing]),

@@ -75,6 +75,9 @@ def test_list_tells_the_result_of_the_check_from_being_in_dns(check, addresses, 
     assert (summary["passing"], summary["failing"]) == (1, [DEAD])
     for instance in json.loads(sh("service list web --json").stdout)["instances"]:
         assert instance["health"] == ("failing" if instance["addresses"] == [DEAD] else "passing")
+    for hit in json.loads(sh("search web --json").stdout)["hits"]:
+        if hit["kind"] == "service":
+            assert hit["type"] == ("failing" if hit["value"] == DEAD else "passing")
     (served,) = json.loads(sh("service list web --passing --json").stdout)["instances"]
     assert served["addresses"] == [in_dns]
 
