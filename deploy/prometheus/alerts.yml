@@ -353,7 +353,9 @@ groups:
           severity: critical
         annotations:
           summary: "Validating resolvers reject {{ $value }} signed zones, whose parent has a wrong DS record."
-          description: Run aspen health to see the zones. Replace each DS record with the one that aspen zone ds prints.
+          description: >-
+            Run aspen health to see the zones. Unless another provider still serves a zone, replace its DS record
+            with the one that aspen zone ds prints.
 
       - alert: AspenAliasesFailing
         expr: aspen_aliases_failing{job="aspen"} > 0

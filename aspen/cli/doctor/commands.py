@@ -313,7 +313,7 @@ _HEALTH_HINTS: Final = {
     "certificate": "check the node's log for the renewal error; see docs/how-to/encrypted-dns.md",
     "resolvers": "check the resolver and the firewall; see docs/how-to/forwarding.md",
     "clock": "enable NTP (timedatectl set-ntp true)",
-    "chains": "give each zone's parent the DS record that `aspen zone ds` prints",
+    "chains": "unless another provider still serves a zone, give its parent the record from `aspen zone ds`",
 }
 _MEMBER_CHECKS: Final = frozenset({"membership", "members", "leader", "replica"})
 """Health checks that only a cluster member can pass."""

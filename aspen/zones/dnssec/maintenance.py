@@ -484,7 +484,10 @@ class KeyRollovers:
         return replace_rollover(ring, rollover, await self._with_deadlines(apex, rollover, ttl_s, now_s))
 
     async def _while_paused(self, apex: bytes, rollover: Rollover, now_s: int) -> Rollover:
-        """Note whether a secondary lags, so that it can be repaired during the pause. No deadline changes."""
+        """Note whether a secondary lags, so that it can be repaired during the pause. No deadline changes.
+
+        Only an operator's request gets here, because the leader's task pauses too.
+        """
         if not 0 < rollover.propagated_by_s <= now_s < rollover.expires_s:
             return rollover
         checked = await self._check_secondaries(apex, rollover, now_s)
