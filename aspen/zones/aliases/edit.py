@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import CNAME
-from aspen.dns.wire.name import label_offsets, name_to_text
+from aspen.dns.wire.name import name_to_text
 from aspen.errors import InputError
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import (
@@ -28,7 +28,7 @@ from aspen.state.zones.change import AliasChanges
 from aspen.state.zones.commands import UNSPECIFIED_TTL, ChangeKind, RecordUpdate
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import without_view
-from aspen.zones.aliases.resolution import approvals
+from aspen.zones.aliases.resolution import approvals, resolve_target
 from aspen.zones.draft.draft import DraftEntry, RecordEntry
 from aspen.zones.lookup.audiences import Clients
 
@@ -57,42 +57,52 @@ class AliasEdit:
         self._clients = Clients(self._zones)
         self.before = current_aliases(zones, apex)
         self.after = dict(self.before)
-        self._in_other_zones: dict[bytes, Alias | None] = {}
+        self._in_other_zones: dict[Alias, Alias | None] = {}
         """The results of `_find`, which are kept because many aliases of an import share a target."""
 
     def set(self, owner: bytes, target: bytes, ttl: int) -> None:
         """Add or replace an ALIAS. Raises `InputError` if it would form a loop, or its name is too long."""
-        if self._leads_to(target.lower(), owner):
-            raise InputError("an ALIAS can't point to itself, directly or through other ALIAS records")
         if len(alias_setting(self._apex, owner, self._view).encode()) > limits.SETTING_NAME_BYTES:
             raise InputError("the name is too long for an ALIAS")
         if ttl == UNSPECIFIED_TTL:
             ttl = limits.ALIAS_TTL_S
         alias = Alias(self._apex, owner, name_to_text(target), ttl, self._view)
         approved = approvals(self._clients, alias, self.before.get(owner))
-        self.after[owner] = replace(alias, approved=approved)
+        alias = replace(alias, approved=approved)
+        if self._forms_loop(alias):
+            raise InputError("an ALIAS can't point to itself, directly or through other ALIAS records")
+        self.after[owner] = alias
 
-    def _leads_to(self, name: bytes, owner: bytes) -> bool:
-        """Return True if the chain of aliases that starts at `name` reaches `owner`."""
+    def _forms_loop(self, alias: Alias) -> bool:
+        link = alias
         for _ in range(limits.ALIAS_LOOP_LINKS):
-            if name == owner or (link := self.after.get(name) or self._find(name)) is None:
+            target = link.canonical_target
+            if target == alias.owner or (following := self.after.get(target) or self._find(link)) is None:
                 break
-            name = link.canonical_target
-        return name == owner
+            link = following
+        return link.canonical_target == alias.owner
 
-    def _find(self, owner: bytes) -> Alias | None:
-        """Return the ALIAS that another zone has at a name. The closest zone and its variant come first."""
-        if owner not in self._in_other_zones:
-            store = self._zones.store
-            with store.read() as txn:
-                candidates = (
-                    get_alias(store, txn, owner[offset:], owner, view)
-                    for offset in label_offsets(owner)
-                    if owner[offset:] != self._apex
-                    for view in dict.fromkeys((self._view, ""))
-                )
-                self._in_other_zones[owner] = next(filter(None, candidates), None)
-        return self._in_other_zones[owner]
+    def _find(self, link: Alias) -> Alias | None:
+        """Return the ALIAS of another zone that `link` copies, if it can lead back to the edited records."""
+        key = replace(link, owner=b"")
+        if key not in self._in_other_zones:
+            found = self._copied_alias(link)
+            self._in_other_zones[key] = found if found is not None and self._sees_edit(found) else None
+        return self._in_other_zones[key]
+
+    def _copied_alias(self, link: Alias) -> Alias | None:
+        target = link.canonical_target
+        match resolve_target(self._clients.lookup_for(link), target, link.approved).answered_by:
+            case (apex, _, view) if apex != self._apex:
+                with self._zones.store.read() as txn:
+                    return get_alias(self._zones.store, txn, apex, target, view)
+        return None
+
+    def _sees_edit(self, alias: Alias) -> bool:
+        """No lookup can tell that, because the edited variant may not exist yet."""
+        return not self._view or all(
+            self._view in group.views for group in self._clients.lookup_for(alias).groups
+        )
 
     def inherit_unchanged(self) -> None:
         """Let a variant go on inheriting the aliases that were set again with the same target and TTL."""

@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from ipaddress import ip_address
-from itertools import takewhile
 from typing import Final, NamedTuple
 
 from aspen import limits
@@ -172,13 +171,8 @@ class _Rules(NamedTuple):
         results = [] if self.lookups is None else list(filter(None, map(self.lookups, names)))
         if len(results) < len(names):
             return Resolved({}, external_name=names[-1])
-        return Resolved(
-            self._external_addresses(last, results[-1]) if last.outside else _local_addresses(answer),
-            error=next((result.error for result in results if result.error), ""),
-            external_name=names[-1],
-            external_chain=tuple(name for result in results for name in result.chain),
-            answered_by=_answering_owner(last),
-        )
+        addresses = self._external_addresses(last, results[-1]) if last.outside else _local_addresses(answer)
+        return _through_servers(addresses, names[-1], results)._replace(answered_by=_answering_owner(last))
 
     def _obstacle(self, answer: Addresses) -> str:
         hops, resolution, error = answer.ipv4
@@ -202,12 +196,18 @@ class _Rules(NamedTuple):
 
         That zone may be a hidden primary, whose secondaries are public. Only routable addresses suggest that.
         """
-        readable = takewhile(lambda hop: not self._lacks_approval(hop), answer.ipv4.hops)
-        outside = next((hop.outside for hop in readable if hop.outside), None)
-        result = None if outside is None or self.lookups is None else self.lookups(outside)
-        if result is None or not any(result.addresses.values()) or _private_addresses(result):
+        hops = answer.ipv4.hops
+        refused = next(filter(self._lacks_approval, hops), None)
+        if refused is None or self.lookups is None:
             return None
-        return Resolved(_looked_up(result), result.error, outside, tuple(result.chain))
+        names = [hop.outside for hop in hops[: hops.index(refused)] if hop.outside]
+        results = list(filter(None, map(self.lookups, names)))
+        if not names or len(results) < len(names):
+            return None
+        last = results[-1]  # Earlier servers aren't trusted for the rest of the chain.
+        if refused.name not in last.chain or not any(last.addresses.values()) or _private_addresses(last):
+            return None
+        return _through_servers(_looked_up(last), names[-1], results)
 
     def _lacks_approval(self, hop: Hop) -> bool:
         zone = self._guarding_zone(hop)
@@ -238,6 +238,17 @@ class _Rules(NamedTuple):
                 if private & hidden.rdatas() and not self._is_approved(zone):
                     return dict.fromkeys(result.addresses, RRset(0, ()))
         return _looked_up(result)
+
+
+def _through_servers(
+    addresses: Mapping[int, RRset], last_name: OutsideName, results: Sequence[Lookup]
+) -> Resolved:
+    return Resolved(
+        addresses,
+        error=next((result.error for result in results if result.error), ""),
+        external_name=last_name,
+        external_chain=tuple(name for result in results for name in result.chain),
+    )
 
 
 def _looked_up(result: Lookup) -> dict[int, RRset]:

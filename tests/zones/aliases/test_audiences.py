@@ -12,6 +12,7 @@ from tests.support.state.zone_helpers import follow_aliases
 
 PUBLIC = "192.0.2.1"
 PRIVATE = "10.0.0.5"
+ROUTABLE = "192.88.99.1"  # The networks for documentation don't count as routable.
 FROM_RULE = "10.0.0.80"
 
 
@@ -130,12 +131,46 @@ async def test_outside_cname_publishes_no_private_zone(site, zone, settings):
 
 
 async def test_outside_cname_into_a_hidden_primary_gets_what_its_secondaries_publish(site):
-    routable = "192.88.99.1"  # The networks for documentation don't count as routable.
-    publish(site.resolver, f"lb.example.org. CNAME db.example.net.\ndb.example.net. A {routable}")
+    publish(site.resolver, f"lb.example.org. CNAME db.example.net.\ndb.example.net. A {ROUTABLE}")
     await site.create("example.net", query_acl=[NETWORKS["internal"]])
     await site.set("example.net", f"db A {PRIVATE}")
     await site.set("example.com", "web ALIAS lb.example.org.")
-    assert await followed(site, OUTSIDER, "web.example.com") == routable
+    assert await followed(site, OUTSIDER, "web.example.com") == ROUTABLE
+
+
+async def test_hidden_primary_is_read_through_the_last_server_of_the_chain(site):
+    publish(site.directory, f"app.ad.lan. CNAME lb.example.org.\nlb.example.org. A {FROM_RULE}")
+    publish(site.resolver, f"lb.example.org. CNAME db.example.net.\ndb.example.net. A {ROUTABLE}")
+    await site.create("example.net", query_acl=[OUTSIDER])
+    await site.create("office.lan", views=["internal"])
+    await site.forward("ad.lan")
+    await site.set("office.lan", "web ALIAS app.ad.lan.")
+    assert await followed(site) == ROUTABLE
+
+
+@pytest.mark.parametrize("record", ["db NS ns.example.org.", "db CNAME db.refused.example."])
+async def test_resolver_does_not_stand_in_for_the_clients_override(site, record):
+    publish(site.resolver, f"lb.example.org. CNAME db.example.net.\ndb.example.net. A {ROUTABLE}")
+    await site.create("refused.example", query_acl=[OUTSIDER])
+    for zone in ("example.net", "office.lan"):
+        await site.create(zone, views=["internal"])
+    await site.set("example.net", record)
+    await site.set("office.lan", "web ALIAS lb.example.org.")
+    assert await followed(site) != ROUTABLE
+
+
+async def test_loop_is_judged_by_what_each_alias_reads(site):
+    await site.create("office.lan", views=["dev", "internal"])
+    await site.set("example.com..internal", "back ALIAS web.office.lan.")
+    with pytest.raises(AssertionError, match="can't point to itself"):
+        await site.set("office.lan", "web ALIAS back.example.com.")
+    await site.set("office.lan", f"web A {PRIVATE}")
+    await site.set("office.lan..dev", "web ALIAS back.example.com.")  # `back` doesn't read this variant.
+    assert await followed(site) == PRIVATE
+
+    await site.set("example.com", "www ALIAS app.office.lan.")  # The variant overrides this.
+    await site.set("office.lan", "app ALIAS www.example.com.")
+    assert await followed(site, name="app.office.lan") == PRIVATE
 
 
 async def test_outside_cname_leads_to_the_clients_override(site):
