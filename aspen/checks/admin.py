@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import Final
 
 import structlog
 
@@ -26,11 +27,14 @@ from aspen.operations.checks import (
     CheckSummary,
     CheckWritten,
 )
-from aspen.state.idempotency.attempt import has_taken_effect, warn_if_interrupted
+from aspen.state.idempotency.attempt import skip_applied_change
+from aspen.state.idempotency.continuation import Continuation
 from aspen.state.kv.commands import KvDelete
 from aspen.state.ports import Consistency, Proposer, propose_kv, propose_setting
 
 log = structlog.get_logger("aspen.checks")
+
+_DRAINED_IDS: Final = Continuation("drained addresses", list[str])
 
 
 @dataclass
@@ -63,11 +67,11 @@ class CheckAdmin:
             previous = checks.get(service)
             changed = previous is None or previous.config != config
             before = {} if previous is None else previous.targets
-            if has_taken_effect():
+            if await self._resume(service):
                 changed = True
             elif changed and not dry_run:
                 removed_ids = before.keys() - check.targets.keys()
-                self._announce_drains(service, removed_ids)
+                self._save_drains(service, removed_ids)
                 await propose_setting(self.proposer, CHECK_CONFIGS.put(service, config))
                 log.info("check_configured", service=service, addresses=len(check.targets))
                 await self._remove_drains(service, removed_ids)
@@ -97,29 +101,41 @@ class CheckAdmin:
 
     async def remove(self, service: str, *, dry_run: bool) -> CheckRemoved:
         registry.check_label("service", service)
-        if has_taken_effect():  # An earlier attempt has removed the check, and with it the list of addresses.
+        if await self._resume(service):  # The check is gone, and with it the list of addresses.
             return CheckRemoved(service, (), dry_run)
         await self.proposer.barrier(Consistency.CONSISTENT)
         check = self._require_check(service)
         if not dry_run:
-            self._announce_drains(service, check.targets)
+            self._save_drains(service, check.targets)
             await propose_setting(self.proposer, CHECK_CONFIGS.delete(service))
             log.info("check_removed", service=service)
             await _poll(lambda: self._has_ended(check), limits.CHECK_REMOVE_MS)
             await self._remove_drains(service, check.targets)
         return CheckRemoved(service, tuple(target.address for target in check.targets.values()), dry_run)
 
-    def _drain_markers(self, service: str, address_ids: Iterable[str]) -> tuple[bytes, ...]:
-        keys = (registry.service_key(service, address_id) + registry.DRAINED for address_id in address_ids)
-        return tuple(key for key in keys if self.store.kv.get(key) is not None)
+    def _drained(self, service: str, address_ids: Iterable[str]) -> list[str]:
+        return [each for each in address_ids if self.store.kv.get(_drain_marker(service, each)) is not None]
 
-    def _announce_drains(self, service: str, address_ids: Iterable[str]) -> None:
-        if self._drain_markers(service, address_ids):
-            warn_if_interrupted("the removed addresses may still be marked as drained")
+    def _save_drains(self, service: str, address_ids: Iterable[str]) -> None:
+        if drained := self._drained(service, address_ids):
+            _DRAINED_IDS.save(drained)
+
+    async def _resume(self, service: str) -> bool:
+        """If an earlier attempt has changed the check, finish that request and return True."""
+        if skip_applied_change() is None:
+            return False
+        if drained := _DRAINED_IDS.load():
+            await self.proposer.barrier(Consistency.CONSISTENT)
+            check = self.store.checks().get(service)
+            if check is None:  # A drained instance must not return to DNS before the leader removes it.
+                await _poll(lambda: not self.store.decision(service).revision, limits.CHECK_REMOVE_MS)
+            added_again = () if check is None else check.targets
+            await self._remove_drains(service, (each for each in drained if each not in added_again))
+        return True
 
     async def _remove_drains(self, service: str, address_ids: Iterable[str]) -> None:
         """Delete the drain markers of removed addresses, which would otherwise apply to a later check."""
-        markers = self._drain_markers(service, address_ids)
+        markers = tuple(_drain_marker(service, each) for each in self._drained(service, address_ids))
         for start in range(0, len(markers), limits.KV_BATCH_KEYS):
             await propose_kv(self.proposer, KvDelete(markers[start : start + limits.KV_BATCH_KEYS]))
 
@@ -209,6 +225,10 @@ class CheckAdmin:
 
     def _names(self, service: str) -> tuple[str, ...]:
         return tuple(f"{service}.service.{origin}".rstrip(".") + "." for origin in self.origins)
+
+
+def _drain_marker(service: str, address_id: str) -> bytes:
+    return registry.service_key(service, address_id) + registry.DRAINED
 
 
 async def _poll(condition: Callable[[], bool], timeout_ms: int) -> None:

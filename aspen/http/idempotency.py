@@ -19,10 +19,11 @@ because the zone now exists, calls `skip_applied_change` first. Failing that, th
 `already_applied`. A response that can't be stored is reproduced in the same way.
 
 Some later steps need what the first change has destroyed, such as the old addresses of a name. The handler
-announces them with `warn_if_interrupted`, and a resumed request then ends with `possibly_incomplete`.
+saves that in a `Continuation`. If a later step is refused, the request ends with `possibly_incomplete`.
 
 Looking a key up needs no read barrier. The state machine refuses every command of an attempt that has missed
-a transition. By then the replica has caught up, and the attempt starts again.
+a transition. By then the replica has caught up, and the attempt starts again. Only resuming needs a
+barrier, to find the latest continuation.
 """
 
 from __future__ import annotations
@@ -72,7 +73,8 @@ from aspen.state.zones.commands import ChangeChannel
 
 log = structlog.get_logger("aspen.http")
 
-_KEY_STATES: Final = 3
+_MAX_LOOKUPS: Final = 4
+"""One for each state of a key, and one more for a replica that lags within the second state."""
 _INCONCLUSIVE_STATUSES: Final = frozenset({401, 403, 408, 429})
 """Like server errors, these say nothing about the request itself, so they aren't stored."""
 
@@ -140,7 +142,7 @@ class IdempotentRequests:
             return await respond()
         request = _KeyedRequest(call, body, respond)
         now_ms = self._now_ms()  # The state machine's time stands still while nothing is written.
-        for _ in range(_KEY_STATES):
+        for _ in range(_MAX_LOOKUPS):
             with suppress(Overtaken):
                 return await self._attempt(request, await self._look_up(request, now_ms))
             now_ms = stored_time_ms(self._store)  # This node's clock may have made the key look expired.
@@ -202,18 +204,20 @@ class IdempotentRequests:
                 headers["Content-Type"] = JSON
             return web.Response(status=stored.status, body=stored.body or None, headers=headers)
         attempt.has_changed = True
+        attempt.continuations = attempt.stored_continuations = record.continuations
         if operation.idempotency is Idempotency.ONE_CHANGE:
             attempt.to_skip = record.change
         if stored is None:
+            await self._proposer.barrier(Consistency.CONSISTENT)
+            if await self._look_up(request, stored_time_ms(self._store)) != record:
+                raise Overtaken  # This replica had missed some of the earlier attempt's steps.
             response = await _run_handler(request, attempt)
-            if record.change is not None and record.change.if_interrupted:
-                return error_response(possibly_incomplete(record.change.if_interrupted))
             if response.status < 400:
                 return response
             problem = _problem_of(response)
             if problem["error"] in (ALREADY_APPLIED, POSSIBLY_INCOMPLETE):
                 return response
-            if operation.idempotency is Idempotency.SEVERAL_CHANGES:
+            if operation.idempotency is Idempotency.SEVERAL_CHANGES or record.continuations:
                 return error_response(possibly_incomplete(problem["reason"]))
         elif attempt.to_skip is not None:
             with suppress(Overtaken):  # The request is finished, so the handler can't write anything.

@@ -13,6 +13,7 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from typing import Final, NamedTuple
 
 from aspen import limits
 from aspen.base.tasks import Pace
@@ -27,7 +28,7 @@ from aspen.operations.folders import (
     export_line,
 )
 from aspen.operations.kv_types import KvEntry
-from aspen.state.idempotency.attempt import has_taken_effect, possibly_incomplete
+from aspen.state.idempotency.continuation import Continuation
 from aspen.state.kv.commands import (
     Compare,
     CompareTarget,
@@ -44,6 +45,26 @@ from aspen.state.kv.reader import LmdbKv, prefix_range
 Write = Callable[[KvTxn], Awaitable[KvTxnResult]]
 _Plan = Callable[[list[KvEntry]], tuple[KvTxn, int]]
 """Returns the transaction for a batch of keys in the current state, and the number of keys that it skips."""
+
+
+class _Progress(NamedTuple):
+    """How far one request has got."""
+
+    revision: int
+    last_key: bytes = b""
+    changed: int = 0
+    skipped: int = 0
+
+
+_PROGRESS: Final = Continuation("folder progress", _Progress)
+
+
+class _Step(NamedTuple):
+    """What is left to do for one request."""
+
+    entries: list[KvEntry]
+    progress: _Progress
+    next_after: bytes | None
 
 
 @dataclass
@@ -101,34 +122,30 @@ class Folders:
     async def copy(self, request: FolderCopy, write: Write) -> FolderChanged:
         """Copy the next part of a folder."""
         _check_destination(request.prefix, request.to)
-        if request.overwrite and has_taken_effect():
-            raise possibly_incomplete("copying the keys again could overwrite newer values")
-        entries, progress = await self._read_step(request, keys_only=False)
-        for entry in entries:  # Fail before the first write.
+        step = await self._read_step(request, keys_only=False)
+        for entry in step.entries:  # Fail before the first write.
             _destination(entry.key, request.prefix, request.to)
-        return await _write_step(entries, progress, partial(self._plan_copy, request), write)
+        return await _write_step(step, partial(self._plan_copy, request), write)
 
     async def delete(self, request: FolderDelete, write: Write) -> FolderChanged:
         """Delete the next part of a folder."""
-        entries, progress = await self._read_step(request, keys_only=True)
-        return await _write_step(entries, progress, self._plan_deletion, write)
+        step = await self._read_step(request, keys_only=True)
+        return await _write_step(step, self._plan_deletion, write)
 
-    async def _read_step(
-        self, request: FolderDelete, *, keys_only: bool
-    ) -> tuple[list[KvEntry], FolderChanged]:
-        """Return the keys that one request handles, and its response without the counts."""
+    async def _read_step(self, request: FolderDelete, *, keys_only: bool) -> _Step:
         if request.after is not None and request.revision is None:
             raise InputError("`after` needs the `revision` of the previous response")
+        earlier = _PROGRESS.load()
+        revision = request.revision if earlier is None else earlier.revision
         key_range = prefix_range(request.prefix, after=request.after)
         slices = self.reader.slices(
-            key_range, limits.KV_FOLDER_STEP_KEYS, limits.KV_SCAN_BYTES, request.revision, keys_only=keys_only
+            key_range, limits.KV_FOLDER_STEP_KEYS, limits.KV_SCAN_BYTES, revision, keys_only=keys_only
         )
         read = [key_slice async for [key_slice] in Pace().batches(slices, 1)]
         entries = [entry for key_slice in read for entry in key_slice.entries]
-        if entries and request.revision is None and has_taken_effect():
-            raise possibly_incomplete("without a `revision`, its keys can't be told from newer ones")
         next_after = None if read[-1].remainder is None else entries[-1].key
-        return entries, FolderChanged(read[-1].revision, changed=0, skipped=0, next_after=next_after)
+        progress = earlier or _Progress(read[-1].revision)
+        return _Step([entry for entry in entries if entry.key > progress.last_key], progress, next_after)
 
     def _plan_copy(self, request: FolderCopy, entries: list[KvEntry]) -> tuple[KvTxn, int]:
         compares = []
@@ -181,29 +198,30 @@ def _destination(key: bytes, prefix: bytes, to: bytes) -> bytes:
     return copied
 
 
-async def _write_step(
-    entries: list[KvEntry], progress: FolderChanged, plan: _Plan, write: Write
-) -> FolderChanged:
-    changed = 0
-    skipped = 0
-    for batch in _batches(entries):
-        batch_changed, batch_skipped = await _write_batch(batch, plan, write)
-        changed += batch_changed
-        skipped += batch_skipped
-    return FolderChanged(progress.revision, changed, skipped, progress.next_after)
+async def _write_step(step: _Step, plan: _Plan, write: Write) -> FolderChanged:
+    progress = step.progress
+    for batch in _batches(step.entries):
+        progress = await _write_batch(batch, progress, plan, write)
+    return FolderChanged(progress.revision, progress.changed, progress.skipped, step.next_after)
 
 
-async def _write_batch(batch: list[KvEntry], plan: _Plan, write: Write) -> tuple[int, int]:
-    """Write a batch, and return the numbers of changed and skipped keys.
+async def _write_batch(batch: list[KvEntry], before: _Progress, plan: _Plan, write: Write) -> _Progress:
+    """Write a batch, and return the progress after it.
 
     If the transaction fails, this replica has applied the write that it conflicted with, so the next plan
     skips that key.
     """
     for _ in range(limits.KV_FOLDER_TRIES):
         txn, skipped = plan(batch)
+        after = before._replace(
+            last_key=batch[-1].key,
+            changed=before.changed + len(txn.success),
+            skipped=before.skipped + skipped,
+        )
+        _PROGRESS.save(after)
         try:
             if not txn.success or (await write(txn)).succeeded:
-                return len(txn.success), skipped
+                return after
         except KeyValueStoreError.LeaseNotFound:
             continue
     raise Overloaded("the keys of the folder are changing too quickly, and only some were handled: try again")

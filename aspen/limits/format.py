@@ -99,6 +99,9 @@ KV_REQUESTS: Final = 100_000
 # the request ran is stored.
 KV_REQUEST_RESULT_BYTES: Final = 4_096
 
+# Until a request is finished, its idempotency key holds at most this much data for its later steps.
+REQUEST_CONTINUATION_BYTES: Final = 524_288
+
 # One command removes at most this many expired idempotency keys.
 KV_REQUESTS_COLLECT: Final = 16
 

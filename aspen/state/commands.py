@@ -27,9 +27,9 @@ import msgspec
 
 from aspen.base.files import DECODE_ERRORS
 from aspen.errors import CommandError, StorageError
-from aspen.limits.format import KV_REQUEST_RESULT_BYTES
+from aspen.limits.format import KV_REQUEST_RESULT_BYTES, REQUEST_CONTINUATION_BYTES
 from aspen.state.audit.commands import AuditCommand, AuditResult, validate_audit_command
-from aspen.state.idempotency.commands import Idempotent, RequestResult, StoredResponse
+from aspen.state.idempotency.commands import Idempotent, RequestResult, StoredResponse, continuations_size
 from aspen.state.kv.commands import KvCommand, KvCommandResult, validate_kv_command
 from aspen.state.kv.requests import REQUEST_DIGEST_BYTES
 from aspen.state.packets.commands import PacketCommand, PacketCommandResult, validate_packet_command
@@ -147,8 +147,8 @@ def _validate_idempotent(command: Idempotent) -> None:
         raise CommandError(f"the hashes of a request must be {REQUEST_DIGEST_BYTES} bytes")
     if (command.planned_count or 0) not in _INT32 or command.extra_count not in _INT32:
         raise CommandError("a number of records must be a signed 32-bit integer")
-    if len(command.if_interrupted.encode()) > KV_REQUEST_RESULT_BYTES:
-        raise CommandError(f"a stored warning must be at most {KV_REQUEST_RESULT_BYTES} bytes")
+    if continuations_size(command.continuations or {}) > REQUEST_CONTINUATION_BYTES:
+        raise CommandError(f"a request's continuations must be at most {REQUEST_CONTINUATION_BYTES} bytes")
     if not isinstance(command.step, StoredResponse):
         validate_command(command.step)
     elif len(command.step.body or b"") > KV_REQUEST_RESULT_BYTES:

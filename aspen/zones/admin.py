@@ -33,7 +33,7 @@ from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.expected import Change, check_expected
 from aspen.zones.edit.importing import ImportResult
 from aspen.zones.edit.record_changes import add_changes, with_user_count
-from aspen.zones.history.undo import undo
+from aspen.zones.history.undo import resume_undo, undo
 from aspen.zones.primary.catalog import create_catalog
 from aspen.zones.review.change import Review, as_remarks
 from aspen.zones.review.subject import ADMINISTRATOR, Reader
@@ -149,6 +149,11 @@ class ZoneAdmin:
             result = await undo(self._editor, name, entry, since=since)
         variants = self._review.variant_records(name) if entry.kind is Kind.DELETED else deleted
         return _with_variants(result, findings, variants)
+
+    async def resume_undo(self, name: ZoneName) -> None:
+        """Finish an undo whose first change an earlier attempt has made."""
+        await self._changes.resume(name.apex)
+        await resume_undo(self._editor, name)
 
     # --- records ------------------------------------------------------------------------------
 

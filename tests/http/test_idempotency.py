@@ -352,7 +352,7 @@ async def test_resumed_powerdns_put_leaves_later_changes_alone(node):
     assert await served(node) == ["192.0.2.11"]
     repeat = await interrupted(node, "PUT", path, {"account": "ann"})
     await node.send("PUT", path, {"account": "bob"})
-    assert (await repeat()).status == 409
+    assert (await repeat()).status == 204
     assert (await node.get_json(f"{POWERDNS}/zones"))[0]["account"] == "bob"
 
 
@@ -360,7 +360,7 @@ async def test_resumed_folder_deletion_spares_newer_keys(node):
     await node.send("PUT", "/v1/kv/app/old", b"v")
     repeat = await interrupted(node, "POST", "/v1/folders/delete", {"prefix": b64encode(b"app/").decode()})
     await node.send("PUT", "/v1/kv/app/new", b"v")
-    assert (await repeat()).error == INCOMPLETE
+    assert (await repeat()).json["changed"] == 1
     assert (await node.send("GET", "/v1/kv/app/new")).status == 200
 
 
@@ -388,34 +388,68 @@ async def test_resumed_copy_inherits_nsec3(node):
     assert (await node.send("POST", "/v1/zones/b.test/dnssec", {})).json["denial"] == "nsec3"
 
 
-async def test_step_that_a_repeat_cannot_make_is_reported(node):
-    await edit(node, "192.0.2.10")
-    await node.send("POST", f"{ZONE}/dnssec", {})
+async def test_resumed_folder_copy_writes_no_key_twice(node, monkeypatch):
+    monkeypatch.setattr("aspen.limits.KV_BATCH_KEYS", 1)
+    for name in "ab":
+        await node.send("PUT", f"/v1/kv/app/{name}", b"old")
+    body = {"prefix": b64encode(b"app/").decode(), "to": b64encode(b"new/").decode(), "overwrite": True}
+    repeat = await interrupted(node, "POST", "/v1/folders/copy", body)
+    for key in ("new/a", "app/b"):
+        await node.send("PUT", f"/v1/kv/{key}", b"newer")
+    assert (await repeat()).json["changed"] == 2
+    for name, value in (("a", b"newer"), ("b", b"old")):
+        assert (await node.get_json(f"/v1/kv/new/{name}"))["value"] == b64encode(value).decode()
+
+
+async def test_resumed_change_adds_no_ptr_for_a_later_address(node):
+    await node.send("POST", "/v1/reverse-zones", {"network": "192.0.2.0/24", **NEW_ZONE})
+    await node.send("POST", f"{ZONE}/records", {**setting("192.0.2.10"), "ptr": True})
+    repeat = await interrupted(node, "POST", f"{ZONE}/records", {**setting("192.0.2.11"), "ptr": True})
+    await edit(node, "192.0.2.12")
+    assert (await repeat()).status == 200
+    assert (await node.get_json("/v1/zones/2.0.192.in-addr.arpa/records?type=PTR"))["records"] == []
+
+
+async def test_step_that_a_later_change_prevents_is_reported(node):
+    child = "/v1/zones/child.a.test"
     await node.send("POST", "/v1/zones", {"name": "child.a.test", **NEW_ZONE})
-    await node.send("DELETE", "/v1/zones/child.a.test")
-    signed_file = ZONE_FILE + b"@ DNSKEY 257 3 15 " + b64encode(bytes(32)) + b"\n"
-    for subject, path, body in (
-        ("PTR", f"{ZONE}/records", {**setting("192.0.2.11"), "ptr": True}),
-        ("PTR", "/v1/replace-address", {"old": "192.0.2.11", "new": "192.0.2.12", "ptr": True}),
-        ("signing", "/v1/zones/b.test/import?drop_dnssec=true", signed_file),
-        ("delegation", "/v1/zones/child.a.test/undo", {}),
-    ):
-        repeat = await interrupted(node, "POST", path, body)
+    for zone in (ZONE, child):
+        await node.send("POST", f"{zone}/dnssec", {})
+    await node.send("DELETE", child)
+    restore = await interrupted(node, "POST", f"{child}/undo", {})
+    await node.send("DELETE", f"{child}/dnssec?force=true")
+    change = await interrupted(node, "POST", f"{ZONE}/records", {**setting("192.0.2.11"), "ptr": True})
+    await node.send("DELETE", ZONE)
+    for repeat, subject in ((restore, "delegation"), (change, "no zone")):
         for response in (await repeat(), await repeat()):
-            assert response.error == INCOMPLETE, path
+            assert response.error == INCOMPLETE
             assert subject in response.json["reason"]
 
 
-async def test_drain_marker_that_may_remain_is_reported(nodes):
+async def test_large_continuation_fails_only_the_repeat(node, monkeypatch):
+    monkeypatch.setattr("aspen.limits.REQUEST_CONTINUATION_BYTES", 1)
+    repeat = await interrupted(node, "POST", f"{ZONE}/records", {**setting("192.0.2.11"), "ptr": True})
+    assert await served(node) == ["192.0.2.11"]
+    assert (await repeat()).error == INCOMPLETE
+
+
+async def test_resumed_removal_of_a_check_leaves_a_later_drain_alone(nodes):
     node = await nodes.start(check_local=True)
     async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0) as server:
         config = {"check": f"tcp:{server.sockets[0].getsockname()[1]}", "addresses": ["127.0.0.1"]}
-        assert (await node.send("PUT", "/v1/checks/web", config)).status < 300
-        await node.send("GET", "/v1/checks/web?wait_ms=9000")
-        assert (await node.send("PATCH", "/v1/services/web/127-0-0-1", {"drained": True})).status == 200
+        instance = "/v1/services/web/127-0-0-1"
+
+        async def check_and_drain():
+            assert (await node.send("PUT", "/v1/checks/web", config)).status < 300
+            await node.send("GET", "/v1/checks/web?wait_ms=9000")
+            assert (await node.send("PATCH", instance, {"drained": True})).status == 200
+
+        await check_and_drain()
         with losing_responses(node):
             await node.send("DELETE", "/v1/checks/web", Idempotency_Key="key")
-        assert (await node.send("DELETE", "/v1/checks/web", Idempotency_Key="key")).error == INCOMPLETE
+        await check_and_drain()
+        assert (await node.send("DELETE", "/v1/checks/web", Idempotency_Key="key")).status == 200
+        assert (await node.get_json("/v1/checks/web"))["addresses"][0]["drained"]
 
 
 async def test_repeat_does_not_return_a_later_secret(node):

@@ -42,6 +42,12 @@ def narrow_loopback(monkeypatch):
     monkeypatch.setattr("aspen.zones.secondary.catalog_admin._LOOPBACK", ("127.0.0.1/32",))
 
 
+@pytest.fixture(autouse=True)
+def small_batches(monkeypatch):
+    """A folder of two keys then takes two commands."""
+    monkeypatch.setattr("aspen.limits.KV_BATCH_KEYS", 1)
+
+
 @pytest.fixture
 async def primary():
     async with scripted(serve_any_zone) as address:
@@ -126,10 +132,10 @@ async def test_interrupted_operation(name, primary, tmp_path):
             response = await site.send(case.request, **KEY)
             if response.status < 300 or response.json["error"] == "already_applied":
                 problems[count, "repeated"] = differences(await outcome(site), expected)
-            elif not (case.may_stay_incomplete and b"only a part of this write" in response.body):
+            else:
                 problems[count, "refused"] = [response.body]
         # After the last command, a request without a key is a second operation.
-        if count < len(commands) and not case.may_stay_incomplete and name not in NEEDS_KEY:
+        if count < len(commands) and name not in NEEDS_KEY:
             async with copy_of_site(folder, primary) as site:
                 await site.interrupt(case.request, count)
                 await site.send(case.request)

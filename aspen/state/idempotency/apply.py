@@ -47,7 +47,8 @@ def apply_idempotent(
         result = handlers[type(step)](context, step)
         if not took_effect(result):  # The node may plan the step again, for example after a conflict.
             return result
-        record = RequestRecord(record.change or _first_change(command, result))
+        continuations = record.continuations if command.continuations is None else command.continuations
+        record = RequestRecord(record.change or _first_change(command, result), continuations=continuations)
     table.put(command.key_hash, command.digest, msgspec.msgpack.encode(record))
     return result
 
@@ -62,6 +63,6 @@ def _first_change(command: Idempotent, result: object) -> FirstChange:
     if not isinstance(result, ZoneResult):
         step = command.step.command if isinstance(command.step, Audited) else command.step
         digest = settings_digest({step.name: step.value}) if isinstance(step, SettingPut) else b""
-        return FirstChange(if_interrupted=command.if_interrupted, setting_digest=digest)
+        return FirstChange(setting_digest=digest)
     count = result.changed if command.planned_count is None else command.planned_count
-    return FirstChange(result.serial, max(0, count + command.extra_count), command.if_interrupted)
+    return FirstChange(result.serial, max(0, count + command.extra_count))

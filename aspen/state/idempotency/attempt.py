@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from aspen.errors import HttpError, KeyValueStoreError
@@ -41,10 +41,13 @@ class Attempt:
     """The change that an earlier attempt has made, until the handler reaches it."""
     planned_count: int | None = None
     extra_count: int = 0
-    if_interrupted: str = ""
+    continuations: dict[str, bytes] = field(default_factory=dict)
+    """What the key must hold after the next change (see `aspen.state.idempotency.continuation`)."""
+    stored_continuations: dict[str, bytes] = field(default_factory=dict)
     has_partly_failed: bool = False
 
     def wrap(self, step: Step | StoredResponse) -> Idempotent:
+        saves = self.continuations != self.stored_continuations and not isinstance(step, StoredResponse)
         return Idempotent(
             self.key_hash,
             self.digest(),
@@ -52,13 +55,15 @@ class Attempt:
             self.has_changed,
             self.planned_count,
             self.extra_count,
-            self.if_interrupted,
+            self.continuations if saves else None,
         )
 
     def observe(self, result: object) -> None:
         """Note the result of a wrapped command. Raises `Overtaken` or `KeyValueStoreError.TooMany`."""
         if not isinstance(result, RequestResult):
-            self.has_changed |= took_effect(result)
+            if took_effect(result):
+                self.has_changed = True
+                self.stored_continuations = self.continuations
         elif result.status is RequestStatus.OVERTAKEN:
             raise Overtaken
         elif result.status is RequestStatus.TABLE_FULL:
@@ -113,12 +118,6 @@ def expect_changed_records(count: int) -> None:
     """Say how many records the next command changes for the user, so that a repeat can report that too."""
     if (attempt := current_attempt()) is not None:
         attempt.planned_count = count
-
-
-def warn_if_interrupted(warning: str) -> None:
-    """Announce, before the request's first change, a later step that a repeat couldn't make up for."""
-    if (attempt := current_attempt()) is not None:
-        attempt.if_interrupted = warning
 
 
 def note_partial_failure() -> None:

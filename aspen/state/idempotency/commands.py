@@ -37,8 +37,12 @@ class Idempotent(msgspec.Struct, frozen=True, tag=93, array_like=True, forbid_un
     """The number of changed records, if the step's own result doesn't have it, as in a signed zone."""
     extra_count: int = 0
     """What the response adds to that number, for example for comments."""
-    if_interrupted: str = ""
-    """What the client must be told if the request doesn't finish, because a repeat can't make up for it."""
+    continuations: dict[str, bytes] | None = None
+    """What a repeat needs for the later steps, by name. None keeps what an earlier step has stored."""
+
+
+def continuations_size(continuations: dict[str, bytes]) -> int:
+    return len(msgspec.msgpack.encode(continuations))
 
 
 class FirstChange(msgspec.Struct, frozen=True, array_like=True):
@@ -46,7 +50,6 @@ class FirstChange(msgspec.Struct, frozen=True, array_like=True):
 
     serial: int = 0
     changed: int = 0
-    if_interrupted: str = ""
     setting_digest: bytes = b""
     """The hash of the setting that the step has put, if any."""
 
@@ -57,6 +60,8 @@ class RequestRecord(msgspec.Struct, frozen=True, array_like=True):
     change: FirstChange | None = None
     response: StoredResponse | None = None
     """None until an attempt has finished."""
+    continuations: dict[str, bytes] = {}
+    """Empty once there is a response."""
 
 
 class RequestStatus(StrEnum):

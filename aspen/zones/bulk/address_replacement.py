@@ -34,12 +34,13 @@ from aspen.state.idempotency.attempt import (
     already_applied,
     has_taken_effect,
     note_partial_failure,
-    warn_if_interrupted,
+    possibly_incomplete,
 )
+from aspen.state.idempotency.continuation import Continuation
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import VariantZone, in_view
-from aspen.zones.bulk.ptr import Addresses, Apexes, PtrOffer, PtrRecords
+from aspen.zones.bulk.ptr import Addresses, Apexes, PtrOffer, PtrRecords, served_addresses
 from aspen.zones.draft.draft import ZoneDraft
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.record_changes import add_changes
@@ -144,6 +145,17 @@ Preview = Callable[[ZoneName, Sequence[RecordChange]], Awaitable[Sequence[ZoneFi
 """Tries out changes in one zone. It returns their lint warnings, or raises the error that they would."""
 
 
+class _Hosts(NamedTuple):
+    """The names whose PTR records follow a replacement."""
+
+    by_zone: dict[bytes, list[bytes]]
+    with_ptr: set[bytes]
+    """The names that the PTR records of the old address pointed to."""
+
+
+_HOSTS: Final = Continuation("names for PTR records", _Hosts)
+
+
 class AddressReplacement:
     """One replacement. Call either `dry_run` or `run`, when the replica is up to date."""
 
@@ -163,6 +175,8 @@ class AddressReplacement:
         self._rrtype = A if self._old.version == 4 else AAAA
         self._report = AddressReplaced(str(self._old), str(self._new))
         self._record_count = 0
+        self._earlier_hosts = _HOSTS.load() or _Hosts({}, set())
+        """What an interrupted attempt has found. A scan misses the names that it has changed."""
 
     async def dry_run(self, preview: Preview | None = None) -> AddressReplaced:
         """Report what `run` would do."""
@@ -190,10 +204,9 @@ class AddressReplacement:
             replacement.serial = result.serial
 
         await self._scan()
-        if has_taken_effect() and self._report.complete and not self._report.zones:
-            raise already_applied()  # An empty report would mean that no record had the address.
+        was_replaced = has_taken_effect() and self._report.complete and not self._report.zones
         if self._request.ptr:
-            warn_if_interrupted("check the PTR records of both addresses")
+            _HOSTS.save(await self._hosts())
         await self._refuse_private_ptr()
         await self._for_each_zone(change)
         if not (self._report.complete and self._report.zones):
@@ -203,6 +216,11 @@ class AddressReplacement:
             self._report.ptr = await self._ptr.make(editor, *moved)
         else:
             self._report.ptr, _ = await self._ptr.offers(*moved)
+        if was_replaced:  # An empty report would mean that no record had the address.
+            for offer in self._report.ptr:
+                if offer.status == "failed":
+                    raise possibly_incomplete(f"check the PTR record of {offer.address}: {offer.reason}")
+            raise already_applied()
         return self._report
 
     # --- finding the address --------------------------------------------------------------------
@@ -412,22 +430,37 @@ class AddressReplacement:
             await self._ptr.refuse_private(added, apexes)
 
     async def _moved_addresses(self) -> tuple[Addresses, Addresses, Apexes]:
-        """Return the served records that the replacement removes and adds, for the PTR offers.
-
-        Variants are left out, because their names must not appear in a public reverse zone.
-        """
-        owners = {
-            name_from_text(record.name): name_from_text(zone.zone)
-            for zone in self._report.zones
-            if zone.status in ("ready", "done") and not zone_name_from_text(zone.zone).view
-            for record in zone.records
-            if not record.disabled
-        }
-        removed = {(owner, self._old) for owner in owners}
+        """Return the served records that the replacement removes and adds, for the PTR offers."""
+        hosts = await self._hosts()
+        apexes = _apexes(hosts.by_zone)
         # Many names may share the address. The new PTR record gets the one that the old PTR record has.
-        removals, _ = await self._ptr.offers(removed, added=set(), apexes=owners)
-        old_hosts = {name_from_text(host).lower() for offer in removals for host in offer.before}
-        return removed, {(owner, self._new) for owner in owners.keys() & old_hosts or owners}, owners
+        gaining = apexes.keys() & hosts.with_ptr or apexes
+        return {(owner, self._old) for owner in apexes}, {(owner, self._new) for owner in gaining}, apexes
+
+    async def _hosts(self) -> _Hosts:
+        """Variants are left out, because their names must not appear in a public reverse zone."""
+        by_zone: dict[bytes, list[bytes]] = {}
+        for apex, owners in self._earlier_hosts.by_zone.items():
+            async for batch in Pace().batches(owners, limits.ZONE_SLICE):
+                by_zone.setdefault(apex, []).extend(self._already_moved(apex, batch))
+        for zone in self._report.zones:
+            apex, view = zone_name_from_text(zone.zone)
+            if zone.status in ("ready", "done") and not view:
+                served = (name_from_text(record.name) for record in zone.records if not record.disabled)
+                by_zone.setdefault(apex, []).extend(served)
+        apexes = _apexes(by_zone)
+        removed = {(owner, self._old) for owner in apexes}
+        removals, _ = await self._ptr.offers(removed, added=set(), apexes=apexes)
+        with_ptr = {name_from_text(host).lower() for offer in removals for host in offer.before}
+        return _Hosts(by_zone, with_ptr | self._earlier_hosts.with_ptr)
+
+    def _already_moved(self, apex: bytes, owners: Sequence[bytes]) -> list[bytes]:
+        served = served_addresses(self._zones, apex, owners) if self._zones.has(apex) else set()
+        return [each for each in owners if (each, self._new) in served and (each, self._old) not in served]
+
+
+def _apexes(owners_by_zone: Mapping[bytes, Iterable[bytes]]) -> Apexes:
+    return {owner: apex for apex, owners in owners_by_zone.items() for owner in owners}
 
 
 def _stored_in(zone: LmdbZone, view: str) -> LmdbZone:

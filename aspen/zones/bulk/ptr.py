@@ -17,7 +17,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
-from typing import Literal, NamedTuple, TypeVar
+from typing import Final, Literal, NamedTuple, TypeVar
 
 import msgspec
 
@@ -40,13 +40,16 @@ from aspen.dns.zones.record_input import RecordChange, owner_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import WILDCARD, ZoneSettings
 from aspen.errors import InputError, OutcomeUnknown, ProposalError, ZoneError, with_advice
-from aspen.state.idempotency.attempt import note_partial_failure, warn_if_interrupted
+from aspen.state.idempotency.attempt import note_partial_failure
+from aspen.state.idempotency.continuation import Continuation
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.aliases.edit import AliasEdit
 from aspen.zones.draft.draft import ZoneDraft
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.record_changes import add_changes
+
+_PREVIOUS_ADDRESSES: Final = Continuation("previous addresses", list[tuple[bytes, bytes]])
 
 _T = TypeVar("_T")
 Status = Literal[
@@ -157,10 +160,17 @@ class PtrRecords:
         """Call `change_records`, which makes `changes`, and then make the PTR changes that are ready.
 
         Every address that the changes mention gets its PTR record, even if the name already had the address.
-        Repeating a request therefore completes it. The replica must be up to date.
+        A repeat therefore needs its idempotency key only to remove the PTR records of previous addresses.
+        The replica must be up to date.
         """
         owners, mentioned = _mentioned_addresses(apex, changes)
-        before = served_addresses(self._zones, apex, owners)
+        earlier = _PREVIOUS_ADDRESSES.load()
+        if earlier is None:
+            before = served_addresses(self._zones, apex, owners)
+            _PREVIOUS_ADDRESSES.save([(owner, address.packed) for owner, address in before])
+        else:
+            before = {(owner, ip_address(packed)) for owner, packed in earlier}
+            owners = {*owners, *(owner for owner, _ in before)}
         if len({address for _, address in before | mentioned}) > limits.PTR_OFFERS:
             raise ZoneError.Limit(
                 f"a change with PTR records may involve {limits.PTR_OFFERS} addresses at most"
@@ -171,12 +181,13 @@ class PtrRecords:
                 apex, (each for each in changes if each.op in ("set", "add", "enable"))
             )
             await self.refuse_private(new, apexes)
-        if before - mentioned and any(change.op == "set" or not change.data for change in changes):
-            warn_if_interrupted("the PTR records of the previous addresses may remain")
         result = await change_records()
         after = served_addresses(self._zones, apex, owners)
         removed = (before | mentioned) - after
         added = (after - before) | (after & mentioned)
+        if earlier is not None:  # Somebody else may have added addresses since, and not want PTR records.
+            enabled, _ = _mentioned_addresses(apex, (each for each in changes if each.op == "enable"))
+            added = {(owner, address) for owner, address in added if owner in enabled} | (added & mentioned)
         return result, await self.make(editor, removed, added, apexes)
 
     async def refuse_private(self, added: Addresses, apexes: Apexes) -> None:

@@ -95,7 +95,7 @@ class ZoneCommitter:
         """Like `skip_applied_change`, but also update the delegations, which may have been interrupted."""
         earlier = skip_applied_change()
         if earlier is not None:
-            await self.delegations.repair([apex])
+            await self.delegations.resume(apex)
         return earlier
 
     async def _commit_delegation(self, name: ZoneName, build: Build) -> ZoneResult:

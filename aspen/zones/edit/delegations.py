@@ -16,6 +16,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby
+from typing import Final, NamedTuple
 
 import structlog
 
@@ -29,7 +30,8 @@ from aspen.dns.zones.views import ViewDefinition
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.errors import ProposalError, SigningKeyUnusable, ZoneError
 from aspen.limits import DNSSEC_SCAN_NAMES
-from aspen.state.idempotency.attempt import part_of
+from aspen.state.idempotency.attempt import part_of, possibly_incomplete
+from aspen.state.idempotency.continuation import Continuation
 from aspen.state.ports import Proposer
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.commands import (
@@ -72,6 +74,17 @@ class Run:
     rejections: list[tuple[bytes, ZoneName, ZoneResult]] = field(default_factory=list)
 
 
+class _Restored(NamedTuple):
+    """A restored zone, and the delegation that was deleted with it."""
+
+    zone_id: int
+    signatures_id: int
+    delegation: Sequence[ZoneRecord]
+
+
+_RESTORED: Final = Continuation("restored delegation", _Restored)
+
+
 class Delegations:
     """Its methods raise `ZoneError` or `ProposalError`, unless they say that they log failures."""
 
@@ -97,6 +110,8 @@ class Delegations:
             return None if info is None or (is_edit and info.variant(view)) else Run()
         restored = draft.restored
         run = Run(restored={apex: restored.delegation} if restored else {})
+        if restored and restored.delegation:
+            _RESTORED.save(_Restored(restored.info.zone_id, restored.info.signatures_id, restored.delegation))
         settings = restored.info.settings if restored else getattr(command, "settings", None)
         if isinstance(command, ZoneReconfigure) and _clients(command.settings) != _clients(command.expected):
             future = Placement(self._zones, future_settings={apex: command.settings})
@@ -122,6 +137,17 @@ class Delegations:
             log.error("zones_not_delegated", reason=str(error))
         for name, _, result in run.rejections:
             log.error("zone_not_delegated", zone=name_to_text(name), reason=result.reason)
+
+    async def resume(self, apex: bytes) -> None:
+        """Like `repair`, after a change that an earlier attempt at the current request has made."""
+        run = Run()
+        if (saved := _RESTORED.load()) is not None:
+            info = self._zones.info(apex)
+            # The old DS records would make a zone bogus that has since been replaced or unsigned.
+            if info is None or (info.zone_id, info.signatures_id) != (saved.zone_id, saved.signatures_id):
+                raise possibly_incomplete("the restored zone has changed since: check its delegation")
+            run.restored[apex] = saved.delegation
+        await self.repair([apex], run)
 
     @asynccontextmanager
     async def changing_views(self, views: Mapping[str, ViewDefinition]) -> AsyncIterator[None]:

@@ -28,7 +28,7 @@ from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneError
 from aspen.state.audit.commands import Note
 from aspen.state.audit.purpose import with_purpose
-from aspen.state.idempotency.attempt import has_taken_effect, warn_if_interrupted
+from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.ports import Consistency
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.commands import (
@@ -149,8 +149,6 @@ class ZoneEditor:
 
         with ZoneHistory(self.zones.store, apex) as history:
             retained = history.retained_copy(deletion)
-        if retained is not None and retained.delegation:
-            warn_if_interrupted("check the restored zone's delegation in its parent zone")
         return await self.commit(ZoneName(apex), build)
 
     async def import_zone(

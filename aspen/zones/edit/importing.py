@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -26,7 +26,7 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileReader, ZoneFileRecord
 from aspen.errors import MasterFileError, ZoneRuleError
-from aspen.state.idempotency.attempt import warn_if_interrupted
+from aspen.state.idempotency.continuation import Continuation
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import Author, StagedZone, ZonePresigned, ZoneResult
 from aspen.zones.aliases.importing import add_imported_aliases, imported_aliases, stage_alias_records
@@ -46,6 +46,29 @@ class ImportResult(ZoneResult, frozen=True):
     warnings: tuple[ImportRemark, ...] = ()
     scope: ImportScope | None = None
     """For a variant, whether the file described the whole view or only its differences from the zone."""
+
+
+class _DroppedDnssec(NamedTuple):
+    """How an imported zone was signed before."""
+
+    dnskeys: Sequence[bytes]
+    has_nsec3: bool
+
+    async def remember(self, changes: ZoneCommitter, apex: bytes) -> None:
+        await remember_previous_keys(changes.proposer, changes.zones, apex, self.dnskeys)
+        if self.has_nsec3:
+            await remember_nsec3param(changes.proposer, changes.zones, apex, RECOMMENDED_NSEC3PARAM)
+
+
+_DROPPED_DNSSEC: Final = Continuation("dropped DNSSEC records", _DroppedDnssec)
+
+
+async def resume_import(changes: ZoneCommitter, apex: bytes) -> ZoneResult | None:
+    """If an earlier attempt has activated the records, finish its import and return the result."""
+    earlier = await changes.resume(apex)
+    if (dropped := _DROPPED_DNSSEC.load()) is not None:
+        await dropped.remember(changes, apex)
+    return earlier
 
 
 class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
@@ -166,12 +189,13 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
             draft.derived_count = len(alias_records)
             self._add_activation(draft, settings, replace)
 
-        if not name.view and (self._validator.dropped_dnskeys or self._validator.has_dropped_nsec3):
-            warn_if_interrupted("import the zone again before signing it, to record how it was signed before")
+        dropped = _DroppedDnssec(self._validator.dropped_dnskeys, self._validator.has_dropped_nsec3)
+        was_signed = not name.view and (dropped.dnskeys or dropped.has_nsec3)
+        if was_signed:
+            _DROPPED_DNSSEC.save(dropped)
         result = await changes.commit(name, build, author)
-        await remember_previous_keys(changes.proposer, zones, name.apex, self._validator.dropped_dnskeys)
-        if self._validator.has_dropped_nsec3 and not name.view:
-            await remember_nsec3param(changes.proposer, zones, name.apex, RECOMMENDED_NSEC3PARAM)
+        if was_signed:
+            await dropped.remember(changes, name.apex)
         all_warnings = (*self._validator.warnings(), *warnings)
         return ImportResult(**msgspec.structs.asdict(result), warnings=all_warnings, scope=scope)
 

@@ -6,9 +6,10 @@ meantime.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from aspen import limits
 from aspen.base.tasks import Pace
@@ -20,16 +21,16 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import OutcomeUnknown, ProposalError, ZoneError, with_advice
 from aspen.state.audit.purpose import undo_of
-from aspen.state.idempotency.attempt import warn_if_interrupted
+from aspen.state.idempotency.continuation import Continuation
 from aspen.state.zones.apply import Refused
 from aspen.state.zones.catalog_copy import has_access_marks
-from aspen.state.zones.commands import AnnotationChanges, ZoneResult
+from aspen.state.zones.commands import AnnotationChanges, RecordUpdate, ZoneResult
 from aspen.state.zones.history import THE_CLUSTER, Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.aliases.edit import AliasEdit
 from aspen.zones.aliases.importing import add_imported_aliases, stage_alias_records
 from aspen.zones.draft.attributes import ZoneAttributes
-from aspen.zones.draft.draft import DraftEntry, ZoneDraft
+from aspen.zones.draft.draft import DraftEntry, RecordEntry, ZoneDraft
 from aspen.zones.draft.proposing import check_editable
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.history.past_change import (
@@ -45,6 +46,17 @@ from aspen.zones.signing.whole_zone import PRESIGNED_READ_ONLY
 
 _EDIT_ONLY_RULES: Final = ("target-address", "dname-and-ns")
 """Rules that apply to edits but not to imports."""
+
+
+class _KeyStep(NamedTuple):
+    """The second change of an undo by import. An import never changes other providers' key records."""
+
+    number: int
+    since: bool
+    updates: Sequence[RecordUpdate]
+
+
+_KEY_STEP: Final = Continuation("key records of other providers", _KeyStep)
 
 
 async def undo(editor: ZoneEditor, name: ZoneName, entry: Entry, *, since: bool) -> ZoneResult:
@@ -64,6 +76,21 @@ async def undo(editor: ZoneEditor, name: ZoneName, entry: Entry, *, since: bool)
     if entry.kind in (Kind.CREATED, Kind.RESTORED):
         return await editor.delete(name, partial(_check_undo_of_creation, entry=entry, since=since))
     return await _RecordUndo(entry, since).run(editor, name)
+
+
+async def resume_undo(editor: ZoneEditor, name: ZoneName) -> None:
+    """Make the second change of an undo, if an earlier attempt has made only the first."""
+    step = _KEY_STEP.load()
+    if step is not None and step.updates:
+        await _restore_keys(editor.for_purpose(undo_of(name.apex, step.number, since=step.since)), name, step)
+
+
+async def _restore_keys(editor: ZoneEditor, name: ZoneName, step: _KeyStep) -> ZoneResult:
+    async def build(draft: ZoneDraft) -> None:
+        draft.add_updates(step.updates)
+
+    _KEY_STEP.save(step._replace(updates=()))
+    return await editor.commit(name, build)
 
 
 async def _undo_deletion(editor: ZoneEditor, apex: bytes, entry: Entry) -> ZoneResult:
@@ -174,7 +201,7 @@ class _RecordUndo:
         if not self._imports:
             return result
         if self._reversal.keys:
-            result = await self._restore_keys(editor, name)
+            result = await self._take_key_step(editor, name)
         return ZoneResult(result.status, result.serial, self._reversal.record_count)
 
     async def _build(self, draft: ZoneDraft) -> None:
@@ -189,8 +216,7 @@ class _RecordUndo:
             self._reversal = reversal = await _reverse(zone, change)
             self._imports |= not reversal.fits_in_edit
             if self._imports:
-                if reversal.keys:
-                    warn_if_interrupted("the DNSKEY records of other providers may not have been restored")
+                _KEY_STEP.save(self._key_step())
                 await self._add_import(draft, zone, change)
                 return
             draft.serial = zone.serial
@@ -206,14 +232,13 @@ class _RecordUndo:
         add_imported_aliases(draft, aliases, copy)
         draft.activate_copy(copy, zone.serial, zone.annotation_revision)
 
-    async def _restore_keys(self, editor: ZoneEditor, name: ZoneName) -> ZoneResult:
-        """Restore other providers' key records in a second change, because an import never changes them."""
+    def _key_step(self) -> _KeyStep:
+        updates = [entry.update for entry in self._reversal.keys if isinstance(entry, RecordEntry)]
+        return _KeyStep(self._entry.number, self._since, updates)
 
-        async def build(draft: ZoneDraft) -> None:
-            draft.entries += self._reversal.keys
-
+    async def _take_key_step(self, editor: ZoneEditor, name: ZoneName) -> ZoneResult:
         try:
-            return await editor.commit(name, build)
+            return await _restore_keys(editor, name, self._key_step())
         except (ZoneError, ProposalError) as error:
             raise OutcomeUnknown(
                 f"the records were restored, but the DNSKEY records of other providers may not be: {error}"

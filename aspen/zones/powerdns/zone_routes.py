@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from enum import IntEnum
 from functools import partial
 from typing import Final
 
@@ -21,12 +22,10 @@ from aspen.http.ignored import IgnoredInputLog
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
-from aspen.state.idempotency.attempt import (
-    has_taken_effect,
-    possibly_incomplete,
-    warn_if_interrupted,
-)
+from aspen.state.idempotency.attempt import has_taken_effect
+from aspen.state.idempotency.continuation import Continuation
 from aspen.zones.aliases.reader import Aliases
+from aspen.zones.draft.attributes import ZoneAttributes
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.powerdns import (
@@ -45,6 +44,20 @@ from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.transfer_client import TransferClient
 
 _FIRST_SERIAL: Final = 1
+
+
+class _Step(IntEnum):
+    """The steps of modifying a zone, in order."""
+
+    NONE = 0
+    PRIMARIES = 1
+    RECORDS = 2
+    SIGNING = 3
+    SETTINGS = 4
+
+
+_PROGRESS: Final = Continuation("zone progress", tuple[_Step, bool])
+"""The latest step that has changed something, and whether the request changes the zone's role."""
 
 
 class ZoneRoutes:
@@ -155,14 +168,13 @@ class ZoneRoutes:
     # --- modifying a zone ---------------------------------------------------------------------
 
     async def configure(self, call: Call, apex: bytes, body: bytes) -> None:
-        is_resumed = has_taken_effect()
         ignored: list[str] = []
         requested = decode_zone(body, ignored)
         with self._zones.existing(apex) as zone:
             old_primaries = zone.primaries
             old_settings = zone.settings
         is_secondary = bool(old_primaries) if requested.is_secondary is None else requested.is_secondary
-        changes_role = is_secondary != bool(old_primaries)
+        reached, changes_role = _PROGRESS.load() or (_Step.NONE, is_secondary != bool(old_primaries))
         requested = await self._usable_fields(call, apex, requested, ignored, is_secondary=is_secondary)
 
         def change_settings(old: ZoneSettings) -> ZoneSettings:
@@ -174,25 +186,34 @@ class ZoneRoutes:
 
         # Check the settings now, but store them last, because the other steps are more likely to fail.
         settings = change_settings(old_settings)
-        if is_resumed and (changes_role or settings != old_settings):
-            raise possibly_incomplete("the zone's settings were not stored, or have been changed since")
-        if changes_role and requested.has_records:
-            warn_if_interrupted("the records may not have been imported")
+        await self._finish_step(apex, reached)
         if changes_role or requested.masters or requested.slave_tsig_key_ids is not None:
             masters = requested.masters or representations.masters(old_primaries, old_settings)
             primaries = zone_settings.signed_primaries(masters, settings) if is_secondary else ()
-            if not is_resumed and (changes_role or primaries != old_primaries):
+            if reached < _Step.PRIMARIES and (changes_role or primaries != old_primaries):
+                _PROGRESS.save((_Step.PRIMARIES, changes_role))
                 await self._set_primaries(call, apex, primaries if is_secondary else None)
-        if requested.has_records and not is_resumed:
+        if reached < _Step.RECORDS and requested.has_records:
+            _PROGRESS.save((_Step.RECORDS, changes_role))
             await self._import_records(call, apex, requested)
-        await self._dnssec.set_signing(apex, requested, is_resumed=is_resumed)
-        if settings != old_settings:
+        if reached <= _Step.SIGNING:  # This step makes several changes, and finishes by running again.
+            _PROGRESS.save((_Step.SIGNING, changes_role))
+            await self._dnssec.set_signing(apex, requested, is_resumed=reached is _Step.SIGNING)
+        if reached < _Step.SETTINGS and settings != old_settings:
+            _PROGRESS.save((_Step.SETTINGS, changes_role))
             await self._editor.reconfigure(apex, change_settings)
         bounds = [requested.serial] if requested.serial else []
         if requested.has_records:
             bounds += serials.policy_serials(settings, self._now_s())
         if not is_secondary:
             await self._raise_serial(call, apex, bounds)
+
+    async def _finish_step(self, apex: bytes, step: _Step) -> None:
+        """Do what follows the change of an interrupted step."""
+        if step is not _Step.NONE:
+            await self._changes.delegations.resume(apex)
+        if step in (_Step.PRIMARIES, _Step.SETTINGS):
+            await ZoneAttributes(self._proposer, self._zones, apex).mark_reconfigured()
 
     async def _set_primaries(self, call: Call, apex: bytes, primaries: Sequence[str] | None) -> None:
         """Make the zone a secondary zone, or a primary zone if `primaries` is None."""

@@ -90,7 +90,6 @@ class HistoryRoutes:
     def __init__(self, changes: ZoneCommitter, admin_for: Callable[[Call], ZoneAdmin]) -> None:
         self._proposer = changes.proposer
         self._zones = changes.zones
-        self._delegations = changes.delegations
         self._admin_for = admin_for
 
     async def history(self, call: Call, name: ZoneName) -> ChangeList:
@@ -129,7 +128,7 @@ class HistoryRoutes:
         if body.serial is not None and body.number is not None:
             raise InputError("select a change either by its serial or by its number")
         if has_taken_effect():  # The latest change is no longer the one that was undone.
-            await self._delegations.repair([name.apex])
+            await self._admin_for(call).resume_undo(name)
             raise already_applied()
         await self._proposer.barrier(Consistency.CONSISTENT)
         await self._proposer.require_level(LEVELS[ZoneAttributed], "supports zone history")

@@ -42,7 +42,7 @@ from aspen.zones.aliases.reader import Aliases
 from aspen.zones.dnssec.admin import DnssecAdmin, ImportedKeys
 from aspen.zones.dnssec.status import SigningStatus
 from aspen.zones.edit.editor import ZoneEditor
-from aspen.zones.edit.importing import ImportResult
+from aspen.zones.edit.importing import ImportResult, resume_import
 from aspen.zones.review.change import as_message
 from aspen.zones.review.overdue_check import check_overdue
 from aspen.zones.review.zone_check import ZoneChecked, ZoneChecker
@@ -260,7 +260,7 @@ class ZoneRoutes:
     async def import_zone(self, call: Call, name: ZoneName) -> types.ZoneImported:
         query = call.query
         options = _import_options(call)
-        if (earlier := await self._changes.resume(name.apex)) is not None:
+        if (earlier := await resume_import(self._changes, name.apex)) is not None:
             return types.ZoneImported(str(name), earlier.serial, earlier.changed)
         admin = self._admin_for(call)
         if "from" in query:

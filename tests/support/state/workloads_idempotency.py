@@ -37,10 +37,19 @@ def idempotent_requests(log: Log) -> None:
         log.apply(KvOnce(key, KvDelete((b"key",))))
     log.apply(Idempotent(b"short", DIGEST, edit))
     log.apply(Idempotent(b"k" * 16, DIGEST, edit, planned_count=2**63))
-    log.apply(Idempotent(b"k" * 16, DIGEST, edit, if_interrupted="w" * 4_097))
+    log.apply(Idempotent(b"k" * 16, DIGEST, edit, continuations={"c": bytes(524_281)}))
     put = Audited(SettingPut("audited", b"value"), Actor("a test", "python"))
-    log.apply(Idempotent(b"s" * 16, DIGEST, put, if_interrupted="a warning"))
-    counted = Idempotent(b"k" * 16, DIGEST, edit, planned_count=5, extra_count=-2, if_interrupted="w" * 4_096)
+    log.apply(Idempotent(b"s" * 16, DIGEST, put, continuations={"a": b"first"}))
+    for step, continuations in (
+        (SettingPut("keeps", b""), None),
+        (SettingDelete("has no effect"), {"a": b"ignored"}),
+        (SettingPut("replaces", b""), {"b": b"second"}),
+        (StoredResponse(200, b""), None),
+    ):
+        log.apply(Idempotent(b"s" * 16, DIGEST, step, continues=True, continuations=continuations))
+    counted = Idempotent(
+        b"k" * 16, DIGEST, edit, planned_count=5, extra_count=-2, continuations={"c": bytes(524_280)}
+    )
     log.apply(counted)
     log.time_ms += 599_998
     for _ in range(2):  # The key expires between these.

@@ -4,7 +4,8 @@ from base64 import b64encode
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, NamedTuple
 
-from tests.zones.interruptions.site import GUEST, OUTSIDER, PRIMARY, Request, Site
+from aspen import limits
+from tests.zones.interruptions.site import GUEST, OUTSIDER, PRIMARY, PRIMARY_PORT, Request, Site
 
 PARENT = "example.com"
 CHILD = "corp.example.com"
@@ -22,8 +23,6 @@ class Case(NamedTuple):
     request: Request
     is_repaired: bool = False
     """True if the leader completes or reverts the operation, even if nobody repeats the request."""
-    may_stay_incomplete: bool = False
-    """True if `docs/reference/idempotency.md` says that a repeat may get `possibly_incomplete`."""
     harmless: Sequence[str] = ()
     """Records without any user data, which a query may get in between."""
 
@@ -92,9 +91,7 @@ DELEGATIONS = {
     "create a private child": Case(SIGNED_PARENT, create(CHILD, views=INTERNAL)),
     "delete a private child": Case(PRIVATE_CHILD, delete(CHILD)),
     "restore a private child": Case((*PRIVATE_CHILD, delete(CHILD)), post(f"{CHILD}/undo")),
-    "restore a public child": Case(
-        (*PUBLIC_CHILD, delete(CHILD)), post(f"{CHILD}/undo"), may_stay_incomplete=True
-    ),
+    "restore a public child": Case((*PUBLIC_CHILD, delete(CHILD)), post(f"{CHILD}/undo")),
     "make a child private": Case(PUBLIC_CHILD, configure(CHILD, views=INTERNAL)),
     "make a child public": Case(PRIVATE_CHILD, configure(CHILD, views=[])),
     "move a child to another view": Case(PRIVATE_CHILD, configure(CHILD, views=["guests"])),
@@ -161,6 +158,10 @@ SIGNING = {
     "start a rollover": Case(PUBLIC_CHILD, post(f"{CHILD}/dnssec", {"step": "rollover"})),
     "unsign a child": Case(PRIVATE_CHILD, delete(f"{CHILD}/dnssec")),
     "unsign by force": Case(NSEC3_ZONE, delete(f"{PARENT}/dnssec?force=true")),
+    # Only the deleted zone's copy says that this parent has delegated it.
+    "restore the child of a parent that is no longer signed": Case(
+        (*PUBLIC_CHILD, delete(CHILD), delete(f"{PARENT}/dnssec?force=true")), post(f"{CHILD}/undo")
+    ),
     "import keys": Case((create(PARENT),), IMPORT_KEY),
 }
 
@@ -168,29 +169,59 @@ REVERSE_ZONES = Request("POST", "/v1/reverse-zones", {"network": "192.0.2.0/23",
 WITH_PTR = (REVERSE_ZONES, create(PARENT), set_address(PARENT, "192.0.2.1", ptr=True))
 IMPORT = post(f"{PARENT}/import", ZONE_FILE.encode())
 FOLDER = tuple(Request("PUT", f"/v1/kv/app/{name}", b"value") for name in "ab")
+FOREIGN_KEY = f"256 3 13 {base64(bytes(64))}"
+SIGNED_FILE = f"{ZONE_FILE}@ DNSKEY {FOREIGN_KEY}\n@ NSEC3PARAM 1 0 0 -\n"
+TOO_LARGE_FOR_EDIT = ZONE_FILE + "".join(
+    f"h{number // 50} AAAA 2001:db8::{number:x}\n" for number in range(limits.ZONE_UPDATE_CHANGES)
+)
+ADD_FOREIGN_KEY = post(
+    f"{PARENT}/records", {"changes": [{"op": "add", "name": "@", "type": "DNSKEY", "data": [FOREIGN_KEY]}]}
+)
+CHECK = {"check": f"tcp:{PRIMARY_PORT}", "addresses": ["127.0.0.1"]}
+DRAINED = (Request("PUT", "/v1/checks/web", CHECK), Site.drain_address)
 
 BULK_CHANGES = {
+    "import without DNSSEC records": Case(
+        (), post(f"{PARENT}/import?drop_dnssec=true", SIGNED_FILE.encode())
+    ),
+    "undo in two steps": Case(
+        (*SIGNED_PARENT, ADD_FOREIGN_KEY, post(f"{PARENT}/import", TOO_LARGE_FOR_EDIT.encode())),
+        post(f"{PARENT}/undo", {"number": 2, "since": True}),
+    ),
     "import into a signed zone": Case(SIGNED_PARENT, IMPORT),
     "import a private child": Case(SIGNED_PARENT, post(f"{CHILD}/import?views=internal", ZONE_FILE.encode())),
     "undo an import": Case((create(PARENT), IMPORT), post(f"{PARENT}/undo")),
     "copy a zone": Case(NSEC3_ZONE, post(f"example.net/copy?source={PARENT}", b"")),
     "create reverse zones": Case((), REVERSE_ZONES),
-    "change an address and its PTR": Case(
-        WITH_PTR, set_address(PARENT, "192.0.3.1", ptr=True), may_stay_incomplete=True
-    ),
+    "change an address and its PTR": Case(WITH_PTR, set_address(PARENT, "192.0.3.1", ptr=True)),
     "paste an address with its PTR": Case(WITH_PTR, post(f"{PARENT}/paste?ptr=true", b"mail A 192.0.3.1")),
     "replace an address": Case(
         (create(PARENT), create(CHILD, views=INTERNAL)),
         Request("POST", "/v1/replace-address", {"old": "10.20.0.1", "new": "10.20.0.2"}),
     ),
+    "paste over an address and its PTR": Case(
+        WITH_PTR, post(f"{PARENT}/paste?ptr=true&replace=true", b"www A 192.0.3.1")
+    ),
+    "replace an address and its PTR": Case(
+        (*WITH_PTR, create(CHILD), set_address(CHILD, "192.0.2.1")),
+        Request("POST", "/v1/replace-address", {"old": "192.0.2.1", "new": "192.0.3.1", "ptr": True}),
+    ),
+    "remove a check with a drained address": Case(DRAINED, Request("DELETE", "/v1/checks/web")),
+    "remove a drained address": Case(
+        DRAINED, Request("PUT", "/v1/checks/web", CHECK | {"addresses": ["127.0.0.2"]})
+    ),
+    "copy a folder over its subfolder": Case(
+        (*FOLDER, Request("PUT", "/v1/kv/app/new/b", b"old")),
+        Request(
+            "POST",
+            "/v1/folders/copy",
+            {"prefix": base64(b"app/"), "to": base64(b"app/new/"), "overwrite": True},
+        ),
+    ),
     "copy a folder": Case(
-        FOLDER,
-        Request("POST", "/v1/folders/copy", {"prefix": base64(b"app/"), "to": base64(b"new/")}),
-        may_stay_incomplete=True,
+        FOLDER, Request("POST", "/v1/folders/copy", {"prefix": base64(b"app/"), "to": base64(b"new/")})
     ),
-    "delete a folder": Case(
-        FOLDER, Request("POST", "/v1/folders/delete", {"prefix": base64(b"app/")}), may_stay_incomplete=True
-    ),
+    "delete a folder": Case(FOLDER, Request("POST", "/v1/folders/delete", {"prefix": base64(b"app/")})),
 }
 
 POWERDNS_REQUESTS = {
@@ -198,9 +229,17 @@ POWERDNS_REQUESTS = {
         (), powerdns("POST", "zones", name=f"{PARENT}.", kind="Native", nameservers=["ns.test."], dnssec=True)
     ),
     "replace a zone": Case(
-        (create(PARENT),),
-        powerdns("PUT", f"zones/{PARENT}.", zone=ZONE_FILE, account="ann"),
-        may_stay_incomplete=True,
+        (create(PARENT),), powerdns("PUT", f"zones/{PARENT}.", zone=ZONE_FILE, account="ann")
+    ),
+    "promote, replace and sign a zone": Case(
+        (follow(PARENT),),
+        powerdns("PUT", f"zones/{PARENT}.", kind="Native", zone=ZONE_FILE, dnssec=True, account="ann"),
+    ),
+    "make a zone secondary": Case(
+        (create(PARENT),), powerdns("PUT", f"zones/{PARENT}.", kind="Slave", masters=[PRIMARY], account="ann")
+    ),
+    "switch to NSEC3": Case(
+        SIGNED_PARENT, powerdns("PUT", f"zones/{PARENT}.", nsec3param="1 0 0 -", account="ann")
     ),
     "turn signing off": Case(PUBLIC_CHILD, powerdns("PUT", f"zones/{CHILD}.", dnssec=False)),
     "delete the NS records": Case(
@@ -247,6 +286,11 @@ IN_EVERY_RUN = (
     "consume a catalog",
     "import a private child",
     "unsign by force",
+    "restore the child of a parent that is no longer signed",
+    "import without DNSSEC records",
+    "change an address and its PTR",
+    "replace an address and its PTR",
+    "PowerDNS: replace a zone",
     "PowerDNS: delete a private child",
 )
 """The other cases run at night, because each interruption starts a node."""
@@ -254,10 +298,21 @@ IN_EVERY_RUN = (
 NEEDS_KEY = {
     # Without its key, the request undoes the undo.
     "restore a private child",
+    "restore a public child",
+    "restore the child of a parent that is no longer signed",
+    # The first change destroys what the later steps need, so only the key has it.
+    "change an address and its PTR",
+    "paste over an address and its PTR",
+    "replace an address and its PTR",
+    "remove a check with a drained address",
+    "remove a drained address",
+    "copy a folder over its subfolder",
     # The zone or key exists by now, so the request doesn't get to its later steps.
     "copy a zone",
     "PowerDNS: create a signed zone",
     "PowerDNS: add a key",
+    # The records are imported again, with the SOA timer that signing has lowered.
+    "PowerDNS: promote, replace and sign a zone",
     # The first transfer is left to the leader's refresher, which a `Site` doesn't run.
     "create a private secondary zone",
     "create a private secondary child",
@@ -284,7 +339,6 @@ WITHOUT_CASE = {
     f"{POWERDNS}/zones/{{zone}}/metadata/{{kind}}",
     f"{POWERDNS}..{{view}}/zones/{{zone}}",
     # Only drains take a second command, and tests/http/test_idempotency.py interrupts those.
-    "/v1/checks/{service}",
     "/v1/services/{instance}",
 }
 """The paths and routes of the writes that need no case."""

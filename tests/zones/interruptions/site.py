@@ -13,9 +13,16 @@ import dns.query
 import dns.xfr
 
 from aspen.api import KvClient
+from aspen.dns.dnssec.records import DNSKEY
+from aspen.dns.wire.name import name_from_text
 from aspen.errors import NoLeader
 from aspen.node.zones import Zones
+from aspen.operations import registry
 from aspen.state.audit.actor import is_requested
+from aspen.state.kv.commands import KvSet
+from aspen.state.kv.reader import LmdbKv
+from aspen.state.zones.reader import LmdbZones
+from aspen.zones.signing.previous_keys import previous_keys
 from tests.support.dns.forwarding import ScriptedResolver
 from tests.support.dns.scripted_primary import SOA, answer_with
 from tests.support.http.http_fakes import Answer
@@ -26,9 +33,11 @@ OUTSIDER = "127.2.0.7"
 GUEST = "127.3.0.7"
 PRIMARY = "<primary>"
 """In the body of a request, this stands for the address of a server that runs `serve_any_zone`."""
+PRIMARY_PORT = "<port>"
 
 _TIMEOUT_S = 30
 _DAY_MS = 86_400_000
+_DRAIN_MARKER = registry.service_key("web", "127-0-0-1") + registry.DRAINED
 _PROBES = (("", "NS"), ("", "DS"), ("dc1.", "A"), ("a.zones.", "PTR"))
 _VARYING_TYPES = ("SOA", "RRSIG", "NSEC", "NSEC3", "DNSKEY", "CDNSKEY", "CDS", "DS")
 """Their data depends on the number of commands, or on random keys."""
@@ -56,7 +65,8 @@ class Site:
     async def send(self, request: Request, **headers: str) -> Answer:
         method, path, body = request
         if isinstance(body, dict):
-            body = json.dumps(body).replace(PRIMARY, self._primary).encode()
+            port = self._primary.rpartition(":")[2]
+            body = json.dumps(body).replace(PRIMARY, self._primary).replace(PRIMARY_PORT, port).encode()
         return await self.handle.send(method, path, body, **headers)
 
     async def require(self, request: Request, **headers: str) -> Answer:
@@ -79,6 +89,10 @@ class Site:
         handle.instead = None
         assert len(handle.commands) > commands, "the request ended before its interruption"
 
+    async def drain_address(self) -> None:
+        """Drain 127.0.0.1 in the service `web`, although no leader task has made it an instance."""
+        await self.node.proposer.propose(KvSet(((_DRAIN_MARKER, b""),)))
+
     # --- the leader's tasks -------------------------------------------------------------------
 
     async def repair(self) -> None:
@@ -100,7 +114,9 @@ class Site:
     async def state(self) -> set[str]:
         """Describe what the operator sees, in lines that are the same for every complete run."""
         await self._update_catalog()
-        lines = {f"there is the key {entry.key}" for entry in (await KvClient(self.node).scan("")).entries}
+        entries = (await KvClient(self.node).scan("")).entries
+        lines = {f"the key {entry.key} is {entry.value}" for entry in entries}
+        lines.add(f"the address is drained: {LmdbKv(self.node.store).get(_DRAIN_MARKER) is not None}")
         for path in ("/v1/views", "/v1/forwards"):
             lines.add(f"{path} shows {await self.handle.get_json(path)}")
         for apex, zone in (await self._zones()).items():
@@ -113,6 +129,7 @@ class Site:
             status = await self.handle.get_json(f"/v1/zones/{apex}/dnssec")
             facts |= {name: status[name] for name in ("signed", "denial", "had_nsec3")}
             facts |= {name: len(status[name]) for name in ("keys", "steps")}
+            facts |= self._key_facts(name_from_text(apex))
             lines.update(f"{apex} has {name} = {value}" for name, value in facts.items())
             for layer in (apex, *(f"{apex}.{view}" for view in facts["variants"])):
                 for rrset in (await self.handle.get_json(f"/v1/zones/{layer}/records"))["records"]:
@@ -121,6 +138,16 @@ class Site:
                         record += f" with the timers {rrset['data'][0].split()[3:]}"
                     lines.add(f"{layer} has {record}")
         return lines
+
+    def _key_facts(self, apex: bytes) -> dict[str, Any]:
+        """Describe the keys of other servers, which no listing includes."""
+        zones = LmdbZones(self.node.store)
+        with zones.existing(apex) as zone:
+            dnskeys = zone.dnssec_node(apex).get(DNSKEY)
+        return {
+            "DNSKEY records": 0 if dnskeys is None else len(dnskeys.rdatas),
+            "previous keys": previous_keys(self.node.proposer, zones, apex),
+        }
 
     async def state_without(self, *zones: str) -> set[str]:
         """Delete zones, which shows whether the cluster knows the records that it has added for them."""
@@ -166,7 +193,9 @@ async def running_site(folder: Path, primary: str, *, settle: bool = True) -> As
         resolver = ScriptedResolver()
         await resolver.start(stack)
         dns_settings = {"workers": 0, "resolvers": [resolver.address], "forward_for": ["127.1.0.0/16"]}
-        running = quiet_node(folder, lambda _: is_requested(), dns=dns_settings, settle=settle)
+        running = quiet_node(
+            folder, lambda _: is_requested(), dns=dns_settings, settle=settle, check_local=True
+        )
         handle = await stack.enter_async_context(running)
         site = Site(handle, primary)
         await site.zones_part._refresher.close()
