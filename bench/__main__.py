@@ -31,6 +31,7 @@ NAMES: Final = (
     "commands",
     "dns",
     "kv",
+    "large_zones",
     "leader_changes",
     "learners",
     "net",
