@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import resource
 import socket
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Hashable, Iterable
@@ -11,7 +12,7 @@ from itertools import islice
 from typing import Any, Self, TypeVar
 from weakref import WeakValueDictionary
 
-from aspen.limits import PACE_MAX_SLEEP_MS, PACE_SLICE_MS, SHUTDOWN_POLL_MS
+from aspen.limits import PACE_IDLE_US, PACE_MAX_SLEEP_MS, PACE_SAVED_MS, PACE_SLICE_MS, SHUTDOWN_POLL_MS
 
 _T = TypeVar("_T")
 
@@ -105,6 +106,76 @@ class FairSlots:
             yield
 
 
+class OtherWork:
+    """Tells a long-running task whether the process has anything else to do.
+
+    There are two kinds of other work. Callbacks on the event loop show in the time that an iteration takes.
+    Threads, such as the one that applies writes, show in their context switches. They need a real sleep: an
+    iteration releases the GIL so briefly that a waiting thread wakes up only to find it taken again.
+    """
+
+    __slots__ = ("_switches",)
+
+    def __init__(self) -> None:
+        self._switches: int | None = None
+        """The context switches when the task took the event loop, or None if it has let go of it since."""
+
+    async def is_waiting(self) -> bool:
+        if self._switches is not None and self._switches != _context_switches():
+            return True
+        started_at = time.perf_counter()
+        # Within an iteration, this task runs ahead of the callbacks for I/O, so it takes two to see them.
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        return self._is_work(time.perf_counter() - started_at)
+
+    async def runs_during(self, seconds: float) -> bool:
+        """Sleep, and return True if the process has worked meanwhile."""
+        cpu_before_s = time.process_time()
+        await asyncio.sleep(seconds)
+        return self._is_work(time.process_time() - cpu_before_s)
+
+    def watch_threads(self) -> None:
+        """Watch until the task next waits. A thread that runs after that may well be working for the task."""
+        self._switches = _context_switches()
+        asyncio.get_running_loop().call_soon(self._stop_watching)
+
+    def _stop_watching(self) -> None:
+        self._switches = None
+
+    @staticmethod
+    def _is_work(seconds: float) -> bool:
+        return seconds > PACE_IDLE_US / 1_000_000
+
+
+def _context_switches() -> int:
+    """Return how often the threads of this process have blocked."""
+    return resource.getrusage(resource.RUSAGE_SELF).ru_nvcsw
+
+
+class SleepWhileBusy:
+    """A sleep that ends as soon as there is no other work.
+
+    Up to `PACE_SAVED_MS` of the time that it doesn't use is added to later sleeps, so that a request on an
+    otherwise idle node is finished in one go.
+    """
+
+    __slots__ = ("_clock", "_other_work", "_saved_s")
+
+    def __init__(self, other_work: OtherWork, clock: Callable[[], float] = time.perf_counter) -> None:
+        self._clock = clock
+        self._other_work = other_work
+        self._saved_s = 0.0
+
+    async def __call__(self, seconds: float) -> None:
+        ends_at = self._clock() + seconds + self._saved_s
+        is_busy = await self._other_work.is_waiting()
+        while is_busy and self._clock() < ends_at:
+            is_busy = await self._other_work.runs_during(PACE_SLICE_MS / 1_000)
+        self._saved_s = min(max(ends_at - self._clock(), 0.0), PACE_SAVED_MS / 1_000)
+        self._other_work.watch_threads()
+
+
 class Pace:
     """Throttles a long-running task so that it does not delay requests on the event loop.
 
@@ -112,7 +183,10 @@ class Pace:
 
     `await asyncio.sleep(0)` is not enough, because it yields for only one loop iteration. Handling a request
     takes several iterations, and a step of the long task would run between every two of them. Instead,
-    `throttle` sleeps for as long as the task has just worked. That leaves half of the time free for requests.
+    `throttle` sleeps while there is other work, for up to as long as the task has just worked. The task thus
+    gets all the time of an idle node, and half the time of a busy one.
+
+    A task that repeats endlessly passes `asyncio.sleep` as `sleep`, which limits it on an idle node too.
     """
 
     __slots__ = ("_clock", "_sleep", "_started_at", "_worked_s")
@@ -120,10 +194,10 @@ class Pace:
     def __init__(
         self,
         clock: Callable[[], float] = time.perf_counter,
-        sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
+        sleep: Callable[[float], Awaitable[None]] | None = None,
     ) -> None:
         self._clock = clock
-        self._sleep = sleep
+        self._sleep = sleep or SleepWhileBusy(OtherWork())
         self._started_at = 0.0
         self._worked_s = 0.0
 
@@ -135,7 +209,7 @@ class Pace:
         self._worked_s += self._clock() - self._started_at
 
     async def throttle(self, times: int = 1) -> None:
-        """Sleep for the time worked since the last sleep, multiplied by `times`, up to `PACE_MAX_SLEEP_MS`.
+        """Sleep for at most `times` the time worked since the last sleep, and at most `PACE_MAX_SLEEP_MS`.
 
         Return immediately if the task has worked for less than `PACE_SLICE_MS`.
         """

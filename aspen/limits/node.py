@@ -131,10 +131,14 @@ SHUTDOWN_POLL_MS: Final = 10
 # A node that was removed, or whose disk is stalled, exits after this long even if its store hasn't closed.
 # The stop timeouts of the systemd units, the Compose file and the Helm chart must be longer.
 SHUTDOWN_FORCED_MS: Final = 20_000
-# A long task sleeps after every PACE_SLICE_MS of work. The sleep is proportional to the work, and at most
-# PACE_MAX_SLEEP_MS.
+# A long task looks for other work after every PACE_SLICE_MS, and sleeps while there is some. It sleeps no
+# longer than it has worked, up to PACE_MAX_SLEEP_MS, plus up to PACE_SAVED_MS that earlier sleeps left over.
 PACE_SLICE_MS: Final = 1
 PACE_MAX_SLEEP_MS: Final = 250
+PACE_SAVED_MS: Final = 5
+
+# An event loop that has nothing to do takes less than this to wake up and poll.
+PACE_IDLE_US: Final = 100
 
 # --- Garbage collection ------------------------------------------------------------------------
 

@@ -96,7 +96,7 @@ class Notifier:
             self._start_notify(apex, target)
 
     async def _watch(self) -> None:
-        pace = Pace()
+        pace = Pace(sleep=asyncio.sleep)
         while True:
             await self._state_changed.wait()
             # The delay coalesces changes into one NOTIFY. It also gives the Raft followers time to apply the

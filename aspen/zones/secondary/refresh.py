@@ -176,7 +176,7 @@ class ZoneRefresher:
         self._state_changed.set()
 
     async def _watch(self) -> None:
-        pace = Pace()
+        pace = Pace(sleep=asyncio.sleep)
         while True:
             remaining_ms = self._next_due_ms - self._wall_ms()
             wait_s = None if remaining_ms == _NEVER else max(0.0, remaining_ms) / 1_000
