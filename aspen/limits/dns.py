@@ -279,9 +279,11 @@ QUERY_MESSAGE_BYTES: Final = 96 * 1_024
 # A worker keeps this much of its reports while the node process is busy.
 QUERY_BACKLOG_BYTES: Final = 1_024 * 1_024
 # The room for names in each time bucket. A name takes 25 bytes more than its length.
-QUERY_NAME_TABLE_BYTES: Final = 320 * 1_024
-# The room for each of the other tables of a time bucket, such as that of the clients.
+QUERY_NAME_TABLE_BYTES: Final = 288 * 1_024
+# The room for each of a bucket's other tables that are kept by zone, such as that of the clients.
 QUERY_TABLE_BYTES: Final = 96 * 1_024
+# The room for the types, and for the response codes, of the node as a whole.
+QUERY_NODE_TABLE_BYTES: Final = 8 * 1_024
 # The maximum number of rows, and their size, in each ranking that a node contributes to a summary.
 QUERY_SUMMARY_ROWS: Final = 5_000
 QUERY_RANKING_BYTES: Final = 256 * 1_024

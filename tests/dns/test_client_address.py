@@ -245,6 +245,14 @@ def test_statistics_count_the_client(served, transport):
     wait_until(is_counted, "both queries are counted", poll_s=0.02)
 
 
+async def test_statistics_count_queries_over_quic(served):
+    client = "127.0.0.77"
+    for query in (signed(query_for()), query_for()):
+        await dns.asyncquery.quic(query, HOST, TIMEOUT_S, served.ports["tls"], client, verify=False)
+    summary = served.thread.run(served.node.dns.queries.summary("5m", Selection(), 1_000))
+    assert Row(client, 2) in summary.clients.rows
+
+
 def test_header_may_arrive_in_pieces(served):
     header = proxy_header(OUTSIDE, extensions=b"\x04\x00\x02ok")
     with served.connect("tcp", PROXY, header[:5]) as sock:

@@ -58,6 +58,8 @@ def _encode_scope(scope: Scope) -> bytes:
 
 
 def _capacity_bytes(table: int) -> int:
+    if table in (_NODE_TYPES, _NODE_STEPS):
+        return limits.QUERY_NODE_TABLE_BYTES
     return limits.QUERY_NAME_TABLE_BYTES if table == _NAMES else limits.QUERY_TABLE_BYTES
 
 
