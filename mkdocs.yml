@@ -58,6 +58,7 @@ nav:
           - Deploy across regions: how-to/multi-region.md
           - Back up and restore: how-to/backup.md
           - Upgrade and roll back: how-to/upgrade.md
+          - See what is being queried: how-to/queries.md
           - Troubleshoot: how-to/troubleshoot.md
           - Tune performance: how-to/tune.md
           - Use the dashboard: how-to/dashboard.md

@@ -15,7 +15,8 @@ app = Group("Manage the permissions of users and groups that sign in through a s
 
 Subject = Annotated[str, argument("SUBJECT", "user:NAME or group:NAME, as the proxy sends the name.")]
 _RESOURCES = (
-    "zone:NAME, zone-only:NAME (without variants), zone:* (all zones), keys:PREFIX, packets or cluster"
+    "zone:NAME, zone-only:NAME (without variants), zone:* (all zones), keys:PREFIX, packets, cluster "
+    "or queries (those of the readable zones)"
 )
 _COLUMNS = ("subject", "reads", "writes", "admin")
 

@@ -32,6 +32,7 @@ COMMANDS: Final = {
     "forward": "forward:app",
     "migrate": "migrate:app",
     "dig": "dig.commands:dig",
+    "queries": "queries:app",
     "kv": "kv.commands:app",
     "service": "service:app",
     "token": "token:app",
@@ -55,7 +56,7 @@ app = Group(
         "Serve DNS": ["zone", "record", "search", "view", "forward", "pkarr", "migrate"],
         "Coordinate applications": ["kv", "service"],
         "Control access": ["token", "grant", "audit"],
-        "Diagnose problems": ["doctor", "health", "peers", "dig", "version"],
+        "Diagnose problems": ["doctor", "health", "peers", "dig", "queries", "version"],
     },
     completion=True,
 )

@@ -63,7 +63,7 @@ _REFRESH: Final = "Use `aspen zone retransfer ZONE`."
 _NOTIFY: Final = "Every change sends NOTIFY. Set the targets with `aspen zone configure --notify`."
 _NO_FLUSH: Final = "There is nothing to flush: every change to a zone is stored and served at once."
 _ZONE_SETTINGS: Final = "Use `aspen zone configure ZONE` to change settings, and `aspen zone show ZONE`."
-_METRICS: Final = "A node serves its statistics at /metrics. For its state, use `aspen cluster status`."
+_METRICS: Final = "Use `aspen queries top` or `aspen cluster status`. A node serves its metrics at /metrics."
 _FAILOVER: Final = (
     "Use `aspen service check SERVICE ADDRESS --check URL --name NAME` to make a name follow the servers "
     "that work, and `aspen service list` for their state."
@@ -118,7 +118,8 @@ COMMAND_HINTS: Final = {
     "node stop": _STOP,
     "reload|reconfig|zone-reload": _RELOAD,
     "zone|config|node reload": _RELOAD,
-    "monitor|logs|querylog|trace|notrace": _LOGS,
+    "monitor|logs|trace|notrace": _LOGS,
+    "querylog|dnstop": "Use `aspen queries watch` or `aspen queries top`.",
     "stats|zone-stats|metrics": _METRICS,
     "validate|conf-check": "Use `aspen config check`.",
     "conf-read|conf-list|conf-get|conf-export": "Use `aspen config show`.",

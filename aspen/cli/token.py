@@ -17,7 +17,8 @@ app = Group("Manage API tokens with limited permissions.\n\nPass them with --tok
 
 Name = Annotated[str, argument("NAME", "Name of the token. May contain a-z, 0-9, - and _.")]
 _RESOURCES = (
-    "zone:NAME, zone-only:NAME (without variants), zone:* (all zones), keys:PREFIX, packets or cluster"
+    "zone:NAME, zone-only:NAME (without variants), zone:* (all zones), keys:PREFIX, packets, cluster "
+    "or queries (those of the readable zones)"
 )
 
 

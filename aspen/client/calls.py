@@ -30,6 +30,7 @@ from aspen.limits import (
     KV_SCAN_DEFAULT,
     PKARR_LIST_DEFAULT,
     PROFILE_FETCH_TIMEOUT_MS,
+    QUERY_TOP_DEFAULT,
     SEARCH_SCAN_MS,
     ZONE_SEARCH_MS,
 )
@@ -44,6 +45,7 @@ from aspen.operations import (
     kv,
     kv_types,
     pkarr,
+    queries,
     reverse,
     zones,
 )
@@ -763,13 +765,13 @@ class KvCalls:
         return await self.perform(kv.LEASES, kv_types.LeaseList, consistency=consistency, after=after)
 
 
-def read_event(name: str, data: bytes) -> kv_types.Changes:
+def read_event(name: str, data: bytes, kind: type[T]) -> T:
     """Decode a server-sent event of a watch. Raises `ClientError` if the event ends the stream."""
     try:
         if name == "end":
             # The event's data is an error body, so treat it like a 410 Gone response.
             raise response_error(410, data, is_write=False)
-        return msgspec.json.decode(data, type=kv_types.Changes)
+        return msgspec.json.decode(data, type=kind)
     except DECODE_ERRORS as error:
         raise errors.ClientError(200, "bad_answer", f"not an event from an Aspen node: {error}") from None
 
@@ -1087,6 +1089,24 @@ class NodeCalls(KvCalls):
             before = page.next_before
             if before is None or len(entries) == limit:
                 return audit_log.AuditPage(tuple(entries), before)
+
+    async def queries_top(
+        self,
+        window: str = "5m",
+        *,
+        zone: str | None = None,
+        view: str | None = None,
+        node: int | str | None = None,
+        limit: int = QUERY_TOP_DEFAULT,
+    ) -> queries.TopQueries:
+        """Rank the DNS queries of the whole cluster in the last `5m`, `1h` or `24h`.
+
+        The result's `members` says whose queries are left out. Raises `ClientNotFound` for an unknown zone,
+        view or node.
+        """
+        return await self.perform(
+            queries.TOP, queries.TopQueries, window=window, zone=zone, view=view, node=node, limit=limit
+        )
 
     async def pkarr_put(self, z32: str, payload: bytes) -> None:
         """Publish a signed packet. Raises `ClientError` with status 409 if a newer packet is stored."""

@@ -31,4 +31,11 @@ from aspen.operations.kv_types import KvScan as KvScan
 from aspen.operations.kv_types import KvWritten as KvWritten
 from aspen.operations.kv_types import LeaseInfo as LeaseInfo
 from aspen.operations.kv_types import TxnResult as TxnResult
+from aspen.operations.queries import AnsweredQuery as AnsweredQuery
+from aspen.operations.queries import QueryCount as QueryCount
+from aspen.operations.queries import QueryEvent as QueryEvent
+from aspen.operations.queries import QueryMember as QueryMember
+from aspen.operations.queries import QueryRanking as QueryRanking
+from aspen.operations.queries import QueryStep as QueryStep
+from aspen.operations.queries import TopQueries as TopQueries
 from aspen.operations.registry import ServiceInstance as ServiceInstance

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Mapping
 from contextlib import aclosing, asynccontextmanager
-from typing import Self
+from typing import Self, TypeVar
 
 import aiohttp
 from yarl import URL
@@ -19,6 +19,7 @@ from aspen.client.calls import (
     build_query,
     check_header_value,
     connect_error,
+    explaining_old_node,
     no_response_error,
     parse_url,
     read_event,
@@ -26,12 +27,14 @@ from aspen.client.calls import (
     response_error,
     tls_error,
 )
-from aspen.errors import ClientError
+from aspen.errors import ClientError, ClientUnavailable
 from aspen.limits import CLIENT_CONNECT_MS, CLIENT_IDLE_TIMEOUT_MS, CLIENT_REQUEST_MS, CLIENT_RESPONSE_BYTES
-from aspen.operations import admin, kv
+from aspen.operations import admin, kv, queries
 from aspen.operations.kv_types import Changes
 
 log = logging.getLogger("aspen.client.watch")
+
+_T = TypeVar("_T")
 
 
 def parse_addr(text: str) -> URL:
@@ -187,6 +190,32 @@ class NodeClient(NodeCalls):
             if not is_stalled:
                 return
 
+    async def queries_watch(
+        self,
+        *,
+        client: str | None = None,
+        name: str | None = None,
+        type: str | None = None,
+        rcode: str | None = None,
+        zone: str | None = None,
+        view: str | None = None,
+        node: int | str | None = None,
+    ) -> AsyncGenerator[queries.QueryEvent, None]:
+        """Yield the DNS queries of the whole cluster that match all filters, as they are answered.
+
+        The first event arrives as soon as the watch has begun. Raises `ClientUnavailable` if the node stops,
+        the connection breaks, or the token stops being valid.
+        """
+        query = build_query(
+            queries.WATCH, client=client, name=name, type=type, rcode=rcode, zone=zone, view=view, node=node
+        )
+        lines = self.stream(queries.WATCH.path, query)
+        with explaining_old_node(self, queries.WATCH):
+            async with aclosing(_read_events(lines, queries.QueryEvent)) as events:
+                async for event in events:
+                    yield event
+        raise ClientUnavailable(0, "unreachable", f"{self.base} has ended the watch")
+
     def backup(self, *, require_current: bool = False) -> AsyncGenerator[bytes, None]:
         """Yield a backup of the node's state in chunks. Only a complete backup ends with a trailer.
 
@@ -228,23 +257,27 @@ class NodeClient(NodeCalls):
             raise no_response_error(self.base, method, error) from None
 
 
-async def read_watch(
+def read_watch(
     node: NodeClient, prefix: str | bytes, key: str | bytes | None, start: int | None, silence_ms: int | None
 ) -> AsyncGenerator[Changes, None]:
     """Send one watch request, and yield its server-sent events until the node ends the stream."""
     prefix = to_bytes(prefix, "a prefix")
     key = to_optional_bytes(key, "a key")
     query = build_query(kv.WATCH, prefix=prefix if key is None else None, key=key, from_=start)
+    return _read_events(node.stream(kv.WATCH.path, query, silence_ms=silence_ms), Changes)
+
+
+async def _read_events(lines: AsyncGenerator[bytes, None], kind: type[_T]) -> AsyncGenerator[_T, None]:
     event_type = "message"  # the default type of a server-sent event
     data = b""
-    async with aclosing(node.stream(kv.WATCH.path, query, silence_ms=silence_ms)) as lines:
+    async with aclosing(lines):
         async for line in lines:
             if line.startswith(b"event: "):
                 event_type = line.removeprefix(b"event: ").decode("ascii", "replace")
             elif line.startswith(b"data: "):
                 data = line.removeprefix(b"data: ")
             elif not line and data:  # An empty line ends an event.
-                yield read_event(event_type, data)
+                yield read_event(event_type, data, kind)
                 event_type = "message"
                 data = b""
 

@@ -5,6 +5,8 @@ Access to a zone includes its variants, and `zone:example.com..internal` grants 
 `zone-only:example.com` covers the zone without its variants. It allows changing only records, because the
 variants share the zone's settings and keys, and are deleted with it.
 
+The resource `queries` adds the DNS queries of the zones that the token may read, or all with `zone:*`.
+
 Write access implies read access. Each operation declares the permission it requires as an
 `aspen.operations.Permission`. In the names of fields, *right* is a synonym of permission.
 
@@ -34,12 +36,13 @@ from aspen.limits import KV_KEY_BYTES, TOKEN_RESOURCES, TSIG_KEY_RULES
 from aspen.operations import Permission
 from aspen.operations.registry import PREFIX as SERVICES_PREFIX
 from aspen.state.kv.reader import KvRange, prefix_range
-from aspen.state.level import ZONE_ONLY_LEVEL
+from aspen.state.level import QUERIES_LEVEL, ZONE_ONLY_LEVEL
 from aspen.state.ports import Proposer
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZones
 
 ALL_ZONES: Final = "zone:*"
+_QUERIES: Final = "queries"
 _ZONE_ONLY: Final = "zone-only:"
 _ZONE_KINDS: Final = ("zone:", _ZONE_ONLY)
 _READ_METHODS: Final = frozenset({"GET", "HEAD"})
@@ -68,6 +71,8 @@ def validate_permissions(read: Sequence[str], write: Sequence[str], only: Sequen
         raise InputError(f"a token can have at most {TSIG_KEY_RULES} rules")
     read = tuple(dict.fromkeys(map(_parse_resource, read)))
     write = tuple(dict.fromkeys(map(_parse_resource, write)))
+    if _QUERIES in write:
+        raise InputError("the resource `queries` can only be read")
     # With update rules, write access to a zone becomes the more limited `edit` access.
     edit = tuple(resource for resource in write if resource.startswith(_ZONE_KINDS)) if only else ()
     if only and not edit:
@@ -76,22 +81,32 @@ def validate_permissions(read: Sequence[str], write: Sequence[str], only: Sequen
     return TokenPermissions(read, unrestricted, edit, tuple(map(normalize_rule, only)))
 
 
-async def require_supported(proposer: Proposer, resources: Iterable[str]) -> None:
+def check_self_contained(resources: Collection[str]) -> None:
+    """Reject a token that could see no queries. Unlike a grant, it can't get its zones from elsewhere."""
+    if _QUERIES in resources and not any(resource.startswith(_ZONE_KINDS) for resource in resources):
+        raise InputError(
+            "`queries` covers the zones that the token may read: add zone:NAME, or zone:* for all queries"
+        )
+
+
+async def require_supported(proposer: Proposer, resources: Collection[str]) -> None:
     """Raise `LevelTooLow` unless all members know these resources."""
     if any(resource.startswith(_ZONE_ONLY) for resource in resources):
         await proposer.require_level(ZONE_ONLY_LEVEL, "supports the resource zone-only:NAME")
+    if _QUERIES in resources:
+        await proposer.require_level(QUERIES_LEVEL, "supports the resource `queries`")
 
 
 def _parse_resource(text: str) -> str:
     kind, separator, name = text.partition(":")
-    if text in ("packets", "cluster", ALL_ZONES):
+    if text in ("packets", "cluster", _QUERIES, ALL_ZONES):
         return text
     if kind == "keys" and separator and len(text) <= KV_KEY_BYTES:
         return text
     if not text.startswith(_ZONE_KINDS) or not name:
         raise InputError(
             f"{text[:100]!r} is not a resource: "
-            "use zone:NAME, zone-only:NAME, zone:*, keys:PREFIX, packets or cluster"
+            "use zone:NAME, zone-only:NAME, zone:*, keys:PREFIX, packets, cluster or queries"
         )
     try:
         apex, view = zone_name_from_text(name)
@@ -147,11 +162,21 @@ def granted_variants(caller: Caller) -> list[ZoneName]:
     return [zone_name_from_text(name) for name in _granted_zone_names(caller) if split_view(name)[1]]
 
 
-def _granted_zone_names(caller: Caller) -> list[str]:
-    """Return NAME for each resource `zone:NAME` of a scoped caller."""
+def granted_zones(caller: Caller) -> list[tuple[bytes, str | None]]:
+    """Return the zones that a caller's permissions name explicitly, each with the variant that it may read.
+
+    The variant is None for all of them, and empty for only the zone itself.
+    """
+    zones = [zone_name_from_text(name) for name in _granted_zone_names(caller) if name != "*"]
+    bare_zones = map(zone_name_from_text, _granted_zone_names(caller, _ZONE_ONLY))
+    return [*((apex, view or None) for apex, view in zones), *bare_zones]
+
+
+def _granted_zone_names(caller: Caller, kind: str = "zone:") -> list[str]:
+    """Return NAME for each resource `zone:NAME` of a scoped caller, or for those of another kind."""
     rights = caller.rights if isinstance(caller, ScopedCaller) else TokenPermissions()
     resources = dict.fromkeys(rights.write + rights.edit + rights.read)
-    return [resource.removeprefix("zone:") for resource in resources if resource.startswith("zone:")]
+    return [resource.removeprefix(kind) for resource in resources if resource.startswith(kind)]
 
 
 def _zone_in_path(route: Route, path_parameters: Sequence[str]) -> ZoneName:
@@ -213,6 +238,9 @@ class ScopedCaller(Caller):
                 self.require_access("packets", write=write)
             case Permission.CLUSTER if not write:
                 self.require_access("cluster", write=False)
+            case Permission.QUERIES:
+                self.require_access(_QUERIES, write=False)
+                self._require_any("zone", write=False)
             case _:
                 raise self._forbidden("use this route")
 

@@ -19,7 +19,13 @@ import structlog
 
 from aspen.dns.dnssec.rollover import format_utc_time
 from aspen.errors import FieldError, HttpError
-from aspen.http.permissions import ScopedCaller, TokenPermissions, require_supported, validate_permissions
+from aspen.http.permissions import (
+    ScopedCaller,
+    TokenPermissions,
+    check_self_contained,
+    require_supported,
+    validate_permissions,
+)
 from aspen.http.server.routing import Call, Caller, Router
 from aspen.limits import TOKEN_MAX_LIFETIME_S, TOKENS
 from aspen.operations import admin as operations
@@ -151,6 +157,7 @@ class Tokens:
         if not _NAME.fullmatch(name):
             raise FieldError("name", "a token name must be 1 to 63 characters from a-z, 0-9, - and _")
         rights = validate_permissions(body.read, body.write, body.only)
+        check_self_contained(body.read + body.write)
         await require_supported(self._proposer, body.read + body.write)
         if len(STORED_TOKENS.keys(self._settings)) >= TOKENS:
             raise HttpError(409, "too_many", f"the limit of {TOKENS} tokens is reached; revoke one first")

@@ -28,6 +28,7 @@ from aspen.limits.kv import *
 from aspen.limits.net import *
 from aspen.limits.node import *
 from aspen.limits.pkarr import *
+from aspen.limits.queries import *
 from aspen.limits.raft import *
 from aspen.limits.records import *
 from aspen.limits.store import *

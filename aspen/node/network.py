@@ -38,6 +38,8 @@ LAG_FRAME: Final = _NOT_RAFT + b"lag"
 """The prefix of the frames with which members compare their progress (`aspen.node.lag`)."""
 CURRENCY_FRAME: Final = _NOT_RAFT + b"currency"
 """The prefix of the frames in which a member says whether it is current (`aspen.node.currency`)."""
+QUERIES_FRAME: Final = _NOT_RAFT + b"queries"
+"""The prefix of the frames with which members ask each other for their queries (`aspen.node.queries`)."""
 
 
 class Network(Part):

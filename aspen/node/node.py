@@ -49,6 +49,7 @@ from aspen.node.metrics import NodeMetrics
 from aspen.node.network import Network, TcpPort
 from aspen.node.pkarr import Pkarr, PkarrDiscovery
 from aspen.node.profiles import NodeProfiles
+from aspen.node.queries import NodeQueries
 from aspen.node.replication import Replication
 from aspen.node.status import NodeStatus
 from aspen.node.tls import EncryptedDns, Tls
@@ -180,6 +181,7 @@ class Node(NodeBase):
             pkarr,
             dns,
             encrypted_dns,
+            NodeQueries(self, network, dns),
             lag,
             currency,
             self.status_source,

@@ -79,6 +79,8 @@ class Permission(Enum):
     """Access to the pkarr relay's packets and key lists."""
     CLUSTER = auto()
     """Access to the cluster's status and metrics."""
+    QUERIES = auto()
+    """Access to queries, and to at least one zone. The handler shows only the queries of readable zones."""
 
 
 class Idempotency(Enum):

@@ -98,6 +98,8 @@ CURRENCY_LEVEL: Final = 9
 """From this level on, members announce whether they are current. Older ones would log that as malformed."""
 CHAIN_STATUS_LEVEL: Final = 9
 """From this level on, the chain status of signed zones is replicated."""
+QUERIES_LEVEL: Final = 9
+"""From this level on, members report their queries to each other, and know the resource `queries`."""
 OVERDUE_WORK_LEVEL: Final = 8
 """From this level on, the leader replicates its report of overdue work."""
 BOUND_PROPOSALS_LEVEL: Final = 9

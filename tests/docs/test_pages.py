@@ -121,7 +121,7 @@ def test_referenced_modules_and_settings_exist():
     for page, text in DOCS.items():
         for name in re.findall(r"`((?:[a-z0-9_]+/)+[a-z0-9_]+\.py)`", text):
             assert (ROOT / name).exists() or (ROOT / "aspen" / name).exists(), f"{page.name}: {name}"
-        for name in re.findall(r"`((?:dns_server|iroh|pkarr)\.[a-z_]+)", text):
+        for name in re.findall(r"`((?:dns_server|iroh|pkarr)\.[a-z0-9_]+)", text):
             assert name in {*setting_types(), "dns_server.https_config"}, f"{page.name}: {name}"
 
 

@@ -51,6 +51,10 @@ def test_powerdns_zone_is_created_without_the_fields_that_need_the_level(api):
     ("method", "path", "body"),
     [
         ("GET", "/v1/audit", None),
+        ("GET", "/v1/queries/top", None),
+        ("GET", "/v1/queries/watch", None),
+        ("PUT", "/v1/tokens/reader", {"read": ["queries", "zone:*"]}),
+        ("PUT", "/v1/grants/user:reader", {"read": ["queries"]}),
         ("PUT", "/v1/views/lan", {}),
         ("POST", "/v1/forwards", {"suffix": "ad", "servers": ["192.0.2.1"]}),
     ],

@@ -27,6 +27,7 @@ ALLOWED = {
     "the rules by which voters decide on checked addresses": "checks.core.*",
     "the rules by which queries are sampled, counted and filtered": """queries.core.* queries.watches
         dns.server.query_sampler dns.server.query_samples""",
+    "the protocol by which members share their queries": "queries.cluster queries.exchange",
     "the rules by which members admit clients": """base.networks dns.answer.views dns.zones.acl
         dns.zones.audience dns.zones.views""",
     "text of records": """dns.text.* dns.zones.zone_file dns.zones.record_input dns.dnssec.records

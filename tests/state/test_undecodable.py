@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 from aspen import errors
+from aspen.client import Changes
 from aspen.client.calls import HttpResponse, read_event, response_error
 from aspen.config.joined import JOINED_FILE, read_joined
 from aspen.discovery.core import bootstrap, join
@@ -61,7 +62,7 @@ _SNAPSHOT = Snapshot(packed([b"", 1, [bytes(16), [], [_MEMBER]]]))
         (errors.RaftWireError, decode_roster, packed([bytes(16), [], [_MEMBER]])),
         (errors.RaftWireError, decode_reference, Message(MessageType.SNAP, snapshot=_SNAPSHOT)),
         (errors.ClientError, lambda data: HttpResponse(data, 0).read(dict[str, str]), _JSON),
-        (errors.ClientError, lambda data: read_event("changes", data), _EVENT),
+        (errors.ClientError, lambda data: read_event("changes", data, Changes), _EVENT),
         (errors.ClientError, lambda data: HttpResponse(data, 0).read(list), b"[" * 100_000),
         (errors.RaftWireError, decode_raft_message, b"\xc1"),
     ],

@@ -19,6 +19,7 @@ def without_delays(monkeypatch):
     set_limit(monkeypatch, "WORK_OVERDUE_MS", 0)
     set_limit(monkeypatch, "ZONE_REFRESH_DELAY_MS", 1)
     set_limit(monkeypatch, "DYNDNS_BURST", 1_000)
+    set_limit(monkeypatch, "QUERY_EXACT_BURST", 1_000_000)
 
 
 @pytest.mark.parametrize("seed", seeds(1, nightly=12))

@@ -80,6 +80,8 @@ LISTS = [
     Case("GET /v1/packets?text=$key", given=A_PACKET, values=False),
     Case("GET /v1/idempotency"),
     Case("GET /v1/audit?kind=zone", values=False),
+    Case("GET /v1/queries/top?window=1h&zone=$zone", given=A_ZONE, values=False),
+    Case("GET /v1/queries/watch?name=www.$zone", events=1, values=False),
 ]
 KEY_VALUE = [
     Case("GET /v1/kv/$name", given=A_KEY),

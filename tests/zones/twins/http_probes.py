@@ -4,12 +4,16 @@ import base64
 import json
 import re
 from collections.abc import Iterator, Sequence
+from contextlib import aclosing
 from itertools import product
 from typing import Any
 
 import aiohttp
+import dns.message
+import msgspec
 
-from aspen.operations import Operation, Permission
+from aspen.client import NodeClient
+from aspen.operations import Operation, Permission, queries
 from tests.zones.twins.dns_probes import Observations, http_session
 from tests.zones.twins.operations import ACL_ZONE, PLAIN, SECONDARY_ZONE, SIGNED
 from tests.zones.twins.twin import INSIDER, OUTSIDER, Twin
@@ -22,6 +26,7 @@ _QUERY_VALUES = {
     "name": (f"dc1.secret.{SIGNED}.",),
     "hostname": (f"home.secret.{SIGNED}", "home.secret.lan", f"www.{SIGNED}..internal"),
     "zone": _ZONES,
+    "view": ("internal", "lab"),
     "source": (f"{SIGNED}..internal",),
     "as": (INSIDER,),
     "network": ("10.20.0.0/16", "198.51.100.0/24"),
@@ -120,6 +125,30 @@ def token_writes(twin: Twin, _names: Sequence[str]) -> Observations:
     """These calls change both twins alike. Dry runs come first, while the changes are still new."""
     operations = [each for each in twin.node.http.router.handlers if each.method != "GET"]
     return _call_with_token(twin, sorted(operations, key=lambda each: "/dry-run/" not in each.path))
+
+
+async def query_statistics(twin: Twin, names: Sequence[str]) -> Observations:
+    """Watch the queries of an outsider, mixed with an insider's if there are views. Then read the lists."""
+    has_views = (await twin.admin("GET", "/v1/views"))["views"]
+    last_name = f"last.{PLAIN}."
+    seen: list[Any] = []
+    async with (
+        NodeClient("{}:{}".format(*twin.handle.admin_address), token=twin.queries_token) as client,
+        aclosing(client.queries_watch()) as events,
+    ):
+        await anext(events)
+        for name, source in product(names, (INSIDER, OUTSIDER) if has_views else (OUTSIDER,)):
+            await twin.exchange(dns.message.make_query(name, "A"), source)
+        await twin.exchange(dns.message.make_query(last_name, "A"), OUTSIDER)
+        while not seen or seen[-1]["name"] != last_name:
+            event = await anext(events)
+            assert not event.skipped
+            seen += msgspec.to_builtins(event.queries)
+    yield "watch", _normalized(seen)
+    async with http_session(twin, "admin", OUTSIDER) as session:
+        async for request, (status, top) in _call(session, queries.TOP, {"Aspen-Token": twin.queries_token}):
+            top["series"] = sum(sum(step["rcodes"].values()) for step in top.get("series", ()))
+            yield request, (status, top)
 
 
 async def _call_with_token(twin: Twin, operations: Sequence[Operation]) -> Observations:

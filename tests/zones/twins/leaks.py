@@ -68,6 +68,10 @@ LEAKS = {
             dns_probes.tls_queries: "secret-origin.example.com. 30 A 10.20.0.1",
         },
     ),
+    "a zone's token sees all queries": Leak(
+        {"queries.routes._grants": _always(None)},
+        {http_probes.query_statistics: "A 10.20.0.1"},
+    ),
     "errors name private zones": Leak(
         {"http.permissions.may_know": _always(True)},
         {http_probes.token_reads: "may not read zone:secret.lan"},

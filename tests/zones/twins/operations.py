@@ -130,6 +130,8 @@ class Operator:
         await self._change(twin, PLAIN, "set", "link", "CNAME", f"dc1.secret.{SIGNED}.")
         resources = [f"zone-only:{zone}" for zone in PUBLIC_ZONES]
         twin.token = (await twin.admin("PUT", "/v1/tokens/web", {"write": resources}))["token"]
+        readable = ["queries", f"zone-only:{SIGNED}", f"zone-only:{PLAIN}"]
+        twin.queries_token = (await twin.admin("PUT", "/v1/tokens/queries", {"read": readable}))["token"]
         await self._note_serials(twin)
 
     async def _note_serials(self, twin: Twin) -> None:

@@ -1,0 +1,150 @@
+"""The routes under `/v1/queries`. They turn a request and its permissions into a `Selection`.
+
+Everything that they read comes from the local replica, so they work without a leader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from dataclasses import dataclass
+
+import lmdb
+from aiohttp import web
+
+from aspen import limits
+from aspen.dns.wire.name import name_to_text
+from aspen.dns.zones.record_input import zone_name_from_text
+from aspen.dns.zones.variant_name import ZoneName, check_view_name
+from aspen.errors import ControlPlaneError, FieldError, Overloaded, StorageError, ViewError, ZoneError
+from aspen.http.permissions import ALL_ZONES, granted_zones, zone_resource
+from aspen.http.server.routing import Call, Caller, Router
+from aspen.http.server.sse import Batches, ServerSentEvent, event_stream
+from aspen.http.server.stall_guard import StallGuard
+from aspen.operations import queries as operations
+from aspen.operations.queries import QueryEvent, TopQueries
+from aspen.queries.cluster import ClusterWatch, Members, gather_top
+from aspen.queries.core.summary import Grant, Selection, WatchFilter
+from aspen.queries.exchange import Exchange, Summarize
+from aspen.queries.watches import check_filter
+from aspen.state.level import QUERIES_LEVEL
+from aspen.state.ports import Proposer, require_data
+from aspen.state.settings import LmdbSettings
+from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
+
+
+@dataclass
+class QueryRoutes:
+    proposer: Proposer
+    settings: LmdbSettings
+    zones: LmdbZones
+    origins: Collection[bytes]
+    exchange: Exchange
+    members: Callable[[], Members]
+    _open_watches: int = 0
+
+    def add_routes(self, router: Router) -> None:
+        router.add({operations.TOP: self.top, operations.WATCH: self.watch})
+
+    async def top(self, call: Call) -> TopQueries:
+        await self._require_support()
+        question = Summarize(call.query["window"], self._selection(call))
+        return await gather_top(self.exchange, self._selected_members(call), question, call.query["limit"])
+
+    async def watch(self, call: Call) -> web.StreamResponse:
+        await self._require_support()
+        filter_ = WatchFilter(**{name: call.query.get(name) for name in WatchFilter.__struct_fields__})
+        check_filter(filter_)
+        members = self._selected_members(call)
+
+        def current_members() -> Members:
+            nonlocal members
+            with suppress(StorageError, lmdb.Error):  # The store is switching to a new environment.
+                members = self._selected_members(call)
+            return members
+
+        watch = ClusterWatch(self.exchange, current_members, filter_, self._selection(call))
+        if self._open_watches >= limits.QUERY_WATCHES:
+            raise Overloaded(f"this node already serves {limits.QUERY_WATCHES} watches of queries")
+        self._open_watches += 1
+        try:
+            await watch.start()
+            never_stalled = StallGuard()  # The queries are live even if this node's replica isn't current.
+            return await event_stream(call, _events(watch), never_stalled, lambda _: _named(watch.progress()))
+        finally:
+            self._open_watches -= 1
+            await watch.close()
+
+    async def _require_support(self) -> None:
+        require_data(self.proposer)
+        await self.proposer.require_level(QUERIES_LEVEL, "keeps query statistics")
+
+    def _selected_members(self, call: Call) -> Members:
+        members = self.members()
+        wanted = call.query.get("node")
+        if wanted is None:
+            return members
+        by_id = {node_id: name for node_id, name in members.items() if str(node_id) == wanted}
+        by_name = {node_id: name for node_id, name in members.items() if name.lower() == wanted.lower()}
+        selected = by_id or by_name
+        if not wanted or not selected:
+            raise ControlPlaneError.UnknownNode(f"no member has the node ID or name {wanted[:100]!r}")
+        if len(selected) > 1:
+            raise FieldError("node", f"several members have the name {wanted!r}: use a node ID")
+        return selected
+
+    def _selection(self, call: Call) -> Selection:
+        zone: str | None = call.query.get("zone")
+        view: str | None = call.query.get("view")
+        if view:
+            view = check_view_name(view)
+        if zone:
+            name = _parse_zone(zone)
+            if name.view and view not in (None, name.view):
+                raise FieldError("view", f"{name} belongs to another view than {view!r}")
+            zone = name_to_text(name.apex)
+            view = name.view or view
+            self._check_zone(call.caller, name.apex, view)
+        elif zone is not None:
+            call.caller.require_access(ALL_ZONES, write=False)
+        if view:
+            self._check_view(call.caller, view)
+        return Selection(zone=zone, view=view, grants=_grants(call.caller))
+
+    def _check_zone(self, caller: Caller, apex: bytes, view: str | None) -> None:
+        """Check the permission first, so that the error doesn't tell which other zones exist."""
+        if view is not None or all(apex != granted for granted, _ in granted_zones(caller)):
+            caller.require_access(zone_resource(apex, view or ""), write=False)
+        if self.zones.info(apex) is None and apex not in self.origins:
+            raise ZoneError.NotFound(f"there is no zone {name_to_text(apex)}")
+
+    def _check_view(self, caller: Caller, view: str) -> None:
+        if caller.may_read(ALL_ZONES):
+            if view not in VIEW_DEFINITIONS.keys(self.settings):
+                raise ViewError.NotFound(f"there is no view {view}")
+        elif not any(caller.may_read(zone_resource(apex, view)) for apex in self.zones.with_variant(view)):
+            raise ViewError.NotFound(f"the {caller.author_name} may read no variant for a view named {view}")
+
+
+def _parse_zone(text_untrusted: str) -> ZoneName:
+    try:
+        return zone_name_from_text(text_untrusted)
+    except ZoneError as error:
+        raise FieldError("zone", str(error)) from None
+
+
+def _grants(caller: Caller) -> tuple[Grant, ...] | None:
+    if caller.may_read(ALL_ZONES):
+        return None
+    return tuple(Grant(name_to_text(apex), variant) for apex, variant in granted_zones(caller))
+
+
+async def _events(watch: ClusterWatch) -> Batches:
+    while True:
+        yield (_named(await watch.next_event()),)
+
+
+def _named(event: QueryEvent) -> ServerSentEvent:
+    has_matches = event.queries or event.skipped or event.is_estimate
+    return ServerSentEvent(event, name="queries" if has_matches else "progress")

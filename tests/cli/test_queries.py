@@ -1,0 +1,122 @@
+"""What `aspen queries` prints for given responses. `tests/queries` runs it against real nodes."""
+
+import json
+import os
+from unittest.mock import AsyncMock
+
+import pytest
+from msgspec.structs import replace
+
+from aspen.errors import ClientError, ClientUnavailable
+from aspen.client import (
+    AnsweredQuery,
+    QueryCount,
+    QueryEvent,
+    QueryMember,
+    QueryRanking,
+    TopQueries,
+)
+from tests.support.cli.runner import Exit, aspen, on_terminal
+from tests.support.real_node import set_limit
+
+BOTH = (QueryMember(1, "", "ok", ""), QueryMember(2, "ns2", "ok", ""))
+ONE = (BOTH[0], QueryMember(2, "ns2", "unreachable", "it didn't answer"))
+QUERY = AnsweredQuery(
+    time_ms=1_500,
+    node_id=2,
+    client="10.0.0.7",
+    transport="udp",
+    name="www.example.com.",
+    type="A",
+    rcode="NOERROR",
+    answers=("A 10.0.0.5",),
+    has_more_answers=False,
+    source="zone",
+    zone="example.com.",
+    variant="internal",
+    view="internal",
+)
+FORWARDED = replace(QUERY, name="\x1b.lan.", rcode="NXDOMAIN", answers=(), source="forwarded")
+
+
+@pytest.fixture(autouse=True)
+def narrow_terminal(monkeypatch):
+    monkeypatch.setattr("shutil.get_terminal_size", lambda *_, **__: os.terminal_size((80, 24)))
+
+
+def test_top_marks_estimates_and_fits_the_terminal(monkeypatch):
+    long_name = "x" * 52 + ".test."
+    top = TopQueries(
+        window="5m",
+        total=2_000,
+        exact_per_s=300,
+        members=ONE,
+        names=QueryRanking((QueryCount("www.test.", 1_500), QueryCount("\x1b.test.", 20)), is_estimate=True),
+        clients=QueryRanking((QueryCount("10.0.0.7", 2_000),)),
+        failing=QueryRanking((QueryCount(long_name, 9, "REFUSED"),)),
+        zones=QueryRanking((QueryCount("", 2_000),)),
+    )
+    monkeypatch.setattr("aspen.client.calls.NodeCalls.queries_top", AsyncMock(return_value=top))
+    assert on_terminal("queries", "top").splitlines() == [
+        "2,000 queries on 1 of 2 members since 1970-01-01 00:00:00 UTC",
+        "",
+        "Names                       Clients",
+        "  ~1,500  75%  www.test.      2,000 100%  10.0.0.7",
+        r"     ~20   1%  \x1b.test.",
+        "",
+        "Failing names",
+        f"  9 REFUSED   {long_name}",
+        "",
+        "Zones",
+        "  2,000 100%  (no zone)",
+        "",
+        "~ marks estimates: there were too many different entries to count them all.",
+    ]
+    assert "names\t1500\testimate\twww.test.\n" in aspen("queries", "top", says="(ns2) is left out").stdout
+
+
+@pytest.fixture
+def eventful_watch(monkeypatch):
+    """A member leaves and returns, and then the token is revoked."""
+    attempts = []
+
+    async def watch(_client, **filters):
+        attempts.append(filters)
+        if len(attempts) > 1:
+            raise ClientError(403, "no_right", "the token is revoked")
+        yield QueryEvent(max_per_s=100, members=BOTH, queries=(QUERY, FORWARDED))
+        yield QueryEvent(max_per_s=100, members=ONE)
+        yield QueryEvent(max_per_s=100, members=ONE, skipped=1_200, is_estimate=True)
+        yield QueryEvent(max_per_s=100, members=BOTH)
+        raise ClientUnavailable(0, "unreachable", "the connection broke")
+
+    monkeypatch.setattr("aspen.client.node.NodeClient.queries_watch", watch)
+    set_limit(monkeypatch, "HTTP_STREAM_RETRY_MS", 0)
+
+
+@pytest.mark.usefixtures("eventful_watch")
+def test_watch_says_what_was_answered_and_what_it_missed(capsys):
+    assert on_terminal("queries", "watch", code=Exit.FAILED).splitlines() == [
+        "00:00:01  10.0.0.7  www.example.com. A",
+        "          -> A 10.0.0.5  (example.com..internal, node 2, udp)",
+        r"00:00:01  10.0.0.7  \x1b.lan. A -> NXDOMAIN  (forwarded, node 2, udp)",
+    ]
+    assert capsys.readouterr().err.splitlines()[:-1] == [
+        "Watching 2 members, up to 100 queries a second per node. Times are UTC.",
+        "aspen: warning: node 2 (ns2) is left out: it didn't answer",
+        "aspen: warning: skipped ~1,200 more; narrow the filter to see every match",
+        "aspen: node 2 (ns2) is included again",
+        "aspen: warning: the watch was interrupted, and misses queries until it has reconnected",
+        "aspen: the token is revoked",
+    ]
+
+
+@pytest.mark.usefixtures("eventful_watch")
+def test_watch_prints_json_lines():
+    output = aspen("queries", "watch", "--json", code=Exit.FAILED).stdout
+    lines = [json.loads(line) for line in output.splitlines()]
+    assert (
+        " ".join(line["event"] for line in lines) == "members query query members skipped members interrupted"
+    )
+    assert lines[1]["answers"] == ["A 10.0.0.5"]
+    assert lines[4] == {"event": "skipped", "count": 1_200, "is_estimate": True}
