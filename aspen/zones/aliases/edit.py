@@ -91,9 +91,13 @@ class AliasEdit:
         return self._in_other_zones[key]
 
     def _copied_alias(self, link: Alias) -> Alias | None:
+        """Variants for other views aren't followed.
+
+        Their clients may have a variant or a forwarding rule that ends the chain, so the edit may be valid.
+        """
         target = link.canonical_target
         match resolve_target(self._clients.lookup_for(link), target, link.approved).answered_by:
-            case (apex, _, view) if apex != self._apex:
+            case (apex, _, view) if apex != self._apex and view in ("", self._view):
                 with self._zones.store.read() as txn:
                     return get_alias(self._zones.store, txn, apex, target, view)
         return None

@@ -163,7 +163,7 @@ async def test_loop_is_judged_by_what_each_alias_reads(site):
     await site.create("office.lan", views=["dev", "internal"])
     await site.set("example.com..internal", "back ALIAS web.office.lan.")
     with pytest.raises(AssertionError, match="can't point to itself"):
-        await site.set("office.lan", "web ALIAS back.example.com.")
+        await site.set("office.lan..internal", "web ALIAS back.example.com.")
     await site.set("office.lan", f"web A {PRIVATE}")
     await site.set("office.lan..dev", "web ALIAS back.example.com.")  # `back` doesn't read this variant.
     assert await followed(site) == PRIVATE
@@ -260,3 +260,29 @@ async def test_unrelated_views_do_not_use_up_the_review(site, monkeypatch):
     set_limit(monkeypatch, "ZONE_CHECK_NAMES", 1)
     set_limit(monkeypatch, "REVIEW_STEPS", 30)
     assert await site.set("shop.example", "web ALIAS www.example.com.") == ["alias-differs"]
+
+
+async def test_chain_that_a_variant_ends_is_no_loop(site):
+    await site.create("office.lan", views=["internal"])
+    await site.set("office.lan..internal", f"web A {PRIVATE}")
+    await site.set("example.com..internal", "back ALIAS web.office.lan.")
+    await site.set("office.lan", "web ALIAS back.example.com.")
+    assert await followed(site, name="back.example.com") == PRIVATE
+
+
+async def test_chain_that_a_forwarding_rule_ends_is_no_loop(site):
+    publish(site.directory, f"dc.ad.office.lan. A {FROM_RULE}")
+    await site.create("office.lan", views=["internal"])
+    await site.forward("ad.office.lan")
+    await site.set("example.com..internal", "back ALIAS dc.ad.office.lan.")
+    await site.set("office.lan", "dc.ad ALIAS back.example.com.")
+    assert await followed(site, name="back.example.com") == FROM_RULE
+
+
+async def test_loop_through_a_variant_for_another_view_is_accepted_and_reported(site):
+    await site.create("office.lan", views=["dev", "internal"])
+    await site.set("example.com..internal", "back ALIAS web.office.lan.")
+    await site.set("office.lan", "web ALIAS back.example.com.")
+    await site.settle()
+    (finding,) = await site.findings("office.lan")
+    assert finding["rule"] == "no-address"
