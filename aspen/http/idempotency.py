@@ -153,6 +153,14 @@ class IdempotentRequests:
             table = RequestTable(self._store, txn, self._now_ms())
             return table.count() < limits.AUTOMATIC_IDEMPOTENCY_KEYS or table.first_expired() is not None
 
+    def _room_for_continuations(self) -> int:
+        """Abandoned requests keep their continuations until their keys expire, and must not fill the disk."""
+        with self._store.read() as txn:
+            size = RequestTable(self._store, txn, self._now_ms()).size_on_disk()
+        if size < limits.IDEMPOTENCY_TABLE_BYTES:
+            return limits.REQUEST_CONTINUATION_BYTES
+        return limits.KV_REQUEST_RESULT_BYTES
+
     async def _reason_to_ignore(self, call: Call) -> str:
         idempotency = call.route.operation.idempotency
         if isinstance(idempotency, Exempt):
@@ -177,6 +185,7 @@ class IdempotentRequests:
             if not response.prepared:
                 response.headers[REPLAYED] = "true"
         else:
+            attempt.max_continuation_bytes = self._room_for_continuations()
             response = await _run_handler(request, attempt)
         is_finished = record is not None and record.response is not None
         if not is_finished and await request.read_rest():

@@ -102,6 +102,9 @@ KV_REQUEST_RESULT_BYTES: Final = 4_096
 # Until a request is finished, its idempotency key holds at most this much data for its later steps.
 REQUEST_CONTINUATION_BYTES: Final = 524_288
 
+# Steps that leave this data unchanged restart the key's retention at most this often.
+REQUEST_REFRESH_MS: Final = 10_000
+
 # One command removes at most this many expired idempotency keys.
 KV_REQUESTS_COLLECT: Final = 16
 

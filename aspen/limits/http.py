@@ -165,5 +165,8 @@ assert RESPONSE_BUDGET_MAX_BYTES + RESPONSE_PAGE_BYTES < HTTP2_UNSENT_BYTES
 # Automatic idempotency keys are refused once the table has this many keys, which leaves the rest for others.
 AUTOMATIC_IDEMPOTENCY_KEYS: Final = 50_000
 
+# Once the table has this size, a new key may hold no more for its later steps than for its response.
+IDEMPOTENCY_TABLE_BYTES: Final = 256 * 1_048_576
+
 # If a refusal is too large to store under its idempotency key, its texts are cut to this length.
 STORED_REFUSAL_CHARS: Final = 200

@@ -433,6 +433,39 @@ async def test_large_continuation_fails_only_the_repeat(node, monkeypatch):
     assert (await repeat()).error == INCOMPLETE
 
 
+async def test_abandoned_requests_leave_room_only_for_small_continuations(node, monkeypatch):
+    def change(address, name_count):
+        changes = [setting(address, f"{number:060}")["changes"][0] for number in range(name_count)]
+        return "POST", f"{ZONE}/records", {"changes": changes, "ptr": True}
+
+    monkeypatch.setattr("aspen.limits.IDEMPOTENCY_TABLE_BYTES", 8_192)
+    await node.send(*change("192.0.2.10", 100))
+    large = await interrupted(node, *change("192.0.2.11", 100))
+    excess = await interrupted(node, *change("192.0.2.12", 100))
+    small = await interrupted(node, *change("192.0.2.13", 1))
+    assert sum(len(row) > 4_096 for row in stored_keys(node)) == 1
+    assert (await excess()).error == INCOMPLETE
+    for repeat in (small, large):
+        assert (await repeat()).status == 200
+
+
+async def test_continuation_is_not_written_again_for_each_zone(node, monkeypatch):
+    monkeypatch.setattr("aspen.limits.format.REQUEST_REFRESH_MS", 600_000)
+    for zone in "bcd":
+        await node.send("POST", f"/v1/zones/{zone}.test/import", ZONE_FILE)
+    rows = []
+
+    async def propose(command):
+        rows.extend(stored_keys(node))
+        return await node.propose(command)
+
+    node.instead = propose
+    body = {"old": "192.0.2.1", "new": "192.0.2.2", "ptr": True}
+    assert (await node.send("POST", "/v1/replace-address", body, Idempotency_Key="key")).status == 200
+    assert len(rows) >= 4
+    assert len(set(rows)) == 1  # A row starts with the time when it was written.
+
+
 async def test_resumed_removal_of_a_check_leaves_a_later_drain_alone(nodes):
     node = await nodes.start(check_local=True)
     async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0) as server:

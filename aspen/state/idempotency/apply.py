@@ -47,6 +47,8 @@ def apply_idempotent(
         result = handlers[type(step)](context, step)
         if not took_effect(result):  # The node may plan the step again, for example after a conflict.
             return result
+        if record.continuations and command.continuations is None and table.is_recent(command.key_hash):
+            return result  # Otherwise a large record would be written again for each of a thousand zones.
         continuations = record.continuations if command.continuations is None else command.continuations
         record = RequestRecord(record.change or _first_change(command, result), continuations=continuations)
     table.put(command.key_hash, command.digest, msgspec.msgpack.encode(record))

@@ -8,6 +8,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Final
 
+from aspen import limits
 from aspen.errors import HttpError, KeyValueStoreError
 from aspen.operations.idempotency import ALREADY_APPLIED, POSSIBLY_INCOMPLETE
 from aspen.state.idempotency.apply import took_effect
@@ -44,6 +45,7 @@ class Attempt:
     continuations: dict[str, bytes] = field(default_factory=dict)
     """What the key must hold after the next change (see `aspen.state.idempotency.continuation`)."""
     stored_continuations: dict[str, bytes] = field(default_factory=dict)
+    max_continuation_bytes: int = limits.REQUEST_CONTINUATION_BYTES
     has_partly_failed: bool = False
 
     def wrap(self, step: Step | StoredResponse) -> Idempotent:

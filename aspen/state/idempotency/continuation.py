@@ -11,7 +11,6 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from aspen import limits
 from aspen.state.idempotency.attempt import current_attempt, possibly_incomplete
 from aspen.state.idempotency.commands import continuations_size
 
@@ -31,7 +30,7 @@ class Continuation(Generic[_T]):
         if attempt is None:
             return
         saved = attempt.continuations | {self._name: msgspec.msgpack.encode(value)}
-        if continuations_size(saved) > limits.REQUEST_CONTINUATION_BYTES:
+        if continuations_size(saved) > attempt.max_continuation_bytes:
             saved = dict.fromkeys(saved, b"")  # Only a repeat fails, because a key must not limit a write.
         attempt.continuations = saved
 

@@ -48,6 +48,16 @@ class RequestTable:
         """Return the number of keys, including expired ones that haven't been collected."""
         return int(self._txn.stat(self._requests)["entries"])
 
+    def size_on_disk(self) -> int:
+        """Return the size in bytes. It differs between members, so applying a command must not use it."""
+        stat = self._txn.stat(self._requests)
+        return int((stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]) * stat["psize"])
+
+    def is_recent(self, key: bytes) -> bool:
+        """Return True if the key's retention has only just been restarted."""
+        row = self._txn.get(key, db=self._requests)
+        return row is not None and self._now_ms < U64.unpack_from(row)[0] + format.REQUEST_REFRESH_MS
+
     def has_room_for(self, key: bytes) -> bool:
         return self.count() < format.KV_REQUESTS or self._txn.get(key, db=self._requests) is not None
 

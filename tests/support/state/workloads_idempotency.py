@@ -47,6 +47,10 @@ def idempotent_requests(log: Log) -> None:
         (StoredResponse(200, b""), None),
     ):
         log.apply(Idempotent(b"s" * 16, DIGEST, step, continues=True, continuations=continuations))
+    log.apply(Idempotent(b"r" * 16, DIGEST, SettingPut("saves", b""), continuations={"a": b"kept"}))
+    log.time_ms += 9_998
+    for name in ("too soon to restart the retention", "restarts it"):
+        log.apply(Idempotent(b"r" * 16, DIGEST, SettingPut(name, b""), continues=True))
     counted = Idempotent(
         b"k" * 16, DIGEST, edit, planned_count=5, extra_count=-2, continuations={"c": bytes(524_280)}
     )
