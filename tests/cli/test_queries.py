@@ -7,7 +7,6 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec.structs import replace
 
-from aspen.errors import ClientError, ClientUnavailable
 from aspen.client import (
     AnsweredQuery,
     QueryCount,
@@ -16,6 +15,7 @@ from aspen.client import (
     QueryRanking,
     TopQueries,
 )
+from aspen.errors import ClientError, ClientUnavailable
 from tests.support.cli.runner import Exit, aspen, on_terminal
 from tests.support.real_node import set_limit
 
