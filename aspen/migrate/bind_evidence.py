@@ -18,8 +18,8 @@ from typing import Final
 
 from aspen.base.files import read_bounded
 from aspen.dns.exchange import TcpSession
+from aspen.dns.formats.zone_reader import ZoneFileReader
 from aspen.dns.wire.message import AXFR, RCODE_MASK, RCODE_OFFSET, SOA, Rcode, build_query, matches_query
-from aspen.dns.zones.zone_file import ZoneFileReader
 from aspen.errors import ConfigError, MasterFileError
 from aspen.limits import MIGRATE_FILE_HEAD_BYTES, MIGRATE_QUERY_MS, ZONE_TTL_DEFAULT_S
 from aspen.migrate.bind_processes import NamedProcess

@@ -20,18 +20,39 @@ from aspen.dns.wire.rdata import character_strings
 
 
 def _read_a(words: Sequence[str], _: bytes) -> bytes | None:
-    try:
-        return ipaddress.IPv4Address(words[0]).packed if len(words) == 1 else None
-    except ValueError:
-        return None
+    return _read_ipv4(words[0]) if len(words) == 1 else None
 
 
 def _read_aaaa(words: Sequence[str], _: bytes) -> bytes | None:
-    # `ipaddress` accepts a scope such as `%eth0`, which isn't valid in a record.
+    return _read_ipv6(words[0]) if len(words) == 1 else None
+
+
+def _read_ipv4(text: str) -> bytes | None:
+    numbers = text.split(".")
     try:
-        return ipaddress.IPv6Address(words[0]).packed if len(words) == 1 and "%" not in words[0] else None
-    except ValueError:
+        return b"".join([_OCTETS[number] for number in numbers]) if len(numbers) == 4 else None
+    except KeyError:
         return None
+
+
+def _read_ipv6(text: str) -> bytes | None:
+    """Parse an IPv6 address, unless it ends with an IPv4 address in dotted form (RFC 4291 §2.2)."""
+    before, gap, after = text.partition("::")
+    head = _read_hex_groups(before)
+    tail = _read_hex_groups(after)
+    if head is None or tail is None:
+        return None
+    missing_bytes = _IPV6_BYTES - len(head) - len(tail)
+    is_complete = missing_bytes > 0 if gap else missing_bytes == 0
+    return head + bytes(missing_bytes) + tail if is_complete else None
+
+
+def _read_hex_groups(text: str) -> bytes | None:
+    if not text:
+        return b""
+    if not _HEX_GROUPS.fullmatch(text):
+        return None
+    return bytes.fromhex("".join([group.zfill(4) for group in text.split(":")]))
 
 
 def _read_numbers_and_name(words: Sequence[str], origin: bytes, number_count: int) -> bytes | None:
@@ -104,6 +125,10 @@ def _write_texts(rdata: bytes) -> str:
     return " ".join(texts)
 
 
+_OCTETS: Final = {str(octet): bytes((octet,)) for octet in range(256)}
+"""The valid parts of an IPv4 address. Looking them up is several times faster than `ipaddress`."""
+_HEX_GROUPS: Final = re.compile("[0-9A-Fa-f]{1,4}(?::[0-9A-Fa-f]{1,4}){0,7}")
+_IPV6_BYTES: Final = 16
 _PTR: Final = 12
 _SPF: Final = 99
 _NUMBER: Final = re.compile("[0-9]{1,5}")  # The length is limited because `int` rejects very long numbers.

@@ -55,6 +55,7 @@ _PARSE_ERRORS: Final = (InputError, DNSException, ValueError, LookupError, Arith
 # --- types ------------------------------------------------------------------------------------
 
 
+@lru_cache  # Imports call this for every record.
 def type_number(text: str) -> int:
     """Return the number of a record type. Raises `InputError` if it is unknown or can't appear in a zone."""
     name = text.upper()

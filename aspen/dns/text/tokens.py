@@ -9,12 +9,13 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from aspen.dns.wire.name import escapes, name_from_text, read_rdata_name
+from aspen.dns.wire.name import escapes, name_from_text
 from aspen.errors import DnsWireError, InputError
-from aspen.limits import DNS_STRING_BYTES
+from aspen.limits import DNS_NAME_BYTES, DNS_STRING_BYTES
 
+_QUOTED: Final = r'"[^"\\]*(?:\\.[^"\\]*)*"'
 WORD: Final = re.compile(
-    r'"(?:[^"\\]|\\.)*"|(?:[^\s"();\\]|\\.|(?<==)"(?:[^"\\]|\\.)*")+|;.*|[()]|\S', re.ASCII | re.DOTALL
+    rf'{_QUOTED}|(?:[^\s"();\\]+|\\.|(?<==){_QUOTED})+|;.*|[()]|\S', re.ASCII | re.DOTALL
 )
 """Matches one token of a zone file.
 
@@ -27,16 +28,19 @@ The pattern has five alternatives, in this order:
 4. A parenthesis.
 5. A stray quote or backslash, which callers reject.
 """
-_TTL: Final = re.compile(r"\d+|(?:\d+[wdhms])+", re.IGNORECASE)
-_TTL_PART: Final = re.compile(r"(\d+)([wdhms]?)", re.IGNORECASE)
-_TTL_UNITS: Final = {"": 1, "s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
+_TTL: Final = re.compile(r"(?:\d+[wdhms])+", re.IGNORECASE)
+_TTL_PART: Final = re.compile(r"(\d+)([wdhms])", re.IGNORECASE)
+_TTL_UNITS: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
 _TTL_MAX: Final = 2**32 - 1
 _TTL_MAX_CHARS: Final = 40
-_FINAL_DOT: Final = re.compile(r"(?<!\\)(?:\\\\)*\.\Z")
-"""Matches a dot at the end of a name, unless the dot is escaped."""
 _ESCAPE: Final = re.compile(rb"\\(\d{3}|.)", re.DOTALL)
 _QUOTED_ESCAPES: Final = escapes('"\\') | {ord(" "): " "}
 """The escapes for a quoted string. `escapes` would escape spaces too, which is unnecessary inside quotes."""
+
+
+def tokenize(text: str) -> list[str]:
+    """Split text into the tokens that `WORD` describes."""
+    return WORD.findall(text)
 
 
 def split_words(text: str) -> list[str]:
@@ -45,8 +49,7 @@ def split_words(text: str) -> list[str]:
     Raises `InputError` if a quote isn't closed.
     """
     words = []
-    for match in WORD.finditer(text):
-        word = match.group()
+    for word in tokenize(text):
         if word.startswith(";"):
             break
         if word in ("(", ")"):
@@ -66,7 +69,7 @@ def decode_word(word: str) -> bytes:
     if is_quoted(word):
         word = word[1:-1]
     octets = word.encode("utf-8", "surrogateescape")
-    return _ESCAPE.sub(_resolve_escape, octets) if b"\\" in octets else octets
+    return _ESCAPE.sub(_resolve_escape, octets) if "\\" in word else octets
 
 
 def _resolve_escape(match: re.Match[bytes]) -> bytes:
@@ -99,12 +102,24 @@ def quote_string(value: bytes) -> str:
 
 def parse_ttl(text: str) -> int:
     """Parse a number of seconds, or a duration in BIND's syntax such as `1h30m`. Raises `InputError`."""
-    if not text.isascii() or len(text) > _TTL_MAX_CHARS or not _TTL.fullmatch(text):
+    if not text.isascii() or len(text) > _TTL_MAX_CHARS or not (text.isdigit() or _TTL.fullmatch(text)):
         raise InputError(f"{text!r} is not a valid duration (examples: 3600, 1h, 1w2d)")
-    seconds = sum(int(number) * _TTL_UNITS[unit.lower()] for number, unit in _TTL_PART.findall(text))
+    if text.isdigit():
+        seconds = int(text)
+    else:
+        seconds = sum(int(number) * _TTL_UNITS[unit.lower()] for number, unit in _TTL_PART.findall(text))
     if seconds > _TTL_MAX:
         raise InputError(f"{text} is more than {_TTL_MAX} seconds")
     return seconds
+
+
+def _has_final_dot(name: str) -> bool:
+    """Return True if a name ends with a dot that isn't escaped."""
+    if not name.endswith("\\."):
+        return name.endswith(".")
+    stem = name.removesuffix(".")
+    backslashes = len(stem) - len(stem.rstrip("\\"))
+    return backslashes % 2 == 0
 
 
 def strip_origin_label(text: str) -> str:
@@ -113,7 +128,7 @@ def strip_origin_label(text: str) -> str:
     The standard reading is a label that consists of `@`. That label can still be written as `\\@`.
     """
     relative = text.removesuffix("@")
-    if relative != text and relative != "." and _FINAL_DOT.search(relative):
+    if relative != text and relative != "." and _has_final_dot(relative):
         return relative.removesuffix(".")
     return text
 
@@ -125,13 +140,14 @@ def parse_name(text: str, origin: bytes) -> bytes:
     """
     if text == "@":
         return origin
-    if len(text) > 1 and text[0] == text[-1] == '"':
+    if is_quoted(text) and len(text) > 1 and text.endswith('"'):
         text = text[1:-1]
     try:
         name = name_from_text(text)
-        if not _FINAL_DOT.search(text):
-            name = name[:-1] + origin  # Replace the root label.
-        read_rdata_name(name, 0)  # Raises if appending the origin has made the name too long.
     except (DnsWireError, UnicodeEncodeError) as error:
         raise InputError(str(error)) from None
+    if not _has_final_dot(text):
+        name = name[:-1] + origin  # Replace the root label.
+    if len(name) > DNS_NAME_BYTES:
+        raise InputError(f"a name is longer than {DNS_NAME_BYTES} octets")
     return name

@@ -24,6 +24,7 @@ HEADER_BYTES: Final = 12
 # The two high bits of a length byte mark a compression pointer. The other six start the target offset.
 _POINTER_MARK: Final = 0xC0
 _POINTER_OFFSET_MASK: Final = 0x3F
+_LENGTH_BYTES: Final = [bytes((length,)) for length in range(DNS_LABEL_BYTES + 1)]
 # One character of a name in presentation format: \DDD, \X, or a literal byte.
 _CHARACTER: Final = re.compile(rb"\\\d{3}|\\\D|.", re.DOTALL)
 
@@ -142,16 +143,17 @@ def name_from_text(text: str) -> bytes:
     if text in (".", ""):
         return ROOT
     octets = text.encode("utf-8", "surrogateescape")
-    wire = bytearray()
+    parts = []
     labels = _unescape_labels(octets, text) if "\\" in text else octets.removesuffix(b".").split(b".")
     for label in labels:
         if not 0 < len(label) <= DNS_LABEL_BYTES:
             raise DnsWireError(f"the name {text!r} has a label that is empty or longer than 63 octets")
-        wire.append(len(label))
-        wire += label
+        parts.append(_LENGTH_BYTES[len(label)])
+        parts.append(label)
+    wire = b"".join(parts)
     if len(wire) >= DNS_NAME_BYTES:
         raise DnsWireError(f"the name {text!r} is longer than 255 octets")
-    return bytes(wire) + ROOT
+    return wire + ROOT
 
 
 def _unescape_labels(octets: bytes, text: str) -> Iterator[bytes]:

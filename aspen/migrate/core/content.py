@@ -15,12 +15,13 @@ from aspen.dns.dnssec.keys import (
     ZoneKey,
 )
 from aspen.dns.dnssec.records import KEY_TYPES, NSEC, NSEC3, NSEC3PARAM, RRSIG
+from aspen.dns.formats.zone_reader import ZoneFileReader
 from aspen.dns.wire.message import AAAA, ALIAS, NS, SOA, A
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text, read_name
 from aspen.dns.zones.entry_checks import ZONEMD
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileReader
+from aspen.dns.zones.zone_file import ZoneFileAnnotation
 from aspen.errors import InputError, MasterFileError
 from aspen.limits import ZONE_TTL_DEFAULT_S
 from aspen.migrate.core.description import ZoneDescription

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from aspen import limits
 from aspen.base.tasks import Pace
+from aspen.dns.formats.pasted_text import NO_TTL, PastedTextReader, pasted_lines
 from aspen.dns.text.lenient import NameQualifier
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.message import ALIAS, SOA
@@ -16,7 +17,6 @@ from aspen.dns.zones.annotation import Comment, read_annotation
 from aspen.dns.zones.entry_checks import DNSSEC_TYPES, check_placement
 from aspen.dns.zones.export_marker import Destination
 from aspen.dns.zones.import_checks import ImportRemark
-from aspen.dns.zones.pasted_text import NO_TTL, PastedTextReader, pasted_lines
 from aspen.dns.zones.record_input import SYNTAX, RecordChange
 from aspen.dns.zones.rules import ZoneRecord, check_record
 from aspen.dns.zones.variant_name import ZoneName

@@ -17,6 +17,7 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.nsec3 import RECOMMENDED_NSEC3PARAM
 from aspen.dns.dnssec.records import NSEC3PARAM, RRSIG, ZonePart, expiration, zone_part
+from aspen.dns.formats.zone_reader import ZoneFileReader
 from aspen.dns.text.presentation import check_rdata
 from aspen.dns.zones.export_marker import Destination
 from aspen.dns.zones.import_checks import ImportRemark, ImportValidator
@@ -24,7 +25,7 @@ from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileReader, ZoneFileRecord
+from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileRecord
 from aspen.errors import MasterFileError, ZoneRuleError
 from aspen.state.idempotency.continuation import Continuation
 from aspen.state.ports import Proposer

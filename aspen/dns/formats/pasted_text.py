@@ -14,6 +14,7 @@ import textwrap
 from collections.abc import Callable
 from typing import Final
 
+from aspen.dns.formats.zone_reader import ZoneFileReader
 from aspen.dns.text.lenient import NameQualifier, Note
 from aspen.dns.text.presentation import type_number
 from aspen.dns.text.tokens import split_words
@@ -21,7 +22,7 @@ from aspen.dns.text.user_input import split_user_data
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.encoding import ZoneFileDecoder, has_invalid_utf8, read_as_windows_1252
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone_file import ZoneFileReader, ZoneFileRecord
+from aspen.dns.zones.zone_file import ZoneFileRecord
 from aspen.errors import InputError, MasterFileError
 
 NO_TTL: Final = -1
