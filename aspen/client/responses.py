@@ -657,6 +657,7 @@ class CheckResult(TypedDict):
     name: str
     status: Literal["healthy", "degraded", "unhealthy"]
     reason: str
+    zones: NotRequired[list[str]]
 
 
 class HealthResponse(TypedDict):

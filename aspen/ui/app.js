@@ -9,6 +9,7 @@
 //   query     the query as URLSearchParams
 //   escaped   the raw query string
 //
+// A page that exports no `shortcut` gets the next digit.
 // The page's h1 receives the focus and becomes the document title.
 
 import * as access from "./access/page.js";
@@ -18,14 +19,23 @@ import { emptyState, errorState, h, heading, show } from "./dom.js";
 import { startHeader } from "./header.js";
 import * as keys from "./keys/keys.js";
 import { live } from "./live.js";
+import * as overview from "./overview/page.js";
 import * as packets from "./packets/packets.js";
+import * as queries from "./queries/page.js";
 import { identity, mayRead, readableResources } from "./rights.js";
 import * as search from "./search.js";
+import { serviceFailures } from "./services/failures.js";
 import * as services from "./services/services.js";
 import * as zones from "./zones/list.js";
 
 /** For each page: its module, its link in the header, and a check that the token may open it. */
 const PAGES = {
+  overview: [
+    overview,
+    "#/overview",
+    () => identity.admin || identity.read.length + identity.write.length > 0,
+  ],
+  queries: [queries, "#/queries", queries.mayOpen],
   zones: [zones, "#/zones", () => readableResources("zone").length > 0],
   services: [services, "#/services", () => readableResources("service").length > 0],
   keys: [keys, "#/keys/", () => readableResources("key").length > 0],
@@ -59,8 +69,9 @@ async function openPage(takesFocus) {
     return openPage(takesFocus);
   }
   const [page, , mayOpen] = Object.hasOwn(PAGES, name) ? PAGES[name] : [];
-  const link = ([{ title }, href], index) =>
-    h("a", { href, "aria-current": title === page?.title && "page", "data-shortcut": index + 1 }, title);
+  let digit = 0;
+  const link = ([{ title, shortcut = ++digit }, href]) =>
+    h("a", { href, "aria-current": title === page?.title && "page", "data-shortcut": shortcut }, title);
   show(document.getElementById("nav"), navPages.map(link));
 
   openedIdentity = JSON.stringify(identity);
@@ -111,4 +122,5 @@ function reopenIfIdentityChanged() {
 startHeader(go);
 window.addEventListener("hashchange", () => openedIdentity !== null && openPage(true));
 live.subscribe(reopenIfIdentityChanged);
+serviceFailures.start();
 live.start();

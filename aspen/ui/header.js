@@ -4,14 +4,17 @@ import { hasToken, signIn } from "./api.js";
 import { button } from "./changes.js";
 import { dialog, menuButton } from "./dialog.js";
 import { announce, detailList, h, redraw, setText, update } from "./dom.js";
-import { toSentence } from "./format.js";
+import { pluralize, toSentence } from "./format.js";
 import { live } from "./live.js";
 import { identity, mayRead } from "./rights.js";
+import { serviceFailures } from "./services/failures.js";
 import { NODE_URL, endSession, hasDrafts } from "./session.js";
 
 const SHORTCUTS = [
   ["/", "Search"],
-  ["1 … 7", "Switch pages"],
+  ["o", "Open the overview"],
+  ["q", "Open the queries"],
+  ["1 … 7", "Open the other pages"],
   ["n", "Add a record"],
   ["↑ ↓", "Move between rows"],
   ["Enter", "Edit or open the row"],
@@ -27,7 +30,7 @@ const THEMES = { light: "Light theme", dark: "Dark theme", "": "System theme" };
 const main = document.getElementById("main");
 const banner = document.getElementById("banner");
 const searchInput = document.getElementById("lookup-text");
-const statusBadge = h("a");
+const statusBadge = h("a", { href: "#/overview" });
 const menuLabel = h("span", null, "Menu");
 let lastAnnounced = null;
 /** The single sign-on user, who can still sign out after their session has expired. */
@@ -91,21 +94,37 @@ function clusterState({ status, health, error }) {
     return ["warn", `${stalled} of ${members.length} members not current`, `${stalled} behind`];
   if (health.status !== "healthy")
     return [health.status === "degraded" ? "warn" : "bad", `this node is ${health.status}`, health.status];
-  return ["well", members.length > 1 ? `all ${members.length} members healthy` : "healthy", "healthy"];
+  const label = mayRead("service") ? "healthy" : "node healthy"; // Servers may be failing out of sight.
+  return ["well", members.length > 1 ? `all ${members.length} members healthy` : label, label];
+}
+
+/** Like `clusterState`, for the servers behind the services. Returns null if none is failing. */
+function serverState({ services, error }) {
+  if (error) return ["warn", "state of servers unknown", "unknown"];
+  if (!services) return ["off", "checking…"];
+  const down = services.filter(({ healthy }) => !healthy).length;
+  if (down) return ["bad", `${pluralize(down, "service")} down`];
+  const failing = services.flatMap((service) => service.failing).length;
+  return failing ? ["warn", `${pluralize(failing, "server")} failing`, `${failing} failing`] : null;
+}
+
+/** Return the worse of the two states. The cluster's wins a tie. */
+function worstState() {
+  const cluster = clusterState(live);
+  const servers = serverState(serviceFailures) ?? cluster;
+  return cluster[0] === "well" || (cluster[0] === "warn" && servers[0] === "bad") ? servers : cluster;
 }
 
 function draw() {
-  const [kind, label, shortLabel = label] = clusterState(live);
+  const [kind, label, shortLabel = label] = worstState();
   statusBadge.className = `pulse badge ${kind}`;
-  if (mayRead("cluster")) statusBadge.href = "#/cluster";
-  else statusBadge.removeAttribute("href");
   update(
     statusBadge,
     h("span", { class: "wide-only" }, label),
     h("span", { class: "narrow-only" }, shortLabel),
   );
   if (lastAnnounced !== null && lastAnnounced !== label) announce(`Cluster status: ${label}`);
-  lastAnnounced = label;
+  if (serviceFailures.services) lastAnnounced = label;
   if (identity.name) signedOnUser = identity.user;
   setText(menuLabel, identity.admin && !identity.user ? "admin" : identity.name || "Menu");
 
@@ -152,4 +171,5 @@ export function startHeader(go) {
     main.focus();
   });
   live.subscribe(draw);
+  serviceFailures.addEventListener("change", draw);
 }

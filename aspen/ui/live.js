@@ -48,6 +48,29 @@ class Live {
     if (this.updatedAt || this.error) listener();
   }
 
+  /**
+   * Call the async function `load` now, and again after a poll once `intervalMs` have passed since it ended.
+   * Like the polls, this pauses while the page is hidden. New permissions and the end of an outage don't wait.
+   */
+  repeat(intervalMs, load, signal) {
+    let isLoading = false;
+    let dueAt = 0;
+    let loadedFor = null;
+    this.subscribe(async () => {
+      const circumstances = JSON.stringify([identity, this.error === null]);
+      if (isLoading || !identity.name) return;
+      if (performance.now() < dueAt && circumstances === loadedFor) return;
+      isLoading = true;
+      loadedFor = circumstances;
+      try {
+        await load();
+      } finally {
+        isLoading = false;
+        dueAt = performance.now() + intervalMs;
+      }
+    }, signal);
+  }
+
   start() {
     document.addEventListener("visibilitychange", () => this.pollNow());
     this.pollNow();

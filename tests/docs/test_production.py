@@ -186,7 +186,7 @@ def check_dashboard(token: str) -> None:
     url = f"https://{NODES[0]}:8443/"
     with browser.chromium() as chromium, browser.opened(chromium, url, ignore_https_errors=True) as page:
         browser.enter(page.get_by_label("Token", exact=True), token)
-        browser.link(page, "Cluster").click()
+        browser.link(page.locator("#nav"), "Cluster").click()
         for address in NODES[1:]:
             expect(page.locator(f'a[href="https://{address}:8443/ui/#/cluster"]')).to_be_visible()
         browser.link(page, "Services").click()

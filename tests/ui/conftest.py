@@ -36,11 +36,11 @@ def ui_node(single_node):
 
 @pytest.fixture
 def page(browser, ui_node, page_width):
-    """Yield the dashboard of `ui_node`, in a new page with a new profile.
+    """Yield the Zones page of `ui_node`, in a new page with a new profile.
 
     The runs at both widths share the node, so a test should include `page.viewport_size["width"]` in the
     names it creates.
     """
-    with opened(browser, ui(ui_node), page_width) as one:
+    with opened(browser, ui(ui_node, "zones"), page_width) as one:
         one.locator("h1").wait_for()
         yield one

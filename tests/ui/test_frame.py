@@ -56,7 +56,7 @@ def test_search_finds_an_address_in_all_data(page, ui_node):
 
     visit(page, f"search?q={address}", token(ui_node, f"shop{width}", read=[f"zone:{name}"]))
     shows(page, "Searched 1 zone.")
-    expect(page.locator("#nav a")).to_have_text(["Zones", "Audit log"])
+    expect(page.locator("#nav a")).to_have_text(["Overview", "Zones", "Audit log"])
     visit(page, "cluster")
     shows(page, f"The token shop{width} has no permission to view this page")
     api(ui_node, "DELETE", f"/v1/tokens/shop{width}")
@@ -93,6 +93,11 @@ def test_membership_changes(browser, tmp_path, request):
         lost.kill()
         shows(page, f"{lost_name} is unreachable. 2 members are healthy. One more failure stops")
         look_twice("members")
+        page.locator(".pulse").click()
+        shows(page, f"The member {lost_name} is not current. It is unreachable.")
+        shows(page, f"The queries of {lost_name} are missing.")
+        look(page, "overview-member")
+        link(page, "Open members").click()
         choose(page, f"Actions for {lost_name}", "Remove")
         expect(page.locator(".compare td")).to_have_text(["3 (1 unreachable)", "2", "0", "0"])
         shows(page, f"1 zone still lists {lost_name} as a name server")
@@ -191,7 +196,7 @@ def test_sign_in_keeps_the_token_out_of_urls(browser, tmp_path, request):
         assert page.evaluate("[localStorage.length, sessionStorage.length]") == [0, 0]
     with opened(browser, f"https://{HOST}:{https_port}/", ignore_https_errors=True) as page:
         enter(page.get_by_role("textbox", name="Token"), TOKEN)
-        expect(page.locator("h1")).to_have_text("Zones")
+        expect(page.locator("h1")).to_have_text("Overview")
         assert page.evaluate("performance.getEntriesByType('navigation')[0].nextHopProtocol") == "h2"
     assert TOKEN not in node.log()
 
@@ -217,7 +222,10 @@ def test_themes_shortcuts_bad_urls_and_unreachable_node(page, ui_node):
         visit(page, place)
         page.locator("h1").press("5")
         expect(page.get_by_role("heading", name="Cluster", level=1)).to_be_focused()
+    page.keyboard.press("o")
+    expect(page.get_by_role("list", name="Needs attention")).to_be_visible()
     ui_node.kill()
+    shows(page, "state is unknown")
     expect(page.locator("#banner")).to_contain_text("The node is unreachable")
     ui_node.start()
     expect(page.locator("#banner")).to_be_hidden()
@@ -239,4 +247,4 @@ def test_content_security_policy_is_enforced(browser, ui_node):
         page.evaluate(attempts, f"http://{HOST}:{ui_node.dns_port}/")  # another port is another origin
         wait_until(lambda: {"connect-src", "img-src"} <= set(page.evaluate("seen")), "both are refused")
         assert page.evaluate("seen").count("TypeError") == 2
-        assert page.title() == "Zones · Aspen"
+        assert page.title() == "Overview · Aspen"

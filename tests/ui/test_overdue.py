@@ -53,6 +53,11 @@ def test_pages_show_what_is_overdue_until_it_recovers(page, ui_node, monkeypatch
             expect_warning("“history expiry” is overdue")
             look(page, "overdue-overview")
 
+            visit(page, "")
+            attention = page.get_by_role("list", name="Needs attention")
+            expect(attention).to_contain_text("An ALIAS is failing. The ALIAS at www.broken.example")
+            expect(attention).to_contain_text("Background work is overdue.")
+
             visit(page, "services/web")
             shows(page, "Recent changes")
             expect_warning("www.broken.example may have outdated addresses")

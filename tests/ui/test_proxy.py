@@ -399,7 +399,7 @@ def test_password_is_asked_for_once(browser, site):
         enter(page.get_by_role("dialog").get_by_label("Token", exact=True), "a wrong one")
         shows(page, "The token was rejected")
         sign_in_with_token(page, TOKEN)
-        expect(page.locator("h1")).to_have_text("Zones")
+        expect(page.locator("h1")).to_have_text("Overview")
         devtools.send("Fetch.disable")
     assert len(challenges) == 1
 

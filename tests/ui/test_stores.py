@@ -261,6 +261,7 @@ def test_tokens_and_tsig_keys_are_shown_once_and_withdrawn(page, ui_node, own):
     enter(page.get_by_label("Name", exact=True), f"office-{own}")
     shows(page, "Select at least one permission")
     page.get_by_label(f"Write {own}.example").check()
+    page.get_by_label("Read queries").check()
     enter(page.get_by_label("Other prefix"), "büro/")
     page.get_by_text("Restrict to specific records").click()
     page.get_by_label("Names and types").fill("_acme-challenge.* TXT")
@@ -268,7 +269,7 @@ def test_tokens_and_tsig_keys_are_shown_once_and_withdrawn(page, ui_node, own):
     press(page, "Create", "won’t be shown again")
     bearer = {"Authorization": f"Bearer {page.locator('dialog code').inner_text()}"}
     told = ui_node.request("GET", "/v1/tokens/self", None, bearer).json
-    rights = [[f"zone:{own}.example"], ["keys:büro/"], ["_acme-challenge.* TXT"]]
+    rights = [[f"zone:{own}.example"], ["queries", "keys:büro/"], ["_acme-challenge.* TXT"]]
     assert [told["write"], told["read"], told["only"]] == rights
     press(page, "Done")
     press(page, "New TSIG key…")

@@ -85,6 +85,7 @@ def test_variant_is_edited_in_one_table(page, ui_node):
     shows(page, "(hidden in this view)")
 
     visit(page, "zones/views")
+    link(page, "Look up a name").click()
     page.get_by_label("Client address").fill(client)
     enter(page.get_by_label("Domain name"), f"www.{name}")
     assert cells(page, "Answer")[0][:3] == [f"www.{name}", "A", "10.0.0.5"]

@@ -21,6 +21,7 @@ import msgspec
 from aiohttp import web
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 
+from aspen.dns.wire.name import name_to_text
 from aspen.http.server.errors import json_response
 from aspen.http.server.routing import Call, Caller, Router
 from aspen.operations import admin as operations
@@ -38,22 +39,31 @@ _SEVERITY_ORDER: Final = tuple(HealthState)
 PUBLIC: Final = None
 
 
-class CheckResult(msgspec.Struct, frozen=True):
-    """The result of one check."""
-
+class _Outcome(msgspec.Struct, frozen=True):
     name: str
     status: HealthState = HealthState.HEALTHY
     reason: str = ""
     """A description of the problem, or empty if the check passed."""
 
 
-class Check(CheckResult, frozen=True):
+class CheckResult(_Outcome, frozen=True):
+    """The result of one check."""
+
+    zones: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The zones that the reason is about, if the check lists any."""
+
+
+class Check(_Outcome, frozen=True):
     """A result, and who may read its reason."""
 
     resource: str | None = "cluster"
     """What a caller must be allowed to read, or `PUBLIC` for a reason without any name or address."""
     zones: tuple[bytes, ...] = ()
     """The zones that the reason names. The caller must also be allowed to know that they exist."""
+
+    def result(self) -> CheckResult:
+        zones = tuple(map(name_to_text, self.zones))
+        return CheckResult(self.name, self.status, self.reason, zones or msgspec.UNSET)
 
     def without_details(self) -> Check:
         reason = f"the check `{self.name}` is {self.status}: an administrator can see why with `aspen health`"
@@ -126,7 +136,7 @@ def add_health(
     async def checks(call: Call) -> web.StreamResponse:
         health = health_for(call)
         is_ok = health.state is not HealthState.UNHEALTHY
-        results = tuple(CheckResult(check.name, check.status, check.reason) for check in health.checks)
+        results = tuple(check.result() for check in health.checks)
         report = HealthResponse(health.state, health.ready, health.reasons, results)
         return _health_response(report, is_ok, "unhealthy")
 

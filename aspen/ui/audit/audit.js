@@ -3,7 +3,7 @@
 import { json } from "../api.js";
 import { button, diffList } from "../changes.js";
 import { emptyState, errorState, h, heading, loadingState, note, refocus, show } from "../dom.js";
-import { input } from "../form.js";
+import { Filters } from "../filters.js";
 import { formatCount, formatDateTime, stripDot, toSentence, visibleText } from "../format.js";
 import { mayRead, readableResources } from "../rights.js";
 
@@ -39,37 +39,16 @@ export const mayOpen = () => readableResources("zone").length > 0 || mayRead("cl
 const pageLink = (query) => `#/audit${query.size ? `?${query}` : ""}`;
 
 function filterForm(query, go) {
-  const text = (name, type = "text") => input({ name, type, value: query.get(name) ?? "" });
-  const choice = (name, labels) => {
-    const option = ([value, label]) => h("option", { value, selected: value === query.get(name) }, label);
-    return h("select", { name }, Object.entries({ "": "Any", ...labels }).map(option));
-  };
-  const labelled = ([label, control]) => {
-    control.id = `audit-${control.name}`;
-    return h("div", null, h("label", { for: control.id }, label), control);
-  };
-  const controls = [
-    ["Text or address", text("text", "search")],
-    ["By", text("by")],
-    ["Zone", text("zone")],
-    ["Kind", choice("kind", KINDS)],
-    ["Source", choice("source", SOURCES)],
-    ["From", text("since", "datetime-local")],
-    ["Until", text("until", "datetime-local")],
-  ];
-  const onsubmit = (event) => {
-    event.preventDefault();
-    const values = [...new FormData(event.target)].map(([name, value]) => [name, value.trim()]);
-    go(pageLink(new URLSearchParams(values.filter(([, value]) => value))));
-  };
-  const clear = query.size > 0 && h("a", { href: "#/audit" }, "Clear");
-  const buttons = h("div", { class: "buttons" }, h("button", null, "Filter"), clear);
-  return h(
-    "form",
-    { class: "audit-filter", "aria-label": "Filters", onsubmit },
-    controls.map(labelled),
-    buttons,
-  );
+  const filters = new Filters("#/audit", { query, go });
+  return filters.form([
+    ["Text or address", filters.text("text", { type: "search" })],
+    ["By", filters.text("by")],
+    ["Zone", filters.text("zone")],
+    ["Kind", filters.choice("kind", KINDS)],
+    ["Source", filters.choice("source", SOURCES)],
+    ["From", filters.text("since", { type: "datetime-local" })],
+    ["Until", filters.text("until", { type: "datetime-local" })],
+  ]);
 }
 
 /** Convert the page's query to that of the API. Times in the page's query are local. */
@@ -82,12 +61,12 @@ function apiQuery(query) {
 }
 
 /** Read up to a page of entries that precede the number `before`, or the newest ones if that is null. */
-async function readPage(query, before, signal) {
+export async function readPage(query, before, signal, size = PAGE_SIZE) {
   const parameters = apiQuery(query);
   const entries = [];
   let next = before;
-  for (let requests = 0; requests < MAX_REQUESTS_PER_PAGE && entries.length < PAGE_SIZE; requests++) {
-    parameters.set("limit", PAGE_SIZE - entries.length);
+  for (let requests = 0; requests < MAX_REQUESTS_PER_PAGE && entries.length < size; requests++) {
+    parameters.set("limit", size - entries.length);
     if (next !== null) parameters.set("before", next);
     const page = await json(`/v1/audit?${parameters}`, { signal });
     entries.push(...page.entries);
@@ -113,13 +92,14 @@ function entryDiff({ number, removed, added, omitted }) {
   return show(element, diffList(lines.slice(0, PREVIEW_LINES - 1), label), more);
 }
 
+export const entryTitle = ({ summary }) => toSentence(visibleText(summary)).replace(/\.$/, "");
+
 function entryItem(entry, query) {
   const narrowTo = (name, value) => {
     const narrowed = new URLSearchParams(query);
     narrowed.set(name, value);
     return h("a", { href: pageLink(narrowed) }, visibleText(value));
   };
-  const summary = toSentence(visibleText(entry.summary)).replace(/\.$/, "");
   const zone = entry.zone !== "" && [" in ", narrowTo("zone", stripDot(entry.zone))];
   const source = SOURCES[entry.source] ?? entry.source;
   return h(
@@ -133,7 +113,7 @@ function entryItem(entry, query) {
       narrowTo("by", entry.by),
       ` · ${source}`,
     ),
-    h("div", null, h("p", null, h("strong", null, summary), zone), entryDiff(entry)),
+    h("div", null, h("p", null, h("strong", null, entryTitle(entry)), zone), entryDiff(entry)),
   );
 }
 

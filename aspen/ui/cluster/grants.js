@@ -8,13 +8,15 @@ import { listKeys } from "../keys/keys.js";
 
 const MAX_FOLDERS = 50; // Key folders offered as checkboxes.
 const MAX_UNFILTERED_ROWS = 7; // A longer list gets a filter and becomes a single tab stop.
-const OTHER_RESOURCES = ["keys:aspen/services/", "packets", "cluster"];
+const OTHER_RESOURCES = ["keys:aspen/services/", "packets", "cluster", "queries"];
+const READ_ONLY_RESOURCES = ["cluster", "queries"];
 const RESOURCE_LABELS = {
   "zone:*": "all zones",
   "keys:": "all keys and services",
   "keys:aspen/services/": "all services",
   packets: "packets",
   cluster: "cluster status",
+  queries: "queries of readable zones",
 };
 
 /** Return the label of a resource, as defined in aspen/http/permissions.py. */
@@ -55,7 +57,7 @@ export async function permissionsField(zones, signal, { granted, hasRecordRules 
     checkboxes.set(resource, { read, write });
     write.addEventListener("change", () => (read.checked ||= write.checked));
     read.addEventListener("change", () => (write.checked &&= read.checked));
-    const change = resource !== "cluster" && labelledCheck("Write", write);
+    const change = !READ_ONLY_RESOURCES.includes(resource) && labelledCheck("Write", write);
     return h("li", null, h("span", null, describeResource(resource)), labelledCheck("Read", read), change);
   };
   const group = (title, resources, ...more) => {

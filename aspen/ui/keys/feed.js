@@ -37,7 +37,12 @@ export class Feed {
       error?.code === "compacted"
         ? "some changes were missed"
         : `disconnected: ${error?.summary ?? "interrupted"}`;
-    const labels = { live: "live", connecting: "connecting…", stalled: `waiting: ${error?.summary}` };
+    const labels = {
+      live: "live",
+      paused: "paused",
+      connecting: "connecting…",
+      stalled: `waiting: ${error?.summary}`,
+    };
     setText(this.state, labels[state] ?? problem);
     this.state.className = state === "live" ? "aside badge well" : "aside";
   }

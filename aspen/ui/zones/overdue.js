@@ -15,7 +15,7 @@ import { callout } from "./wording.js";
 const MAX_WARNINGS = 5;
 const MAX_ZONES = 10;
 /** @type {Record<string, string>} */
-const TITLES = {
+export const TITLES = {
   address_checks: "Addresses may not fail over.",
   aliases: "An ALIAS is failing.",
   tasks: "Background work is overdue.",
@@ -50,13 +50,18 @@ function findingWarning(finding) {
   return { title, reason: summaryOf(finding) };
 }
 
+/** @param {string} reason */
+export function reasonSentence(reason) {
+  return toSentence(reason).replace(/`([^`]*)`/g, "“$1”");
+}
+
 /** @param {Warning[]} warnings */
 function render(warnings) {
   const omitted = warnings.length - MAX_WARNINGS;
   return [
     warnings
       .slice(0, MAX_WARNINGS)
-      .map(({ title, reason }) => callout("warn", title, toSentence(reason).replace(/`([^`]*)`/g, "“$1”"))),
+      .map(({ title, reason }) => callout("warn", title, reasonSentence(reason))),
     omitted > 0 && note(`The zone check has at least ${pluralize(omitted, "more warning")}.`),
   ];
 }

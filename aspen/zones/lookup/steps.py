@@ -20,7 +20,9 @@ from aspen.dns.answer.lookup import (
     PacketLocation,
     Upstream,
     Verdict,
+    find_rule,
     has_query_acl,
+    is_hidden_by_rule,
     search,
 )
 from aspen.dns.answer.withholding import matching_owner
@@ -158,6 +160,8 @@ class _Narrator(NamedTuple):
         name = name_to_text(hop.name)
         source = hop.source
         yield from self._unseen_zone(hop.name)
+        if hop.outside is None:
+            yield from self._unused_rule(hop)
         if source is None:
             if hop.outside is None:
                 yield "unanswered", "", f"{name} is in none of the client's zones, and isn't forwarded"
@@ -188,6 +192,16 @@ class _Narrator(NamedTuple):
             apex = name_to_text(zone.apex)
             views = ", ".join(zone.settings.views)
             yield "view", "", f"the zone {apex} is skipped, because it exists only in other views ({views})"
+
+    def _unused_rule(self, hop: Hop) -> _Described:
+        """Name the rule that would forward the name for a client with recursion."""
+        rule = find_rule(self.context, hop.name, self.qtype)
+        if rule is None or isinstance(hop.source, PacketLocation):
+            return
+        if hop.source is None or is_hidden_by_rule(self.context, hop.source, hop.name, self.qtype):
+            suffix = name_to_text(rule.suffix)
+            reason = "it is only for unsigned, recursive queries from the clients in forward_for"
+            yield "acl", "", f"the rule for {suffix} is skipped, because {reason}"
 
     def _in_zone(self, zone: ServedZone, name: bytes) -> _Described:
         result = search(zone, name, self.qtype)

@@ -74,6 +74,7 @@ def _without_statuses(health: dict[str, Any]) -> dict[str, Any]:
         *health["reasons"],
         *health.pop("reason", "").split("; "),
         *(check["reason"] for check in health.get("checks", ())),
+        *(zone for check in health.get("checks", ()) for zone in check.get("zones", ())),
     ]
     details = [reason for reason in reasons if reason and not _WITHHELD_REASON.fullmatch(reason)]
     return health | {"status": None, "checks": None, "reasons": details}

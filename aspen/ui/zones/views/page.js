@@ -6,10 +6,10 @@ import { dialog } from "../../dialog.js";
 import { breadcrumbs, emptyState, h, heading, loadingState, show, table } from "../../dom.js";
 import { field, fieldError, input } from "../../form.js";
 import { formatCount, stripDot, summaryOf, toSentence } from "../../format.js";
+import { LOOKUP_PAGE } from "../../queries/lookup.js";
 import { mayWrite } from "../../rights.js";
 import { splitList, zonePage } from "../hosts.js";
 import { toUnicode } from "../records/names.js";
-import { lookupSection } from "./lookup.js";
 import { fullName } from "./names.js";
 
 const MAX_LISTED = 8;
@@ -60,13 +60,8 @@ export async function mount(root, { signal }) {
   const mayChange = mayWrite("zone", "*");
   const list = h("div", null, loadingState());
   const create = mayChange && button("New view…", () => edit(), { class: "primary" });
-  show(
-    root,
-    breadcrumbs(["Zones", "#/zones"]),
-    heading("Views", PURPOSE, create),
-    list,
-    lookupSection(signal),
-  );
+  const lookUp = h("a", { class: "button", href: LOOKUP_PAGE }, "Look up a name");
+  show(root, breadcrumbs(["Zones", "#/zones"]), heading("Views", PURPOSE, lookUp, create), list);
 
   async function load() {
     const { views } = await json("/v1/views", { signal });

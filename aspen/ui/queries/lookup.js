@@ -1,0 +1,165 @@
+// The Lookup tab, which shows the answer that a client gets, and why. The question is in the URL.
+
+import { json } from "../api.js";
+import { announce, badge, emptyState, errorState, h, loadingState, note, show, table } from "../dom.js";
+import { withQuery } from "../filters.js";
+import { field, fieldError, form, input, select } from "../form.js";
+import { stripDot, visibleText } from "../format.js";
+import { mayRead } from "../rights.js";
+import { addressType, asciiName, isReverseZone, zonePage } from "../zones/hosts.js";
+import { formatTtl } from "../zones/records/values.js";
+import { zoneLabel } from "../zones/wording.js";
+import { LIVE_PAGE, mayReadQueries } from "./selection.js";
+
+/** @typedef {{kind: string, name: string, subject: string, text: string}} Step */
+/** @typedef {{name: string, type: number, data: string, TTL: number}} AnswerRecord */
+
+export const LOOKUP_PAGE = "#/queries/lookup";
+
+const DEFAULT_CLIENT = "127.0.0.1";
+/** The record types to offer, with their numbers, by which the response identifies them. */
+const TYPES = {
+  A: 1,
+  AAAA: 28,
+  CNAME: 5,
+  MX: 15,
+  TXT: 16,
+  SRV: 33,
+  PTR: 12,
+  NS: 2,
+  SOA: 6,
+  HTTPS: 65,
+  CAA: 257,
+  DNAME: 39,
+  DS: 43,
+  DNSKEY: 48,
+};
+const TYPE_NAMES = new Map(Object.entries(TYPES).map(([name, number]) => [number, name]));
+/** @type {Record<number, [kind: string, title: string]>} */
+const WITHOUT_RECORDS = {
+  0: ["off", "The answer has no records of this type."],
+  2: ["bad", "The query fails (SERVFAIL)."],
+  3: ["warn", "The name doesn’t exist (NXDOMAIN)."],
+  5: ["warn", "The query is refused (REFUSED)."],
+};
+const COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"], ["TTL", "minor"]];
+/** @type {Record<string, string>} */
+const ASSUMPTIONS = {
+  busiest: "The lists don’t record who asked for a name, so this is the answer for their busiest client.",
+  network: "Client addresses are shortened, so this is the answer for the first address of the network.",
+};
+
+export const mayLookUp = () => mayRead("zone", "*");
+
+/**
+ * Render a queried name, as a link to its explanation if the user may open that. It stays in ASCII, because
+ * anybody can query a name that looks like another.
+ * @param {string} name
+ * @param {{client?: string, type?: string, assumed?: string}} question
+ */
+export function nameLink(name, { client = "", type, assumed }) {
+  const text = visibleText(stripDot(name));
+  if (!mayLookUp()) return text;
+  const [address, prefixLength] = client.split("/");
+  const question = {
+    name,
+    type,
+    client: address,
+    assumed: address && (assumed ?? (prefixLength && "network")),
+  };
+  return h("a", { href: withQuery(LOOKUP_PAGE, question) }, text);
+}
+
+/**
+ * @param {string} address
+ * @param {{view: string, network: string}[]} views
+ */
+function describeViews(address, views) {
+  if (!views.length) return `${address} is in no view.`;
+  const [first, ...others] = views.map(({ view, network }) => `${view} (${network})`);
+  const fallback = others.length
+    ? ` For zones without a variant there, it gets ${others.join(", then ")}.`
+    : "";
+  return `${address} is in the view ${first}.${fallback}`;
+}
+
+/** @param {{Status: number, Answer?: AnswerRecord[]}} response */
+function answer({ Status: status, Answer: records = [] }) {
+  const [kind, title] = WITHOUT_RECORDS[status] ?? ["bad", `The query fails with response code ${status}.`];
+  const rows = records.map(({ name, type, data, TTL: ttl }) => [
+    zoneLabel(name),
+    TYPE_NAMES.get(type) ?? `TYPE${type}`,
+    visibleText(data),
+    formatTtl(ttl),
+  ]);
+  return [
+    (status !== 0 || !rows.length) && h("p", { class: "callout" }, badge(kind, title)),
+    rows.length > 0 && table("Answer", COLUMNS, rows),
+  ];
+}
+
+/** @param {Step} step */
+function stepItem({ kind, name, subject, text }) {
+  const records = withQuery(zonePage(subject), { q: name });
+  const link =
+    kind === "rule"
+      ? h("a", { href: "#/zones/forwarding" }, "Open rules")
+      : ["zone", "variant"].includes(kind) && h("a", { href: records }, `Open ${kind}`);
+  return h("li", null, visibleText(text), " ", link);
+}
+
+/**
+ * @param {{name: string, type: string, client: string}} question
+ * @param {(hash: string) => void} go
+ */
+function questionForm(question, go) {
+  const name = input({ class: "mono", placeholder: "www.example.com", value: question.name });
+  const type = select([...new Set([...Object.keys(TYPES), question.type])]);
+  type.value = question.type;
+  const address = input({ class: "mono", value: question.client });
+  const run = async () => {
+    const client = address.value.trim();
+    if (!name.value.trim()) throw fieldError(name, "Enter a domain name");
+    if (!addressType(client)) throw fieldError(address, "Enter an IPv4 or IPv6 address");
+    const entered = name.value === question.name ? question.name : asciiName(name.value);
+    go(withQuery(LOOKUP_PAGE, { name: entered, type: type.value, client }));
+  };
+  const fields = [field("Domain name", name), field("Type", type), field("Client address", address)];
+  const element = form(fields, h("button", { class: "primary" }, "Look up"), run);
+  element.className = "lookup-question";
+  return element;
+}
+
+/**
+ * @param {HTMLElement} root
+ * @param {import("./page.js").Context} context
+ */
+export async function mount(root, { signal, query, go }) {
+  const name = query.get("name") ?? "";
+  const type = query.get("type") || (isReverseZone(name) ? "PTR" : "A");
+  const client = query.get("client") || DEFAULT_CLIENT;
+  const purpose =
+    "See the answer that a client gets, and the view, zone, rule or resolver that it comes from.";
+  const result = h("div", null, name ? loadingState() : emptyState("Look up a name", purpose));
+  show(root, questionForm({ name, type, client }, go), result);
+  if (!name) return;
+  try {
+    const route = withQuery("/v1/query-as", { address: client, name, type });
+    const { views, response, steps = [] } = await json(route, { signal });
+    const assumption = ASSUMPTIONS[query.get("assumed") ?? ""];
+    const watchLink = mayReadQueries() && h("a", { href: withQuery(LIVE_PAGE, { name }) }, "Watch who asks");
+    const stepList = h("ol", { class: "lookup-steps", "aria-label": "Steps" }, steps.map(stepItem));
+    show(
+      result,
+      h("section", null, h("h2", null, "Answer"), answer(response)),
+      note(describeViews(client, views), " ", assumption, " ", watchLink),
+      steps.length > 0 && h("section", null, h("h2", null, "How the answer was found"), stepList),
+    );
+    announce(result.textContent);
+  } catch (error) {
+    show(
+      result,
+      errorState("Could not look up this name", error, () => go(location.hash)),
+    );
+  }
+}

@@ -1,0 +1,75 @@
+// Which queries the lists and the live view cover: the permission, the filters that they share, and the
+// members that are left out.
+
+import { memberName } from "../cluster/changes.js";
+import { emptyState, errorState, h } from "../dom.js";
+import { toSentence } from "../format.js";
+import { live } from "../live.js";
+import { mayRead, readableResources } from "../rights.js";
+import { callout } from "../zones/wording.js";
+
+/** @typedef {{node_id: number, name: string, state: string, reason: string}} Member */
+
+export const TOP_PAGE = "#/queries";
+export const LIVE_PAGE = "#/queries/live";
+
+export const mayReadQueries = () => mayRead("queries") && readableResources("zone").length > 0;
+
+/** @param {URLSearchParams} query */
+export const selectionOf = (query) => ({
+  zone: query.get("zone"),
+  view: query.get("view"),
+  node: query.get("node"),
+});
+
+/**
+ * Name a member. Those on one machine may share a name, which then gets the ID too.
+ * @param {Member} member
+ * @param {Member[]} members
+ */
+export function distinctName(member, members) {
+  const isShared = member.name && members.filter(({ name }) => name === member.name).length > 1;
+  return isShared ? `${member.name} (${member.node_id})` : memberName(member);
+}
+
+/**
+ * @param {import("../filters.js").Filters} filters
+ * @returns {[string, HTMLInputElement][]}
+ */
+export function selectionControls(filters) {
+  const status = /** @type {{members: Member[]} | null} */ (live.status);
+  const nodes = status?.members.map((member) => [member.node_id, distinctName(member, status.members)]);
+  return [
+    ["Zone", filters.text("zone")],
+    ["View", filters.text("view")],
+    ["Node", nodes ? filters.choice("node", Object.fromEntries(nodes)) : filters.text("node")],
+  ];
+}
+
+/** @param {Member[]} members */
+export const countReporting = (members) => members.filter(({ state }) => state === "ok").length;
+
+/**
+ * Say which members' queries are missing. A member that doesn't serve DNS has none.
+ * @param {Member[]} members
+ */
+export function missingMembers(members) {
+  const serving = members.filter(({ state }) => state !== "no_dns");
+  if (!serving.length) return emptyState("No selected member serves DNS");
+  if (serving.every(({ state }) => state === "off")) {
+    const setting = h("code", null, "dns_server.query_statistics");
+    return emptyState("Query statistics are off", "To see queries here, turn on ", setting, ".");
+  }
+  return serving
+    .filter(({ state }) => state !== "ok")
+    .map((each) =>
+      callout("warn", `The queries of ${distinctName(each, members)} are missing.`, toSentence(each.reason)),
+    );
+}
+
+/** @param {Error & {code?: string}} error */
+export function queriesError(error) {
+  return error.code === "level_too_low"
+    ? emptyState("Queries are not available yet", toSentence(error.message))
+    : errorState("Could not load the queries", error);
+}
