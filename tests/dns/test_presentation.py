@@ -3,6 +3,8 @@
 Data typed by users must never be truncated or split silently.
 """
 
+import ipaddress
+import itertools
 import random
 import re
 import string
@@ -254,3 +256,9 @@ def test_pkarr_records_use_the_same_syntax():
     shown = format_message(build_message(Identity.from_seed(bytes(32)).endpoint_id, lines))
     meant = ['"v=DMARC1; p=none"', '"relay=https://relay.example./" "addr=192.0.2.1:1"']
     assert [line.split("\t", 4)[4] for line in shown] == meant
+
+
+def test_rfc5952_every_pattern_of_zero_groups_is_shortened_like_ipaddress():
+    for groups in itertools.product((b"\0\0", b"\x0a\0", b"\xff\xff"), repeat=8):
+        rdata = b"".join(groups)
+        assert format_rdata(type_number("AAAA"), rdata) == str(ipaddress.IPv6Address(rdata))

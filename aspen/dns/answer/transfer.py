@@ -30,7 +30,7 @@ from aspen.dns.wire.message import (
     reply_header,
 )
 from aspen.dns.wire.name import HEADER_BYTES
-from aspen.dns.wire.writer import Records, ReplyWriter
+from aspen.dns.wire.writer import ReplyWriter
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, Node, ZoneReader, soa_serial
 from aspen.errors import DnsWireError, invariant
@@ -38,6 +38,9 @@ from aspen.limits import DNS_TCP_MESSAGE_BYTES, DNS_TRANSFER_MESSAGE_BYTES, DNS_
 
 _SERIAL_MASK: Final = (1 << 32) - 1
 _SERIAL_HALF: Final = 1 << 31
+
+RecordFields = tuple[bytes, int, int, bytes]
+"""The fields of a `ZoneRecord`. A plain tuple is much cheaper to create."""
 
 
 class IxfrDiff(Protocol):
@@ -113,7 +116,7 @@ class TransferKind(Enum):
 
 def plan_transfer(
     zone: TransferZone, serial: int | None, transport: DnsTransport
-) -> tuple[TransferKind, Iterable[ZoneRecord]]:
+) -> tuple[TransferKind, Iterable[RecordFields]]:
     """Return the kind and the records of a transfer. `serial` is the secondary's serial, or None for AXFR."""
     soa = get_soa_record(zone)
     if serial is not None:
@@ -130,7 +133,7 @@ def get_soa_record(zone: ZoneReader) -> ZoneRecord:
     return ZoneRecord(zone.apex, SOA, rrset.ttl, rrset.rdatas[0])
 
 
-def _axfr_records(zone: TransferZone, soa: ZoneRecord) -> Iterator[ZoneRecord]:
+def _axfr_records(zone: TransferZone, soa: ZoneRecord) -> Iterator[RecordFields]:
     """Yield the records of a full transfer (RFC 5936 §2.2)."""
     yield soa
     for owner, node in zone.walk_served():
@@ -138,7 +141,7 @@ def _axfr_records(zone: TransferZone, soa: ZoneRecord) -> Iterator[ZoneRecord]:
             if rrtype != SOA:
                 for rdata in rrset.rdatas:
                     ttl = original_ttl(rdata) if rrtype == RRSIG else rrset.ttl
-                    yield ZoneRecord(owner, rrtype, ttl, rdata)
+                    yield owner, rrtype, ttl, rdata
     yield soa
 
 
@@ -153,7 +156,7 @@ def _ixfr_records(soa: ZoneRecord, diffs: Iterable[IxfrDiff]) -> Iterator[ZoneRe
 
 
 def transfer_messages(
-    message: bytes, query: Query, records: Iterable[ZoneRecord], tsig_bytes: int = 0, options: bytes = b""
+    message: bytes, query: Query, records: Iterable[RecordFields], tsig_bytes: int = 0, options: bytes = b""
 ) -> Iterator[bytes]:
     """Pack records into reply messages, reserving `tsig_bytes` in each for a TSIG record.
 
@@ -168,21 +171,22 @@ def transfer_messages(
     preferred_limit = min(DNS_TRANSFER_MESSAGE_BYTES, limit)
     writer = ReplyWriter(question, preferred_limit - len(opt))
     count = 0
-    for number, record in enumerate(records, 1):
+    for number, (owner, rrtype, ttl, rdata) in enumerate(records, 1):
         if number % DNS_TRANSFER_RECORDS == 0:
             yield b""
-        entry = Records(record.owner, record.rrtype, record.ttl, (record.rdata,))
-        if not writer.add(entry):
+        if not writer.add_record(owner, rrtype, ttl, rdata):
             if count > 0:  # The message is full, so start the next one.
                 yield _finish_message(message, question, writer, count, opt)
                 question = b""
                 opt = b""
                 writer = ReplyWriter(b"", preferred_limit)
                 count = 0
-            if not writer.add(entry):
+            if not writer.add_record(owner, rrtype, ttl, rdata):
                 # The record exceeds the preferred message size by itself, so use the hard limit.
                 writer = ReplyWriter(question, limit - len(opt))
-                invariant(writer.add(entry), "a single record must fit in a message")
+                invariant(
+                    writer.add_record(owner, rrtype, ttl, rdata), "a single record must fit in a message"
+                )
         count += 1
     yield _finish_message(message, question, writer, count, opt)
 

@@ -108,7 +108,20 @@ def _write_ds(rdata: bytes) -> str | None:
 
 
 def _write_a(rdata: bytes) -> str | None:
-    return "{}.{}.{}.{}".format(*rdata) if len(rdata) == 4 else None
+    return f"{rdata[0]}.{rdata[1]}.{rdata[2]}.{rdata[3]}" if len(rdata) == 4 else None
+
+
+def _write_aaaa(rdata: bytes) -> str:
+    """Format an address as `ipaddress` does (RFC 5952 §4), but several times faster."""
+    if len(rdata) != _IPV6_BYTES or rdata.startswith(_IPV4_MAPPED):
+        return str(ipaddress.IPv6Address(rdata))
+    text = ":".join([group.lstrip("0") or "0" for group in rdata.hex(":", 2).split(":")])
+    delimited = f":{text}:"
+    for zeros in _ZERO_RUNS:
+        if zeros in delimited:
+            before, _, after = delimited.partition(zeros)
+            return f"{before[1:]}::{after[:-1]}"
+    return text
 
 
 def _write_texts(rdata: bytes) -> str:
@@ -129,6 +142,9 @@ _OCTETS: Final = {str(octet): bytes((octet,)) for octet in range(256)}
 """The valid parts of an IPv4 address. Looking them up is several times faster than `ipaddress`."""
 _HEX_GROUPS: Final = re.compile("[0-9A-Fa-f]{1,4}(?::[0-9A-Fa-f]{1,4}){0,7}")
 _IPV6_BYTES: Final = 16
+_IPV4_MAPPED: Final = bytes(10) + b"\xff\xff"
+_ZERO_RUNS: Final = [":" + "0:" * groups for groups in range(8, 1, -1)]
+"""What `::` can stand for, longest first."""
 _PTR: Final = 12
 _SPF: Final = 99
 _NUMBER: Final = re.compile("[0-9]{1,5}")  # The length is limited because `int` rejects very long numbers.
@@ -152,7 +168,7 @@ PLAIN_READERS: Final[dict[int, Callable[[Sequence[str], bytes], bytes | None]]] 
 PLAIN_WRITERS: Final[dict[int, Callable[[bytes], str | None]]] = {
     A: _write_a,
     TXT: _write_texts,
-    AAAA: lambda rdata: str(ipaddress.IPv6Address(rdata)),
+    AAAA: _write_aaaa,
     DS: _write_ds,
     **{
         rrtype: partial(_write_numbers_and_name, number_count=number_count)

@@ -187,4 +187,9 @@ _NAME_ESCAPES: Final = escapes('."\\();@$')
 
 def name_to_text(name: bytes) -> str:
     """Convert a name to presentation format, with a trailing dot."""
-    return ".".join([label.decode("latin-1").translate(_NAME_ESCAPES) for label in split_labels(name)]) + "."
+    return ".".join([_label_to_text(label) for label in split_labels(name)]) + "."
+
+
+def _label_to_text(label: bytes) -> str:
+    text = label.decode("latin-1")
+    return text if label.isalnum() else text.translate(_NAME_ESCAPES)

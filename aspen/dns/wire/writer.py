@@ -57,11 +57,19 @@ class ReplyWriter:
 
     def add(self, records: Records, *, compress_all: bool = False) -> bool:
         """Append an RRset and return True. If it doesn't fit, write nothing and return False."""
+        owner, rrtype, ttl, rdatas, rrclass = records
+        return self._add(owner, rrtype, _FIXED.pack(rrtype, rrclass, ttl), rdatas, compress_all)
+
+    def add_record(self, owner: bytes, rrtype: int, ttl: int, rdata: bytes) -> bool:
+        """Like `add`, for a zone transfer, which may split an RRset between messages (RFC 5936 §2.2)."""
+        return self._add(owner, rrtype, _FIXED.pack(rrtype, CLASS_IN, ttl), (rdata,), compress_all=False)
+
+    def _add(
+        self, owner: bytes, rrtype: int, fixed: bytes, rdatas: tuple[bytes, ...], compress_all: bool
+    ) -> bool:
         buffer = self._buffer
         start = len(buffer)
         name_count = len(self._name_offsets)
-        owner, rrtype, ttl, rdatas, rrclass = records
-        fixed = _FIXED.pack(rrtype, rrclass, ttl)
         has_names = compress_all or rrtype in COMPRESSIBLE
         for rdata in rdatas:
             self._add_name(owner)

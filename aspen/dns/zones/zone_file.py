@@ -59,7 +59,7 @@ def write_zone_file(
         yield marker
     for owner, node in nodes:
         name = owner_text(owner, apex)
-        for rrtype in sorted(set(map(annotated_type, node)), key=lambda rrtype: (rrtype != SOA, rrtype)):
+        for rrtype in _types_in_order(node):
             if rrtype | ANNOTATION in node:
                 yield from _annotated_lines(name, node, rrtype)
                 continue
@@ -69,6 +69,14 @@ def write_zone_file(
                 yield f"{name}\t{rrset.ttl}\tIN\t{type_text}\t{format_rdata(rrtype, rdata)}\n"
     for owner, ttl, target in aliases:
         yield f"{ALIAS_PREFIX}{owner_text(owner, apex)}\t{ttl}\tIN\tALIAS\t{target}\n"
+
+
+def _types_in_order(node: Node) -> list[int]:
+    types = sorted({annotated_type(rrtype) for rrtype in node})
+    if SOA in types:
+        types.remove(SOA)
+        types.insert(0, SOA)
+    return types
 
 
 def _annotated_lines(name: str, node: Node, rrtype: int) -> Iterator[str]:
