@@ -35,7 +35,7 @@ class Client(ClusterCalls):
         timeout_ms: int = limits.CLIENT_REQUEST_MS,
         monotonic: bool = False,
     ) -> None:
-        """Create a client. `timeout_ms` applies to a call including its retries.
+        """Create a client. `timeout_ms` covers a call and its retries, but never ends a steady download.
 
         Raises `ConfigError` for an invalid address.
         """

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Mapping
 from contextlib import aclosing, asynccontextmanager
 from typing import Self, TypeVar
 
@@ -11,6 +12,7 @@ import aiohttp
 from yarl import URL
 
 from aspen.base.bodies import read_body
+from aspen.base.progress_deadline import ProgressDeadline
 from aspen.base.text import to_bytes, to_optional_bytes
 from aspen.client.calls import (
     DEFAULT_ADDR,
@@ -59,9 +61,8 @@ class NodeClient(NodeCalls):
     ) -> None:
         self.base: URL = parse_addr(addr)
         self._headers = {"Authorization": f"Bearer {check_header_value('the token', token)}"} if token else {}
-        self._timeout = aiohttp.ClientTimeout(
-            total=timeout_ms / 1_000, sock_connect=min(CLIENT_CONNECT_MS, timeout_ms) / 1_000
-        )
+        self._timeout_ms = timeout_ms
+        self._timeout = aiohttp.ClientTimeout(sock_connect=min(CLIENT_CONNECT_MS, timeout_ms) / 1_000)
         self._session: aiohttp.ClientSession | None = None
         self._stream_session: aiohttp.ClientSession | None = None
         self._streams: set[aiohttp.ClientResponse] = set()
@@ -93,14 +94,26 @@ class NodeClient(NodeCalls):
         headers: Mapping[str, str] | None,
         timeout_ms: int | None,
     ) -> tuple[int, bytes, str]:
-        timeout = self._timeout
-        if timeout_ms is not None:
-            timeout = aiohttp.ClientTimeout(total=timeout_ms / 1_000, sock_connect=timeout.sock_connect)
-        async with self._send(
-            self._session, method, request_target(path, query), body, headers, timeout
-        ) as response:
-            revision = response.headers.get("Aspen-Revision", "")
-            return response.status, await _read_bounded(response), revision
+        timeout_s = (self._timeout_ms if timeout_ms is None else timeout_ms) / 1_000
+        now = asyncio.get_running_loop().time
+        deadline = ProgressDeadline(timeout_s, now())
+        timeout = asyncio.timeout_at(deadline.at_s if timeout_s > 0 else None)
+
+        def extend_deadline(size_bytes: int) -> None:
+            if timeout_s > 0 and not response.content.is_eof():
+                deadline.extend(size_bytes, now())
+                timeout.reschedule(deadline.at_s)
+
+        target = request_target(path, query)
+        try:
+            async with (
+                timeout,
+                self._send(self._session, method, target, body, headers, self._timeout) as response,
+            ):
+                revision = response.headers.get("Aspen-Revision", "")
+                return response.status, await _read_bounded(response, extend_deadline), revision
+        except TimeoutError as error:
+            raise no_response_error(self.base, method, error) from None
 
     async def stream(
         self,
@@ -287,9 +300,11 @@ def report_stall(node: NodeClient, event: Changes) -> None:
     log.warning("aspen: warning: %s: %s; still waiting for changes", node.base, event.stalled)
 
 
-async def _read_bounded(response: aiohttp.ClientResponse) -> bytes:
+async def _read_bounded(
+    response: aiohttp.ClientResponse, on_data: Callable[[int], None] | None = None
+) -> bytes:
     """Read the whole response body. Raises `ClientError` if it exceeds the size limit."""
-    body = await read_body(response, CLIENT_RESPONSE_BYTES)
+    body = await read_body(response, CLIENT_RESPONSE_BYTES, on_data)
     if len(body) > CLIENT_RESPONSE_BYTES:
         raise ClientError(response.status, "answer_too_large", "the node's response is too large")
     return body

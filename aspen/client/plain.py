@@ -27,10 +27,11 @@ from http.client import (
     IncompleteRead,
     RemoteDisconnected,
 )
-from threading import Timer
+from threading import Event, Thread
 from typing import TypeVar
 
 from aspen.base.happy_eyeballs import connect
+from aspen.base.progress_deadline import ProgressDeadline
 from aspen.client.calls import (
     NodeCalls,
     NodeUrl,
@@ -47,6 +48,7 @@ from aspen.errors import ClientError
 from aspen.limits import CLIENT_CONNECT_MS, CLIENT_REQUEST_MS, CLIENT_RESPONSE_BYTES
 
 T = TypeVar("T")
+_READ_BYTES = 262_144
 
 
 class BlockingNodeClient(NodeCalls):
@@ -73,27 +75,27 @@ class BlockingNodeClient(NodeCalls):
             all_headers[name] = check_header_value(name, text)
         encoded_headers = {name: text.encode() for name, text in all_headers.items()}
         timeout_s = self._timeout_s if timeout_ms is None else timeout_ms / 1_000
-        deadline = time.monotonic() + timeout_s
+        deadline = ProgressDeadline(timeout_s, time.monotonic())
         connection = self._connect(path, min(CLIENT_CONNECT_MS / 1_000, timeout_s))
-        # A socket timeout restarts with every read, so a timer enforces the deadline for the whole request.
-        timer = Timer(deadline - time.monotonic(), _abort, args=(connection.sock,))
-        timer.start()
+        # A socket timeout restarts with every read, so a thread enforces the deadline.
+        finished = Event()
+        Thread(target=_abort_at, args=(deadline, connection.sock, finished)).start()
         assert not isinstance(body, AsyncIterable)  # for the type checker
         try:
             connection.request(method, request_target(path, query), body, encoded_headers)
             with connection.getresponse() as response:
-                content = _read_bounded(response)
-            if time.monotonic() >= deadline:
-                raise TimeoutError  # the timer may have cut the body short
+                content = _read_bounded(response, deadline)
+            if time.monotonic() >= deadline.at_s:
+                raise TimeoutError  # the thread may have cut the body short
         except (OSError, HTTPException) as error:
             cause: Exception = error
-            if time.monotonic() >= deadline:
+            if time.monotonic() >= deadline.at_s:
                 cause = TimeoutError()
             elif isinstance(error, RemoteDisconnected):
                 cause = ConnectionError("Server disconnected")
             raise no_response_error(self.base, method, cause) from None
         finally:
-            timer.cancel()
+            finished.set()
             connection.close()
         return response.status, content, response.headers.get("Aspen-Revision", "")
 
@@ -136,19 +138,27 @@ def finish(call: Awaitable[T]) -> T:
     raise RuntimeError("the call waits for an event loop")
 
 
-def _abort(sock: socket.socket) -> None:
-    """Wake up the thread that is blocked on the socket."""
+def _abort_at(deadline: ProgressDeadline, sock: socket.socket, finished: Event) -> None:
+    """Wake up the thread that is blocked on the socket, unless it finishes in time."""
+    while (remaining_s := deadline.at_s - time.monotonic()) > 0:
+        if finished.wait(remaining_s):
+            return
     with suppress(OSError):  # the socket is already closed
         sock.shutdown(socket.SHUT_RDWR)
 
 
-def _read_bounded(response: HTTPResponse) -> bytes:
+def _read_bounded(response: HTTPResponse, deadline: ProgressDeadline) -> bytes:
     """Read the whole response body. Raises `ClientError` if it exceeds the size limit."""
     too_large = ClientError(response.status, "answer_too_large", "the node's response is too large")
     if (response.length or 0) > CLIENT_RESPONSE_BYTES:
         raise too_large
-    # If the length is known, call `read` without a size. Only then does it raise for a truncated body.
-    body = response.read(CLIENT_RESPONSE_BYTES + 1) if response.length is None else response.read()
+    received = bytearray()
+    while len(received) <= CLIENT_RESPONSE_BYTES and (chunk := response.read1(_READ_BYTES)):
+        received += chunk
+        deadline.extend(len(chunk), time.monotonic())
+    body = bytes(received)
+    if response.length:  # This is what remains of the announced length.
+        raise IncompleteRead(body, response.length)
     if not body and response.length is None and not response.chunked:
         # If the connection closes in the middle of the headers, `http.client` reports an empty body.
         raise IncompleteRead(body)

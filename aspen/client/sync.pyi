@@ -38,7 +38,7 @@ class SyncClient:
         timeout_ms: int = 10000,
         monotonic: bool = False,
     ) -> None:
-        """Create a client. `timeout_ms` applies to a call including its retries.
+        """Create a client. `timeout_ms` covers a call and its retries, but never ends a steady download.
 
         Raises `ConfigError` for an invalid address.
         """

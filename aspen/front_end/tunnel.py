@@ -16,6 +16,7 @@ import structlog
 
 from aspen import limits
 from aspen.base.internal_errors import log_internal_error
+from aspen.base.progress_timer import ProgressTimer, watch_reader
 from aspen.front_end.channel import Channel
 from aspen.front_end.messages import Close, Credit, Data, TunnelMessage
 
@@ -61,7 +62,7 @@ class Tunnel(asyncio.Transport):
         self._is_writing_paused = False
         self._is_eof_due = False
         self._is_closing = False
-        self._flush_timer: asyncio.TimerHandle | None = None
+        self._flush_timer: ProgressTimer | None = None
 
     def start(self) -> None:
         self._tunnels.by_id[self._id] = self
@@ -162,12 +163,12 @@ class Tunnel(asyncio.Transport):
         return self._is_closing
 
     def close(self) -> None:
-        """Close once the buffer has been sent, or after `TCP_FLUSH_MS` if the client doesn't read it."""
+        """Close once the buffer has been sent, or when the client stops reading it."""
         if not self._unsent:
             self._send_close(is_abort=False)
         elif not self._is_closing:
             self._is_closing = True
-            self._flush_timer = asyncio.get_running_loop().call_later(limits.TCP_FLUSH_MS / 1_000, self.abort)
+            self._flush_timer = watch_reader(self.get_extra_info("socket"), limits.TCP_FLUSH_MS, self.abort)
 
     def abort(self) -> None:
         self._send_close(is_abort=True)
@@ -185,6 +186,7 @@ class Tunnel(asyncio.Transport):
         self._unread.clear()
         if self._flush_timer is not None:
             self._flush_timer.cancel()
+            self._flush_timer = None
         asyncio.get_running_loop().call_soon(self._report_closed, error)
 
     def _report_closed(self, error: Exception | None) -> None:

@@ -55,8 +55,12 @@ DNS_TCP_CONNECTIONS_PER_CLIENT: Final = 64
 DNS_TCP_IDLE_MS: Final = 10_000
 # A message must arrive completely within this time after its first byte.
 DNS_TCP_READ_MS: Final = 5_000
-# A client that doesn't read its replies for this long is disconnected.
-DNS_TCP_WRITE_MS: Final = 5_000
+# A client that doesn't read its replies for this long is disconnected. Even steady reading shows only in
+# steps, because the client's kernel reopens its window by about 100 KB at a time.
+DNS_TCP_WRITE_MS: Final = 30_000
+# The kernel is asked whether it has sent the end of a transfer at intervals that double within this range.
+DNS_TCP_SENT_POLL_MIN_MS: Final = 1
+DNS_TCP_SENT_POLL_MAX_MS: Final = 250
 # When this much data is buffered for a client, the server stops answering until the client reads it.
 DNS_TCP_WRITE_BYTES: Final = 262_144
 # After this many pipelined queries, a connection yields to the event loop.

@@ -219,10 +219,10 @@ SNAPSHOT_REQUEST_TIMEOUT_MS: Final = 4_000
 # An offer stays valid this long after its stream has ended, so that the transfer can be resumed.
 SNAPSHOT_OFFER_MS: Final = 20_000
 
-# An offer expires if its open stream accepts no chunk for this long.
+# An offer expires if the member takes no data from its open stream for this long.
 SNAPSHOT_STREAM_IDLE_MS: Final = 60_000
 
-# A newer offer replaces a transfer that has received no chunk for this long.
+# A newer offer replaces a transfer that has received nothing for this long.
 SNAPSHOT_SUPERSEDE_MS: Final = 1_000
 
 # A member without disk space for a snapshot reports a full disk for this long.

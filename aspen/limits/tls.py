@@ -28,7 +28,9 @@ TCP_GATE_RESERVED_SHARE: Final = 1 / 8
 TCP_KEEPALIVE_IDLE_S: Final = 120
 TCP_KEEPALIVE_INTERVAL_S: Final = 10
 TCP_KEEPALIVE_PROBES: Final = 3
-# When a connection is closed, the client has this long to read the data that is still buffered.
+# A peer that takes its data more slowly than this, on average, counts as having stopped.
+SLOWEST_BYTES_PER_S: Final = 1_000
+# When a connection is closed, the client may pause this long in reading the data that is still buffered.
 TCP_FLUSH_MS: Final = 60_000
 # The next two limits are not `Final`, because mypyc would inline them and tests couldn't change them.
 # With more active (non-idle) connections than this, the oldest stalled one is closed.

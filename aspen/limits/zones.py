@@ -10,6 +10,8 @@ from aspen.limits.format import SETTING_NAME_BYTES, ZONE_RECORDS, ZONE_STAGES, Z
 # to `DNS_TRANSFER_WAIT_MS`. It then gets SERVFAIL, which makes the secondary retry.
 DNS_TRANSFERS: Final = 16
 DNS_TRANSFER_WAIT_MS: Final = 5_000
+# This many further slots are only for clients that have no transfer running.
+DNS_SPARE_TRANSFERS: Final = 32
 
 # A transfer yields to the event loop after encoding this many records.
 DNS_TRANSFER_RECORDS: Final = 50
@@ -37,7 +39,7 @@ DNS_TRANSFER_CONNECT_MS: Final = 5_000
 DNS_TRANSFER_IDLE_MS: Final = 15_000
 DNS_TRANSFER_BYTES_PER_S: Final = 1_000
 
-# The timeout for a whole transfer.
+# The timeout for a whole transfer, which also applies to outgoing ones.
 DNS_TRANSFER_MS: Final = 7_200_000
 
 # --- Dynamic updates ------------------------------------------------------------------------------

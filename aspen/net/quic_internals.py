@@ -10,6 +10,7 @@ from __future__ import annotations
 import datetime
 import logging
 import ssl
+from collections.abc import Callable
 from typing import Any, Final
 
 import blake3
@@ -254,6 +255,11 @@ class ExtendedQuicConnection(QuicConnection):
         """Return the number of unacknowledged bytes on a stream. aioquic's send buffer is unbounded."""
         stream = self._streams.get(stream_id)
         return 0 if stream is None else len(stream.sender._buffer)
+
+    def transmission_check(self, stream_id: int) -> Callable[[], bool]:
+        """Return a test for whether an open stream's data has been transmitted. It outlasts the stream."""
+        sender = self._streams[stream_id].sender
+        return lambda: sender.highest_offset >= sender._buffer_stop
 
     def is_stream_finished(self, stream_id: int) -> bool:
         """Return True once both sides know that both directions have ended. aioquic emits no such event."""

@@ -95,6 +95,9 @@ class FrameStream(Protocol):
     async def receive(self) -> bytes | None:
         """Return the next frame, or None at the end of the stream. Raises `ConnectionError` on a reset."""
 
+    def moved_bytes(self) -> int:
+        """Return how many bytes have been received or acknowledged, including parts of frames."""
+
     def close(self) -> None:
         """Stop reading, and end this direction once all queued data has been sent. Idempotent."""
 
@@ -116,6 +119,7 @@ class QuicStream:
         self._quic = quic
         self._request_flush = request_flush
         self._outgoing = bytearray()
+        self._sent_bytes = 0
         self._fin_sent = False
         self._send_error = ""
         self._writable = asyncio.Event()
@@ -151,6 +155,9 @@ class QuicStream:
                 return None
             self._readable.clear()
             await self._readable.wait()
+
+    def moved_bytes(self) -> int:
+        return self._read_bytes + len(self._unread) + self._sent_bytes - self._unacknowledged_bytes
 
     def close(self) -> None:
         if self.is_closed:
@@ -216,6 +223,7 @@ class QuicStream:
         )
         data = bytes(self._outgoing[:count])
         del self._outgoing[:count]
+        self._sent_bytes += count
         self._fin_sent = self.is_closed and not self._outgoing
         self._quic.send_stream_data(self.stream_id, data, end_stream=self._fin_sent)
 

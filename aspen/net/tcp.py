@@ -30,7 +30,7 @@ import structlog
 from aspen import limits
 from aspen.base.linux import TCP_USER_TIMEOUT
 from aspen.base.ratelimit import ConcurrencyLimiter
-from aspen.base.send_queue import send_queue_bytes
+from aspen.base.send_queue import acknowledged_bytes, send_queue_bytes
 from aspen.base.tasks import Tasks, accept
 from aspen.errors import HandshakeError, invariant
 from aspen.net import streams
@@ -112,8 +112,8 @@ class TcpSender:
     def _forget_acknowledged(self) -> None:
         if self._unacknowledged:
             queued = send_queue_bytes(self._socket)
-            acknowledged_bytes = self._written_bytes - len(self._unsent) - queued
-            while self._unacknowledged and self._unacknowledged[0][0] <= acknowledged_bytes:
+            acknowledged = self._written_bytes - len(self._unsent) - queued
+            while self._unacknowledged and self._unacknowledged[0][0] <= acknowledged:
                 self._unacknowledged.popleft()
 
     def close(self) -> None:
@@ -215,6 +215,7 @@ class TcpStream:
         self._decryptor = decryptor
         self._reader = streams.FrameReader(limits.SNAPSHOT_FRAME_BYTES)
         self._frames: deque[bytes] = deque()
+        self._received_bytes = 0
 
     @property
     def is_closed(self) -> bool:
@@ -234,12 +235,16 @@ class TcpStream:
         while not self._frames:
             try:
                 data_untrusted = await self._loop.sock_recv(self._socket, limits.NET_TCP_READ_BYTES)
+                self._received_bytes += len(data_untrusted)
                 self._frames.extend(self._reader.feed(self._decryptor.decrypt(data_untrusted)))
             except (HandshakeError, OSError) as error:
                 raise ConnectionError(f"the TCP connection was lost: {error}") from None
             if not data_untrusted:
                 raise ConnectionError("the TCP connection was closed")
         return self._frames.popleft()
+
+    def moved_bytes(self) -> int:
+        return self._received_bytes + acknowledged_bytes(self._socket)
 
     def close(self) -> None:
         self._socket.close()

@@ -469,6 +469,8 @@ class NodeDns(Part):
         yield counters(
             "aspen_dns_transfers", "Outgoing zone transfers, by type of response.", "form", transfers
         )
+        help_text = "Outgoing zone transfers that were cut off."
+        yield counter("aspen_dns_transfers_aborted", help_text, self.primary.aborted_transfers)
         yield counter("aspen_dns_notify_sent", "NOTIFY messages sent, including retries.", notifier.sent)
         yield counter("aspen_dns_notify_answered", "NOTIFY messages acknowledged.", notifier.answered)
 

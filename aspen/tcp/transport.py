@@ -18,6 +18,7 @@ import structlog
 
 from aspen import limits
 from aspen.base.internal_errors import log_internal_error
+from aspen.base.progress_timer import ProgressTimer, watch_reader
 from aspen.tcp.poller import READ, WRITE, Poller
 
 log = structlog.get_logger("aspen.tcp")
@@ -56,7 +57,7 @@ class TcpTransport:
         """Whether the client has closed its sending side."""
         self._eof_requested = False
         """Whether to shut down our sending side once the buffer is empty."""
-        self._flush_timer: asyncio.TimerHandle | None = None
+        self._flush_timer: ProgressTimer | None = None
 
     def start(self, received: bytes = b"") -> None:
         """Start the protocol. `received` is data that another process has read from the socket."""
@@ -199,13 +200,13 @@ class TcpTransport:
         return self._is_closing
 
     def close(self) -> None:
-        """Close once the buffer has been sent, or after `TCP_FLUSH_MS` if the client doesn't read it."""
+        """Close once the buffer has been sent, or when the client stops reading it."""
         if not self._unsent:
             self._close_socket(None)
         elif not self._is_closing:
             self._is_closing = True
             self.pause_reading()
-            self._flush_timer = self._poller.loop.call_later(limits.TCP_FLUSH_MS / 1_000, self.abort)
+            self._flush_timer = watch_reader(self._socket, limits.TCP_FLUSH_MS, self.abort)
 
     def abort(self) -> None:
         self._close_socket(None)
@@ -233,6 +234,7 @@ class TcpTransport:
         self._poller.release()
         if self._flush_timer is not None:
             self._flush_timer.cancel()
+            self._flush_timer = None
         self._fd = -1
         self._poller.loop.call_soon(self._report_closed, error)
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from enum import IntEnum
 from typing import Final
@@ -27,10 +27,11 @@ from aioquic.quic import events
 from aspen import limits
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.networks import ProxyPeer, packed_address
+from aspen.base.progress_timer import progress_timeout
 from aspen.base.ratelimit import client_key
 from aspen.base.tasks import poll_until
 from aspen.dns.server.connection_answers import MessageAnswers
-from aspen.dns.server.forward import needs_deferring
+from aspen.dns.server.forward import CONNECTION_CLOSED, STOPPED_READING, Receipt, needs_deferring
 from aspen.dns.server.sockets import reply_source
 from aspen.dns.wire.padding import TCP_KEEPALIVE, option_codes
 from aspen.identity import Address, Identity
@@ -73,6 +74,7 @@ class DoqConnection(Connection):
         self._peer: SocketAddress | None = None
         """The client's address, as last validated. Access control must use no other address."""
         self._last_query_at = now
+        self._written_bytes = 0
         self._partial_queries: dict[int, tuple[float, bytearray]] = {}
         """The incomplete query on each stream and the arrival time of its first byte, oldest first."""
         self._responding_streams: set[int] = set()
@@ -177,6 +179,7 @@ class DoqConnection(Connection):
         else:
             with suppress(*_STREAM_CLOSED_ERRORS):  # The client has cancelled the query.
                 self.quic.send_stream_data(stream_id, _framed(reply), end_stream=True)
+                self._written_bytes += _LENGTH_BYTES + len(reply)
 
     @property
     def owes_reply(self) -> bool:
@@ -191,38 +194,55 @@ class DoqConnection(Connection):
         """Send the response to a query that cannot be answered immediately. It may span several messages."""
 
         async def send(reply: bytes) -> None:
-            await self._wait_for_send_space()
+            await self._wait_for_client(lambda: self._unacknowledged_bytes <= limits.DOQ_SEND_BYTES // 4)
             self._last_query_at = time.monotonic()
             try:
                 self.quic.send_stream_data(stream_id, _framed(reply))
             except _STREAM_CLOSED_ERRORS:
                 raise ConnectionResetError("the client cancelled the query") from None
+            self._written_bytes += _LENGTH_BYTES + len(reply)
             self._mark_dirty(self)
 
         try:
-            await self._answers.answer_deferred(query, packed_address(peer), peer, send)
+            receipt = await self._answers.answer_deferred(query, packed_address(peer), peer, send)
+            with suppress(*_STREAM_CLOSED_ERRORS):
+                self.quic.send_stream_data(stream_id, b"", end_stream=True)
+            if receipt is not None:
+                await self._confirm(stream_id, receipt)
         except Exception as error:
             # A ConnectionError only means that the client disconnected or cancelled the query.
             if not isinstance(error, ConnectionError):
                 log.warning("answer_cut_off", client=client_key(self.address), error=repr(error))
             with suppress(*_STREAM_CLOSED_ERRORS):
                 self.quic.reset_stream(stream_id, DoqError.INTERNAL_ERROR)
-        else:
-            with suppress(*_STREAM_CLOSED_ERRORS):
-                self.quic.send_stream_data(stream_id, b"", end_stream=True)
         self._mark_dirty(self)
 
-    async def _wait_for_send_space(self) -> None:
-        """Wait until the client has acknowledged enough of the earlier data. Raises `ConnectionError`."""
+    async def _confirm(self, stream_id: int, receipt: Receipt) -> None:
+        """Wait until the response is transmitted or lost, and report which. Raises `ConnectionError`."""
+        is_transmitted = self.quic.transmission_check(stream_id)
+        reason = CONNECTION_CLOSED
         try:
-            # One timeout covers the whole loop. A timeout per datagram would not do, because a client could
-            # keep sending datagrams that acknowledge nothing.
-            async with asyncio.timeout(limits.DNS_TCP_WRITE_MS / 1_000):
-                while self._unacknowledged_bytes > limits.DOQ_SEND_BYTES // 4:
+            await self._wait_for_client(lambda: is_transmitted() or self.quic.is_stream_finished(stream_id))
+        except ConnectionError as error:
+            reason = str(error)
+            raise
+        finally:
+            receipt("" if is_transmitted() else reason)
+
+    async def _wait_for_client(self, is_done: Callable[[], bool]) -> None:
+        """Wait for a condition, as long as the client acknowledges data. Raises `ConnectionError`."""
+        if is_done():
+            return
+        try:
+            async with progress_timeout(
+                lambda: self._written_bytes - self._unacknowledged_bytes, limits.DNS_TCP_WRITE_MS
+            ):
+                while not is_done():
+                    self._last_query_at = time.monotonic()  # The connection isn't idle.
                     self.datagram_arrived.clear()
                     await self.datagram_arrived.wait()
         except TimeoutError:
-            raise ConnectionResetError("the client is not reading the response") from None
+            raise ConnectionResetError(STOPPED_READING) from None
 
 
 def _framed(message: bytes) -> bytes:
@@ -315,7 +335,7 @@ class DoqServer(Driver[DoqConnection]):
 
     def _on_removed(self, connection: DoqConnection) -> None:
         for task in connection.deferred_tasks:
-            task.cancel()
+            task.cancel(CONNECTION_CLOSED)
 
     def _read(self, sock: socket.socket) -> Iterator[Datagram]:
         for data_untrusted, sender, ancillary in super()._read(sock):

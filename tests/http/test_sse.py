@@ -8,7 +8,6 @@ import structlog
 
 from aspen.errors import CommandError, HttpError
 from tests.support.http.http_fakes import get
-from tests.support.http.node_factory import shorten_http_timeout
 from tests.support.http.node_helpers import set_keys, write_keys
 from tests.support.state.signed_packets import ALICE
 from tests.support.waiting import eventually
@@ -95,11 +94,10 @@ async def test_half_close_keeps_the_stream_and_disconnect_ends_it(nodes):
     assert (event.name, event.id) == ("changes", 1)
 
 
-async def test_a_slow_client_is_cut_off(nodes):
+async def test_a_slow_client_is_cut_off(turn_clock, nodes):
     node = await nodes.start(KV_WATCHES=1)
     await open_stalled_stream(node)
-    shorten_http_timeout(node, "send_ms", 150)
-    await eventually(lambda: node.connections == 0)
+    await eventually(lambda: turn_clock(10) or node.connections == 0)
     await node.wait_for_admission(get("/v1/watch"))
 
 

@@ -178,6 +178,29 @@ async def test_5_3_3_slow_multi_message_answer(start):
         assert len(client.streams[0]) == 100 * len(TRANSFER) + 99 * 10_000
 
 
+@pytest.mark.parametrize(("step_bytes", "failure"), [(8_000, ""), (0, "the client stopped reading")])
+async def test_slow_transfer_is_served_until_it_stops(turn_clock, start, step_bytes, failure):
+    receipts = []
+
+    async def defer(query, peer, send):
+        for _ in range(20):
+            await send(bytes(10_000))
+        return receipts.append
+
+    doq = start(defer=defer)
+    async with doq.client() as client:
+        # The test opens the connection's window itself.
+        (connection,) = await eventually(lambda: list(doq.server.tracked))
+        connection.quic._remote_max_data = 0
+        client.send(0, TRANSFER)
+        while not receipts:
+            connection.quic._remote_max_data += step_bytes
+            await client.ping()
+            turn_clock(2)
+        assert receipts == [failure]
+        await eventually(lambda: 0 in (client.resets if failure else client.ended))
+
+
 async def test_aborted_answer_does_not_look_complete(start):
     async def defer(query, peer, send):
         await send(query)

@@ -20,7 +20,7 @@ from aspen.base.networks import UNKNOWN_ADDRESS, unmapped
 from aspen.dns.answer.respond import AnswerContext, DnsTransport, answer, error_reply, servfail
 from aspen.dns.answer.response_stats import ResponseTally
 from aspen.dns.server.dht_fallback import UnknownKey
-from aspen.dns.server.forward import Defer, Send, is_signed_query, may_ask_upstream
+from aspen.dns.server.forward import Defer, Receipt, Send, is_signed_query, may_ask_upstream
 from aspen.dns.server.upstream import UpstreamAnswers, UpstreamReply
 from aspen.dns.wire.cookies import Cookie, CookieMaker, add_cookie, extract_cookie
 from aspen.dns.wire.message import with_recursion_available
@@ -162,10 +162,12 @@ class MessageAnswers:
         await self.answer_deferred(query_untrusted, client, peer, send)
         return reply
 
-    async def answer_deferred(self, query_untrusted: bytes, client: bytes, peer: Any, send: Send) -> None:
+    async def answer_deferred(
+        self, query_untrusted: bytes, client: bytes, peer: Any, send: Send
+    ) -> Receipt | None:
         """Answer a message that has to wait, and pass each padded message of the response to `send`.
 
-        If this raises, the connection must be closed.
+        If this raises, the connection must be closed. The result is that of `Defer`.
         """
         started_ns = time.perf_counter_ns()
         is_recorded = False
@@ -182,8 +184,7 @@ class MessageAnswers:
 
         if upstream is None:
             assert self.defer is not None  # Without a handler, nothing is deferred.
-            await self.defer(query_untrusted, peer, pad_and_send)
-            return
+            return await self.defer(query_untrusted, peer, pad_and_send)
         reply = await upstream.answer(query_untrusted, client, peer, DnsTransport.TCP)
         cookie = self._take_cookie(query_untrusted, client)
         if cookie is not None:
@@ -191,6 +192,7 @@ class MessageAnswers:
         if self.on_upstream_answer is not None:
             self.on_upstream_answer(client, reply)
         await pad_and_send(reply.message)
+        return None
 
     def pad(self, query_untrusted: bytes, reply: bytes) -> bytes:
         """Pad the reply if the padding policy requires it."""

@@ -14,7 +14,7 @@ from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.respond import DnsTransport, size_limit
 from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.server.dht_fallback import answer_with_lookups, uses_external_data
-from aspen.dns.server.forward import DatagramHandler, Defer, Send, needs_node
+from aspen.dns.server.forward import DatagramHandler, Defer, Receipt, Send, needs_node
 from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.dns.wire.message import EDE_OTHER, ID_BYTES, add_option, extended_error, parse_query
@@ -26,12 +26,12 @@ _EDE_FROM_DHT: Final = extended_error(EDE_OTHER, "from the DHT, not replicated")
 def with_dht_lookups(defer: Defer) -> Defer:
     """Wrap the deferred handler of a stream transport so that it waits for DHT lookups of unknown keys."""
 
-    async def handler(message_untrusted: bytes, client: Any, send: Send) -> None:
+    async def handler(message_untrusted: bytes, client: Any, send: Send) -> Receipt | None:
         async def send_marked(reply: bytes) -> None:
             await send(mark_as_from_dht(reply, DNS_TCP_MESSAGE_BYTES) if uses_external_data() else reply)
 
         # Retrying is safe, because `UnknownKey` is raised before anything is sent.
-        await answer_with_lookups(lambda: defer(message_untrusted, client, send_marked), client)
+        return await answer_with_lookups(lambda: defer(message_untrusted, client, send_marked), client)
 
     return handler
 

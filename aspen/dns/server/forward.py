@@ -78,8 +78,16 @@ DatagramHandler = Callable[[bytes, Any], Awaitable[bytes | None]]
 """A handler that returns the reply to a client's datagram, or None if it must be ignored."""
 
 Send = Callable[[bytes], Awaitable[None]]
-Defer = Callable[[bytes, Any, Send], Awaitable[None]]
-"""Answers a message from a connection with one or more messages. If it raises, the connection is closed."""
+Receipt = Callable[[str], None]
+"""Takes the reason why a response was cut off, or "" once all of it has been transmitted."""
+Defer = Callable[[bytes, Any, Send], Awaitable[Receipt | None]]
+"""Answers a message from a connection with one or more messages. If it raises, the connection is closed.
+
+`Send` only buffers a message. For a zone transfer, the handler therefore returns a `Receipt`, which the
+connection must call. If the connection ends earlier, it cancels the handler, with the reason as the message.
+"""
+CONNECTION_CLOSED: Final = "the connection was closed"
+STOPPED_READING: Final = "the client stopped reading"
 
 
 class UpstreamHandler(Protocol):

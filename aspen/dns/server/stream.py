@@ -15,17 +15,21 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import struct
+from contextlib import suppress
 from typing import Any, Final, cast
 
 import structlog
 
 from aspen import limits
 from aspen.base.networks import UNKNOWN_ADDRESS, packed_address
+from aspen.base.progress_timer import ProgressTimer, watch_reader
 from aspen.base.ratelimit import client_key
+from aspen.base.send_queue import send_queue_bytes, tcp_info
 from aspen.base.tasks import poll_until
 from aspen.dns.answer.respond import AnswerContext
 from aspen.dns.server.connection_answers import MessageAnswers, Padding
-from aspen.dns.server.forward import Defer, needs_deferring
+from aspen.dns.server.forward import CONNECTION_CLOSED, STOPPED_READING, Defer, Receipt, needs_deferring
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.pool import ConnectionPool
 from aspen.tcp.proxies import Proxies
@@ -33,6 +37,7 @@ from aspen.tcp.proxies import Proxies
 log = structlog.get_logger("aspen.dns.stream")
 
 _LENGTH_BYTES: Final = 2
+_RESET_ON_CLOSE: Final = struct.pack("ii", 1, 0)
 _FINAL_BATCHES: Final = 8
 """How many more batches of queries are answered after a client closes a TLS connection."""
 
@@ -83,7 +88,8 @@ class _Connection(asyncio.Protocol):
     """A client connection.
 
     A connection is always waiting for the client to do one of three things: start a query, finish sending a
-    query, or read its replies. `_deadline` is the end of the current wait, and a single timer enforces it.
+    query, or read its replies. `_deadline` ends the first two waits. The third has no fixed length, because
+    the link may be slow, so `_send_timer` ends it only if the client makes no progress.
     """
 
     def __init__(self, server: TcpServer) -> None:
@@ -93,6 +99,13 @@ class _Connection(asyncio.Protocol):
         self._received = bytearray()
         self._deadline = 0.0
         self._timer: asyncio.TimerHandle | None = None
+        self._send_timer: ProgressTimer | None = None
+        self._written_bytes = 0
+        self._pending_receipts = 0
+        """The number of transfers that have been written completely, but not yet transmitted."""
+        self._kept_socket: socket.socket | None = None
+        """A duplicate of the socket for those transfers, which can be examined after the transport closes."""
+        self._close_reason = CONNECTION_CLOSED
         self._next_batch: asyncio.Handle | None = None
         self._reading = True
         self._has_partial_message = False
@@ -119,11 +132,11 @@ class _Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._server.connections.release(self)
-        for handle in (self._timer, self._next_batch):
+        for handle in (self._timer, self._send_timer, self._next_batch):
             if handle is not None:
                 handle.cancel()
         for task in self._deferred_tasks:
-            task.cancel()
+            task.cancel(self._close_reason)
         self._writable.set()
 
     def data_received(self, data: bytes) -> None:
@@ -147,7 +160,7 @@ class _Connection(asyncio.Protocol):
 
     def waits_for_client(self) -> bool:
         """Return True unless the connection is waiting for the server to finish a deferred answer."""
-        return self._write_paused or not self._deferred_tasks
+        return self._write_paused or len(self._deferred_tasks) == self._pending_receipts
 
     def stop(self) -> None:
         """Discard the requests that haven't begun, and close once the others have been answered."""
@@ -166,11 +179,12 @@ class _Connection(asyncio.Protocol):
         self._write_paused = True
         self._writable.clear()
         self._set_reading(False)
-        self._set_timeout(limits.DNS_TCP_WRITE_MS)
+        self._update_send_timer()
 
     def resume_writing(self) -> None:
         self._write_paused = False
         self._writable.set()
+        self._update_send_timer()
         self._answer_batch()
 
     def _answer_batch(self) -> None:
@@ -181,7 +195,7 @@ class _Connection(asyncio.Protocol):
         replies, consumed, all_were_queries = self._process_buffer()
         del self._received[:consumed]
         if replies:
-            self.transport.write(b"".join(replies))  # This may call `pause_writing`.
+            self._write(b"".join(replies))  # This may call `pause_writing`.
         if not all_were_queries:
             self.transport.close()  # The peer isn't a DNS client.
         if self._write_paused or self.transport.is_closing():
@@ -237,7 +251,9 @@ class _Connection(asyncio.Protocol):
 
     async def _answer_deferred(self, message: bytes) -> None:
         try:
-            await self._server.answer_deferred(message, self._address, self._peer, self._send)
+            receipt = await self._server.answer_deferred(message, self._address, self._peer, self._send)
+            if receipt is not None:
+                await self._confirm(receipt)
         except Exception as error:
             # Abort, so that the client can't mistake a partial response for a complete one.
             log.warning("answer_cut_off", client=client_key(self._peer), error=repr(error))
@@ -246,7 +262,48 @@ class _Connection(asyncio.Protocol):
     async def _send(self, reply: bytes) -> None:
         """Send a message, waiting first if the write buffer is full."""
         await self._writable.wait()
-        self.transport.write(len(reply).to_bytes(_LENGTH_BYTES, "big") + reply)
+        self._write(len(reply).to_bytes(_LENGTH_BYTES, "big") + reply)
+
+    def _write(self, data: bytes) -> None:
+        self._written_bytes += len(data)
+        self.transport.write(data)
+
+    async def _confirm(self, receipt: Receipt) -> None:
+        """Wait until all that has been written so far is transmitted or lost, and report which."""
+        end = self._written_bytes
+        if self.transport.is_closing():
+            receipt(self._close_reason)
+            return
+        self._pending_receipts += 1
+        try:
+            self._kept_socket = self._kept_socket or self.transport.get_extra_info("socket").dup()
+            interval_ms = limits.DNS_TCP_SENT_POLL_MIN_MS
+            while not self._has_transmitted(end):
+                self._update_send_timer()
+                await asyncio.sleep(interval_ms / 1_000)
+                interval_ms = min(2 * interval_ms, limits.DNS_TCP_SENT_POLL_MAX_MS)
+        finally:
+            # The client may have received the rest and disconnected since the last poll.
+            receipt("" if self._has_transmitted(end) else self._close_reason)
+            self._pending_receipts -= 1
+            if self._kept_socket is not None and not self._pending_receipts:
+                self._kept_socket.close()
+                self._kept_socket = None
+            self._update_send_timer()
+
+    def _has_transmitted(self, end: int) -> bool:
+        """Return True if the first `end` bytes of our replies have left this machine.
+
+        An acknowledgement would be better proof, but a client that has all it wants may reset the connection
+        without sending one.
+        """
+        sock = self._kept_socket
+        if sock is None or (info := tcp_info(sock)) is None:
+            return not self.transport.get_write_buffer_size()
+        # The kernel's counts include the overhead of TLS, so they reach `end` a little early.
+        if info.unsent and end == self._written_bytes:
+            return False
+        return info.acknowledged + send_queue_bytes(sock) - info.unsent >= end
 
     def _on_deferred_done(self, task: asyncio.Task[None]) -> None:
         self._deferred_tasks.discard(task)
@@ -289,7 +346,33 @@ class _Connection(asyncio.Protocol):
             and not self._deferred_tasks
         ):
             self.transport.close()  # This flushes the write buffer first.
-            self._set_timeout(limits.DNS_TCP_WRITE_MS)
+
+    def _has_backlog(self) -> bool:
+        return bool(self._pending_receipts or self.transport.get_write_buffer_size())
+
+    def _update_send_timer(self) -> None:
+        """Run the timer while replies wait for the client. The idle time starts when they are gone."""
+        if self.transport.is_closing():
+            return  # The transport has its own timer for what is left.
+        if self._has_backlog():
+            if self._send_timer is None:
+                sock = self.transport.get_extra_info("socket")
+                self._send_timer = watch_reader(sock, limits.DNS_TCP_WRITE_MS, self._on_stall)
+        elif self._send_timer is not None:
+            self._send_timer.cancel()
+            self._send_timer = None
+            self._set_timeout(limits.DNS_TCP_IDLE_MS)
+
+    def _on_stall(self) -> None:
+        self._send_timer = None
+        if not self._has_backlog():  # A buffer below the high-water mark empties without notice.
+            return
+        self._close_reason = STOPPED_READING
+        # A reset also frees what the kernel has buffered.
+        with suppress(OSError):  # The socket has just been closed.
+            sock = self.transport.get_extra_info("socket")
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
+        self.transport.abort()
 
     def _set_timeout(self, timeout_ms: int) -> None:
         """Set the deadline. A timer that fires before the deadline reschedules itself, so it can be kept."""
@@ -300,12 +383,13 @@ class _Connection(asyncio.Protocol):
             self._timer = self._loop.call_at(self._deadline, self._check_deadline)
 
     def _check_deadline(self) -> None:
-        """Close the connection if its deadline has passed. This also limits how long closing can take."""
+        """Close the connection if its deadline has passed."""
+        self._update_send_timer()
         now = self._loop.time()
         if now >= self._deadline:
-            if self._write_paused or not self._deferred_tasks:
+            if not self._deferred_tasks and not self._has_backlog():
                 self.evict()
                 return
-            # The client is waiting for a deferred answer, so it isn't idle.
+            # The client is waiting for an answer or is still reading one, so it isn't idle.
             self._deadline = now + limits.DNS_TCP_IDLE_MS / 1_000
         self._timer = self._loop.call_at(self._deadline, self._check_deadline)

@@ -34,6 +34,7 @@ from aiohttp import web
 from aspen import limits as defaults
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.linux import TCP_NOTSENT_LOWAT
+from aspen.base.progress_timer import ProgressTimer, watch_reader
 from aspen.errors import HttpError
 from aspen.http.server.errors import problem, serialize_problem
 from aspen.http.server.put_fast_path import is_valid_host, read_put
@@ -101,7 +102,7 @@ class Exchange(asyncio.Transport, ABC):
         self.bytes_sent_early = 0
         """How many bytes of the response were sent early, to probe for the client (see `presence.py`)."""
         self.stalled_since: float | None = None
-        """The time at which the client stopped reading the response, or None if it is keeping up."""
+        """The time at which the write buffer filled up, or None if the client is keeping up."""
         self.reservation: Reservation | None = None
         """The memory that the current request has reserved for its response, or is waiting for."""
         self._unflushed: tuple[Reservation, ...] = ()
@@ -352,6 +353,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._reading_paused = False
         self._upgraded = False
         self._stopping = False
+        self._send_timer: ProgressTimer | None = None
         self._consecutive_fast_puts = 0
         self._shutdown_done: asyncio.Future[None] | None = None
         """During shutdown, the server waits on this future for a request that has no task."""
@@ -369,7 +371,26 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self.service.release(self)
         self._finish_shutdown()
+        self._stop_send_timer()
         super().connection_lost(exc)
+
+    def pause_writing(self) -> None:
+        self._start_send_timer()
+        super().pause_writing()
+
+    def resume_writing(self) -> None:
+        self._stop_send_timer()
+        super().resume_writing()
+
+    def _start_send_timer(self) -> None:
+        self._send_timer = watch_reader(
+            self.get_extra_info("socket"), self.service.limits.send_ms, self.abort
+        )
+
+    def _stop_send_timer(self) -> None:
+        if self._send_timer is not None:
+            self._send_timer.cancel()
+            self._send_timer = None
 
     def data_received(self, data: bytes) -> None:
         if self._upgraded:
@@ -403,9 +424,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def sweep(self, now: float) -> None:
         limits = self.service.limits
-        if self.stalled_since is not None and self.stalled_since < now - limits.send_ms / 1_000:
-            self.abort()
-        elif self._deadline is not None and self._deadline < now:
+        if self._deadline is not None and self._deadline < now:
             if self._head_bytes:
                 reason = f"the request's headers did not arrive within {limits.head_ms / 1_000:g} seconds"
                 self._close_with_error(408, "timeout", reason)

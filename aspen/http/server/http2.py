@@ -21,6 +21,7 @@ import structlog
 
 from aspen import limits as defaults
 from aspen.base.internal_errors import log_internal_error
+from aspen.base.progress_timer import ProgressTimer, watch_reader
 from aspen.http.server.connection import HttpConnection, serialize_response
 from aspen.http.server.errors import problem
 from aspen.http.server.http2_framing import Data, ErrorCode, Event, Framer, FramingError, Headers
@@ -47,8 +48,8 @@ class Http2Connection(asyncio.Protocol):
         """When the last stream ended."""
         self._awaiting_head_since: float | None = self._idle_since
         """When we started waiting for the rest of the preface or a header block, or None if we aren't."""
-        self._blocked_since: float | None = None
-        """When the client stopped reading, or None if it is keeping up."""
+        self._send_timer: ProgressTimer | None = None
+        """Runs while the write buffer is full."""
         self._reset_credit: float = defaults.HTTP2_RESETS
         """The token bucket that limits stream resets (see `_cancel`)."""
         self._last_reset_at = self._idle_since
@@ -64,6 +65,7 @@ class Http2Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.service.release(self)
+        self._stop_send_timer()
         for stream in list(self._streams.values()):
             self._drop_stream(stream)
         self._finish_shutdown()
@@ -71,13 +73,12 @@ class Http2Connection(asyncio.Protocol):
     def sweep(self, now: float) -> None:
         limits = self.service.limits
         idle_too_long = not self._streams and _is_overdue(self._idle_since, limits.keepalive_ms, now)
-        if _is_overdue(self._blocked_since, limits.send_ms, now):
-            self.transport.abort()
-        elif idle_too_long or _is_overdue(self._awaiting_head_since, limits.head_ms, now):
+        if idle_too_long or _is_overdue(self._awaiting_head_since, limits.head_ms, now):
             self.close()
         else:
             for stream in list(self._sending_streams.values()):
-                if _is_overdue(stream.stalled_since, limits.send_ms, now):
+                # A stream with an open window only waits for its turn on a slow connection.
+                if stream.waits_for_client() and _is_overdue(stream.stalled_since, limits.send_ms, now):
                     stream.abort()
             self._mark_if_idle()  # the last response may have left the write buffer by now
 
@@ -88,7 +89,7 @@ class Http2Connection(asyncio.Protocol):
             self.service.pool.mark_idle(self)
 
     def waits_for_client(self) -> bool:
-        if self._blocked_since is not None:
+        if self._send_timer is not None:
             return True
         return all(stream.waits_for_client() for stream in self._streams.values())
 
@@ -227,14 +228,20 @@ class Http2Connection(asyncio.Protocol):
     # --- sending ------------------------------------------------------------------------------
 
     def pause_writing(self) -> None:
-        self._blocked_since = self.loop.time()
+        sock = self.transport.get_extra_info("socket")
+        self._send_timer = watch_reader(sock, self.service.limits.send_ms, self.transport.abort)
         self.service.pool.mark_active(self)  # Only active connections are swept.
         self.transport.pause_reading()  # Accept no more requests until the client reads its responses.
 
     def resume_writing(self) -> None:
-        self._blocked_since = None
+        self._stop_send_timer()
         self.transport.resume_reading()
         self.flush_soon()
+
+    def _stop_send_timer(self) -> None:
+        if self._send_timer is not None:
+            self._send_timer.cancel()
+            self._send_timer = None
 
     def reset(self, stream: Http2Stream, code: ErrorCode) -> None:
         self.framer.reset(stream.id, code)
@@ -268,7 +275,7 @@ class Http2Connection(asyncio.Protocol):
 
     def _send_one_frame(self, stream: Http2Stream) -> bool:
         """Send one frame of a stream. Return True if the stream may be able to send more."""
-        if self._blocked_since is not None or self.transport.is_closing():
+        if self._send_timer is not None or self.transport.is_closing():
             return False
         if not stream.send_frame():
             return False
@@ -302,6 +309,9 @@ class _StreamProtocol(HttpConnection):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         self.host = transport.get_extra_info("peername")[0]
+
+    def _start_send_timer(self) -> None:
+        """The HTTP/2 connection enforces the deadlines of its streams."""
 
 
 class Http2Stream(asyncio.Transport):

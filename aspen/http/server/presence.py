@@ -12,27 +12,18 @@ early. That is possible because every response starts with the same byte.
 from __future__ import annotations
 
 import asyncio
-import socket
-import struct
-from typing import Final, NamedTuple
+from typing import Final
 
+from aspen.base.send_queue import TcpInfo, tcp_info
 from aspen.http.server.connection import Exchange
 from aspen.limits import HTTP_PROBE_ACK_TIMEOUT_MS
 
 _FIRST_BYTE: Final = b"H"
 """The first byte of `HTTP/1.1 200 OK`. No part of the response has been sent when the check runs."""
 _POLL_S: Final = 0.002
-_TCP_INFO: Final = struct.Struct("=B119xQ")
-"""Extracts the state and the acknowledged byte count from Linux's `tcp_info`."""
 _ESTABLISHED: Final = 1
 _CLOSE_WAIT: Final = 8
 """The client has closed its sending side."""
-
-
-class _TcpInfo(NamedTuple):
-    state: int = 0
-    acknowledged: int = 0
-    """The number of bytes that the peer has acknowledged."""
 
 
 class Presence:
@@ -76,13 +67,8 @@ class Presence:
             await asyncio.sleep(_POLL_S)
         return False
 
-    def _tcp_info(self) -> _TcpInfo:
+    def _tcp_info(self) -> TcpInfo:
         transport = self._exchange.transport
         if transport is None or transport.is_closing():
-            return _TcpInfo()
-        try:
-            option = socket.TCP_INFO
-            raw = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, option, _TCP_INFO.size)
-            return _TcpInfo(*_TCP_INFO.unpack(raw))
-        except (AttributeError, OSError, struct.error):
-            return _TcpInfo(_ESTABLISHED)  # not Linux
+            return TcpInfo()
+        return tcp_info(transport.get_extra_info("socket")) or TcpInfo(_ESTABLISHED)

@@ -21,6 +21,7 @@ import shutil
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
@@ -29,6 +30,7 @@ import structlog
 
 from aspen import limits
 from aspen.base.files import DECODE_ERRORS
+from aspen.base.progress_timer import progress_timeout
 from aspen.errors import AspenError, RaftWireError, StorageError, StorageFull
 from aspen.raft.core.log import LogUnavailable
 from aspen.raft.core.messages import Message, Snapshot, SnapshotMetadata
@@ -57,6 +59,10 @@ class SnapshotStream(Protocol):
 
     async def receive(self) -> bytes | None:
         """Return the next frame, or None at the end. Raises `ConnectionError` if interrupted."""
+        ...
+
+    def moved_bytes(self) -> int:
+        """Return how many bytes have been received or acknowledged, including parts of frames."""
         ...
 
     def close(self) -> None: ...
@@ -115,7 +121,7 @@ class _Offer:
     tables: dict[str, Any]
     snapshot: Snapshot
     last_used_s: float
-    """The time at which the offer was created or last sent a chunk."""
+    """The time at which the offer was created, or its last stream ended."""
     open_streams: int = 0
     node_id: int = 0
     """The member that the offer is for, or 0 until the SNAP message is sent."""
@@ -125,8 +131,6 @@ class _Offer:
 
     @property
     def idle_limit_ms(self) -> int:
-        if self.open_streams:
-            return limits.SNAPSHOT_STREAM_IDLE_MS
         return limits.SNAPSHOT_OFFER_MS if self.is_requested else limits.SNAPSHOT_REQUEST_TIMEOUT_MS
 
 
@@ -163,15 +167,14 @@ class SnapshotOffers:
         return snapshot
 
     def expire(self) -> None:
-        """Withdraw the offers that were never requested or whose transfer has stalled.
+        """Withdraw the offers that were never requested or whose transfer wasn't resumed.
 
         An offer is never requested if its SNAP message was lost or ignored. It must expire, because the core
-        sends nothing more to that member until the offer ends. A transfer stalls if the member's disk does,
-        because the member then stops reading from the stream.
+        sends nothing more to that member until the offer ends.
         """
         now = self._clock()
         for offer_id, offer in list(self._offers.items()):
-            if now - offer.last_used_s > offer.idle_limit_ms / 1000:
+            if not offer.open_streams and now - offer.last_used_s > offer.idle_limit_ms / 1000:
                 self._withdraw(offer_id, "not fetched in time")
 
     def on_acknowledged(self, node_id: int, index: int) -> None:
@@ -239,10 +242,14 @@ class SnapshotOffers:
                 return
             offer.open_streams += 1
             offer.is_requested = True
-            offer.last_used_s = self._clock()
             log.info("snapshot_sending", to=node_id, chunk=fetch.position.sequence)
             try:
-                await self._send(fetch.offer_id, offer, fetch.position, stream)
+                async with progress_timeout(stream.moved_bytes, limits.SNAPSHOT_STREAM_IDLE_MS):
+                    await self._send(fetch.offer_id, offer, fetch.position, stream)
+            except TimeoutError:  # The member has stopped reading, for example because its disk has stalled.
+                is_resumed_elsewhere = offer.open_streams > 1
+                if fetch.offer_id in self._offers and not is_resumed_elsewhere:
+                    self._withdraw(fetch.offer_id, "not fetched in time")
             finally:
                 offer.open_streams -= 1
                 offer.last_used_s = self._clock()
@@ -265,9 +272,11 @@ class SnapshotOffers:
                 await stream.send(encode_chunk(chunk))
             if offer_id not in self._offers:  # The offer was withdrawn, and its transaction is closed.
                 return
-            offer.last_used_s = self._clock()
         await stream.send(_END_FRAME)
         offer.is_complete = True
+        # Megabytes may still be buffered. The offer must last until the member has them and ends the stream.
+        with suppress(ConnectionError):
+            await stream.receive()
 
 
 # --- the receiver ------------------------------------------------------------------------------
@@ -286,8 +295,14 @@ class IncomingSnapshot:
     pairs: int = 0
     """The number of key-value pairs received so far."""
     pairs_total: int = 0
+    stream: SnapshotStream | None = None
+    """The latest stream."""
     write_lock: threading.Lock = field(default_factory=threading.Lock)
     """Held while a thread writes a chunk, because cancelling the task doesn't stop the thread."""
+
+    def progress(self) -> tuple[Position, int]:
+        """Return a value that changes while data arrives. On a slow link, one chunk takes many seconds."""
+        return self.position, 0 if self.stream is None else self.stream.moved_bytes()
 
 
 class SnapshotReceiver:
@@ -371,11 +386,11 @@ class SnapshotReceiver:
         fetching = asyncio.ensure_future(self._fetch(incoming))
         try:
             while True:
-                previous_position = incoming.position
+                previous_progress = incoming.progress()
                 await asyncio.wait([fetching], timeout=limits.SNAPSHOT_SUPERSEDE_MS / 1000)
                 if fetching.done():
                     return fetching.result()
-                if self._next_offer is not None and incoming.position == previous_position:
+                if self._next_offer is not None and incoming.progress() == previous_progress:
                     log.info(
                         "snapshot_superseded", source=incoming.reference.node_id, by=self._next_offer.sender
                     )
@@ -409,7 +424,7 @@ class SnapshotReceiver:
         Raises `ConnectionError` if the stream is interrupted, and `StorageError` if a chunk is invalid or
         can't be written.
         """
-        stream = await self._open_stream(incoming.reference.node_id)
+        stream = incoming.stream = await self._open_stream(incoming.reference.node_id)
         try:
             await stream.send(_ENCODER.encode(FetchRequest(incoming.reference.offer_id, incoming.position)))
             first_frame = await stream.receive()

@@ -6,24 +6,28 @@ AXFR and IXFR are answered from the replica, while an UPDATE is proposed to the 
 that lists their key or their sender as a secondary, if any. The zone's settings still decide who has access.
 
 Responses are passed to a `send` callback one message at a time. The callback blocks while the client isn't
-reading, which provides backpressure for transfers.
+reading, which provides backpressure for transfers. A transfer's outcome is logged when the connection reports
+it, through the `Receipt` that the handler returns.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, Final
 
 import structlog
 
 from aspen import limits
+from aspen.base.ratelimit import client_key
 from aspen.base.tasks import Pace
 from aspen.dns.answer import transfer
 from aspen.dns.answer.respond import AnswerContext, DnsTransport, Reply, answer, error_reply, size_limit
 from aspen.dns.answer.settings import Staleness
 from aspen.dns.answer.transfer import TransferKind
+from aspen.dns.server.forward import Receipt, Send
 from aspen.dns.wire import tsig
 from aspen.dns.wire.message import (
     AXFR,
@@ -66,6 +70,7 @@ from aspen.zones.primary.request import (
     RefusalLog,
     read_rcode,
 )
+from aspen.zones.primary.transfer_slots import TransferSlots
 from aspen.zones.primary.update import Updates, parse_update_zone
 
 log = structlog.get_logger("aspen.dns.primary")
@@ -73,7 +78,6 @@ log = structlog.get_logger("aspen.dns.primary")
 OPCODE_QUERY: Final = 0
 OPCODE_NOTIFY: Final = 4
 OPCODE_UPDATE: Final = 5
-Send = Callable[[bytes], Awaitable[None]]
 
 _ID_BYTES: Final = 2
 _SIGNED_ONLINE: Final = Outcome(
@@ -98,13 +102,14 @@ class PrimaryHandler:
         self._proposer = changes.proposer
         self._context = context
         self._now_s = now_s
-        self._transfer_slots = asyncio.Semaphore(limits.DNS_TRANSFERS)
+        self._transfer_slots = TransferSlots()
         self._refusals = RefusalLog(now_s)
         self._views = ViewReader(changes.zones)
         self._updates = Updates(changes, self._views, now_s, self._refusals)
         self._notify_recorder = NotifyRecorder(changes.proposer, changes.zones)
         self.transfers: Counter[TransferKind] = Counter()
         """The number of completed transfers of each kind."""
+        self.aborted_transfers = 0
 
     async def datagram(self, message_untrusted: bytes, client: Any) -> bytes | None:
         """Return the reply to a datagram that a UDP worker has forwarded, or None if there is no reply."""
@@ -117,21 +122,21 @@ class PrimaryHandler:
         await self._verify_and_dispatch(message_untrusted, client, DnsTransport.UDP, send)
         return reply
 
-    async def stream(self, message_untrusted: bytes, client: Any, send: Send) -> None:
+    async def stream(self, message_untrusted: bytes, client: Any, send: Send) -> Receipt | None:
         """Answer a message from a connection. If this raises, the connection must be closed."""
-        await self._verify_and_dispatch(message_untrusted, client, DnsTransport.TCP, send)
+        return await self._verify_and_dispatch(message_untrusted, client, DnsTransport.TCP, send)
 
     # --- TSIG ---------------------------------------------------------------------------------
 
     async def _verify_and_dispatch(
         self, message: bytes, client: Any, transport: DnsTransport, send: Send
-    ) -> None:
+    ) -> Receipt | None:
         if len(message) < HEADER_BYTES or message[FLAGS_OFFSET] & FLAG_QR:
-            return
+            return None
         if self._context().status.staleness is Staleness.NO_DATA:
             # The replica has no data yet, and so no TSIG keys either. The reply can't be signed.
             await send(_failure_reply(DnsRequest(message, client, transport, signer=None), _NO_DATA))
-            return
+            return None
         signer = None
         try:
             record = tsig.read_tsig(message)
@@ -143,13 +148,13 @@ class PrimaryHandler:
                     await send(
                         self._reject_tsig(DnsRequest(message, client, transport, signer=None), verdict)
                     )
-                    return
+                    return None
                 signer = verdict
         except DnsWireError as error:
             await send(error_reply(message, error.rcode))
-            return
+            return None
         request = DnsRequest(message, client, transport, signer)
-        await self._dispatch(request, lambda reply: send(self._sign_reply(request, reply)))
+        return await self._dispatch(request, lambda reply: send(self._sign_reply(request, reply)))
 
     def _sign_reply(self, request: DnsRequest, reply: bytes) -> bytes:
         if request.signer is None:
@@ -183,30 +188,31 @@ class PrimaryHandler:
 
     # --- dispatch -----------------------------------------------------------------------------
 
-    async def _dispatch(self, request: DnsRequest, send: Send) -> None:
+    async def _dispatch(self, request: DnsRequest, send: Send) -> Receipt | None:
         try:
             if request.opcode == OPCODE_UPDATE:
                 await send(await self._updates.answer(request))
             elif request.opcode == OPCODE_NOTIFY:
                 await self._handle_notify(request, send)
             elif request.opcode == OPCODE_QUERY:
-                await self._handle_query(request, send)
+                return await self._handle_query(request, send)
             else:
                 await send(error_reply(request.message, Rcode.NOTIMP))
         except DnsWireError as error:
             await send(error_reply(request.message, error.rcode))
+        return None
 
-    async def _handle_query(self, request: DnsRequest, send: Send) -> None:
+    async def _handle_query(self, request: DnsRequest, send: Send) -> Receipt | None:
         query = parse_query(request.message)
         # `answer` below responds with BADVERS to any EDNS version other than 0.
         is_edns_supported = query.edns is None or query.edns.version == 0
         if query.qtype in (AXFR, IXFR) and is_edns_supported:
-            await self._handle_transfer(request, query, send)
-            return
+            return await self._handle_transfer(request, query, send)
         reply = await self.answer_query(
             request.message, request.transport, request.address, key=request.key_name
         )
         await send(reply.message)
+        return None
 
     async def answer_query(
         self,
@@ -280,63 +286,79 @@ class PrimaryHandler:
 
     # --- transfers ----------------------------------------------------------------------------
 
-    async def _handle_transfer(self, request: DnsRequest, query: Query, send: Send) -> None:
+    async def _handle_transfer(self, request: DnsRequest, query: Query, send: Send) -> Receipt | None:
         if query.qtype == AXFR and request.transport is DnsTransport.UDP:
             raise DnsWireError("AXFR is not allowed over UDP (RFC 5936 §4.2)")
+        serial = transfer.ixfr_serial(request.message, query) if query.qtype == IXFR else None
+        # A refusal takes no slot. Otherwise anyone could hold one, by reading slowly.
+        result = self._transfer_refusal(request, query) or await self._transfer(request, query, serial, send)
+        if isinstance(result, Outcome):
+            await send(result.reply(request.message, query.question_end, query.edns))
+            return None
+        return result
+
+    async def _transfer(
+        self, request: DnsRequest, query: Query, serial: int | None, send: Send
+    ) -> Outcome | Receipt | None:
+        """Wait for a slot and send the zone, or else return the failure to report."""
+        client = client_key(request.client)
         try:
             async with asyncio.timeout(limits.DNS_TRANSFER_WAIT_MS / 1_000):
-                await self._transfer_slots.acquire()
+                await self._transfer_slots.acquire(client)
         except TimeoutError:
-            await send(_BUSY.reply(request.message, query.question_end, query.edns))
-            return
+            return _BUSY
         try:
-            serial = transfer.ixfr_serial(request.message, query) if query.qtype == IXFR else None
-            failure = await self._transfer_failure(request, query)
-            client = request.address
-            with self._views.transferring(query.name, client, request.key_name) as zone:
-                if zone is None or failure is not None:
-                    await send(
-                        (failure or NOT_AUTHORITATIVE).reply(request.message, query.question_end, query.edns)
-                    )
-                else:
-                    copy = SecondaryAccess(self._zones).copy_for(zone, client, request.key_name)
-                    await self._send_zone(request, query, copy, serial, send)
+            # The zone's settings may change during either wait.
+            failure = await self._transfer_barrier(query) or self._transfer_refusal(request, query)
+            if failure is not None:
+                return failure
+            with self._views.transferring(query.name, request.address, request.key_name) as zone:
+                if zone is None:
+                    return NOT_AUTHORITATIVE
+                copy = SecondaryAccess(self._zones).copy_for(zone, request.address, request.key_name)
+                return await self._send_zone(request, query, copy, serial, send)
         finally:
-            self._transfer_slots.release()
+            self._transfer_slots.release(client)
 
     async def _send_zone(
         self, request: DnsRequest, query: Query, zone: LmdbZone, serial: int | None, send: Send
-    ) -> None:
+    ) -> Receipt | None:
         form, records = transfer.plan_transfer(zone, serial, request.transport)
         tsig_bytes = 0 if request.signer is None else request.signer.overhead_bytes
         options = b""
         if wants_expire(query):
             options = expire_option(seconds_until_expiry(zone, int(self._now_s())))
         messages = transfer.transfer_messages(request.message, query, records, tsig_bytes, options)
-        pace = Pace()
-        while True:
-            with pace:
-                message = next(messages, None)
-            if message is None:
-                break
-            if message:  # An empty message is only an opportunity to yield to the event loop.
-                await send(message)  # The connection times out if the client stops reading.
-            await pace.throttle()
-        self.transfers[form] += 1
-        if form is not TransferKind.SOA:
-            log.info(
-                "zone_transferred",
-                zone=str(ZoneName(zone.apex, zone.view)),
-                serial=zone.serial,
-                form=form.value,
-                client=request.client_text,
-            )
+        if form is TransferKind.SOA:
+            await _send_messages(messages, send)
+            self.transfers[form] += 1
+            return None
+        name = ZoneName(zone.apex, zone.view)
+        receipt = partial(self._record_transfer, name, zone.serial, form, request.client_text)
+        try:
+            async with asyncio.timeout(limits.DNS_TRANSFER_MS / 1_000):
+                await _send_messages(messages, send)
+        except TimeoutError:
+            receipt(f"the transfer took longer than {limits.DNS_TRANSFER_MS // 1_000} seconds")
+            raise
+        except BaseException as error:
+            receipt(str(error) or repr(error))
+            raise
+        return receipt
 
-    async def _transfer_failure(self, request: DnsRequest, query: Query) -> Outcome | None:
-        """Return the reason to refuse a transfer (RFC 5936 §2.2.1), or None to allow it.
+    def _record_transfer(
+        self, zone: ZoneName, serial: int, form: TransferKind, client: str, failure: str
+    ) -> None:
+        details = {"zone": str(zone), "serial": serial, "form": form.value, "client": client}
+        if failure:
+            self.aborted_transfers += 1
+            log.warning("zone_transfer_aborted", **details, reason=failure)
+        else:
+            self.transfers[form] += 1
+            log.info("zone_transferred", **details)
 
-        This also waits for the read barrier that the zone requires.
-        """
+    def _transfer_refusal(self, request: DnsRequest, query: Query) -> Outcome | None:
+        """Return the reason to refuse a transfer (RFC 5936 §2.2.1), or None to allow it."""
         apex = query.name
         zone = self._enabled_zone(query)
         if zone is None or not self._exists_for(request, zone):
@@ -348,8 +370,26 @@ class PrimaryHandler:
         if not SecondaryAccess(self._zones).may_transfer(zone.settings, request.address, request.key_name):
             self._refusals.record("transfer_refused", zone=name_to_text(apex), client=request.client_text)
             return Outcome(Rcode.REFUSED, EDE_PROHIBITED)
-        consistency = zone.settings.consistency
-        return None if consistency == Consistency.STALE.value else await self._barrier(consistency)
+        return None
+
+    async def _transfer_barrier(self, query: Query) -> Outcome | None:
+        zone = self._enabled_zone(query)
+        if zone is None or zone.settings.consistency == Consistency.STALE.value:
+            return None
+        return await self._barrier(zone.settings.consistency)
+
+
+async def _send_messages(messages: Iterator[bytes], send: Send) -> None:
+    """Don't yield after the last message, or a client that then disconnects would seem to have aborted."""
+    pace = Pace()
+    while True:
+        with pace:
+            message = next(messages, None)
+        if message is None:
+            return
+        await pace.throttle()
+        if message:  # An empty message is only an opportunity to yield to the event loop.
+            await send(message)
 
 
 def _failure_reply(request: DnsRequest, failure: Outcome) -> bytes:

@@ -1,14 +1,23 @@
 """A member fetches the leader's most recent snapshot offer."""
 
 import asyncio
+import itertools
 from unittest.mock import AsyncMock, Mock
 
 from msgspec import msgpack
 
 from aspen.raft.core.messages import Message, MessageType, Snapshot
 from aspen.raft.core.roster import Roster
-from aspen.raft.node.snapshots import Manifest, SnapshotReceiver, SnapshotReference
+from aspen.raft.node.snapshots import (
+    FetchRequest,
+    Manifest,
+    SnapshotOffers,
+    SnapshotReceiver,
+    SnapshotReference,
+)
+from aspen.state.store.chunks import Position
 from aspen.state.store.environment import Store
+from tests.support.waiting import eventually
 
 
 async def test_offer_received_during_a_fetch_is_not_lost(tmp_path):
@@ -24,6 +33,47 @@ async def test_offer_received_during_a_fetch_is_not_lost(tmp_path):
         assert (await asyncio.wait_for(received.get(), 30)).reference.offer_id == b"valid"
     finally:
         await intake.close()
+        store.close()
+
+
+async def test_a_transfer_is_not_superseded_in_the_middle_of_a_slow_frame(tmp_path, monkeypatch):
+    monkeypatch.setattr("aspen.limits.SNAPSHOT_SUPERSEDE_MS", 1)
+    frames = asyncio.Queue()
+    stream = Mock(send=AsyncMock(), receive=frames.get, moved_bytes=Mock(side_effect=itertools.count(1)))
+    store = Store.open(tmp_path)
+    intake = SnapshotReceiver(store, AsyncMock(return_value=stream), Mock())
+    try:
+        for offer_id in (b"slow", b"newer"):
+            reference = msgpack.encode(SnapshotReference(offer_id, 1, Roster()))
+            intake.begin(Message(MessageType.SNAP, snapshot=Snapshot(reference)))
+        await eventually(lambda: stream.moved_bytes.call_count > 10)
+        assert intake.incoming.reference.offer_id == b"slow"
+    finally:
+        await intake.close()
+        store.close()
+
+
+async def test_an_offer_lasts_while_the_member_takes_buffered_data(tmp_path, turn_clock):
+    store = Store.open(tmp_path)
+    withdrawn = []
+    offers = SnapshotOffers(Mock(store=store, read_applied=lambda _: (1, 1, Roster())), 1, withdrawn.append)
+    try:
+        snapshot = offers.offer()
+        offers.assign(Message(MessageType.SNAP, to=2, snapshot=snapshot))
+        offer_id = msgpack.decode(snapshot.data, type=SnapshotReference).offer_id
+        frames = asyncio.Queue()
+        frames.put_nowait(msgpack.encode(FetchRequest(offer_id, Position())))
+        moved_bytes = Mock(side_effect=itertools.count(step=100_000))
+        stream = Mock(send=AsyncMock(), receive=frames.get, moved_bytes=moved_bytes)
+        serving = asyncio.create_task(offers.serve(2, stream))
+        await eventually(lambda: turn_clock(10) or moved_bytes.call_count > 12)
+        offers.expire()
+        assert not withdrawn
+        moved_bytes.side_effect = lambda: 0
+        await eventually(lambda: turn_clock(10) or serving.done())
+        assert withdrawn == [2]
+    finally:
+        offers.close()
         store.close()
 
 

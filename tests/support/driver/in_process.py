@@ -48,6 +48,7 @@ class Pipe:
         self.other: Pipe = self
         self.frames: asyncio.Queue[bytes | None] = asyncio.Queue()
         self.breaks_after: int | None = None
+        self.read_bytes = 0
 
     async def send(self, frame: bytes) -> None:
         if self.breaks_after is not None:
@@ -58,7 +59,12 @@ class Pipe:
         await self.other.frames.put(frame)
 
     async def receive(self) -> bytes | None:
-        return await self.frames.get()
+        frame = await self.frames.get()
+        self.read_bytes += len(frame or b"")
+        return frame
+
+    def moved_bytes(self) -> int:
+        return self.read_bytes + self.other.read_bytes
 
     def close(self) -> None:
         self.other.frames.put_nowait(None)

@@ -1,0 +1,229 @@
+"""On every transport, a reader that makes progress is served, and one that has stopped is cut off.
+
+The readers turn the clock as they read, so minutes on a slow link pass in a moment.
+"""
+
+import asyncio
+import os
+import socket
+import ssl
+import struct
+from contextlib import ExitStack, closing, suppress
+
+import dns.message
+import pytest
+from dns.rcode import NOERROR, NOTAUTH, SERVFAIL
+from structlog.testing import capture_logs
+
+from aspen import limits
+from aspen.base.progress_deadline import ProgressDeadline
+from aspen.client import NodeClient
+from aspen.client.plain import BlockingNodeClient, finish
+from aspen.errors import ClientUnavailable
+from tests.support.http.front_end import dot_address, start_with_workers
+from tests.support.http.http2_client import OPERATOR, TOKEN, Http2
+from tests.support.http.http_fakes import Connection, get
+from tests.support.http.node_helpers import set_keys
+from tests.support.state.zone_helpers import load_zone
+from tests.support.waiting import eventually
+
+BYTES_PER_S = 4_000
+HEAD_RECORDS = 5
+
+
+class SlowLink:
+    """A connection with buffers as small as those of a slow link. It can stand in for asyncio's streams."""
+
+    def __init__(self, sock, turn_clock):
+        self.sock = sock
+        self.write = sock.sendall
+        self._turn_clock = turn_clock
+
+    async def read(self, count=16_384):
+        part = await asyncio.to_thread(self.sock.recv, count)
+        self._turn_clock(len(part) / BYTES_PER_S)
+        return part
+
+    async def readexactly(self, count):
+        data = b""
+        while len(data) < count:
+            part = await self.read(count - len(data))
+            if not part:
+                raise ConnectionResetError
+            data += part
+        return data
+
+    async def message(self):
+        return await self.readexactly(int.from_bytes(await self.readexactly(2)))
+
+    async def start_transfer(self, zone="zone.example"):
+        self.write(dns.message.make_query(zone, "AXFR").to_wire(prepend_length=True))
+        return dns.message.from_wire(await self.message(), one_rr_per_rrset=True)
+
+
+@pytest.fixture
+def connect(turn_clock):
+    async def connect(address, alpn=None, source="127.0.0.1"):
+        sock = stack.enter_context(socket.socket())
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1_400)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8_192)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # Close with a reset.
+        sock.settimeout(30)
+        sock.bind((source, 0))
+        sock.connect(address)
+        if alpn:
+            context = ssl._create_unverified_context()
+            context.set_alpn_protocols([alpn])
+            sock = stack.enter_context(await asyncio.to_thread(context.wrap_socket, sock))
+        return SlowLink(sock, turn_clock)
+
+    with ExitStack() as stack:
+        yield connect
+
+
+async def start(nodes, workers=0, **settings):
+    # The clock of a worker isn't turned, so it would seem to answer late.
+    return await start_with_workers(nodes, http_workers=workers, FRONT_END_SILENT_POLLS=10**6, **settings)
+
+
+def texts(kilobytes):
+    return "".join(f"h{number} TXT {('x' * 250 + ' ') * 4}\n" for number in range(kilobytes))
+
+
+def outcomes(logs):
+    return [(each["event"], each.get("reason")) for each in logs if each["event"].startswith("zone_transfer")]
+
+
+@pytest.mark.parametrize(
+    ("bytes_each_second", "expires_at_s"), [([1_000] * 99, 109), ([500] * 99, 20), ([10**9], 11), ([], 10)]
+)
+def test_neither_a_trickle_nor_a_burst_buys_much_time(bytes_each_second, expires_at_s):
+    deadline = ProgressDeadline(pause_s=10, now_s=0)
+    sizes = iter(bytes_each_second)
+    now_s = 0
+    while now_s < deadline.at_s:
+        now_s += 1
+        deadline.extend(next(sizes, 0), now_s)
+    assert now_s == expires_at_s
+
+
+@pytest.mark.parametrize(("tls", "workers"), [(False, 0), (True, 0), (True, 1)])
+async def test_transfers_are_served_while_they_advance_and_logged_truthfully(
+    connect, turn_clock, nodes, tls, workers
+):
+    node = await start(nodes, workers)
+    target = (dot_address(node), "dot") if tls else (node.dns_address,)
+    for kilobytes in (60, 250, 900):  # These end in the kernel's buffer, in ours, and in neither.
+        await load_zone(node, texts(kilobytes))
+        with capture_logs() as logs:
+            slow = await connect(*target)
+            records = len((await slow.start_transfer()).answer)
+            while records < kilobytes + HEAD_RECORDS:
+                records += int.from_bytes((await slow.message())[6:8])
+            slow.sock.close()
+            await eventually(lambda: outcomes(logs))
+
+            leaving = await connect(*target)
+            await leaving.start_transfer()
+            leaving.sock.close()
+            await eventually(lambda: len(outcomes(logs)) == 2)
+
+            await (await connect(*target)).start_transfer()
+            await eventually(lambda: turn_clock(10) or len(outcomes(logs)) == 3)
+        assert outcomes(logs) == [
+            ("zone_transferred", None),
+            ("zone_transfer_aborted", "the connection was closed"),
+            ("zone_transfer_aborted", "the client stopped reading"),
+        ]
+    metrics = (await node.get("/metrics")).body
+    assert b'aspen_dns_transfers_total{form="AXFR"} 3' in metrics
+    assert b"aspen_dns_transfers_aborted_total 6" in metrics
+
+
+async def test_a_slow_secondary_leaves_slots_for_others_and_has_a_time_limit(connect, turn_clock, nodes):
+    node = await nodes.start(
+        DNS_TRANSFERS=2, DNS_SPARE_TRANSFERS=1, DNS_TRANSFER_WAIT_MS=1, DNS_TCP_WRITE_MS=10**9
+    )
+    nodes.limit(SHUTDOWN_MS=1)
+    await load_zone(node, texts(900))
+
+    async def rcode(host, *zone):
+        link = await connect(node.dns_address, source=f"127.0.0.{host}")
+        return (await link.start_transfer(*zone)).rcode()
+
+    assert [await rcode(host) for host in (1, 1, 1, 2, 3)] == [NOERROR, NOERROR, SERVFAIL, NOERROR, SERVFAIL]
+    assert await rcode(3, "other.example") == NOTAUTH, "a refusal needs no slot"
+    turn_clock(limits.DNS_TRANSFER_MS / 1_000)
+    await eventually(lambda: node.node.dns.primary.aborted_transfers == 3)
+    assert await rcode(1) == NOERROR
+
+
+@pytest.mark.parametrize("workers", [0, 1])
+async def test_large_http_responses_reach_a_slow_reader(connect, nodes, workers):
+    node = await start(nodes, workers, admin_token=TOKEN)
+    value = os.urandom(600_000)
+    await set_keys(node, large=value)
+    await load_zone(node, texts(600))
+    fields = "".join(f"{name}: {text}\r\n" for name, text in OPERATOR.items()) + "Connection: close\r\n"
+    last_chunk = b"\r\n0\r\n\r\n"
+    ends = {"/v1/kv/large": value, "/v1/kv?prefix=l": b"}", "/v1/zones/zone.example/export": last_chunk}
+    for path, end in (ends | {"/v1/cluster/backup": last_chunk}).items():
+        link = await connect(node.https_address, "http/1.1")
+        link.write(get(path, fields))
+        response = b""
+        while part := await link.read():
+            response += part
+        assert (len(response) > len(value), response.rstrip().endswith(end.rstrip())) == (True, True), path
+
+    link = await connect(node.https_address, "h2")
+    client = Http2(Connection(link, link))
+    stream = client.start_request("/v1/kv/large", **OPERATOR)
+    for stream_id in (None, stream.id):
+        client.h2.increment_flow_control_window(2**24, stream_id)
+    while not stream.closed:
+        client.flush()
+        await client._read_frame()
+    assert stream.body == value
+
+
+@pytest.mark.parametrize("is_blocking", [False, True])
+@pytest.mark.parametrize("part_bytes", [100_000, 10])
+async def test_clients_wait_for_a_slow_response_but_not_for_a_trickle(
+    turn_clock, monkeypatch, is_blocking, part_bytes
+):
+    parts = 8
+    received = []
+    extend = ProgressDeadline.extend
+
+    def record(deadline, size_bytes, now_s):
+        extend(deadline, size_bytes, now_s)
+        received.append(size_bytes)
+
+    async def respond(reader, writer):
+        with closing(writer):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % (parts * part_bytes))
+            for part in range(parts):
+                await eventually(lambda part=part: sum(received) == part * part_bytes or request.done())
+                turn_clock(30)
+                writer.write(bytes(part_bytes))
+            await reader.read()
+
+    async def fetch(addr):
+        arguments = ("GET", "/v1/kv", None, None, None, 100_000)
+        if is_blocking:
+            return await asyncio.to_thread(finish, BlockingNodeClient(addr).exchange(*arguments))
+        async with NodeClient(addr) as client:
+            return await client.exchange(*arguments)
+
+    monkeypatch.setattr(ProgressDeadline, "extend", record)
+    accepted = asyncio.Queue()
+    async with await asyncio.start_server(lambda *ends: accepted.put_nowait(ends), "127.0.0.1", 0) as server:
+        request = asyncio.create_task(fetch(f"127.0.0.1:{server.sockets[0].getsockname()[1]}"))
+        with suppress(ConnectionError):
+            await respond(*await accepted.get())
+    if part_bytes > 30 * limits.SLOWEST_BYTES_PER_S:
+        assert await request == (200, bytes(parts * part_bytes), "")
+    else:
+        with pytest.raises(ClientUnavailable, match="timed out"):
+            await request
