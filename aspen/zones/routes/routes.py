@@ -482,13 +482,17 @@ async def send_zone(call: Call, apex: bytes, media_type: str, chunks: Iterable[s
     await response.prepare(call.request)
     pace = Pace()
     remaining = iter(() if call.request.method == "HEAD" else chunks)
+    unsent = bytearray()  # Batches are too small to be worth a system call each.
     try:
         while True:
             with pace:
                 batch = _next_batch(remaining)
+                unsent += "".join(batch).encode()
+            if not batch or len(unsent) >= limits.ZONE_EXPORT_CHARS:
+                await response.write(bytes(unsent))
+                unsent.clear()
             if not batch:
                 break
-            await response.write("".join(batch).encode())
             await pace.throttle()
     except Exception as error:  # The client stopped reading, or the store failed.
         # Abort the connection, so that a partial zone can't be mistaken for a complete one.
