@@ -2,7 +2,7 @@
 
 Importing asyncio and aiohttp would take most of the run time of a short command such as `aspen kv get`, so
 these clients avoid both. They return the same results and raise the same errors as `NodeClient` and `Client`,
-but don't support streams.
+but don't support watches.
 
 The methods are still coroutines, so that all clients share one implementation of the API (`calls.py`) and of
 failover (`failover.py`). A coroutine needs an event loop only if it suspends. In the asyncio clients, only
@@ -10,45 +10,36 @@ failover (`failover.py`). A coroutine needs an event loop only if it suspends. I
 a single step, which the function `finish` performs::
 
     entry = finish(BlockingNodeClient("127.0.0.1:8080").kv_get(b"key"))
+
+A command that does two things at once, such as an import that watches its own progress, needs asyncio. With
+`ThreadedNodeClient`, it still avoids aiohttp, which takes far longer to import.
 """
 
 from __future__ import annotations
 
-import socket
-import ssl
 import time
-from collections.abc import AsyncIterable, Awaitable, Mapping
-from contextlib import suppress
-from http.client import (
-    HTTPConnection,
-    HTTPException,
-    HTTPResponse,
-    HTTPSConnection,
-    IncompleteRead,
-    RemoteDisconnected,
-)
-from threading import Event, Thread
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager, closing, nullcontext
+from functools import partial
+from http.client import HTTPException, IncompleteRead, RemoteDisconnected
 from typing import TypeVar
 
-from aspen.base.happy_eyeballs import connect
 from aspen.base.progress_deadline import ProgressDeadline
 from aspen.client.calls import (
     NodeCalls,
     NodeUrl,
     Query,
     check_header_value,
-    connect_error,
     no_response_error,
     parse_url,
     request_target,
-    tls_error,
+    response_error,
 )
+from aspen.client.connection import Connection
 from aspen.client.failover import ClusterCalls
-from aspen.errors import ClientError
-from aspen.limits import CLIENT_CONNECT_MS, CLIENT_REQUEST_MS, CLIENT_RESPONSE_BYTES
+from aspen.limits import CLIENT_CONNECT_MS, CLIENT_IDLE_TIMEOUT_MS, CLIENT_REQUEST_MS
 
 T = TypeVar("T")
-_READ_BYTES = 262_144
 
 
 class BlockingNodeClient(NodeCalls):
@@ -68,54 +59,92 @@ class BlockingNodeClient(NodeCalls):
         headers: Mapping[str, str] | None,
         timeout_ms: int | None,
     ) -> tuple[int, bytes, str]:
-        all_headers = {"Accept": "*/*", **self._headers}
-        if body is not None:
-            all_headers["Content-Type"] = "application/octet-stream"
-        for name, text in (headers or {}).items():
-            all_headers[name] = check_header_value(name, text)
-        encoded_headers = {name: text.encode() for name, text in all_headers.items()}
         timeout_s = self._timeout_s if timeout_ms is None else timeout_ms / 1_000
-        deadline = ProgressDeadline(timeout_s, time.monotonic())
-        connection = self._connect(path, min(CLIENT_CONNECT_MS / 1_000, timeout_s))
-        # A socket timeout restarts with every read, so a thread enforces the deadline.
-        finished = Event()
-        Thread(target=_abort_at, args=(deadline, connection.sock, finished)).start()
-        assert not isinstance(body, AsyncIterable)  # for the type checker
-        try:
-            connection.request(method, request_target(path, query), body, encoded_headers)
-            with connection.getresponse() as response:
-                content = _read_bounded(response, deadline)
-            if time.monotonic() >= deadline.at_s:
-                raise TimeoutError  # the thread may have cut the body short
-        except (OSError, HTTPException) as error:
-            cause: Exception = error
-            if time.monotonic() >= deadline.at_s:
-                cause = TimeoutError()
-            elif isinstance(error, RemoteDisconnected):
-                cause = ConnectionError("Server disconnected")
-            raise no_response_error(self.base, method, cause) from None
-        finally:
-            finished.set()
-            connection.close()
+        async with self._send(method, path, query, body, headers, timeout_s=timeout_s) as connection:
+            content = await self._run(connection, connection.read_body)
+        response = connection.response
         return response.status, content, response.headers.get("Aspen-Revision", "")
 
-    def _connect(self, path: str, timeout_s: float) -> HTTPConnection:
-        netloc = self.base.authority
-        tls = ssl.create_default_context() if self.base.scheme == "https" else None
-        connection = HTTPConnection(netloc) if tls is None else HTTPSConnection(netloc, context=tls)
+    async def parts(self, path: str, query: Query | None = None) -> AsyncGenerator[bytes, None]:
+        full_path = await self._find_sub_path() + path
+        idle_timeout_s = CLIENT_IDLE_TIMEOUT_MS / 1_000
+        async with self._send("GET", full_path, query, idle_timeout_s=idle_timeout_s) as connection:
+            if connection.response.status != 200:
+                content = await self._run(connection, connection.read_body)
+                raise response_error(connection.response.status, content, is_write=False, path=path)
+            while part := await self._run(connection, connection.read_part):
+                yield part
+
+    @asynccontextmanager
+    async def _send(
+        self,
+        method: str,
+        path: str,
+        query: Query | None,
+        body: bytes | AsyncIterable[bytes] | None = None,
+        headers: Mapping[str, str] | None = None,
+        *,
+        timeout_s: float = 0,
+        idle_timeout_s: float | None = None,
+    ) -> AsyncIterator[Connection]:
+        """Send a request, and yield the connection when the response begins. Errors become `ClientError`."""
+        target = request_target(path, query)
+        all_headers = self._encode_headers(headers or {}, has_body=body is not None)
+        deadline = ProgressDeadline(timeout_s, time.monotonic())
+        connect_timeout_s = min(CLIENT_CONNECT_MS / 1_000, timeout_s or self._timeout_s)
+        with closing(Connection(self.base, method)) as connection:
+            await self._run(connection, partial(connection.open, path, connect_timeout_s, idle_timeout_s))
+            try:
+                with connection.enforcing(deadline) if timeout_s else nullcontext():
+                    if isinstance(body, AsyncIterable):
+                        await self._upload(connection, target, all_headers, body)
+                    else:
+                        await self._run(connection, partial(connection.send, target, all_headers, body))
+                    await self._run(connection, connection.read_head)
+                    yield connection
+            except (RemoteDisconnected, IncompleteRead):
+                raise no_response_error(self.base, method, ConnectionError("Server disconnected")) from None
+            except (OSError, HTTPException) as error:
+                raise no_response_error(self.base, method, error) from None
+
+    def _encode_headers(self, headers: Mapping[str, str], *, has_body: bool) -> dict[str, bytes]:
+        all_headers = {"Accept": "*/*", **self._headers}
+        if has_body:
+            all_headers["Content-Type"] = "application/octet-stream"
+        for name, text in headers.items():
+            all_headers[name] = check_header_value(name, text)
+        return {name: text.encode() for name, text in all_headers.items()}
+
+    async def _upload(
+        self, connection: Connection, target: str, headers: Mapping[str, bytes], body: AsyncIterable[bytes]
+    ) -> None:
+        headers = {**headers, "Transfer-Encoding": b"chunked"}
+        await self._run(connection, partial(connection.send, target, headers, None))
+        async for chunk in body:
+            if chunk and not await self._run(connection, partial(connection.send_chunk, chunk)):
+                return
+        await self._run(connection, partial(connection.send_chunk, b""))
+
+    async def _run(self, connection: Connection, step: Callable[[], T]) -> T:
+        """Run a step that blocks on the connection."""
+        return step()
+
+
+class ThreadedNodeClient(BlockingNodeClient):
+    """Runs in an event loop, and leaves the blocking to threads."""
+
+    async def _run(self, connection: Connection, step: Callable[[], T]) -> T:
+        import asyncio
+
+        running = asyncio.get_running_loop().run_in_executor(None, step)
         try:
-            connection.sock = connect(connection.host, connection.port, timeout_s)
-            if tls is not None:
-                connection.sock = tls.wrap_socket(connection.sock, server_hostname=connection.host)
-        except ssl.SSLError as error:
-            raise tls_error(self.base, error) from None
-        except TimeoutError:
-            message = f"Connection timeout to host {self.base._replace(path=path)}"
-            raise connect_error(self.base, OSError(message)) from None
-        except OSError as error:
-            raise connect_error(self.base, error) from None
-        connection.sock.settimeout(None)
-        return connection
+            await asyncio.wait([running])
+        except asyncio.CancelledError:
+            # The connection can't be closed while the thread is using it.
+            connection.abort()
+            await asyncio.gather(running, return_exceptions=True)
+            raise
+        return running.result()
 
 
 class BlockingClusterClient(ClusterCalls):
@@ -136,32 +165,3 @@ def finish(call: Awaitable[T]) -> T:
         result: T = stop.value
         return result
     raise RuntimeError("the call waits for an event loop")
-
-
-def _abort_at(deadline: ProgressDeadline, sock: socket.socket, finished: Event) -> None:
-    """Wake up the thread that is blocked on the socket, unless it finishes in time."""
-    while (remaining_s := deadline.at_s - time.monotonic()) > 0:
-        if finished.wait(remaining_s):
-            return
-    with suppress(OSError):  # the socket is already closed
-        sock.shutdown(socket.SHUT_RDWR)
-
-
-def _read_bounded(response: HTTPResponse, deadline: ProgressDeadline) -> bytes:
-    """Read the whole response body. Raises `ClientError` if it exceeds the size limit."""
-    too_large = ClientError(response.status, "answer_too_large", "the node's response is too large")
-    if (response.length or 0) > CLIENT_RESPONSE_BYTES:
-        raise too_large
-    received = bytearray()
-    while len(received) <= CLIENT_RESPONSE_BYTES and (chunk := response.read1(_READ_BYTES)):
-        received += chunk
-        deadline.extend(len(chunk), time.monotonic())
-    body = bytes(received)
-    if response.length:  # This is what remains of the announced length.
-        raise IncompleteRead(body, response.length)
-    if not body and response.length is None and not response.chunked:
-        # If the connection closes in the middle of the headers, `http.client` reports an empty body.
-        raise IncompleteRead(body)
-    if len(body) > CLIENT_RESPONSE_BYTES:
-        raise too_large
-    return body

@@ -6,6 +6,7 @@ If the connection breaks during a write, they report the outcome as unknown.
 import asyncio
 import re
 import socket
+import ssl
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, aclosing, asynccontextmanager, closing, suppress
@@ -19,7 +20,7 @@ import pytest
 from aspen import errors
 from aspen.client import Client, Lock, NodeClient, NodeZones, Session, parse_addr
 from aspen.client.calls import HttpResponse, NodeCalls, parse_url, response_error
-from aspen.client.plain import BlockingNodeClient, finish
+from aspen.client.plain import BlockingNodeClient, ThreadedNodeClient, finish
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
 from tests.support.real_node import set_limit
 from tests.support.waiting import OUTLASTS_STALL_MS, eventually
@@ -49,7 +50,11 @@ async def blocking_client(address: str, action: Action, **options: Any) -> Any:
     return await asyncio.to_thread(lambda: finish(action(BlockingNodeClient(address, **options))))
 
 
-@pytest.fixture(params=[async_client, blocking_client])
+async def threaded_client(address: str, action: Action, **options: Any) -> Any:
+    return await action(ThreadedNodeClient(address, **options))
+
+
+@pytest.fixture(params=[async_client, blocking_client, threaded_client])
 def run_client(request):
     return request.param
 
@@ -110,6 +115,68 @@ async def test_truncated_response_fails_without_a_retry(run_client, part):
             with pytest.raises(ClientUnavailable if action is get else ClientOutcomeUnknown):
                 await run_client(node.address, action)
     assert [request.split()[0] for request in node.received] == [b"PUT", b"DELETE", b"GET"]
+
+
+async def download(client: NodeCalls) -> bytes:
+    return b"".join([part async for part in client.parts("/")])
+
+
+@pytest.mark.parametrize("part", TRUNCATED)
+async def test_truncated_download_fails(run_client, part):
+    async with fake_node(part) as node:
+        with pytest.raises(ClientUnavailable):
+            await run_client(node.address, download)
+
+
+async def test_silent_download_times_out(run_client, monkeypatch):
+    set_limit(monkeypatch, "CLIENT_IDLE_TIMEOUT_MS", 50)
+    async with fake_node(CHUNKED, keep_open=True) as node:
+        with pytest.raises(ClientUnavailable, match="timed out"):
+            await run_client(node.address, download)
+
+
+async def upload_endlessly(client: NodeCalls) -> HttpResponse:
+    async def chunks() -> AsyncIterator[bytes]:
+        while True:
+            yield bytes(65_536)
+
+    return await client.request("PUT", "/", body=chunks(), timeout_ms=0)
+
+
+@pytest.mark.parametrize("keep_open", [False, True])
+async def test_early_response_ends_an_upload(keep_open):
+    rejection = http_response(413, b'{"error": "too_large", "reason": "enough"}')
+    async with fake_node(rejection, keep_open=keep_open) as node:
+        with pytest.raises(ClientError, match="enough"):
+            await threaded_client(node.address, upload_endlessly)
+
+
+@pytest.mark.parametrize("action", [upload_endlessly, download])
+async def test_cancellation_frees_the_blocked_thread(action):
+    resume = asyncio.Future()
+    async with fake_node(resume, keep_open=True) as node:
+        request = asyncio.create_task(threaded_client(node.address, action))
+        await eventually(lambda: node.received, "the request")
+        request.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await request
+        resume.set_result(b"")
+
+
+async def test_zone_is_uploaded_and_downloaded_over_tls(nodes, monkeypatch):
+    monkeypatch.setattr("ssl.create_default_context", ssl._create_unverified_context)
+    token = "a token of these tests"
+    node = await nodes.start_https(admin_token=token)
+    zones = NodeZones(ThreadedNodeClient("https://{}:{}".format(*node.https_address), token=token))
+
+    async def chunks() -> AsyncIterator[bytes]:
+        yield b"@ 60 SOA ns.test. admin 1 60 60 600 60\n@ 60 NS ns.test.\n"
+        yield b""  # This must not end the body.
+        yield (b";" * 999 + b"\n") * 5_000
+        yield b"last 60 A 192.0.2.1\n"
+
+    await zones.import_zone("example.com", chunks)
+    assert b"192.0.2.1" in await zones.export("example.com")
 
 
 async def test_request_times_out(run_client):
