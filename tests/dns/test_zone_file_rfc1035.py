@@ -1,5 +1,6 @@
 """Zone files (RFC 1035 §5): they parse as on other servers, and written files round-trip."""
 
+import ipaddress
 import itertools
 import re
 import subprocess
@@ -183,6 +184,12 @@ def test_real_world_syntax():
     assert {text: short(read(text)) for text in MEANT} == MEANT
 
 
+@pytest.mark.parametrize("buffer", [bytearray, memoryview])
+def test_chunks_may_be_any_buffer(buffer):
+    """The Python API passes on the chunks of its caller, and the compiled reader checks their type."""
+    assert fed([buffer(chunk) for chunk in cut(HEAD.encode(), 7)]) == fed([HEAD.encode()])
+
+
 def test_missing_ttl_defaults():
     text = "a NS .\nb 7 NS .\nc NS .\n$TTL 9\nd NS .\ne 8 NS .\nf NS .\n"
     assert [r.ttl for _, r in read_master_file(text.encode(), ORIGIN, 5)] == [5, 7, 7, 9, 8, 9]
@@ -243,6 +250,8 @@ MISTAKES = [
     ("$TTL soon", 1, "'soon' is not a valid duration"),
     ("a A 192.0.2", 1, "'192.0.2' is not valid A data"),
     *((text, 1, "the type is missing") for text in ("a IN", '"x" "A" 192.0.2.1')),
+    ("a NS .\n[AGE:1]", 2, "the type is missing"),
+    ("a NS .\n [AGE:1]", 2, "unknown record type '[AGE:1]'"),
     ("a CH A 192.0.2.1", 1, "class IN"),
     ("a NOPE x", 1, "unknown record type 'NOPE'"),
     ("\n\n  A 192.0.2.1", 3, "no owner"),
@@ -399,3 +408,22 @@ def test_rdata_round_trips_or_is_rejected(typed):
 def test_owners_round_trip(name):
     record = ZoneRecord(name.lower()[:-1] + ORIGIN, 1, 60, bytes(4))
     assert record in read(written([record, (ORIGIN, 6, 60, bytes(22))]), b"\0")
+
+
+def packed_or_none(parse, text):
+    try:
+        return parse(text)
+    except (MasterFileError, ValueError):
+        return None
+
+
+@pytest.mark.parametrize(
+    ("type_text", "address_class", "separator"),
+    [("A", ipaddress.IPv4Address, "."), ("AAAA", ipaddress.IPv6Address, ":")],
+)
+def test_addresses_are_read_as_by_the_standard_library(type_text, address_class, separator):
+    parts = ["", ":", "0", "01", "255", "256", "aBcD", "00001", "g", "+1", "1_0", "٣", "1.2.3.4", ":1.2.3.4"]
+    for before, part, after in itertools.product(range(9), parts, range(9)):
+        text = separator.join(["1"] * before + [part] + ["2"] * after)
+        ours = packed_or_none(lambda word: read(f"a {type_text} {word}")[0].rdata, text)
+        assert ours == packed_or_none(lambda word: address_class(word).packed, text), text

@@ -23,7 +23,8 @@ from aspen.dns.zones.encoding import ZoneFileDecoder
 from aspen.errors import ConfigError, InputError
 from aspen.limits import CLIENT_IMPORT_BYTES, ZONE_FILE_INCLUDE_DEPTH
 
-_INCLUDE: Final = re.compile(r"^\$INCLUDE\b(.*)", re.IGNORECASE | re.MULTILINE)
+_INCLUDE: Final = re.compile(r"\$(?<=^\$)INCLUDE\b(.*)", re.IGNORECASE | re.MULTILINE)
+"""Matches `$INCLUDE` at the start of a line. A pattern that begins with `^` would search far more slowly."""
 _ARGUMENTS: Final = re.compile(
     r'[ \t]+(?:"(?P<quoted>[^"]+)"|(?P<bare>[^\s;"]+))(?:[ \t]+(?P<origin>[^\s;]+))?[ \t]*(?:;.*)?'
 )

@@ -109,9 +109,9 @@ class ZoneFileReader:
         self.marker_warning = ""
         """Says so if they are accepted, although they get a wider audience."""
 
-    def feed(self, data_untrusted: bytes) -> Iterator[ZoneFileRecord]:
+    def feed(self, data_untrusted: bytes | bytearray | memoryview) -> Iterator[ZoneFileRecord]:
         """Parse the next chunk. Raises `MasterFileError` if parsing can't continue."""
-        return self._parse_text(self._decode(data_untrusted))
+        return self._parse_text(self._decode(bytes(data_untrusted)))
 
     def finish(self) -> Iterator[ZoneFileRecord]:
         """Parse any remaining input. Raises `MasterFileError` as `feed` does."""
