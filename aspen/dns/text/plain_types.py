@@ -36,7 +36,12 @@ def _read_ipv4(text: str) -> bytes | None:
 
 
 def _read_ipv6(text: str) -> bytes | None:
-    """Parse an IPv6 address, unless it ends with an IPv4 address in dotted form (RFC 4291 §2.2)."""
+    if "." in text:  # The last two groups may be written as an IPv4 address (RFC 4291 §2.2).
+        groups, _, dotted = text.rpartition(":")
+        ipv4 = _read_ipv4(dotted)
+        if ipv4 is None:
+            return None
+        text = f"{groups}:{ipv4[:2].hex()}:{ipv4[2:].hex()}"
     before, gap, after = text.partition("::")
     head = _read_hex_groups(before)
     tail = _read_hex_groups(after)
