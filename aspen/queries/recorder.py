@@ -14,6 +14,7 @@ import structlog
 
 from aspen import limits
 from aspen.base.internal_errors import log_internal_error
+from aspen.base.tasks import Pace
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.server.datagrams import Datagrams
@@ -100,9 +101,13 @@ class QueryRecorder:
         async with self._summarizing:
             self.sampler.report()
             steps = self._statistics.summarize(window, selection, limit, int(self._now_s()))
-            while (summary := next(steps)) is None:  # noqa: ASYNC110 -- this shares the loop, and waits for nothing
-                await asyncio.sleep(0)
-            return summary
+            pace = Pace()
+            while True:
+                with pace:
+                    summary = next(steps)
+                if summary is not None:
+                    return summary
+                await pace.throttle()
 
     @contextmanager
     def watch(self, wanted: WatchFilter, selection: Selection) -> Iterator[Watch]:

@@ -19,6 +19,7 @@ from structlog.testing import capture_logs
 from aspen.config.sections import PkarrConfig
 from aspen.errors import ConfigError
 from aspen.limits import FRONT_END_BUSY_CLIENTS, FRONT_END_BUSY_PROXY_PUTS, FRONT_END_HANDOVER_PUTS
+from aspen.queries.core.summary import Row, Selection
 from tests.support.http.front_end import (
     available_cores,
     dot_address,
@@ -154,6 +155,8 @@ async def test_every_protocol_works_through_a_worker(nodes, library):
     await dot.send(query.to_wire(prepend_length=True))
     length = int.from_bytes(await dot.reader.readexactly(2))
     assert query.is_response(dns.message.from_wire(await dot.reader.readexactly(length)))
+    top = await node.node.dns.queries.summary("5m", Selection(), 10)
+    assert (top.names.rows, top.clients.rows) == ((Row("example.com.", 2),), (Row("127.0.0.1", 2),))
 
     # A client that doesn't read holds up its own responses in the node, and nobody else's.
     value = os.urandom(MIB // 2)

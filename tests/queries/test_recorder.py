@@ -12,7 +12,7 @@ import dns.update
 import pytest
 
 from aspen import limits
-from aspen.api import ViewClient
+from aspen.api import ForwardClient, ViewClient
 from aspen.dns.server.query_samples import Report, Sample, SampleChannel, WorkerChannel
 from aspen.errors import FieldError, Overloaded
 from aspen.queries.core.summary import Grant, Selection, WatchFilter
@@ -20,7 +20,9 @@ from aspen.queries.watches import check_filter
 from tests.support.dns.dns_servers import query_for
 from tests.support.dns.forwarding import INSIDE, OUTSIDE, forwarder
 from tests.support.node_handle import NodeHandle
+from tests.support.pkarr.small_dht import running, signed_item
 from tests.support.real_node import COOKIE, config_of
+from tests.support.state.signed_packets import packet, somebody
 
 EVERYTHING = Selection()
 SECRET = "c2VjcmV0IG9mIHNpeHRlZW4gYnl0ZXM="
@@ -148,6 +150,46 @@ async def test_watch_of_a_zone_shows_nothing_of_other_zones(tmp_path):
             ("", "zone", (), False),
         ]
         assert (await summary_of(site, selection)).total == 3
+
+
+async def test_deleting_a_variant_does_not_show_its_last_answers_to_a_watch_of_the_zone(tmp_path):
+    async with forwarder(tmp_path) as site:
+        await add_view(site)
+        with watching(site, Selection(grants=(Grant("corp.", ""),))) as watch:
+            for tcp in (False, False, True):
+                await site.ask("db.corp.", tcp=tcp)
+            assert (await NodeHandle(site.node).send("DELETE", "/v1/zones/corp..lan")).status < 300
+            await site.ask("host.corp.")
+            assert [entry.name for entry in await take(watch, 1)] == ["host.corp."]
+
+
+async def test_names_that_a_rule_forwards_do_not_count_for_the_zone_above(tmp_path):
+    async with forwarder(tmp_path) as site:
+        await ForwardClient(site.node).set_forward("ad.corp", [site.first.address])
+        await site.ask("inside.ad.corp.")
+        await site.ask("outside.ad.corp.", source=OUTSIDE)
+        assert (await summary_of(site)).total == 2
+        summary = await summary_of(site, Selection(grants=(Grant("corp."),)))
+        assert [row.key for row in summary.names.rows] == ["outside.ad.corp."]
+
+
+@pytest.mark.parametrize("source", [INSIDE, OUTSIDE])
+async def test_answers_from_the_dht_count_once(tmp_path, source):
+    owner = somebody(1)
+    signed = packet(by=owner)
+    async with running(INSIDE) as (_, dht):
+        for node in dht:
+            node.item = signed_item(owner, signed.payload[72:], signed.timestamp_us)
+        bootstrap = ["{}:{}".format(*dht[0].address)]
+        async with forwarder(tmp_path, enable_dht_fallback=True, dht_bootstrap_nodes=bootstrap) as site:
+            with watching(site) as watch:
+                for tcp in (False, True):
+                    await site.ask(f"{signed.z32}.aspen.local.", source=source, tcp=tcp)
+                entries = await take(watch, 2)
+            assert {(each.client, each.rcode, each.source) for each in entries} == {
+                (source, "NOERROR", "packet")
+            }
+            assert (await summary_of(site)).total == 2
 
 
 async def test_signed_queries_and_transfers_count_for_the_view_that_answers_them(tmp_path):

@@ -95,6 +95,14 @@ def test_restricted_reader_sees_no_trace_of_other_zones_or_views():
     ]
 
 
+def test_long_tail_of_names_leaves_the_leaders_their_counts():
+    weights = [1 / rank for rank in range(1, 20_001)]
+    names = [f"host-{rank}.cdn.example.com." for rank in Random(5).choices(range(20_000), weights, k=40_000)]
+    summary = summary_of(counted(*map(query, names)), limit=10)
+    assert counts(summary.names) == dict(Counter(names).most_common(10))
+    assert estimated(summary) == {"names", "failing"}
+
+
 def test_totals_stay_exact_with_more_zones_than_fit():
     summary = summary_of(counted(*(query(scope=Scope(f"zone{number}.")) for number in range(3_000))))
     assert (summary.total, summary.is_estimate, counts(summary.types)) == (3_000, False, {"A": 3_000})

@@ -3,6 +3,9 @@
 Every process that answers queries has one sampler. The log takes every nth query. The statistics take every
 query up to a rate, and a random selection above it. Each watch does the same among the queries that match its
 filter. Without a watch, a batch of datagrams from which nothing is picked costs only a few subtractions.
+
+The node process finds a sample's zone and view when it gets the report, and they decide who may see it. A
+watch's matches contain answers, so they are reported at once, while the zones are still as they were.
 """
 
 from __future__ import annotations
@@ -256,6 +259,7 @@ class QuerySampler:
             self._watch_batch(datagrams, count)
         if self._log_every:
             self._log_batch(datagrams, count)
+        self._report_if_urgent()
         self.advance(now_s)
 
     def _count(self, reply: bytes, client: bytes, weight: int) -> None:
@@ -296,8 +300,6 @@ class QuerySampler:
                         self._sample(reply, name_end, datagrams.client(slot), self._log_every)
                     )
                     self._report_if_full()
-        if self._logged:  # A line has the time at which the node process gets its sample.
-            self.report()
 
     # --- single replies -----------------------------------------------------------------------
 
@@ -330,7 +332,7 @@ class QuerySampler:
             self._logged.append(
                 self._sample(reply, name_end, client, self._log_every, transport, is_forwarded)
             )
-            self.report()
+        self._report_if_urgent()
 
     def _is_log_due(self) -> bool:
         if not self._log_every:
@@ -363,6 +365,11 @@ class QuerySampler:
 
     def _report_if_full(self) -> None:
         if len(self._logged) + len(self._counted) + len(self._matches) >= limits.QUERY_REPORT_SAMPLES:
+            self.report()
+
+    def _report_if_urgent(self) -> None:
+        """Only counts can wait. A line of the log has the time at which the node process gets its sample."""
+        if self._logged or self._matches:
             self.report()
 
     def advance(self, now_s: float) -> None:

@@ -15,9 +15,8 @@ bucket therefore counts as the one query that it proves, and only further sample
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping
 from functools import lru_cache
-from heapq import nsmallest
 from typing import Final, NamedTuple
 
 import msgspec
@@ -48,6 +47,8 @@ _NO_SCOPE: Final = b""
 _SUM_CAPACITY: Final = 2
 """The tables that add up a window are this many times as large as those of a bucket."""
 _ROW_OVERHEAD_BYTES: Final = 32
+_PIECE_ROWS: Final = 250
+"""A summary pauses after it has added up or formatted this many rows."""
 _CONTENTS_DECODER: Final = msgspec.msgpack.Decoder(Contents)
 _SCOPE_DECODER: Final = msgspec.msgpack.Decoder(Scope)
 
@@ -161,9 +162,8 @@ class Statistics:
         for bucket in [*ring.earlier, ring.current.pack()]:
             yield from totals.add(bucket)
         rankings = {}
-        for name, ranking in totals.rankings(self._prefixes, limit):
-            rankings[name] = ranking
-            yield None
+        for name, steps in totals.rankings(self._prefixes, limit):
+            rankings[name] = yield from steps
         yield Summary(
             since_s=max(first_s, min(self._started_s, now_s)),
             step_s=step_s,
@@ -172,6 +172,9 @@ class Statistics:
             series=tuple(Point(start_s, dict(rcodes)) for start_s, rcodes in sorted(totals.series.items())),
             **rankings,
         )
+
+
+_RankingSteps = Generator[None, None, Ranking]
 
 
 class _Totals:
@@ -196,7 +199,9 @@ class _Totals:
         for table, total in self._sums.items():
             yield
             for counts in self._read(bucket, table).values():
-                for item, count in counts.items():
+                for number, (item, count) in enumerate(counts.items()):
+                    if number % _PIECE_ROWS == 0:
+                        yield
                     total.add((_NO_SCOPE, item), count, count)
         for counts in self._read(bucket, self._steps_table).values():
             for item, count in counts.items():
@@ -223,8 +228,8 @@ class _Totals:
             self._estimated_tables.add(table)
         return counts.get(_NO_SCOPE, {})
 
-    def rankings(self, prefixes: ClientPrefixes, limit: int) -> Iterator[tuple[str, Ranking]]:
-        def rank(table: int, counts: Mapping[bytes, int], to_text: Callable[[bytes], str]) -> Ranking:
+    def rankings(self, prefixes: ClientPrefixes, limit: int) -> Iterator[tuple[str, _RankingSteps]]:
+        def rank(table: int, counts: Mapping[bytes, int], to_text: Callable[[bytes], str]) -> _RankingSteps:
             return _rank(counts, lambda key, count: Row(to_text(key), count), limit, table in estimated)
 
         estimated = self._estimated_tables
@@ -250,11 +255,16 @@ def _failing_row(key: bytes, count: int) -> Row:
 
 def _rank(
     counts: Mapping[bytes, int], to_row: Callable[[bytes, int], Row], limit: int, is_estimate: bool
-) -> Ranking:
+) -> _RankingSteps:
+    yield
     rows: list[Row] = []
     size = 0
     omitted_count = 0
-    for key, count in nsmallest(limit + 1, counts.items(), key=lambda item: (-item[1], item[0])):
+    # Two stable sorts are several times as fast as one that compares tuples.
+    for key in sorted(sorted(counts), key=counts.__getitem__, reverse=True):
+        if len(rows) % _PIECE_ROWS == 0:
+            yield
+        count = counts[key]
         row = to_row(key, count)
         size += len(row.key) + _ROW_OVERHEAD_BYTES
         if len(rows) == limit or size > limits.QUERY_RANKING_BYTES:
