@@ -155,6 +155,15 @@ def test_overview_shows_traffic_and_failing_servers(page, ui_node):
         expect(rows(page, "Top names")).to_have_count(6 if "queries" in rights else 0)
 
 
+def test_live_view_offers_no_lookup_for_a_transfer(page, ui_node):
+    visit(page, "queries/live")
+    expect(page.locator("h2 .aside")).to_have_text("live")
+    ask(ui_node, "transfer.example", "AXFR")
+    ask(ui_node, "any.example", "ANY")
+    expect(rows(page, "Live queries")).to_have_count(2)
+    expect(rows(page, "Live queries").get_by_role("link")).to_have_text(["any.example"])
+
+
 def test_live_view_follows_queries_and_explains_them(page, ui_node):
     state = page.locator("h2 .aside")
     create_zones(page)

@@ -34,6 +34,8 @@ const TYPES = {
   DS: 43,
   DNSKEY: 48,
 };
+/** Clients can send these types, but they aren't answered by a lookup. */
+const META_TYPES = ["AXFR", "IXFR", "TKEY", "TSIG", "OPT", "NXNAME", "MAILA", "MAILB", "TYPE0"];
 const TYPE_NAMES = new Map(Object.entries(TYPES).map(([name, number]) => [number, name]));
 /** @type {Record<number, [kind: string, title: string]>} */
 const WITHOUT_RECORDS = {
@@ -59,7 +61,7 @@ export const mayLookUp = () => mayRead("zone", "*");
  */
 export function nameLink(name, { client = "", type, assumed }) {
   const text = visibleText(stripDot(name));
-  if (!mayLookUp()) return text;
+  if (!mayLookUp() || META_TYPES.includes(type ?? "")) return text;
   const [address, prefixLength] = client.split("/");
   const question = {
     name,
