@@ -9,13 +9,15 @@ it, even a member whose version has a different limit.
 
 from __future__ import annotations
 
+from itertools import accumulate
+
 from aspen.errors import CommandTooLarge
 from aspen.limits import ZONE_DIFF_COMMAND_RECORDS, ZONE_EDIT_CHANGES, ZONE_REWRITTEN_BYTES
 from aspen.state.commands import Command
 from aspen.state.store.environment import TableStore
 from aspen.state.zones import commands as zones
 from aspen.state.zones.change import Wrapper, unwrap
-from aspen.state.zones.content import content_prefix, name_key
+from aspen.state.zones.content import stored_sizes
 from aspen.state.zones.tables import StageInfo, ZoneInfo, ZoneTables
 
 
@@ -54,12 +56,7 @@ def check_zone_cost(store: TableStore, command: Command) -> None:
             target = tables.info(command.apex)
         if target is None:
             return
-        prefix = content_prefix(target.content_id)
-        apex_bytes = len(command.apex)
-        size = 0
-        for owner in owners:
-            relative_name = owner[:-apex_bytes]
-            size += len(txn.get(prefix + name_key(relative_name), db=tables.rrsets) or b"")
+        for size in accumulate(stored_sizes(txn, tables.rrsets, target.content_id, command.apex, owners)):
             # A change to a single name is always allowed, because it can't be split any further.
             if size > ZONE_REWRITTEN_BYTES and len(owners) > 1:
                 raise CommandTooLarge(

@@ -21,6 +21,7 @@ from aspen.state.commands import decode_command
 from aspen.state.settings import SettingDelete, SettingPut
 from aspen.state.store.backup_format import Decoder, Encoder
 from aspen.state.store.chunks import decode_chunk
+from aspen.state.zones.commands import ZoneChunk
 from tests.support.real_node import real_node, url_of
 
 _MARK = "not-utf-8"
@@ -94,6 +95,15 @@ async def test_invalid_utf8_in_saved_addresses_and_request_bodies(tmp_path):
     async with real_node(tmp_path) as node, aiohttp.ClientSession(url_of(node)) as http:
         answer = await http.post("/v1/zones", data=b'{"name": "\xff"}')
         assert (answer.status, (await answer.json())["error"]) == (400, "bad_json")
+
+
+@pytest.mark.parametrize("field", range(4))
+def test_fields_of_a_zone_record_are_type_checked(field):
+    """`ZoneRecord` is compiled, and the decoder depends on the annotations that the compiler gives it."""
+    record = [b"\0", 1, 300, bytes(4)]
+    record[field] = "text"
+    with pytest.raises(errors.StorageError, match="got `str`"):
+        decode_command(msgspec.msgpack.encode(ZoneChunk(bytes(16), b"\0", 0, (record,))))
 
 
 def test_newer_command_halts_regardless_of_its_fields():

@@ -62,14 +62,16 @@ def joined_text(rdata: bytes) -> str:
 
 
 def _lint_characters(owner: bytes, rrtype: int, rdata: bytes) -> str:
-    if b"://" in owner and _URL_LABEL.match(owner, 1):
+    # Searching for an integer is several times faster than searching for `bytes`.
+    if ord(":") in owner and _URL_LABEL.match(owner, 1):
         return "the name is a URL; remove everything but the host name"
     # The byte before the start of a label is the last character of the previous label.
-    if b" " in owner and any(owner[offset - 1 : offset] == b" " for offset in label_offsets(owner)[1:]):
+    if ord(" ") in owner and any(owner[offset - 1 : offset] == b" " for offset in label_offsets(owner)[1:]):
         return "a label of the name ends with a space"
-    name = owner.removeprefix(b"\1*")  # Ignore a proper wildcard label.
-    if b"*" in name and any(b"*" in label for label in split_labels(name)):
-        return "`*` is a wildcard only if it is the entire first label (RFC 4592 §2.1.1)"
+    if ord("*") in owner:
+        name = owner.removeprefix(b"\1*")  # Ignore a proper wildcard label.
+        if any(b"*" in label for label in split_labels(name)):
+            return "`*` is a wildcard only if it is the entire first label (RFC 4592 §2.1.1)"
     octets = owner + rdata if rrtype in _TYPES_WITH_TEXT_OR_NAMES else owner
     if octets.isascii():
         return ""

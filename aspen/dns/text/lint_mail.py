@@ -24,6 +24,12 @@ _SPF_TERM: Final = re.compile(
 """A mechanism or a modifier (RFC 7208 §12). Unknown modifiers are allowed, unless they look like a typo."""
 _SPF_GLUED_TERM: Final = re.compile(r".(?:include:|ip[46]:|[~?]all$)|\.(?:com|net|org)-all$")
 """The start of a second term within a term, which results from splitting a text without a space."""
+_OCTET: Final = "(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
+_SPF_COMMON_TERM: Final = re.compile(
+    rf"[-~]all|a|mx|ip4:(?:{_OCTET}\.){{3}}{_OCTET}(?:/(?:3[0-2]|[12]?[0-9]))?"
+)
+"""The valid terms that policies mostly consist of, and that would be slow to check with `ipaddress`."""
+_SPF_NAME_END: Final = re.compile("[:/=]")
 _SPF_QUALIFIERS: Final = "+-~?"
 _SPF_LOOKUP_TERMS: Final = frozenset({"include", "a", "mx", "ptr", "exists", "redirect"})
 _SPF_MAX_LOOKUPS: Final = 10
@@ -92,7 +98,7 @@ def _lint_spf(text: str) -> str:
     for term in terms:
         if reason := _lint_spf_term(term):
             return f"`{term[:_QUOTED_CHARS]}` {reason}, which invalidates the whole policy (RFC 7208 §4.6)"
-    names = [re.split("[:/=]", term.lstrip(_SPF_QUALIFIERS))[0] for term in terms]
+    names = [_SPF_NAME_END.split(term.lstrip(_SPF_QUALIFIERS))[0] for term in terms]
     if "all" in terms or "+all" in terms:
         return "`+all` allows every host to send mail for this name; use `-all` or `~all`"
     if "all" in names:
@@ -107,6 +113,8 @@ def _lint_spf(text: str) -> str:
 
 
 def _lint_spf_term(term: str) -> str:
+    if _SPF_COMMON_TERM.fullmatch(term):
+        return ""
     if _SPF_GLUED_TERM.search(term.lstrip(_SPF_QUALIFIERS)):
         return "lacks a space between two terms"
     if len(term) > _SPF_MAX_TERM_CHARS or not _SPF_TERM.fullmatch(term):

@@ -21,7 +21,7 @@ _NAPTR: Final = 35
 _TLSA: Final = 52
 _CAA: Final = 257
 
-_IPV4_MULTICAST_AND_BROADCAST: Final = re.compile(rb"[\xe0-\xef]...|\xff{4}", re.DOTALL)
+_IPV4_BROADCAST: Final = b"\xff\xff\xff\xff"
 _IPV4_MAPPED_PREFIX: Final = bytes(10) + b"\xff\xff"
 _IPV6_LINK_LOCAL: Final = re.compile(rb"\xfe[\x80-\xbf]")
 _URL_PART: Final = re.compile(rb"[:@,]|(?<!\d)/|/(?!\d)")
@@ -46,7 +46,8 @@ def lint_by_type(owner: bytes, rrtype: int, rdata: bytes) -> str:
 
 
 def _lint_a(_owner: bytes, rdata: bytes) -> str:
-    if _IPV4_MULTICAST_AND_BROADCAST.fullmatch(rdata):
+    is_multicast = len(rdata) == 4 and 224 <= rdata[0] <= 239
+    if is_multicast or rdata == _IPV4_BROADCAST:
         return "a multicast or broadcast address doesn't identify a host"
     return ""
 

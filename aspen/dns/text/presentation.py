@@ -30,7 +30,7 @@ from aspen.dns.text.tokens import decode_word, split_words
 from aspen.dns.text.type_checks import BIND_CHECKED_TYPES, MIN_RDATA_BYTES, check_like_bind
 from aspen.dns.wire.message import ALIAS, CNAME, DS, OPT
 from aspen.dns.wire.name import ROOT
-from aspen.dns.wire.rdata import read_rdata
+from aspen.dns.wire.rdata import decompress_rdata
 from aspen.errors import InputError, ZoneRuleError, with_advice
 
 RDATA: Final = "rdata"
@@ -286,8 +286,7 @@ def check_rdata(rrtype: int, rdata: bytes) -> None:
 
 
 def _validate_wire(rrtype: int, rdata: bytes) -> None:
-    fields = read_rdata(rdata, rrtype, 0, len(rdata))
-    if b"".join(octets for _, octets in fields) != rdata:
+    if decompress_rdata(rdata, rrtype, 0, len(rdata)) != rdata:
         raise InputError("it contains a compressed name")
     if rrtype in FULLY_PARSED_TYPES:
         return

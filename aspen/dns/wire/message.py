@@ -17,7 +17,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from aspen.dns.wire.name import HEADER_BYTES, read_name, skip_name
-from aspen.dns.wire.rdata import read_rdata
+from aspen.dns.wire.rdata import decompress_rdata, read_rdata
 from aspen.errors import DnsWireError
 from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_EDNS_BYTES
 
@@ -133,14 +133,16 @@ class Rcode(IntEnum):
 
 
 _COUNTS: Final = struct.Struct(">HHHH")
-_RR_FIXED: Final = struct.Struct(">HHIH")  # Type, class, TTL, RDLENGTH.
-_RR_FIXED_BYTES: Final = 10
+_RR_FIXED_BYTES: Final = 10  # Type, class, TTL, RDLENGTH.
+_CLASS_OFFSET: Final = 2
+_TTL_OFFSET: Final = 4
 _RDLENGTH_OFFSET: Final = 8
 _QUESTION: Final = struct.Struct(">HH")  # Type, class.
 _HEADER: Final = struct.Struct(">HBBHHHH")  # ID, two bytes of flags and RCODE, four section counts.
 # Owner (the root), type, UDP payload size, extended RCODE, version, flags, RDLENGTH.
 _OPT_RECORD: Final = struct.Struct(">BHHBBHH")
 _OPTION: Final = struct.Struct(">HH")  # Code, length.
+_new_tuple: Final = tuple.__new__
 
 
 class WireRecord(NamedTuple):
@@ -187,15 +189,28 @@ def read_record(message_untrusted: bytes, offset: int) -> WireRecord:
 
     Raises `DnsWireError`.
     """
-    owner, offset = read_name(message_untrusted, offset)
-    try:
-        rrtype, rrclass, ttl, length = _RR_FIXED.unpack_from(message_untrusted, offset)
-    except struct.error:
-        raise DnsWireError("a record runs past the end of the message") from None
-    start = offset + _RR_FIXED.size
-    if start + length > len(message_untrusted):
+    # This is twice as fast as calling `WireRecord(owner, …)`.
+    return _new_tuple(WireRecord, read_record_fields(message_untrusted, offset))
+
+
+def read_record_fields(message_untrusted: bytes, offset: int) -> tuple[bytes, int, int, int, int, int]:
+    """Like `read_record`, but return a plain tuple, which compiled code doesn't have to allocate."""
+    message = message_untrusted
+    owner, offset = read_name(message, offset)
+    start = offset + _RR_FIXED_BYTES
+    if start > len(message):
+        raise DnsWireError("a record runs past the end of the message")
+    rrtype = _read_u16(message, offset)
+    rrclass = _read_u16(message, offset + _CLASS_OFFSET)
+    ttl = _read_u16(message, offset + _TTL_OFFSET) << 16 | _read_u16(message, offset + _TTL_OFFSET + 2)
+    end = start + _read_u16(message, offset + _RDLENGTH_OFFSET)
+    if end > len(message):
         raise DnsWireError("RDATA runs past the end of the message")
-    return WireRecord(owner, rrtype, rrclass, ttl, start, start + length)
+    return owner, rrtype, rrclass, ttl, start, end
+
+
+def _read_u16(message: bytes, offset: int) -> int:
+    return message[offset] << 8 | message[offset + 1]
 
 
 def read_records(message_untrusted: bytes, sections: int = 1) -> Iterator[WireRecord]:
@@ -210,8 +225,7 @@ def read_records(message_untrusted: bytes, sections: int = 1) -> Iterator[WireRe
 
 def uncompressed_rdata(message_untrusted: bytes, record: WireRecord) -> bytes:
     """Return a record's RDATA with its names decompressed. Raises `DnsWireError`."""
-    fields = read_rdata(message_untrusted, record.rrtype, record.rdata_start, record.rdata_end)
-    return b"".join([octets for _, octets in fields])
+    return decompress_rdata(message_untrusted, record.rrtype, record.rdata_start, record.rdata_end)
 
 
 def has_options(query_untrusted: bytes) -> bool:

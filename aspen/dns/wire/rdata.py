@@ -125,6 +125,17 @@ def read_rdata(message_untrusted: bytes, rrtype: int, start: int, end: int) -> l
     return fields
 
 
+def decompress_rdata(message_untrusted: bytes, rrtype: int, start: int, end: int) -> bytes:
+    """Validate the RDATA at `start:end`, and return it with its names decompressed. Raises `DnsWireError`."""
+    layout = _LAYOUTS.get(rrtype, ())
+    if len(layout) == 1 and layout[0] == end - start:  # It is one field of fixed size, such as an address.
+        return message_untrusted[start:end]
+    rdata = b""
+    for _, octets in read_rdata(message_untrusted, rrtype, start, end):
+        rdata += octets
+    return rdata
+
+
 def canonical_rdata(rrtype: int, rdata: bytes) -> bytes:
     """Return the canonical form of RDATA, with names lower-cased as RFC 4034 §6.2 requires.
 

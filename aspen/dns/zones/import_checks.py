@@ -8,12 +8,11 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
-
 from aspen.dns.text.lint import lint_record
 from aspen.dns.wire.message import DNAME, NS, PTR, SOA
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to, split_labels
 from aspen.dns.zones.entry_checks import DNSSEC_TYPES, REVERSE_SUFFIX, SIGNED, ZONEMD, check_placement
+from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.rules import ZoneRecord, check_target
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
 from aspen.dns.zones.zone_file import ZoneFileRecord, record_text
@@ -41,41 +40,22 @@ _WHOLE_FILE: Final = 0
 """The line number of a remark that isn't about a particular line."""
 
 
-class ImportRemark(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An error or a warning about an imported zone."""
-
-    line: int
-    """The line number, or 0 if the remark is about the whole file."""
-    reason: str
-    rule: str = ""
-    record: str = ""
-    summary: str = ""
-    """`reason` without the advice for the command line."""
-    zone: str = ""
-    """The zone or variant that the warning is about, if it isn't the imported one."""
-
-    def __post_init__(self) -> None:
-        msgspec.structs.force_setattr(self, "summary", self.summary or self.reason)
-
-    @classmethod
-    def of(cls, line: int, message: str | Message, rule: str = "", record: str = "") -> ImportRemark:
-        reason, summary = Message.of(message)
-        return cls(line, reason, rule, record, summary)
-
-    @property
-    def message(self) -> Message:
-        return Message(self.reason, self.summary)
-
-
 class ImportValidator:
     """Checks the records of one import before they are sent to the cluster."""
 
     def __init__(
-        self, apex: bytes, *, drop_dnssec: bool = False, presigned: bool = False, exact: bool = False
+        self,
+        apex: bytes,
+        *,
+        drop_dnssec: bool = False,
+        presigned: bool = False,
+        exact: bool = False,
+        lint: bool = True,
     ) -> None:
         """By default, DNSSEC records are errors. `drop_dnssec` skips them, and `presigned` accepts them.
 
         With `exact`, a record that would otherwise be skipped or corrected with a warning is an error.
+        Pass `lint=False` if nobody reads the warnings, which saves the search for likely mistakes.
         """
         self._apex = apex
         self._apex_twice = apex[:-1] + apex if apex != ROOT else _NEVER_MATCHES
@@ -87,6 +67,7 @@ class ImportValidator:
         self._drop_dnssec = drop_dnssec
         self.presigned = presigned
         self._exact = exact
+        self._lint = lint
         self.is_variant = False
         """True for a variant, whose file may hold only the differences from its zone."""
         self._in_zone_count = 0
@@ -186,7 +167,7 @@ class ImportValidator:
             if rrtype == _NSEC3PARAM and owner == self._apex:
                 self.has_dropped_nsec3 = True
             return False
-        if not owner.endswith(self._apex) or relative_to(owner, self._apex) is None:
+        if relative_to(owner, self._apex) is None:
             self._out_of_zone_count += 1
             if rrtype == SOA:
                 self._foreign_soa = self._foreign_soa or entry
@@ -213,12 +194,22 @@ class ImportValidator:
             if error.rule == SIGNED:
                 self._dnssec_count += 1
             return False
-        if owner.endswith(self._apex_twice):
-            if rrtype == SOA:
-                self.reject(entry, "soa", f"the SOA record must be at the apex; {self._missing_dot_hint()}")
-                return False
-            self._warn(entry, self._missing_dot_hint())
-        elif rrtype in _TYPES_WITH_NAMES and self._apex_twice in rdata.lower():
+        if rrtype == SOA and owner.endswith(self._apex_twice):
+            self.reject(entry, "soa", f"the SOA record must be at the apex; {self._missing_dot_hint()}")
+            return False
+        if self._lint:
+            self._warn_of_likely_mistakes(entry)
+        if ttl > TTL_MAX_S:
+            self._warn_changed(
+                entry, f"the TTL is more than {TTL_MAX_S} seconds and was set to 0 (RFC 2181 §8)"
+            )
+        return True
+
+    def _warn_of_likely_mistakes(self, entry: ZoneFileRecord) -> None:
+        owner, rrtype, _, rdata = entry.record
+        if owner.endswith(self._apex_twice) or (
+            rrtype in _TYPES_WITH_NAMES and self._apex_twice in rdata.lower()
+        ):
             self._warn(entry, self._missing_dot_hint())
         elif rrtype == PTR and rdata.lower().endswith(self._reverse_apex) and b"_" not in owner:
             # Names with an underscore are exempt, because DNS-SD uses PTR records that stay in the zone.
@@ -235,14 +226,9 @@ class ImportValidator:
             if owner != self._apex and has_both_types:
                 self._warn(entry, "the name has both DNAME and NS: resolvers see only NS (RFC 6672 §2.3)")
         try:
-            check_target(record, self._apex)
+            check_target(entry.record, self._apex)
         except ZoneRuleError as error:
             self._warn(entry, error.reason)
-        if ttl > TTL_MAX_S:
-            self._warn_changed(
-                entry, f"the TTL is more than {TTL_MAX_S} seconds and was set to 0 (RFC 2181 §8)"
-            )
-        return True
 
     def _missing_dot_hint(self) -> str:
         return f"a name ends in {name_to_text(self._apex)} twice: is its trailing dot missing?"

@@ -21,12 +21,13 @@ from typing import Final, NamedTuple
 
 from aspen.dns.wire.message import CNAME, DNAME, NS, SOA, is_data_type
 from aspen.dns.wire.name import name_to_text, relative_to, split_labels
-from aspen.dns.wire.rdata import read_rdata
+from aspen.dns.wire.rdata import decompress_rdata
 from aspen.dns.zones.zone import Node
 from aspen.errors import DnsWireError, ZoneRuleError
 from aspen.limits.format import DNS_LABEL_BYTES, DNS_NAME_BYTES, TTL_MAX_S, ZONE_NAME_BYTES, ZONE_RRSET_BYTES
 
 _ALLOWED_WITH_CNAME: Final = frozenset({CNAME, 25, 46, 47})  # KEY, RRSIG, NSEC (RFC 2181 §10.1, RFC 4034)
+_SINGLETON_TYPES: Final = [(CNAME, "CNAME"), (SOA, "SOA"), (DNAME, "DNAME")]
 _TARGETS: Final[Mapping[int, tuple[str, int]]] = {2: ("NS", 0), 15: ("MX", 2), 33: ("SRV", 6)}
 """For types that point to a host, the type's name and the offset of the host name in the RDATA."""
 _RECORD_OVERHEAD_BYTES: Final = 12
@@ -42,6 +43,11 @@ class ZoneRecord(NamedTuple):
     ttl: int
     rdata: bytes
     """The RDATA, without name compression."""
+
+
+def total_bytes(records: tuple[ZoneRecord, ...]) -> int:
+    """Return the size of the records' owner names and RDATA."""
+    return sum(len(record.owner) + len(record.rdata) for record in records)
 
 
 def check_apex(apex: bytes) -> None:
@@ -67,13 +73,12 @@ def check_record(record: ZoneRecord, apex: bytes, *, lenient: bool = False) -> N
     if not 0 <= ttl <= TTL_MAX_S:
         raise ZoneRuleError("ttl", f"the TTL must be 0 to {TTL_MAX_S} seconds (RFC 2181 §8), not {ttl}")
     try:
-        fields = read_rdata(rdata, rrtype, 0, len(rdata))
-        uncompressed = b"".join(octets for _, octets in fields)
+        uncompressed = decompress_rdata(rdata, rrtype, 0, len(rdata))
     except DnsWireError as error:
         raise ZoneRuleError("rdata", str(error)) from None
     if uncompressed != rdata:
         raise ZoneRuleError("rdata", "a name in the RDATA is compressed")
-    if rrtype in _TARGETS and not lenient:
+    if not lenient:
         check_target(record, apex)
     if rrtype == SOA and owner != apex:
         raise ZoneRuleError("soa", "an SOA record is allowed only at the zone apex (RFC 1035 §3.3.13)")
@@ -97,7 +102,7 @@ def check_node(
             "cname-alone",
             f"{name_to_text(owner)} is an alias (CNAME), so it can't have other records (RFC 1034 §3.6.2)",
         )
-    for rrtype, name in ((CNAME, "CNAME"), (SOA, "SOA"), (DNAME, "DNAME")):
+    for rrtype, name in _SINGLETON_TYPES:
         if rrtype in node and len(node[rrtype].rdatas) > 1:
             raise ZoneRuleError(
                 f"one-{name.lower()}",
@@ -106,8 +111,9 @@ def check_node(
             )
     if not lenient:
         check_delegation(owner, node, apex)
-    for rrtype, rrset in node.items():
-        size = _RECORD_OVERHEAD_BYTES * len(rrset.rdatas) + sum(map(len, rrset.rdatas))
+    for rrtype in node:
+        rrset = node[rrtype]
+        size = _RECORD_OVERHEAD_BYTES * len(rrset.rdatas) + sum(len(rdata) for rdata in rrset.rdatas)
         if size > ZONE_RRSET_BYTES:
             raise ZoneRuleError(
                 "rrset-size",
@@ -160,6 +166,9 @@ def check_target(record: ZoneRecord, apex: bytes) -> None:
         return
     type_name, start = _TARGETS[record.rrtype]
     target = record.rdata[start:]
+    may_be_address = target[1:2].isdigit() or ord(":") in target
+    if not may_be_address:
+        return
     labels = split_labels(target)
     # An IPv4 address parses as four labels, followed by the root or, if it had no trailing dot, the apex.
     # An IPv6 address parses as a single label.

@@ -9,14 +9,14 @@ switching the zone's content ID, so readers see either the old records or the ne
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from itertools import chain, islice
 from typing import Any, Final
 
 import msgspec
 
-from aspen.dns.zones.rules import ZoneRecord, check_apex, check_record
+from aspen.dns.zones.rules import check_apex
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneRuleError
 from aspen.limits.format import ANNOTATION_ZONE_BYTES, ZONE_RECORDS, ZONE_STAGE_MS, ZONE_STAGES, ZONES
@@ -40,8 +40,9 @@ from aspen.state.zones.commands import (
     ZoneStage,
     ZoneStatus,
 )
-from aspen.state.zones.content import WITH_NSEC3, Content, content_prefix, count_records, nsec3_half
-from aspen.state.zones.edit import with_records
+from aspen.state.zones.content import WITH_NSEC3, content_prefix, nsec3_half
+from aspen.state.zones.new_records import add_records
+from aspen.state.zones.refusal import NO_INDEX, RecordRefused, Refused
 from aspen.state.zones.serving import advance_serial, serve_contents
 from aspen.state.zones.tables import (
     AnnotationCounters,
@@ -55,25 +56,8 @@ from aspen.state.zones.tables import (
 _SERVFAIL: Final = 2
 _REFUSED: Final = 5
 _NOTAUTH: Final = 9
-_NO_INDEX: Final = -1
-"""The value of `ZoneResult.at` for an error that isn't caused by a particular record."""
 SEALED_RINGS: Final = SettingKind("dnssec/key/", RAW)
 """The encrypted private keys of each zone, by zone ID, and of each pkarr origin."""
-
-
-class Refused(Exception):
-    """Raised by a handler, before it has written anything, to end the command with `result`."""
-
-    def __init__(self, result: ZoneResult) -> None:
-        super().__init__(result.reason)
-        self.result = result
-
-
-class RecordRefused(Refused):
-    """A record in a command breaks a rule. `at` is the record's index, or -1 if it isn't known."""
-
-    def __init__(self, at: int, error: ZoneRuleError) -> None:
-        super().__init__(ZoneResult(ZoneStatus.REFUSED, at=at, rule=error.rule, reason=error.reason))
 
 
 Handler = Callable[[ApplyContext, ZoneTables, Any], ZoneResult]
@@ -90,7 +74,7 @@ def _run_handler(handler: Handler, context: ApplyContext, command: Any) -> ZoneR
     try:
         return handler(context, ZoneTables(context.store, context.txn), command)
     except ZoneRuleError as error:
-        return RecordRefused(_NO_INDEX, error).result
+        return RecordRefused(NO_INDEX, error).result
     except Refused as refused:
         return refused.result
 
@@ -198,7 +182,7 @@ def apply_zone_create(context: ApplyContext, tables: ZoneTables, command: ZoneCr
     check_can_create(tables, command.apex, replace=False)
     content = tables.content(tables.peek_next_id(), command.apex)
     check_apex(command.apex)
-    records = _add_records(content, command.records, complete=True)
+    records = add_records(content, command.records, complete=True)
     zone_id = tables.allocate_id()
     new = ZoneInfo(zone_id, content_id=zone_id, settings=command.settings)
     return serve_contents(context, tables, command.apex, new, content.serial(), records, changed=[content])
@@ -252,7 +236,7 @@ def apply_zone_stage(context: ApplyContext, tables: ZoneTables, command: ZoneSta
     # Only `ZoneChunk` tolerates mixed TTLs within an RRset. Its predecessor `ZoneStage` rejects them.
     other_ttls: list[int] | None = [] if isinstance(command, ZoneChunk) else None
     check_apex(stage.apex)
-    added = _add_records(content, command.records, complete=False, other_ttls=other_ttls)
+    added = add_records(content, command.records, complete=False, other_ttls=other_ttls)
     content.flush()
     if is_first_chunk:
         tables.allocate_id()  # Allocate the content ID only now that the first chunk has been accepted.
@@ -320,69 +304,6 @@ def apply_zone_collect(context: ApplyContext, tables: ZoneTables, command: ZoneC
         tables.put_variant_counters(content_id, VariantCounters())
         tables.delete_garbage(content_id)
     return ZoneResult(ZoneStatus.DONE, changed=removed)
-
-
-def _add_records(
-    content: Content, records: Iterable[ZoneRecord], *, complete: bool, other_ttls: list[int] | None = None
-) -> int:
-    """Add records to a new content, and return the number added, without duplicates. Raises `RecordRefused`.
-
-    Pass `complete=False` if more records will follow, so that the apex may still lack SOA and NS records.
-
-    `other_ttls` controls what happens if the records of an RRset have different TTLs. If it is None, they are
-    rejected. If it is a list, the RRset gets the lowest TTL, and the indexes of the mismatched records are
-    appended to the list. Passing a list also selects the `lenient` mode of `check_record`.
-    """
-    lenient = other_ttls is not None
-    # The index of each owner's last record. Errors about the name as a whole are attributed to it.
-    last_index: dict[bytes, int] = {}
-    # The TTL and new RDATA of each RRset, keyed by owner and type.
-    by_owner: dict[bytes, dict[int, tuple[int, list[bytes]]]] = {}
-    for index, record in enumerate(records):
-        owner, rrtype, ttl, rdata = record
-        try:
-            check_record(record, content.apex, lenient=lenient)
-        except ZoneRuleError as error:
-            raise RecordRefused(index, error) from None
-        last_index[owner] = index
-        rrsets = by_owner.get(owner)
-        if rrsets is None:
-            rrsets = by_owner[owner] = {
-                rrtype: (rrset.ttl, []) for rrtype, rrset in content.get(owner).items()
-            }
-        pending_rrset = rrsets.get(rrtype)
-        if pending_rrset is None:
-            rrsets[rrtype] = (ttl, [rdata])
-            continue
-        rrset_ttl, rdatas = pending_rrset
-        rdatas.append(rdata)
-        if rrset_ttl != ttl:
-            if other_ttls is None:
-                reason = f"an RRset must have a single TTL (RFC 2181 §5.2), but has {rrset_ttl} and {ttl}"
-                raise RecordRefused(index, ZoneRuleError("rrset-ttl", reason))
-            other_ttls.append(index)
-            rrsets[rrtype] = (min(rrset_ttl, ttl), rdatas)
-    before = count_records(content.get(owner) for owner in by_owner)
-    for owner, rrsets in by_owner.items():
-        old = content.get(owner)
-        node = {kind: with_records(kind, ttl, old.get(kind), new) for kind, (ttl, new) in rrsets.items()}
-        content.put(owner, node)
-    if complete:
-        last_index.setdefault(content.apex, _NO_INDEX)  # Check the apex even if no record belongs to it.
-    check_names(content, last_index, complete=complete, lenient=lenient)
-    return count_records(content.get(owner) for owner in by_owner) - before
-
-
-def check_names(content: Content, last_index: Mapping[bytes, int], *, complete: bool, lenient: bool) -> None:
-    """Check the zone rules for each changed name. Raises `RecordRefused`.
-
-    `last_index` maps each name to the index of its last record in the command. An error reports that index.
-    """
-    for owner, index in last_index.items():
-        try:
-            content.check(owner, complete=complete, lenient=lenient)
-        except ZoneRuleError as error:
-            raise RecordRefused(index, error) from None
 
 
 HANDLERS: Final = wrap_handlers(

@@ -20,7 +20,6 @@ from aspen.state.zones.apply import (
     ANNOTATIONS_CHANGED,
     IMPORT_LOST,
     TOO_MANY_ANNOTATIONS,
-    Refused,
     require_zone,
     serial_conflict,
     serial_mismatch,
@@ -43,6 +42,7 @@ from aspen.state.zones.commands import (
     ZoneStatus,
 )
 from aspen.state.zones.recording import ChangedAliases, ZoneRecorder, record_delegation, record_variant_edit
+from aspen.state.zones.refusal import Refused
 from aspen.state.zones.serving import advance_serial, diff_nodes, serve_changes
 from aspen.state.zones.tables import ZoneDifference, ZoneInfo, ZoneTables
 from aspen.state.zones.variant_table import VariantUpdate, write_variants

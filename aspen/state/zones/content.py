@@ -72,7 +72,7 @@ def name_key(relative: bytes) -> bytes:
         offset = end
     labels.reverse()
     # The test for 0x01 also matches the length octet of a one-character label. Escaping then changes nothing.
-    if b"\0" in relative or b"\1" in relative:
+    if 0 in relative or 1 in relative:
         labels = [label.replace(b"\1", b"\1\2").replace(b"\0", b"\1\1") for label in labels]
     return _SEPARATOR.join(labels)
 
@@ -92,7 +92,9 @@ def encode_node(node: Node) -> bytes:
     for rrtype in sorted(node):
         rrset = node[rrtype]
         pieces.append(_RRSET.pack(rrtype, rrset.ttl, len(rrset.rdatas)))
-        pieces += [len(rdata).to_bytes(2, "big") + rdata for rdata in rrset.rdatas]
+        for rdata in rrset.rdatas:
+            pieces.append(len(rdata).to_bytes(2, "big"))
+            pieces.append(rdata)
     return b"".join(pieces)
 
 
@@ -189,6 +191,15 @@ def read_node(txn: Txn, table: Any, prefix: bytes, relative: bytes) -> Node | No
         return decode_node(value)
     is_empty_non_terminal = bool(relative) and has_descendants(txn, table, key)
     return {} if is_empty_non_terminal else None
+
+
+def stored_sizes(txn: Txn, table: Any, content_id: int, apex: bytes, owners: set[bytes]) -> Iterator[int]:
+    """Yield the encoded size of each of these names that has records."""
+    prefix = content_prefix(content_id)
+    for owner in owners:
+        value = txn.get(prefix + name_key(owner[: -len(apex)]), None, table)
+        if value is not None:
+            yield len(value)
 
 
 def has_descendants(txn: Txn, table: Any, key: bytes) -> bool:
@@ -291,7 +302,7 @@ class Content:
         return node
 
     def _read(self, key: bytes) -> Node:
-        value = self._txn.get(key, db=self._table)
+        value = self._txn.get(key, None, self._table)
         return _EMPTY_NODE if value is None else decode_node(value)
 
     def serial(self) -> int:
@@ -324,7 +335,7 @@ class Content:
             return
         if not self._changed_by_key:
             self._index_changes()
-        rdata_bytes = sum(sum(map(len, rrset.rdatas)) for rrset in node.values())
+        rdata_bytes = sum(len(rdata) for rrtype in node for rdata in node[rrtype].rdatas)
         if rdata_bytes > ZONE_NODE_BYTES:
             raise ZoneRuleError("node-size", f"a name can have at most {ZONE_NODE_BYTES} bytes of records")
         # No records may exist below a DNAME. Lenient mode allows them as glue if the DNAME is at a zone cut.
@@ -396,7 +407,8 @@ class Content:
             if DNAME in node:
                 return self._name(key)
             visited.append(key)
-        self._without_dname.update(visited)
+        for key in visited:
+            self._without_dname.add(key)
         return None
 
     def _any_below(self, owner: bytes) -> bytes | None:

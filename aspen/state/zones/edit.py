@@ -23,6 +23,7 @@ class _MutableRRset:
 
 
 _EMPTY: Final = RRset(0, ())
+_new_tuple: Final = tuple.__new__
 
 
 class NodeEdit:
@@ -70,11 +71,11 @@ class NodeEdit:
 
 
 def with_records(rrtype: int, ttl: int, existing: RRset | None, rdatas: list[bytes]) -> RRset:
-    """Return an RRset with `rdatas` added. Of two records that differ only in case, the first is kept."""
+    """Return an RRset with valid `rdatas` added. Of two that differ only in case, the first is kept."""
     if existing is None:
+        if len(rdatas) == 1:
+            return _new_tuple(RRset, (ttl, (rdatas[0],)))  # This is twice as fast as `RRset(ttl, …)`.
         return make_rrset(rrtype, ttl, rdatas)
-    if not rdatas:
-        return existing if existing.ttl == ttl else RRset(ttl, existing.rdatas)
     merged = list(existing.rdatas)
     for rdata in rdatas:
         index, exists = _find(rrtype, merged, canonical_rdata(rrtype, rdata))

@@ -21,13 +21,7 @@ from aspen.dns.zones.zone import soa_serial
 from aspen.errors import DnsWireError, ZoneRuleError
 from aspen.limits.format import ZONE_RECORDS, ZONE_TTL_MAX_S, ZONE_TTL_MIN_S
 from aspen.state.apply import ApplyContext
-from aspen.state.zones.apply import (
-    RecordRefused,
-    check_names,
-    require_primary_zone,
-    serial_conflict,
-    wrap_handlers,
-)
+from aspen.state.zones.apply import require_primary_zone, serial_conflict, wrap_handlers
 from aspen.state.zones.commands import (
     UNSPECIFIED_TTL,
     ChangeKind,
@@ -41,6 +35,8 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.content import Content, count_records
 from aspen.state.zones.edit import NodeEdit
+from aspen.state.zones.new_records import check_names
+from aspen.state.zones.refusal import RecordRefused
 from aspen.state.zones.serving import advance_serial, diff_nodes, serve_changes
 from aspen.state.zones.tables import ZoneCounters, ZoneDifference, ZoneTables, is_newer
 

@@ -6,7 +6,7 @@ import msgspec
 
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.zones.annotation import ANNOTATION, FINGERPRINT_BYTES
-from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.rules import ZoneRecord, total_bytes
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import CommandError, CommandTooLarge
 from aspen.limits import format
@@ -69,7 +69,7 @@ def validate_zone_command(command: ZoneCommand) -> None:
         case ZoneStage(records=records) | ZoneChunk(records=records):
             max_count = format.ZONE_STAGE_RECORDS
             max_bytes = format.ZONE_STAGE_BYTES
-            if len(records) > max_count or sum(map(record_bytes, records)) > max_bytes:
+            if len(records) > max_count or total_bytes(records) > max_bytes:
                 raise CommandError(f"a chunk can have at most {max_count} records and {max_bytes} bytes")
         case ZoneSignedDiff(child=child):
             _check_diff(command)

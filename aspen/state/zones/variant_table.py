@@ -20,9 +20,10 @@ from aspen.errors import ZoneRuleError
 from aspen.limits.format import ANNOTATION_ZONE_BYTES, ZONE_NODE_BYTES, ZONE_RRSET_BYTES
 from aspen.state.apply import ApplyContext
 from aspen.state.zones.annotation_table import AnnotationUpdate
-from aspen.state.zones.apply import TOO_MANY_ANNOTATIONS, Refused, find_stages, serial_conflict
+from aspen.state.zones.apply import TOO_MANY_ANNOTATIONS, find_stages, serial_conflict
 from aspen.state.zones.commands import LayerChanges, VariantAction, VariantChanges, ZoneResult, ZoneStatus
 from aspen.state.zones.content import WITH_NSEC3
+from aspen.state.zones.refusal import Refused
 from aspen.state.zones.serving import diff_nodes, with_served_ttl
 from aspen.state.zones.tables import VariantCounters, VariantDifference, VariantInfo, ZoneInfo, ZoneTables
 

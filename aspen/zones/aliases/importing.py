@@ -8,7 +8,7 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import CNAME
 from aspen.dns.wire.name import name_from_text, name_to_text
-from aspen.dns.zones.import_checks import ImportRemark
+from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.record_input import RecordChange, read_alias
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone_file import ZoneFileRecord
@@ -90,8 +90,7 @@ async def stage_alias_records(
     records: list[ZoneRecord] = []
     async for owners in Pace().batches(aliases.after, limits.ZONE_SLICE):
         records += records_to_stage(zones, apex, stage_id, owners, keeps_addresses=keeps_addresses)
-    for record in records:
-        await upload.add(ZoneFileRecord(line=0, record=record))
+    await upload.add(ZoneFileRecord(line=0, record=record) for record in records)
     await upload.flush()
     return records
 

@@ -21,7 +21,8 @@ from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import Annotation, StoredComment, annotated_type, read_annotation, record_id
 from aspen.dns.zones.entry_checks import DNSSEC_TYPES, check_placement
-from aspen.dns.zones.import_checks import ImportRemark, ImportValidator
+from aspen.dns.zones.import_checks import ImportValidator
+from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.record_input import RecordChange, read_change
 from aspen.dns.zones.rules import check_record
 from aspen.dns.zones.zone import Node

@@ -33,9 +33,10 @@ from aspen.errors import LevelTooLow, ZoneError
 from aspen.state.level import LEVELS
 from aspen.state.ports import Proposer
 from aspen.state.zones.aliases import Alias
-from aspen.state.zones.apply import ANNOTATIONS_CHANGED, Refused
+from aspen.state.zones.apply import ANNOTATIONS_CHANGED
 from aspen.state.zones.commands import AnnotationChanges, ChangeChannel, ZoneLayers
 from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.refusal import Refused
 from aspen.zones.draft.draft import ZoneDraft
 from aspen.zones.draft.proposing import check_editable
 

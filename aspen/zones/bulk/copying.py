@@ -17,7 +17,7 @@ from aspen.dns.wire.rdata import REST, read_rdata
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import Annotation, annotated_type, is_annotation
 from aspen.dns.zones.entry_checks import DNSSEC_TYPES, ZONEMD
-from aspen.dns.zones.import_checks import ImportRemark
+from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, WILDCARD, Node, ZoneSettings
 from aspen.dns.zones.zone_file import write_zone_file

@@ -16,7 +16,7 @@ from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
 from aspen.dns.zones.annotation import Comment, read_annotation
 from aspen.dns.zones.entry_checks import DNSSEC_TYPES, check_placement
 from aspen.dns.zones.export_marker import Destination
-from aspen.dns.zones.import_checks import ImportRemark
+from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.record_input import SYNTAX, RecordChange
 from aspen.dns.zones.rules import ZoneRecord, check_record
 from aspen.dns.zones.variant_name import ZoneName

@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterable
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, field
+from typing import Final
 
 from aspen import limits
 from aspen.base.tasks import Pace
@@ -34,6 +35,9 @@ from aspen.state.zones.commands import (
 )
 from aspen.zones.draft.downgrade import propose_change, propose_zone
 from aspen.zones.draft.proposing import check_result
+
+_CHUNK_BYTES: Final = limits.ZONE_STAGE_BYTES // 2
+"""The size at which a chunk is sent. It leaves room for the record that reaches it."""
 
 
 @dataclass(eq=False)
@@ -63,12 +67,14 @@ class Upload(AbstractAsyncContextManager["Upload"]):
         self._annotation_bytes = 0
         self._sent_s = time.monotonic()
 
-    async def add(self, record: ZoneFileRecord) -> None:
-        self.is_used = True
-        self._records.append(record)
-        self._bytes += len(record.record.rdata) + len(record.record.owner)
-        if len(self._records) >= self.chunk_records or self._bytes >= limits.ZONE_STAGE_BYTES // 2:
-            await self.flush()
+    async def add(self, entries: Iterable[ZoneFileRecord]) -> None:
+        for entry in entries:
+            record = entry.record
+            self.is_used = True
+            self._records.append(entry)
+            self._bytes += len(record.rdata) + len(record.owner)
+            if len(self._records) >= self.chunk_records or self._bytes >= _CHUNK_BYTES:
+                await self.flush()
 
     async def add_node(self, owner: bytes, node: Node) -> None:
         """Add the records of a name, and any annotations among them."""
@@ -78,7 +84,7 @@ class Upload(AbstractAsyncContextManager["Upload"]):
                 if is_annotation(rrtype):
                     await self.add_annotation(record)
                 else:
-                    await self.add(ZoneFileRecord(line=0, record=record))
+                    await self.add([ZoneFileRecord(line=0, record=record)])
 
     async def add_annotation(self, record: ZoneRecord) -> None:
         self.is_used = True
@@ -129,7 +135,9 @@ class Upload(AbstractAsyncContextManager["Upload"]):
         stage_id = self.staged.stage_id
         sequence = self.staged.chunks
         while True:
-            chunk = self.chunk_type(stage_id, self._apex, sequence, tuple(entry.record for entry in records))
+            chunk = self.chunk_type(
+                stage_id, self._apex, sequence, tuple([entry.record for entry in records])
+            )
             try:
                 with self._pace:  # Concurrent reads and writes wait while a chunk is applied.
                     result = await self._propose_with_retries(ZoneChange(chunk))

@@ -31,9 +31,9 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import CommandTooLarge, ZoneError
 from aspen.state.idempotency.attempt import current_attempt, skip_applied_change
 from aspen.state.ports import Proposer
-from aspen.state.zones.apply import Refused
 from aspen.state.zones.commands import Author, ZoneEdit, ZoneResult, ZoneStatus, ZoneUpdate
 from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.refusal import Refused
 from aspen.state.zones.variant_reader import zones_in_view
 from aspen.zones.aliases.limit import check_alias_result, limit_aliases
 from aspen.zones.aliases.stage import derive_alias_changes

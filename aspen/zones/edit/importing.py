@@ -16,17 +16,17 @@ import msgspec
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.nsec3 import RECOMMENDED_NSEC3PARAM
-from aspen.dns.dnssec.records import NSEC3PARAM, RRSIG, ZonePart, expiration, zone_part
+from aspen.dns.dnssec.records import ZonePart
 from aspen.dns.formats.zone_reader import ZoneFileReader
-from aspen.dns.text.presentation import check_rdata
 from aspen.dns.zones.export_marker import Destination
-from aspen.dns.zones.import_checks import ImportRemark, ImportValidator
+from aspen.dns.zones.import_checks import ImportValidator
+from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileRecord
-from aspen.errors import MasterFileError, ZoneRuleError
+from aspen.errors import MasterFileError
 from aspen.state.idempotency.continuation import Continuation
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import Author, StagedZone, ZonePresigned, ZoneResult
@@ -35,12 +35,10 @@ from aspen.zones.annotations.importing import ImportedAnnotations
 from aspen.zones.draft.draft import ZoneDraft
 from aspen.zones.draft.staging import Upload
 from aspen.zones.edit.commit import ZoneCommitter
+from aspen.zones.edit.import_intake import ImportIntake
 from aspen.zones.signing.previous_keys import remember_previous_keys
 from aspen.zones.signing.previous_nsec3 import remember_nsec3param
 from aspen.zones.variants.importing import ImportScope, find_import_scope
-
-_MAX_TIMESTAMP_S: Final = (1 << 32) - 1
-_NSEC3PARAM_FLAGS_OFFSET: Final = 1
 
 
 class ImportResult(ZoneResult, frozen=True):
@@ -96,8 +94,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         self._reader.aliases = self.aliases
         self.annotations = ImportedAnnotations(apex, validator, self.record_upload)
         """The comments and disabled records of the file."""
-        self._nsec3param = b""
-        self._expires_s = _MAX_TIMESTAMP_S  # The earliest RRSIG expiration so far.
+        self._intake = ImportIntake(apex, validator)
 
     async def read(self, chunks: AsyncIterable[bytes], destination: Destination | None = None) -> None:
         """Parse and stage a zone file. Raises `ZoneError` if it has errors, or `ProposalError`.
@@ -124,8 +121,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         With `may_be_unsigned`, a zone without signatures is accepted even if a presigned zone is expected.
         """
         async for records in batches:
-            entries = (ZoneFileRecord(line=0, record=record) for record in records)
-            await self._stage_records(filter(self._has_valid_rdata, entries))
+            await self._stage_records(self._intake.with_valid_rdata(records))
         await self._finish(may_be_unsigned)
 
     async def _finish(self, may_be_unsigned: bool) -> None:
@@ -135,8 +131,8 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         if self._validator.presigned and not is_accepted_unsigned:
             await self._uploads[ZonePart.SIGNATURES].flush()
             if not self._uploads[ZonePart.NSEC3].is_used:
-                self._nsec3param = b""
-            elif self._nsec3param:
+                self._intake.nsec3param = b""
+            elif self._intake.nsec3param:
                 await self._uploads[ZonePart.NSEC3].flush()
             # NSEC3 records without an NSEC3PARAM are tolerated in a secondary zone (`may_be_unsigned`),
             # because its primary may still be building the NSEC3 chain.
@@ -152,9 +148,9 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         return StagedZone(
             records,
             signatures if signatures.chunks else None,
-            nsec3 if self._nsec3param else None,
-            self._nsec3param,
-            self._expires_s,
+            nsec3 if self._intake.nsec3param else None,
+            self._intake.nsec3param,
+            self._intake.expires_s,
         )
 
     async def activate(
@@ -220,15 +216,6 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         for upload in self._uploads.values():
             await upload.__aexit__(exc_type, error, trace)
 
-    def _has_valid_rdata(self, entry: ZoneFileRecord) -> bool:
-        """Return True if the RDATA is valid for its type. For zone files, the parser checks this."""
-        try:
-            check_rdata(entry.record.rrtype, entry.record.rdata)
-        except ZoneRuleError as error:
-            self._validator.reject(entry, error.rule, error.message)
-            return False
-        return True
-
     def _collect_annotations(self, accepted: Sequence[ZoneFileRecord]) -> None:
         """Take the annotations of the latest batch, except the comments of records that were skipped."""
         corrected = dict(accepted)
@@ -243,23 +230,10 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         has_more = True
         while has_more:
             with self._pace:  # Parsing takes time even if it finds only comments and blank lines.
-                batch = list(map(self._validator.correct, islice(records, limits.ZONE_FILE_BATCH_RECORDS)))
-                accepted = [record for record in batch if self._validator.accepts(record)]
+                accepted, count = self._intake.validate(islice(records, limits.ZONE_FILE_BATCH_RECORDS))
                 if self._parsed_annotations:
                     self._collect_annotations(accepted)
             await self._pace.throttle()
-            has_more = len(batch) == limits.ZONE_FILE_BATCH_RECORDS
-            for entry in accepted:
-                record = entry.record
-                part = zone_part(record, self._apex) if self._validator.presigned else ZonePart.RECORDS
-                if record.rrtype == RRSIG:
-                    self._expires_s = min(self._expires_s, expiration(record.rdata))
-                if record.rrtype == RRSIG or record.ttl > limits.TTL_MAX_S:
-                    # An RRSIG needs no TTL, because it is served with the TTL of the RRset that it covers.
-                    # For other records, a TTL that is too large is treated as zero (RFC 2181 §8).
-                    entry = entry._replace(record=record._replace(ttl=0))
-                if record.rrtype == NSEC3PARAM and record.owner == self._apex:
-                    flags = record.rdata[_NSEC3PARAM_FLAGS_OFFSET]
-                    if flags == 0:  # Records with other flags must be ignored (RFC 5155 §4.1.2).
-                        self._nsec3param = record.rdata
-                await self._uploads[part].add(entry)
+            has_more = count == limits.ZONE_FILE_BATCH_RECORDS
+            for part, entries in self._intake.split(accepted).items():
+                await self._uploads[part].add(entries)

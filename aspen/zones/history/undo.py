@@ -22,11 +22,11 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import OutcomeUnknown, ProposalError, ZoneError, with_advice
 from aspen.state.audit.purpose import undo_of
 from aspen.state.idempotency.continuation import Continuation
-from aspen.state.zones.apply import Refused
 from aspen.state.zones.catalog_copy import has_access_marks
 from aspen.state.zones.commands import AnnotationChanges, RecordUpdate, ZoneResult
 from aspen.state.zones.history import THE_CLUSTER, Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.refusal import Refused
 from aspen.zones.aliases.edit import AliasEdit
 from aspen.zones.aliases.importing import add_imported_aliases, stage_alias_records
 from aspen.zones.draft.attributes import ZoneAttributes

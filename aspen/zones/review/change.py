@@ -23,7 +23,7 @@ from aspen.base.tasks import Pace
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.name import label_offsets, name_to_text
-from aspen.dns.zones.import_checks import ImportRemark
+from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.record_input import RecordChange, owner_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import InputError, Message, with_advice

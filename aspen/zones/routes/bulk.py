@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import asdict
 
 from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.dns.zones.import_checks import ImportRemark
+from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.http.permissions import ALL_ZONES, zone_resource

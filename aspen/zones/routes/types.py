@@ -12,7 +12,7 @@ from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.text.reverse import address_of
 from aspen.dns.zones.acl import AclWarning
-from aspen.dns.zones.import_checks import ImportRemark
+from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.record_input import apex_from_text, zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName, check_view_name
 from aspen.dns.zones.zone import ZoneSettings

@@ -95,7 +95,7 @@ async def stage_transfer(
             yield records
 
     apex = transfer.apex
-    validator = ImportValidator(apex, presigned=True)
+    validator = ImportValidator(apex, presigned=True, lint=False)
     async with ZoneImport(proposer, apex, ZoneSettings().default_ttl_s, validator) as zone_import:
         await zone_import.receive(batches(), may_be_unsigned=True)
         await zone_import.annotations.stage_comments(zones)

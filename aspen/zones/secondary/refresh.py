@@ -68,7 +68,8 @@ from aspen.zones.draft.downgrade import propose_change, propose_zone
 from aspen.zones.secondary.catalog_state import active_membership
 from aspen.zones.secondary.full_transfer import require_secondary, stage_transfer
 from aspen.zones.secondary.sharing import check_free_space
-from aspen.zones.secondary.transfer_client import Difference, IncomingTransfer, TransferClient, parse_primary
+from aspen.zones.secondary.transfer_client import IncomingTransfer, TransferClient, parse_primary
+from aspen.zones.secondary.transfer_reader import Difference
 
 log = structlog.get_logger("aspen.dns.secondary")
 

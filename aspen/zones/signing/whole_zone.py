@@ -25,7 +25,7 @@ from aspen.dns.dnssec.verify import Fault, ZoneVerifier
 from aspen.dns.wire.message import Rcode
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.entry_checks import ZONEMD
-from aspen.dns.zones.import_checks import ImportRemark
+from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import Message, ZoneError
 from aspen.state.level import LEVELS

@@ -9,7 +9,7 @@ from typing import Literal
 
 from aspen.dns.wire.message import SOA
 from aspen.dns.zones.diff import is_same_soa
-from aspen.dns.zones.import_checks import ImportRemark
+from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import ZoneError
 from aspen.state.zones.reader import LmdbZones

@@ -34,7 +34,7 @@ from aspen.dns.zones.variants import (
 from aspen.dns.zones.zone import Node
 from aspen.state.settings import SettingDelete
 from aspen.state.zones.aliases import alias_owner
-from aspen.state.zones.apply import ANNOTATIONS_CHANGED, Refused
+from aspen.state.zones.apply import ANNOTATIONS_CHANGED
 from aspen.state.zones.change import AliasChanges, ZoneChange
 from aspen.state.zones.commands import (
     AnnotationChanges,
@@ -47,6 +47,7 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.content import count_records
 from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.refusal import Refused
 from aspen.state.zones.update import compute_update
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.draft.draft import Reset, VariantPlan

@@ -26,7 +26,7 @@ from aspen.errors import ZoneError, with_advice
 from aspen.state.idempotency.attempt import expect_changed_records
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
-from aspen.state.zones.apply import IMPORT_LOST, NO_ZONE, Refused, serial_conflict, serial_mismatch
+from aspen.state.zones.apply import IMPORT_LOST, NO_ZONE, serial_conflict, serial_mismatch
 from aspen.state.zones.change import ZoneChange
 from aspen.state.zones.commands import (
     LayerChanges,
@@ -43,6 +43,7 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.content import count_records
 from aspen.state.zones.reader import LmdbZone, LmdbZones
+from aspen.state.zones.refusal import Refused
 from aspen.state.zones.tables import ZoneInfo, ZoneTables
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.state.zones.variant_table import NOT_OUR_ZONE
