@@ -369,8 +369,11 @@ Advance = Callable[[int, int], None]
 
 
 @contextmanager
-def progress(label: str, total: int | None) -> Iterator[Advance]:
-    """Show a progress bar if standard error is a terminal. If `total` is None, show only the count."""
+def progress(label: str, total: int | None, *, start: int = 0, transient: bool = False) -> Iterator[Advance]:
+    """Show a progress bar if standard error is a terminal. If `total` is None, show only the count.
+
+    A `transient` bar is erased at the end.
+    """
     if not sys.stderr.isatty():
         yield lambda _increment, _done: None
         return
@@ -378,6 +381,7 @@ def progress(label: str, total: int | None) -> Iterator[Advance]:
     from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
     columns = (BarColumn(), TextColumn("{task.description}"), TimeRemainingColumn())
-    with Progress(*columns, console=Console(stderr=True)) as bar:
-        task = bar.add_task(f"{label} 0", total=total)
+    bar = Progress(*columns, console=Console(stderr=True), transient=transient)
+    task = bar.add_task(f"{label} {start}", total=total, completed=start)
+    with bar:
         yield lambda increment, done: bar.update(task, advance=increment, description=f"{label} {done}")

@@ -184,8 +184,15 @@ class ImportProgress(TypedDict):
     steps: int
 
 
+class ZoneProgress(TypedDict):
+    phase: Literal["linking", "receiving", "signing", "storing", "verifying"]
+    done: int
+    total: int | None
+
+
 class ImportList(TypedDict):
     imports: list[ImportProgress]
+    progress: NotRequired[ZoneProgress]
 
 
 class ImportRemark(TypedDict):

@@ -492,6 +492,17 @@ class NodeZones:
         """
         return max((running["records"] for running in await self._running_imports(zone)), default=0)
 
+    async def progress(self, zone: str) -> responses.ZoneProgress | None:
+        """Return how far the zone's import, transfer or signing has come, or None if none is running.
+
+        Ask the node that got the request. Other nodes, and older ones, report only the phase `storing`.
+        """
+        response: responses.ImportList = await self._call(zones.IMPORTS, zone)
+        if "progress" in response or not response["imports"]:
+            return response.get("progress")
+        records = max(running["records"] for running in response["imports"])
+        return {"phase": "storing", "done": records, "total": None}
+
     async def _running_imports(self, zone: str) -> list[responses.ImportProgress]:
         response: responses.ImportList = await self._call(zones.IMPORTS, zone)
         return response["imports"]

@@ -31,6 +31,8 @@ SEMAPHORE_HOLDERS: Final = 9_999
 
 # Progress displays are updated at this interval.
 CLIENT_PROGRESS_MS: Final = 200
+# An operation on a whole zone shows its progress once it has taken this long.
+CLIENT_PROGRESS_DELAY_MS: Final = 1_000
 
 # Long tables are printed in batches of this many rows.
 TABLE_BATCH_ROWS: Final = 1_000

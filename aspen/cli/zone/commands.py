@@ -37,6 +37,7 @@ from aspen.cli.zone import dnssec, history, tsig, variants
 from aspen.cli.zone.compare import compare
 from aspen.cli.zone.importing import import_zone
 from aspen.cli.zone.options import Name, ZoneSettings
+from aspen.cli.zone.progress import export_progress
 from aspen.cli.zone.secondary import (
     catalog_rows,
     consume,
@@ -327,14 +328,19 @@ def export(
     """Export a zone as a zone file. Exits 3 if the zone does not exist."""
     # Download to a temporary file first, so that a failed export never leaves a truncated zone file.
     with tempfile.TemporaryFile() as download:
+        lines = 0
 
         async def action(zones: NodeZones) -> None:
+            nonlocal lines
+            lines = 0
             download.seek(0)
             download.truncate()  # Discard any partial response from the previous node.
             async for chunk in zones.export_parts(name, consistency, differences=differences):
                 download.write(chunk)
+                lines += chunk.count(b"\n")
 
-        nodes.call_zones_async(action)
+        with export_progress(nodes, name, lambda: lines, differences=differences):
+            nodes.call_zones_async(action)
         size = download.tell()
         download.seek(0)
         if file == Path("-") and nodes.as_json:

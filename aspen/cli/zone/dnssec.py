@@ -15,6 +15,7 @@ from aspen.cli.common import Nodes, WritingNodes, print_json, print_table
 from aspen.cli.durations import days_to_seconds, duration
 from aspen.cli.failures import Exit
 from aspen.cli.zone.options import Name
+from aspen.cli.zone.progress import node_progress
 from aspen.errors import InputError
 
 if TYPE_CHECKING:
@@ -86,7 +87,9 @@ def secure(
         "nsec3param": nsec3param,
     }
     policy = {field: value for field, value in options.items() if value is not None}
-    _show_status(nodes, nodes.call_zones(lambda zones: zones.secure(name, policy)))
+    with node_progress(nodes, name):
+        status = nodes.call_zones(lambda zones: zones.secure(name, policy))
+    _show_status(nodes, status)
 
 
 def rollover(

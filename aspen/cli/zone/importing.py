@@ -11,10 +11,10 @@ import tempfile
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Annotated, Any, NamedTuple, NotRequired, TypeVar, cast
+from typing import IO, TYPE_CHECKING, Annotated, Any, NamedTuple, NotRequired, cast
 
 from aspen.cli.command import argument, option
-from aspen.cli.common import Nodes, Output, json_text, progress
+from aspen.cli.common import Nodes, Output, json_text
 from aspen.cli.dry_run import DryRunNodes
 from aspen.cli.failures import Exit
 from aspen.cli.findings import (
@@ -28,9 +28,10 @@ from aspen.cli.ptr import Publish
 from aspen.cli.table import pluralize
 from aspen.cli.zone.includes import IncludeExpander
 from aspen.cli.zone.options import Name, OnlyInViews
+from aspen.cli.zone.progress import node_progress
 from aspen.cli.zone.variants import IMPORT_SCOPES
 from aspen.errors import ClientError, InputError
-from aspen.limits import CLIENT_PROGRESS_MS, ZONE_AUTO_CHECK_RECORDS
+from aspen.limits import ZONE_AUTO_CHECK_RECORDS
 
 if TYPE_CHECKING:
     from aspen.client import responses
@@ -40,8 +41,6 @@ if TYPE_CHECKING:
         file: NotRequired[str]
         """The file that `line` refers to."""
 
-
-T = TypeVar("T")
 
 _LINT_RULE = "doubt"
 """The `rule` that the API reports for input that is valid but probably not what the user meant."""
@@ -187,7 +186,8 @@ def _import_with_confirmation(
     """
 
     def run(target: Nodes) -> responses.ZoneImported:
-        return target.call_zones_async(lambda zones: with_progress(zones, name, send(zones), line_count))
+        with node_progress(nodes, name, line_count):
+            return target.call_zones_async(send)
 
     if replace is not None or nodes.dry_run:
         return run(nodes)
@@ -279,25 +279,3 @@ def _open_seekable(file: Path) -> Iterator[tuple[IO[bytes], int]]:
             stream.seek(0)
         chunks = iter(lambda: stream.read(1 << 20), b"")
         yield stream, sum(chunk.count(b"\n") for chunk in chunks)
-
-
-async def with_progress(
-    zones: NodeZones, name: str, importing: Coroutine[Any, Any, T], line_count: int | None = None
-) -> T:
-    """Wait for an import while showing its progress. `line_count` estimates the number of records."""
-    import asyncio
-
-    import_task = asyncio.ensure_future(importing)
-    if sys.stderr.isatty():
-        with progress("records:", line_count) as advance:
-            shown_records = 0
-            while not import_task.done():
-                await asyncio.wait((import_task,), timeout=CLIENT_PROGRESS_MS / 1_000)
-                try:
-                    records = await zones.imported_so_far(name)
-                except ClientError:
-                    continue  # The import itself reports any real failure.
-                increment = records - shown_records
-                advance(increment, records)
-                shown_records = records
-    return await import_task

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Annotated
 from aspen.cli.command import option
 from aspen.cli.common import WritingNodes
 from aspen.cli.dry_run import DryRunNodes
-from aspen.cli.zone.importing import reporting_rejection, with_progress
+from aspen.cli.zone.importing import reporting_rejection
 from aspen.cli.zone.options import Name, OnlyInViews
+from aspen.cli.zone.progress import node_progress
 from aspen.errors import InputError
 
 if TYPE_CHECKING:
@@ -45,11 +46,9 @@ def secondary(
     `aspen zone retransfer` afterwards.
     """
     settings = {"views": views} if views else None
-    with reporting_rejection(nodes):
+    with reporting_rejection(nodes), node_progress(nodes, name):
         result = nodes.call_zones_async(
-            lambda zones: with_progress(
-                zones, name, zones.make_secondary(name, primary, replace=replace, settings=settings)
-            )
+            lambda zones: zones.make_secondary(name, primary, replace=replace, settings=settings)
         )
     nodes.show(result, f"{result['name']} is a secondary of {', '.join(primary)}, serial {result['serial']}")
     for warning in result.get("warnings", ()):
@@ -71,8 +70,8 @@ def retransfer(nodes: DryRunNodes, name: Name) -> None:
 
     If the transfer fails, the zone is unchanged.
     """
-    with reporting_rejection(nodes):
-        result = nodes.call_zones_async(lambda zones: with_progress(zones, name, zones.retransfer(name)))
+    with reporting_rejection(nodes), node_progress(nodes, name):
+        result = nodes.call_zones_async(lambda zones: zones.retransfer(name))
     nodes.show(
         result, f"transferred {result['name']}: serial {result['serial']}, {result['records']} records"
     )
@@ -105,11 +104,9 @@ def consume(
         nodes.show(zone, f"deleting the zones that have left {zone['name']}")
     else:
         networks = [network for network in query_acl if network] if query_acl else None
-        with reporting_rejection(nodes):
+        with reporting_rejection(nodes), node_progress(nodes, name):
             zone = nodes.call_zones_async(
-                lambda zones: with_progress(
-                    zones, name, zones.consume_catalog(name, primary or (), query_acl=networks)
-                )
+                lambda zones: zones.consume_catalog(name, primary or (), query_acl=networks)
             )
         nodes.show(
             zone, f"consuming {zone['name']}; to see its members, run `aspen zone show {zone['name']}`"

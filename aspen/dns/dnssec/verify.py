@@ -156,6 +156,7 @@ class ZoneVerifier:
         """The number of names found so far that have an NSEC3 record."""
         self._opted_out: list[bytes] = []
         """Names without an NSEC3 record. Opt-out permits this only if no signed name is below them."""
+        self.checked_names = 0
         self.expires_s = now_s + _MAX_VALIDITY_S
         """The earliest time at which some RRset will no longer be validly signed."""
 
@@ -190,6 +191,7 @@ class ZoneVerifier:
                 yield from self._check_nsec(previous, previous_types, owner)
             previous = owner
             previous_types = types | dnssec.keys()
+            self.checked_names += 1
             yield None
         if zone.nsec3param:
             yield from self._check_nsec3_chain()

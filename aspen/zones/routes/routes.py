@@ -64,6 +64,7 @@ from aspen.zones.secondary.catalog_admin import CatalogAdmin
 from aspen.zones.secondary.catalog_state import ConsumedCatalogs, public_catalog_warnings
 from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
 from aspen.zones.signing.previous_nsec3 import inherit_nsec3param
+from aspen.zones.signing.progress import ZoneProgress
 from aspen.zones.user_zone import export_zone, read_owner, read_user_type
 from aspen.zones.variants.stage import require_view
 
@@ -253,9 +254,16 @@ class ZoneRoutes:
         progress = [
             types.ImportProgress(stage.records, stage.next_sequence) for stage in self._zones.imports(apex)
         ]
-        progress += [types.ImportProgress(records) for records in self._transfers.progress(apex)]
+        received = self._transfers.progress(apex)
+        current = self._changes.signing.jobs.progress(apex)
+        if current is None and progress:  # A transfer is stored only after it has arrived completely.
+            stored = sum(stage.records for stage in progress)
+            current = ZoneProgress("storing", stored, max(received, default=None))
+        elif current is None and received:
+            current = ZoneProgress("receiving", max(received))
+        progress += [types.ImportProgress(records) for records in received]
         call.headers = freshness_headers(self._proposer) | call.headers
-        return types.ImportList(tuple(progress))
+        return types.ImportList(tuple(progress), current or msgspec.UNSET)
 
     async def import_zone(self, call: Call, name: ZoneName) -> types.ZoneImported:
         query = call.query

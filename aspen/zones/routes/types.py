@@ -22,6 +22,7 @@ from aspen.zones.bulk.ptr import PtrOffer
 from aspen.zones.dnssec.admin import SigningKeyDetails
 from aspen.zones.edit.expected import Change
 from aspen.zones.secondary.catalog_state import ConsumerStatus
+from aspen.zones.signing.progress import ZoneProgress
 from aspen.zones.user_zone import UserRRset
 
 
@@ -143,6 +144,8 @@ class ImportProgress(msgspec.Struct, frozen=True):
 
 class ImportList(msgspec.Struct, frozen=True):
     imports: tuple[ImportProgress, ...]
+    progress: ZoneProgress | msgspec.UnsetType = msgspec.UNSET
+    """The current phase of a running import, transfer or signing."""
 
 
 class RRsetDifference(msgspec.Struct, frozen=True):

@@ -21,7 +21,7 @@ import msgspec
 
 from aspen import limits
 from aspen.base.tasks import Pace
-from aspen.dns.dnssec.records import GENERATED_TYPES
+from aspen.dns.dnssec.records import GENERATED_TYPES, NSEC3
 from aspen.dns.dnssec.rollover import ZoneKeys, foreign_key_records
 from aspen.dns.dnssec.signer import PreviousRecords, ZoneSigner, sign_zone
 from aspen.dns.zones.entry_checks import DNSSEC_TYPES, SIGNED
@@ -56,6 +56,7 @@ from aspen.zones.draft.conflicts import CONFLICT, ZoneLocks, is_conflict, repeat
 from aspen.zones.draft.downgrade import propose_change
 from aspen.zones.draft.staging import Upload
 from aspen.zones.signing.incremental import ChangeSigner, dnssec_difference
+from aspen.zones.signing.progress import RunningJobs, ZoneProgress
 from aspen.zones.signing.variants import (
     Nodes,
     VariantSigner,
@@ -91,6 +92,7 @@ class SigningJob:
     store: TableStore
     change_signer: ChangeSigner
     locks: ZoneLocks
+    jobs: RunningJobs
     apex: bytes
     snapshot: Txn
     """The read transaction that holds the records to sign."""
@@ -108,6 +110,7 @@ class SigningJob:
             self._content_id = staged_content_id(self._tables, self.imported.content.staged)
         self._uploads: dict[str, Upload] = {}
         """The uploaded DNSSEC records, by view."""
+        self._progress = ZoneProgress("signing", total=self._record_count())
 
     async def __aenter__(self) -> SigningJob:
         return self
@@ -118,8 +121,12 @@ class SigningJob:
 
     async def run(self, previous: PreviousRecords | None) -> ZoneResult:
         """Sign the zone. A conflict means that it has changed too much, and needs a newer snapshot."""
+        with self.jobs.report(self.apex, self._progress):
+            return await self._sign_and_activate(previous)
+
+    async def _sign_and_activate(self, previous: PreviousRecords | None) -> ZoneResult:
         nodes = sign_zone(self.apex, self._unsigned_nodes(), self._signer(self.snapshot), previous)
-        await self._stage(_NO_VIEW, nodes)
+        await self._stage(_NO_VIEW, self._counting_links(nodes))
         for view, chain in self._chains_to_stage(await asyncio.to_thread(self._sign_variants)):
             await self._stage(view, iter(chain.items()))
         try:
@@ -152,6 +159,22 @@ class SigningJob:
             foreign_keys = foreign_key_records(self.apex, apex_dnssec, self.keys)
         return self.change_signer.signer(self.apex, self.keys, foreign_keys, self.nsec3param)
 
+    def _record_count(self) -> int:
+        stage = None if self.imported is None else self._tables.stage(self.imported.content.staged.stage_id)
+        return (stage or self._tables.counters(self._zone.zone_id)).records
+
+    def _counting_links(self, nodes: Iterator[tuple[bytes, Node]]) -> Iterator[tuple[bytes, Node]]:
+        """Report the NSEC3 chain as a phase of its own. It follows the names, and has a link for each."""
+        progress = self._progress
+        for count, (owner, node) in enumerate(nodes):
+            if NSEC3 in node:
+                if progress.phase != "linking":
+                    progress.phase = "linking"
+                    progress.done = 0
+                    progress.total = count
+                progress.done += 1
+            yield owner, node
+
     def _unsigned_nodes(self) -> Iterator[tuple[bytes, Node]]:
         for relative, node in walk_content(self.snapshot, self._tables.rrsets, self._content_id):
             forbidden_types = DNSSEC_TYPES if relative else _FORBIDDEN_AT_APEX
@@ -163,6 +186,7 @@ class SigningJob:
                     ),
                     rule=SIGNED,
                 )
+            self._progress.done += sum(len(rrset.rdatas) for rrset in node.values())
             yield relative + self.apex, node
 
     def _sign_variants(self) -> dict[str, Nodes]:

@@ -87,6 +87,7 @@ class SigningStage:
         self.keys = KeyStore(LmdbSettings(zones.store), encryptor)
         self._change_signer = ChangeSigner(zones.store, self.keys, now_s)
         self._full_signer = FullZoneSigner(proposer, zones, self._change_signer, locks)
+        self.jobs = self._full_signer.jobs
         self._queues: dict[bytes, deque[_QueuedChange]] = {}
         """The queue of each signed zone that has changes in progress, keyed by apex."""
         self._tasks = Tasks()

@@ -51,6 +51,7 @@ from aspen.zones.draft.staging import Upload
 from aspen.zones.signing.denial import choose_nsec3param
 from aspen.zones.signing.incremental import ChangeSigner
 from aspen.zones.signing.job import Import, SigningJob, paced, staged_content_id, zone_info
+from aspen.zones.signing.progress import RunningJobs, ZoneProgress
 
 PRESIGNED: Final = "presigned"
 """The rule reported for a change to a presigned zone, and for invalid signatures in a presigned import."""
@@ -72,7 +73,8 @@ class FullZoneSigner:
         self._zones = zones
         self._store = zones.store
         self._change_signer = change_signer
-        self._new_job = partial(SigningJob, proposer, zones.store, change_signer, locks)
+        self.jobs = RunningJobs()
+        self._new_job = partial(SigningJob, proposer, zones.store, change_signer, locks, self.jobs)
 
     async def sign(self, apex: bytes, policy: PolicyChange) -> ZoneResult:
         """Sign a zone, unless Aspen signs it with the requested chain.
@@ -161,7 +163,7 @@ class FullZoneSigner:
         pace = Pace()
         faults: list[Fault] = []
         uploads = [Upload(self._proposer, command.apex, pace, content) for content in staged]
-        with self._store.read() as txn:
+        with self._store.read() as txn, self.jobs.report(command.apex, ZoneProgress("verifying")) as progress:
             tables = ZoneTables(self._store, txn)
             content_id = staged_content_id(tables, command.content)
             signatures_id = staged_content_id(tables, command.signatures)
@@ -174,6 +176,7 @@ class FullZoneSigner:
                 LmdbZone(self._store, txn, command.apex, info), int(self._change_signer.now_s())
             )
             async for fault in paced(verifier.faults(), pace, uploads):
+                progress.done = verifier.checked_names
                 if fault:
                     faults.append(fault)
                 if len(faults) == limits.ZONE_FILE_ERRORS:
