@@ -82,9 +82,12 @@ def key_to_name(key: bytes) -> bytes:
     if not key:
         return b""
     labels = key.split(_SEPARATOR)
-    if b"\1" in key:
+    if 1 in key:
         labels = [label.replace(b"\1\1", b"\0").replace(b"\1\2", b"\1") for label in labels]
-    return b"".join(bytes((len(label),)) + label for label in reversed(labels))
+    name = b""
+    for label in labels:
+        name = len(label).to_bytes(1, "big") + label + name
+    return name
 
 
 def encode_node(node: Node) -> bytes:
