@@ -190,7 +190,17 @@ class Nodes(Output):
         return asyncio.run(self._with_failover(lambda addr: NodeClient(addr, token=self.token), action))
 
     def call_zones_async(self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
-        return self.call_async(lambda client: action(self._zones(client)))
+        """Like `call_zones`, for an action that needs an event loop."""
+        import asyncio
+
+        from aspen.client.plain import ThreadedNodeClient
+
+        return asyncio.run(
+            self._with_failover(
+                lambda addr: nullcontext(ThreadedNodeClient(addr, token=self.token)),
+                lambda client: action(self._zones(client)),
+            )
+        )
 
     def call_kv_async(self, action: Callable[[KvCalls], Awaitable[T]]) -> T:
         """Run `action` in an event loop, with an asynchronous client that fails over like `kv`."""

@@ -305,6 +305,16 @@ print(sys.modules.keys() & "asyncio aiohttp pydantic rich structlog yarl aspen.c
     assert subprocess.check_output([sys.executable, "-c", script], text=True).splitlines()[-1] == "set()"
 
 
+@pytest.mark.parametrize("line", ["import a.test -", "export a.test", "secondary a.test --primary 127.0.0.1"])
+def test_whole_zone_commands_do_not_import_aiohttp(fake_node, line):
+    command = [sys.executable, "-X", "importtime", "-m", "aspen.cli.main", "zone", *line.split()]
+    completed = subprocess.run(
+        [*command, "--addr", fake_node.url], input=b"", capture_output=True, check=False
+    )
+    assert b"aspen.client.connection" in completed.stderr
+    assert b"aiohttp" not in completed.stderr
+
+
 @pytest.mark.parametrize("line", ["--help", "version", "config show"])
 def test_broken_pipe_exits_silently(line):
     """This happens when the output is piped into `head -1`."""

@@ -340,7 +340,7 @@ def export(
                 lines += chunk.count(b"\n")
 
         with export_progress(nodes, name, lambda: lines, differences=differences):
-            nodes.call_zones_async(action)
+            nodes.call_zones(action)
         size = download.tell()
         download.seek(0)
         if file == Path("-") and nodes.as_json:

@@ -202,7 +202,7 @@ def _import_with_confirmation(
             raise
         # Without a dry run, there is no telling what would be lost. Save a copy of the zone instead.
         with tempfile.NamedTemporaryFile(prefix="aspen-", suffix=".zone", delete=False) as backup:
-            backup.write(nodes.call_zones_async(lambda zones: zones.export(name)))
+            backup.write(nodes.call_zones(lambda zones: zones.export(name)))
         print(
             f"warning: {error}. The import may remove records without asking. "
             f"A copy of the old zone is saved in {backup.name}",
