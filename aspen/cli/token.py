@@ -6,9 +6,11 @@ import time
 from typing import TYPE_CHECKING, Annotated
 
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Nodes, WritingNodes
+from aspen.cli.common import Nodes, WritingNodes, read_stdin
 from aspen.cli.durations import days_to_seconds, duration
 from aspen.cli.names import resource_argument, rule_argument
+from aspen.errors import ConfigError
+from aspen.limits import HTTP_CONTROL_BYTES
 
 if TYPE_CHECKING:
     from aspen.client import requests, responses
@@ -16,9 +18,35 @@ if TYPE_CHECKING:
 app = Group("Manage API tokens with limited permissions.\n\nPass them with --token, like the admin token.")
 
 Name = Annotated[str, argument("NAME", "Name of the token. May contain a-z, 0-9, - and _.")]
+_COLUMNS = ("token", "reads", "writes", "until", "only")
 _RESOURCES = (
     "zone:NAME, zone-only:NAME (without variants), zone:* (all zones), keys:PREFIX, packets, cluster "
     "or queries (those of the readable zones)"
+)
+Read = Annotated[
+    list[str] | None,
+    option("RESOURCE", f"Grant read access to {_RESOURCES}. Repeatable.", parser=resource_argument),
+]
+Write = Annotated[
+    list[str] | None,
+    option("RESOURCE", "Grant read and write access. Same values as --read.", parser=resource_argument),
+]
+Only = Annotated[
+    list[str] | None,
+    option(
+        "'NAME TYPE'",
+        "Restrict writes in the --write zones to matching records, such as '_acme-challenge.* TXT' "
+        "or 'home.example.com A,AAAA'. Repeatable.",
+        parser=rule_argument,
+    ),
+]
+SecretStdin = Annotated[
+    bool, option("--secret-stdin", "Read a random secret from standard input. The token is NAME.SECRET.")
+]
+_DAYS = option(
+    "DURATION",
+    "Lifetime of the token, in days or with a unit, as in 12h. 0 means forever.",
+    parser=duration("d", maximum=3_650),
 )
 
 
@@ -26,31 +54,11 @@ _RESOURCES = (
 def create(
     nodes: Nodes,
     name: Name,
-    read: Annotated[
-        list[str] | None,
-        option("RESOURCE", f"Grant read access to {_RESOURCES}. Repeatable.", parser=resource_argument),
-    ] = None,
-    write: Annotated[
-        list[str] | None,
-        option("RESOURCE", "Grant read and write access. Same values as --read.", parser=resource_argument),
-    ] = None,
-    days: Annotated[
-        float,
-        option(
-            "DURATION",
-            "Lifetime of the token, in days or with a unit, as in 12h. 0 means forever.",
-            parser=duration("d", maximum=3_650),
-        ),
-    ] = 0,
-    only: Annotated[
-        list[str] | None,
-        option(
-            "'NAME TYPE'",
-            "Restrict writes in the --write zones to matching records, such as '_acme-challenge.* TXT' "
-            "or 'home.example.com A,AAAA'. Repeatable.",
-            parser=rule_argument,
-        ),
-    ] = None,
+    read: Read = None,
+    write: Write = None,
+    days: Annotated[float, _DAYS] = 0,
+    only: Only = None,
+    secret_stdin: SecretStdin = False,
 ) -> None:
     """Create a token and print it. It cannot be shown again."""
     request: requests.NewToken = {
@@ -60,8 +68,39 @@ def create(
     }
     if only:  # Older nodes reject this field.
         request["only"] = only
+    if secret_stdin:
+        request["secret"] = read_stdin(HTTP_CONTROL_BYTES)
     created = nodes.call(lambda client: client.token_put(name, request))
-    nodes.show(created, created["token"])
+    nodes.show(created, f"created {name}: the token is {name}.SECRET" if secret_stdin else created["token"])
+
+
+@app.command("set", example="aspen token set deploy --write zone:example.com --write zone:example.net")
+def set_token(
+    nodes: WritingNodes,
+    name: Name,
+    read: Read = None,
+    write: Write = None,
+    days: Annotated[float | None, _DAYS] = None,
+    only: Only = None,
+    secret_stdin: SecretStdin = False,
+) -> None:
+    """Change a token's permissions, lifetime or secret. Exits 3 if it does not exist.
+
+    With --read or --write, all permissions are replaced, including the rules of --only.
+    """
+    change: requests.TokenChange = {}
+    if read or write:
+        change = {"read": read or [], "write": write or [], "only": []}
+    if only:
+        change["only"] = only
+    if days is not None:
+        change["expires_in_s"] = days_to_seconds(days)
+    if secret_stdin:
+        change["secret"] = read_stdin(HTTP_CONTROL_BYTES)
+    if not change:
+        raise ConfigError("nothing to change: use --read, --write, --only, --days or --secret-stdin")
+    changed = nodes.call(lambda client: client.token_change(name, change))
+    nodes.show_table(changed, _COLUMNS, [_row(changed)])
 
 
 @app.command("list")
@@ -69,7 +108,7 @@ def list_tokens(nodes: Nodes) -> None:
     """List the tokens and their permissions. Secrets are not shown."""
     tokens = nodes.call(lambda client: client.tokens())
     rows = [_row(token) for token in tokens]
-    nodes.show_table({"tokens": tokens}, ("token", "reads", "writes", "until", "only"), rows)
+    nodes.show_table({"tokens": tokens}, _COLUMNS, rows)
 
 
 @app.command()

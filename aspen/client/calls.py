@@ -21,6 +21,7 @@ from aspen import errors
 from aspen.base.aliases import renamed_keyword
 from aspen.base.files import DECODE_ERRORS
 from aspen.base.text import keys_to_bytes, pairs_to_bytes, to_bytes, to_optional_bytes
+from aspen.client.conditions import condition_query
 from aspen.client.idempotency import Send, current_keys
 from aspen.limits import (
     AUDIT_PAGE_DEFAULT,
@@ -39,6 +40,7 @@ from aspen.operations import (
     Operation,
     admin,
     bulk,
+    conditions,
     folders,
     grants,
     idempotency,
@@ -249,6 +251,8 @@ def explaining_old_node(client: KvCalls, operation: Operation) -> Iterator[None]
         if operation is zones.CHANGE and unknown_input(error) == "ptr":
             reason = f"the version at {base} can't change PTR records along with addresses"
             raise errors.ClientError(0, "no_ptr", reason) from None
+        if operation is admin.CREATE_TOKEN and (field := unknown_input(error)) in ("secret", "expires_s"):
+            raise _too_old_error(base, f"field `{field}` for tokens", "unsupported", error.status) from None
         # If an older node mistakes the path for the key of a pkarr packet, it may reject the method.
         if error.code != "method_not_allowed" and not str(error).startswith(_UNKNOWN_ROUTE):
             raise
@@ -475,15 +479,16 @@ class KvCalls:
         # `body.kind` is the JSON type of the body. For a raw body, it is a mapping of media types instead.
         if operation.body is not None and not isinstance(operation.body.kind, Mapping):
             body = msgspec.json.encode(body)
+        condition = condition_query(operation)
 
         async def send(key_headers: Mapping[str, str]) -> HttpResponse:
             return await self.call(
                 operation.method,
                 build_path(operation, *names),
-                build_query(operation, **query),
+                build_query(operation, **query, **condition),
                 body=body,
                 headers={**(headers or {}), **key_headers} if key_headers else headers,
-                repeat=operation.repeatable,
+                repeat=operation.repeatable and not condition,  # A repeat would fail on its own change.
                 timeout_ms=timeout_ms,
             )
 
@@ -501,6 +506,11 @@ class KvCalls:
     ) -> AsyncGenerator[kv_types.Changes, None]:
         """Yield the changes to the keys under `prefix`, or to a single `key`, from revision `start`."""
         raise NotImplementedError
+
+    async def fingerprint(self, kind: str, name: str) -> str:
+        """Return the fingerprint of an object, for `if_unchanged`. Get it before you read the object."""
+        response = await self.perform(conditions.FINGERPRINT, conditions.Fingerprint, kind_=kind, name=name)
+        return response.fingerprint
 
     # --- single keys --------------------------------------------------------------------------
 
@@ -1028,12 +1038,23 @@ class NodeCalls(KvCalls):
         """Create an API token.
 
         `new` is the request body. Its fields `read` and `write` list the resources that the token may access.
+        Unless it has a `secret`, the node generates one.
 
         The token's secret appears only in this response. Raises `ClientError` with status 409 if a token with
         this name already exists.
         """
         response = await self.perform(admin.CREATE_TOKEN, Json, name, body=new)
         return cast("responses.TokenInfo", response)
+
+    async def token_change(self, name: str, change: requests.TokenChange) -> responses.TokenInfo:
+        """Replace some of a token's fields in one step. Raises `ClientNotFound` if it doesn't exist."""
+        return cast("responses.TokenInfo", await self.perform(admin.CHANGE_TOKEN, Json, name, body=change))
+
+    async def token_verify(self, name: str, secret: str) -> bool:
+        """Return True if a token has this secret. Raises `ClientNotFound` if it doesn't exist."""
+        body: requests.TokenCandidate = {"secret": secret}
+        response = await self.perform(admin.VERIFY_TOKEN, Json, name, body=body)
+        return cast("responses.TokenVerified", response)["matches"]
 
     async def token_delete(self, name: str) -> responses.TokenRevoked:
         """Revoke an API token. Raises `ClientNotFound` if it doesn't exist."""

@@ -6,6 +6,7 @@ from aspen.client.calls import op_delete as op_delete
 from aspen.client.calls import op_get as op_get
 from aspen.client.calls import op_put as op_put
 from aspen.client.cluster import Client as Client
+from aspen.client.conditions import if_unchanged as if_unchanged
 from aspen.client.coordination import Barrier as Barrier
 from aspen.client.coordination import Counter as Counter
 from aspen.client.coordination import Election as Election

@@ -227,6 +227,21 @@ class NewToken(TypedDict):
     write: NotRequired[Sequence[str]]
     expires_in_s: NotRequired[int]
     only: NotRequired[Sequence[str]]
+    expires_s: NotRequired[int]
+    secret: NotRequired[str | None]
+
+
+class TokenChange(TypedDict):
+    read: NotRequired[Sequence[str] | None]
+    write: NotRequired[Sequence[str] | None]
+    expires_in_s: NotRequired[int | None]
+    only: NotRequired[Sequence[str] | None]
+    expires_s: NotRequired[int | None]
+    secret: NotRequired[str | None]
+
+
+class TokenCandidate(TypedDict):
+    secret: str
 
 
 class GrantedAccess(TypedDict):

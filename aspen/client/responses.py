@@ -695,6 +695,10 @@ class TokenList(TypedDict):
     tokens: list[TokenInfo]
 
 
+class TokenVerified(TypedDict):
+    matches: bool
+
+
 class TokenRevoked(TypedDict):
     name: str
 

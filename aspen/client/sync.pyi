@@ -68,6 +68,8 @@ class SyncClient:
         Raises `ClientNotFound` if it doesn't exist, and `ClientCompareFailed` if it doesn't match `if_value`
         or `if_mod_revision`.
         """
+    def fingerprint(self, kind: str, name: str) -> str:
+        """Return the fingerprint of an object, for `if_unchanged`. Get it before you read the object."""
     def get(
         self, key: str | bytes, consistency: str = "consistent", *, revision: int | None = None
     ) -> KvEntry:

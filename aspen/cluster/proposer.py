@@ -16,8 +16,9 @@ from aspen.raft.core.admission import read_marker
 from aspen.raft.node.cluster import Consensus
 from aspen.state.audit.actor import is_requested
 from aspen.state.commands import Command, Result, encode_command, validate_command
-from aspen.state.idempotency.attempt import current_attempt, skip_applied_change
+from aspen.state.idempotency.attempt import current_attempt, pending_condition, skip_applied_change
 from aspen.state.idempotency.commands import Step
+from aspen.state.idempotency.conditions import ConditionalResult
 from aspen.state.kv.commands import KvPlainCommand
 from aspen.state.level import required_level
 from aspen.state.ports import Consistency, Freshness, require_data
@@ -48,8 +49,9 @@ class ClusterProposer:
 
     async def propose(self, command: Command) -> Result:
         attempt = current_attempt()
-        if attempt is not None and not _is_step(command):
-            attempt = None
+        condition = pending_condition()
+        if (attempt is not None or condition is not None) and not _is_step(command):
+            attempt = condition = None
         if attempt is not None and (earlier := skip_applied_change()) is not None:
             return SettingResult(changed=True) if isinstance(command, SettingCommand) else earlier
         await self.check(command)
@@ -57,9 +59,13 @@ class ClusterProposer:
             command = await self.auditor.wrap(command)
         if attempt is not None:
             command = attempt.wrap(cast("Step", command))
+        if condition is not None:
+            command = condition.wrap(cast("Step", command))
         result = await self.consensus.propose(encode_command(command), repeat_if_lost=is_requested())
         if isinstance(result, bytes):  # The leader rejected the command, and logged this marker in its place.
             raise _rejection_error(result)
+        if condition is not None and isinstance(result, ConditionalResult):
+            result = condition.unwrap(result)
         invariant(isinstance(result, Result), "the state machine returned an unknown result")
         if attempt is not None:
             attempt.observe(result)
@@ -132,7 +138,7 @@ class _CallbackWaiter:
 
 
 def _is_step(command: Command) -> bool:
-    """Return True if a request's idempotency key covers a command. Each attempt has its own uploads."""
+    """Return True if a request's key and condition cover a command. Each attempt has its own uploads."""
     if isinstance(command, ZoneCommand):
         return not isinstance(unwrap(command).command, Housekeeping)
     return isinstance(command, SettingCommand | KvPlainCommand)

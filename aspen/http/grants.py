@@ -68,7 +68,10 @@ GRANTS: Final = SettingKind(
 
 def parse_subject(path_untrusted: str) -> str:
     """Parse a percent-encoded subject. Raises `InputError`."""
-    subject = unquote(path_untrusted).decode("utf-8", "surrogateescape")
+    return check_subject(unquote(path_untrusted).decode("utf-8", "surrogateescape"))
+
+
+def check_subject(subject: str) -> str:
     kind, _, name = subject.partition(":")
     if kind not in ("user", "group") or not name:
         raise InputError(f"{subject[:100]!r} is not a subject: use user:NAME or group:NAME")

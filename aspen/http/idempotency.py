@@ -99,7 +99,7 @@ class _KeyedRequest:
 
     async def read_rest(self) -> bool:
         """Complete the digest. Return False if that is impossible, because the upload has failed."""
-        await _drain_upload(self.call)
+        await self.call.drain_upload()
         return self._is_complete
 
     async def _hashed(self, chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
@@ -133,7 +133,7 @@ class IdempotentRequests:
         """Answer a write that has the header. `respond` runs its handler."""
         operation = call.route.operation
         if AUTOMATIC in call.request.headers and not self._has_room_for_automatic_key():
-            await _drain_upload(call)  # A client that is still sending would never read the refusal.
+            await call.drain_upload()
             raise KeyValueStoreError.TooMany("there is no room for automatic idempotency keys")
         if operation.idempotency is Idempotency.KV:
             return await respond()
@@ -251,12 +251,6 @@ class IdempotentRequests:
                 raise
             # The key was stored with the change, so the response is true and a repeat is safe.
             log.info("response_not_stored", route=call.route.operation.route, reason=repr(error))
-
-
-async def _drain_upload(call: Call) -> None:
-    if call.upload is not None:
-        async for _ in call.upload:
-            pass
 
 
 async def _run_handler(request: _KeyedRequest, attempt: Attempt) -> web.StreamResponse:

@@ -1,4 +1,4 @@
-"""Scoped tokens, and the `/v1/tokens` routes that create, list and revoke them.
+"""Scoped tokens, and the `/v1/tokens` routes that create, list, change and revoke them.
 
 A token has the format `<name>.<secret>`. The replicated setting `token/<name>` stores only a hash of the
 secret, so neither the Raft log nor a backup can be used to authenticate.
@@ -6,17 +6,19 @@ secret, so neither the Raft log nor a backup can be used to authenticate.
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import hmac
 import math
 import re
 import secrets
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Annotated, Final
 
 import msgspec
 import structlog
 
+from aspen.base.token_secrets import SECRET_FORMAT, bare_secret, parse_secret
 from aspen.dns.dnssec.rollover import format_utc_time
 from aspen.errors import FieldError, HttpError
 from aspen.http.permissions import (
@@ -27,16 +29,21 @@ from aspen.http.permissions import (
     validate_permissions,
 )
 from aspen.http.server.routing import Call, Caller, Router
-from aspen.limits import TOKEN_MAX_LIFETIME_S, TOKENS
+from aspen.limits import TOKEN_CHANGE_ATTEMPTS, TOKEN_MAX_LIFETIME_S, TOKENS
 from aspen.operations import admin as operations
+from aspen.state.idempotency.attempt import part_of
+from aspen.state.level import SUPPLIED_SECRETS_LEVEL
 from aspen.state.ports import Consistency, Proposer, propose_setting, require_data
-from aspen.state.setting_kinds import Description, Properties, SettingKind, json_codec
+from aspen.state.setting_kinds import RAW, Description, Properties, Setting, SettingKind, json_codec
 from aspen.state.settings import LmdbSettings
 
 log = structlog.get_logger("aspen.http")
 
 _NAME: Final = re.compile(r"[a-z0-9]([a-z0-9_-]{0,62})", re.ASCII)
 _SECRET_BYTES: Final = 32
+
+_Lifetime = Annotated[int, msgspec.Meta(ge=0, le=TOKEN_MAX_LIFETIME_S)]
+_UnixTime = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class _StoredToken(msgspec.Struct, frozen=True):
@@ -52,10 +59,43 @@ class NewToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     read: tuple[str, ...] = ()
     write: tuple[str, ...] = ()
-    expires_in_s: Annotated[int, msgspec.Meta(ge=0, le=TOKEN_MAX_LIFETIME_S)] = 0
+    expires_in_s: _Lifetime = 0
     """Lifetime in seconds, or 0 for no expiry."""
     only: tuple[str, ...] = ()
     """Rules (`NAME TYPE,TYPE`) that restrict which records the token may change. Empty means all records."""
+    expires_s: _UnixTime = 0
+    """Expiry as a Unix time, instead of `expires_in_s`."""
+    secret: str | None = None
+    """A random secret in hex or base64, or the whole token. If omitted, the node generates one."""
+
+    def __repr__(self) -> str:
+        return "NewToken(…)"  # Leave out the secret.
+
+
+class TokenChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The fields of `NewToken` that are to be replaced."""
+
+    read: tuple[str, ...] | None = None
+    write: tuple[str, ...] | None = None
+    expires_in_s: _Lifetime | None = None
+    only: tuple[str, ...] | None = None
+    expires_s: _UnixTime | None = None
+    secret: str | None = None
+
+    def __repr__(self) -> str:
+        return "TokenChange(…)"  # Leave out the secret.
+
+
+class TokenCandidate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    secret: str
+    """The secret, or the whole token."""
+
+    def __repr__(self) -> str:
+        return "TokenCandidate(…)"  # Leave out the secret.
+
+
+class TokenVerified(msgspec.Struct, frozen=True):
+    matches: bool
 
 
 class UserInfo(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -73,7 +113,7 @@ class TokenInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     created_s: int
     expires_s: int = 0
     token: str = ""
-    """The token itself. It is returned only once, on creation."""
+    """The token itself. It is returned only once, on creation, and only if the node has generated it."""
     only: tuple[str, ...] = ()
     admin: bool = False  # Set only by `/v1/tokens/self`, when the caller has full access.
     user: UserInfo | None = None
@@ -95,20 +135,33 @@ def _describe_token(token: _StoredToken) -> Properties:
 
 
 STORED_TOKENS: Final = SettingKind(
-    "token/", json_codec(_StoredToken), audit=Description("token", _describe_token), skips_undecodable=True
+    "token/",
+    json_codec(_StoredToken),
+    audit=Description("token", _describe_token, hidden_change="secret: replaced"),
+    skips_undecodable=True,
 )
+HAS_SUPPLIED_SECRETS: Final = Setting("supplied-token-secrets", RAW, is_bookkeeping=True)
+"""Exists once a user has supplied a secret. Until then, a bearer token of that format is someone else's."""
 
 
 class Tokens:
     """Validates scoped tokens against the local replica and serves the token routes."""
 
     def __init__(
-        self, proposer: Proposer, settings: LmdbSettings, now_s: Callable[[], float], sign_out_url: str | None
+        self,
+        proposer: Proposer,
+        settings: LmdbSettings,
+        now_s: Callable[[], float],
+        sign_out_url: str | None,
+        is_admin_token: Callable[[bytes], bool],
     ) -> None:
         self._sign_out_url = sign_out_url
         self._proposer = proposer
         self._now_s = now_s
         self._settings = settings
+        self._is_admin_token = is_admin_token
+        self._lock = asyncio.Lock()
+        """Queues the changes on this node, so that they don't make each other start over."""
 
     def find(self, bearer_untrusted: bytes) -> ScopedCaller | None:
         """Return the permissions of a token, or None if it is invalid.
@@ -131,7 +184,15 @@ class Tokens:
 
         return ScopedCaller(name, stored.rights, is_valid) if is_valid() else None
 
+    def may_be_supplied(self, bearer_untrusted: bytes) -> bool:
+        """Return True if an invalid token may once have been valid, with a secret that a user supplied."""
+        name, _, secret = bearer_untrusted.decode("latin-1").partition(".")
+        has_format = bool(_NAME.fullmatch(name) and SECRET_FORMAT.fullmatch(secret))
+        return has_format and HAS_SUPPLIED_SECRETS.exists(self._settings)
+
     def add_routes(self, router: Router) -> None:
+        # The other routes would match the path of the first one too.
+        router.add({operations.VERIFY_TOKEN: self.verify, operations.CHANGE_TOKEN: self.change})
         router.add({operations.TOKENS: self.get_all, operations.CREATE_TOKEN: self.create})
         router.add({operations.REVOKE_TOKEN: self.revoke, operations.OWN_TOKEN: self.get_own})
 
@@ -154,23 +215,55 @@ class Tokens:
         return _token_info(call.caller.name, stored)
 
     async def create(self, call: Call, name: str, body: NewToken) -> TokenInfo:
-        if not _NAME.fullmatch(name):
-            raise FieldError("name", "a token name must be 1 to 63 characters from a-z, 0-9, - and _")
-        rights = validate_permissions(body.read, body.write, body.only)
-        check_self_contained(body.read + body.write)
-        await require_supported(self._proposer, body.read + body.write)
+        check_token_name(name)
+        rights = await self._check_rights(body.read, body.write, body.only)
         if len(STORED_TOKENS.keys(self._settings)) >= TOKENS:
             raise HttpError(409, "too_many", f"the limit of {TOKENS} tokens is reached; revoke one first")
-        secret = secrets.token_urlsafe(_SECRET_BYTES)
         now_s = int(self._now_s())
-        expires_s = now_s + body.expires_in_s if body.expires_in_s else 0
+        expires_s = _expiry(body, now_s)
+        if body.secret is None:
+            secret = secrets.token_urlsafe(_SECRET_BYTES)
+        else:
+            secret = await self._accept_secret(name, body.secret)
         stored = _StoredToken(_hash(secret), rights, now_s, expires_s)
-        command = STORED_TOKENS.put(name, stored, only_if_absent=True)
-        if not await propose_setting(self._proposer, command):
-            raise HttpError(409, "token_exists", f"token {name} already exists; revoke it first")
-        info = _token_info(name, stored, f"{name}.{secret}")
+
+        async def build() -> _StoredToken:
+            if STORED_TOKENS.exists(self._settings, name):
+                raise _already_exists(name)
+            return stored
+
+        if body.secret is not None:
+            await self._store(name, build)
+        elif not await propose_setting(self._proposer, STORED_TOKENS.put(name, stored, only_if_absent=True)):
+            raise _already_exists(name)
+        info = _token_info(name, stored, f"{name}.{secret}" if body.secret is None else "")
         log.info("token_created", access=name, read=info.read, write=info.write, only=info.only)
         return info
+
+    async def change(self, call: Call, name: str, body: TokenChange) -> TokenInfo:
+        secret = None if body.secret is None else await self._accept_secret(name, body.secret)
+        keeps_expiry = body.expires_s is None and body.expires_in_s is None
+
+        async def build() -> _StoredToken:
+            old = self._existing(name)
+            rights = await self._check_rights(
+                old.rights.read if body.read is None else body.read,
+                old.rights.edit + old.rights.write if body.write is None else body.write,
+                old.rights.only if body.only is None else body.only,
+            )
+            expires_s = old.expires_s if keeps_expiry else _expiry(body, int(self._now_s()))
+            return _StoredToken(
+                old.hash if secret is None else _hash(secret), rights, old.created_s, expires_s
+            )
+
+        info = _token_info(name, await self._store(name, build))
+        log.info("token_changed", access=name, read=info.read, write=info.write, only=info.only)
+        return info
+
+    async def verify(self, call: Call, name: str, body: TokenCandidate) -> TokenVerified:
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        candidate = _hash(bare_secret(name, body.secret))
+        return TokenVerified(hmac.compare_digest(candidate, self._existing(name).hash))
 
     async def revoke(self, call: Call, name: str) -> TokenRevoked:
         command = STORED_TOKENS.delete(name)
@@ -178,6 +271,73 @@ class Tokens:
             raise HttpError(404, "not_found", f"token {name[:63]} not found")
         log.info("token_revoked", access=name)
         return TokenRevoked(name)
+
+    def _existing(self, name: str) -> _StoredToken:
+        stored = STORED_TOKENS.get(self._settings, name) if _NAME.fullmatch(name) else None
+        if stored is None:
+            raise HttpError(404, "not_found", f"token {name[:63]} not found")
+        return stored
+
+    async def _check_rights(
+        self, read: tuple[str, ...], write: tuple[str, ...], only: tuple[str, ...]
+    ) -> TokenPermissions:
+        rights = validate_permissions(read, write, only)
+        check_self_contained(read + write)
+        await require_supported(self._proposer, read + write)
+        return rights
+
+    async def _accept_secret(self, name: str, text_untrusted: str) -> str:
+        """Validate a supplied secret, and prepare the members for its format."""
+        secret = parse_secret(name, text_untrusted)
+        if any(self._is_admin_token(text.encode()) for text in (secret, f"{name}.{secret}")):
+            raise _secret_in_use("the admin token")
+        await self._proposer.require_level(SUPPLIED_SECRETS_LEVEL, "accepts a supplied secret")
+        if not HAS_SUPPLIED_SECRETS.exists(self._settings):
+            with part_of(None):  # This only prepares the requested change.
+                await propose_setting(self._proposer, HAS_SUPPLIED_SECRETS.put(b""))
+        return secret
+
+    async def _store(self, name: str, build: Callable[[], Awaitable[_StoredToken]]) -> _StoredToken:
+        """Store the token that `build` returns. It is called again if any token changes in the meantime.
+
+        No two tokens may share a secret, because the holder of one would only have to guess the other's name.
+        """
+        async with self._lock:
+            for _ in range(TOKEN_CHANGE_ATTEMPTS):
+                await self._proposer.barrier(Consistency.CONSISTENT)
+                stored = self._settings.under(STORED_TOKENS.prefix)
+                token = await build()
+                for other_name, other in STORED_TOKENS.decode_all(stored.items()).items():
+                    if other_name != name and other.hash == token.hash:
+                        raise _secret_in_use(f"token {other_name}")
+                if await propose_setting(self._proposer, STORED_TOKENS.swap(stored, {name: token})):
+                    return token
+        raise HttpError(409, "conflict", "other clients keep changing the tokens: try again")
+
+
+def check_token_name(name: str) -> str:
+    if not _NAME.fullmatch(name):
+        raise FieldError("name", "a token name must be 1 to 63 characters from a-z, 0-9, - and _")
+    return name
+
+
+def _already_exists(name: str) -> HttpError:
+    return HttpError(409, "token_exists", f"token {name} already exists; revoke it first")
+
+
+def _secret_in_use(holder: str) -> HttpError:
+    reason = f"{holder} has the same secret, but each token needs its own"
+    return HttpError(409, "secret_in_use", reason, details={"field": "secret"})
+
+
+def _expiry(body: NewToken | TokenChange, now_s: int) -> int:
+    if not body.expires_s:
+        return now_s + body.expires_in_s if body.expires_in_s else 0
+    if body.expires_in_s:
+        raise FieldError("expires_s", "expires_s and expires_in_s exclude each other")
+    if body.expires_s > now_s + TOKEN_MAX_LIFETIME_S:
+        raise FieldError("expires_s", f"a token must expire within {TOKEN_MAX_LIFETIME_S} seconds, or never")
+    return body.expires_s
 
 
 def _hash(secret: str) -> bytes:

@@ -10,6 +10,12 @@ TOKENS: Final = 1_000
 TOKEN_RESOURCES: Final = 64
 # Maximum lifetime of a token that expires.
 TOKEN_MAX_LIFETIME_S: Final = 10 * 366 * 86_400
+# Minimum length of a token secret that the user supplies. In hex, this is 128 bits.
+TOKEN_SECRET_MIN_CHARS: Final = 32
+# Maximum length of a token secret that the user supplies.
+TOKEN_SECRET_MAX_CHARS: Final = 128
+# A change to a token is tried this many times if other nodes keep changing tokens.
+TOKEN_CHANGE_ATTEMPTS: Final = 16
 # The tokens of running requests are revalidated at this interval.
 TOKEN_CHECK_S: Final = 1
 # Denied admin requests are logged once for each sender, which is identified by its local user ID or by a

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from aspen.checks.store import CHECK_CONFIGS
 from aspen.http.grants import GRANTS
-from aspen.http.tokens import STORED_TOKENS
+from aspen.http.tokens import HAS_SUPPLIED_SECRETS, STORED_TOKENS
 from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
 from aspen.state.overdue_work import OVERDUE_WORK
 from aspen.state.setting_kinds import Declaration
@@ -36,6 +36,7 @@ AUDITED_SETTINGS: Final[tuple[Declaration[Any], ...]] = (
     KEPT_DELEGATIONS,
     FORWARD_RULES,
     GRANTS,
+    HAS_SUPPLIED_SECRETS,
     OVERDUE_WORK,
     STORED_ALIASES,
     STORED_TOKENS,

@@ -11,6 +11,7 @@ from aspen import limits
 from aspen.errors import ConfigError
 from aspen.front_end.supervisor import Supervisor
 from aspen.http.admin.ui import add_dashboard
+from aspen.http.conditions import ConditionalRequests
 from aspen.http.grants import Grants
 from aspen.http.idempotency import IdempotentRequests
 from aspen.http.server.listeners import HttpServer
@@ -18,6 +19,7 @@ from aspen.http.server.service import HttpLimits
 from aspen.http.server.sso import SsoHeaders
 from aspen.http.tokens import Tokens
 from aspen.node.base import NodeBase, Part
+from aspen.node.fingerprints import find_subject
 from aspen.node.joining_http import JoiningHttp
 from aspen.node.tls import Tls
 from aspen.state.store.available_memory import available_bytes
@@ -75,12 +77,21 @@ class Http(Part):
         )
         self._idempotent_requests = IdempotentRequests(node.proposer, node.store, node.clock.wall_ms)
         self.server.router.answer_once = self._idempotent_requests.answer
+        self._conditional_requests = ConditionalRequests(node.proposer, node.store, find_subject)
+        self.server.router.answer_if_unchanged = self._conditional_requests.answer
         self.certificates = tls.certificates
         self.workers = Supervisor(self.server, tls.certificates, node.proxies)
         """The front-end workers, which the part `FrontEnd` starts and stops."""
         self.server.guard.set_tokens(config.admin_tokens)
-        self._tokens = Tokens(node.proposer, node.settings, node.now_s, config.sso.sign_out_url)
+        self._tokens = Tokens(
+            node.proposer,
+            node.settings,
+            node.now_s,
+            config.sso.sign_out_url,
+            self.server.guard.is_admin_token,
+        )
         self.server.guard.find_scoped_token = self._tokens.find
+        self.server.guard.may_be_supplied_token = self._tokens.may_be_supplied
         self._grants = Grants(node.proposer, node.settings, config.sso)
         if config.sso.proxies:
             self.server.guard.enable_sso(SsoHeaders(config.sso), self._grants.caller_for)
@@ -98,6 +109,7 @@ class Http(Part):
         self._tokens.add_routes(http.router)
         self._grants.add_routes(http.router)
         self._idempotent_requests.add_routes(http.router)
+        self._conditional_requests.add_routes(http.router)
         add_dashboard(http.router)
 
     def metrics(self) -> Iterator[Metric]:

@@ -18,6 +18,7 @@ from aspen.operations import (
     PathParameter,
     Permission,
 )
+from aspen.operations.conditions import IF_UNCHANGED
 
 _TYPES: Final = "aspen.http.admin.cluster:"  # The prefix of `module:name` references to server-side types.
 _REJECTED: Final = {409: "The cluster rejected the request; `reason` explains why."}
@@ -218,10 +219,32 @@ CREATE_TOKEN: Final = _token(
     "Create a token with limited permissions",
     "The token was created. Its secret, `token`, can't be retrieved later.",
     answer=_ACCESS_TYPES + "TokenInfo",
-    errors={409: "A token with this name already exists, or the limit on tokens has been reached."},
+    errors={409: "A token with this name or secret already exists, or the limit on tokens has been reached."},
     body=Body(_ACCESS_TYPES + "NewToken", max_bytes=limits.HTTP_CONTROL_BYTES, required=True),
     status=201,
+    parameters=(IF_UNCHANGED,),
     idempotency=Exempt.TOKEN,
+)
+CHANGE_TOKEN: Final = _token(
+    "PATCH /v1/tokens/{name}",
+    "Change a token's permissions, expiry or secret",
+    "The token was changed.",
+    description="A field that is omitted stays as it is.",
+    answer=_ACCESS_TYPES + "TokenInfo",
+    errors={404: "No token has this name.", 409: "Another token has this secret."},
+    body=Body(_ACCESS_TYPES + "TokenChange", max_bytes=limits.HTTP_CONTROL_BYTES, required=True),
+    parameters=(IF_UNCHANGED,),
+    idempotency=Idempotency.ONE_CHANGE,
+)
+VERIFY_TOKEN: Final = _token(
+    "POST /v1/tokens/{name}/verify",
+    "Check whether a token has a given secret",
+    "The result. Nothing was changed.",
+    answer=_ACCESS_TYPES + "TokenVerified",
+    errors={404: "No token has this name."},
+    body=Body(_ACCESS_TYPES + "TokenCandidate", max_bytes=limits.HTTP_CONTROL_BYTES),
+    repeatable=True,
+    idempotency=Exempt.NO_CHANGE,
 )
 REVOKE_TOKEN: Final = _token(
     "DELETE /v1/tokens/{name}",
@@ -229,6 +252,7 @@ REVOKE_TOKEN: Final = _token(
     "The token was revoked.",
     answer=_ACCESS_TYPES + "TokenRevoked",
     errors={404: "No token has this name."},
+    parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.ONE_CHANGE,
 )
 SEARCH: Final = Operation(

@@ -17,6 +17,7 @@ from aspen.operations import (
     Parameter,
     PathParameter,
 )
+from aspen.operations.conditions import IF_UNCHANGED
 
 AddressState = Literal["pending", "passing", "failing"]
 Verdict = Literal["passing", "failing", "abstaining", "unknown"]
@@ -222,7 +223,7 @@ PUT: Final = _check(
     "The configuration is stored, and replaces any earlier one. The voters start to probe the addresses.",
     answer=CheckWritten,
     errors={409: "`taken`: an instance that registered itself has the ID of one of the addresses."},
-    parameters=(_DRY_RUN,),
+    parameters=(_DRY_RUN, IF_UNCHANGED),
     body=Body(CheckConfig, max_bytes=limits.CHECK_CONFIG_BYTES),
     in_path=(_SERVICE,),
     repeatable=True,
@@ -234,7 +235,7 @@ REMOVE: Final = _check(
     "The check has ended, and its addresses leave the service.",
     answer=CheckRemoved,
     errors=_NOT_CHECKED,
-    parameters=(_DRY_RUN,),
+    parameters=(_DRY_RUN, IF_UNCHANGED),
     in_path=(_SERVICE,),
     idempotency=Idempotency.ONE_CHANGE,
 )

@@ -7,6 +7,7 @@ from typing import Final
 
 from aspen import limits
 from aspen.operations import CONSISTENCY, Body, Idempotency, Operation, Parameter, Permission
+from aspen.operations.conditions import IF_UNCHANGED
 
 _TYPES: Final = "aspen.zones.forwarding.routes:"
 
@@ -29,6 +30,7 @@ SET_FORWARD: Final = _forwards(
     errors={409: "Other clients keep changing the rules."},
     body=Body(_TYPES + "ForwardInput"),
     repeatable=True,
+    parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.ONE_CHANGE,
 )
 DELETE_FORWARD: Final = _forwards(
@@ -40,6 +42,7 @@ DELETE_FORWARD: Final = _forwards(
     parameters=(
         Parameter("suffix", "The rule's domain.", required=True),
         Parameter("view", "The rule's view, or empty for all clients. Optional if the domain has one rule."),
+        IF_UNCHANGED,
     ),
     idempotency=Idempotency.ONE_CHANGE,
 )

@@ -7,6 +7,7 @@ from typing import Final
 
 from aspen import limits
 from aspen.operations import Body, Idempotency, Operation, PathParameter
+from aspen.operations.conditions import IF_UNCHANGED
 
 _TYPES: Final = "aspen.http.grants:"
 _SUBJECT: Final = PathParameter(
@@ -32,6 +33,7 @@ SET_GRANT: Final = _grant(
     answer=_TYPES + "Grant",
     errors={409: "The limit on grants has been reached."},
     body=Body(_TYPES + "GrantedAccess", max_bytes=limits.HTTP_CONTROL_BYTES, required=True),
+    parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.ONE_CHANGE,
 )
 REVOKE_GRANT: Final = _grant(
@@ -40,5 +42,6 @@ REVOKE_GRANT: Final = _grant(
     "The grant was revoked.",
     answer=_TYPES + "GrantRevoked",
     errors={404: "This subject has no grant."},
+    parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.ONE_CHANGE,
 )

@@ -19,6 +19,7 @@ from aspen.operations import (
     PathParameter,
     Permission,
 )
+from aspen.operations.conditions import IF_UNCHANGED
 
 ZONE_FILE_MEDIA_TYPE: Final = "text/dns"
 """The media type of zone files (RFC 4027)."""
@@ -104,6 +105,7 @@ CONFIGURE: Final = _zone(
     answer=_TYPES + "ZoneDetails",
     errors={**_NO_ZONE, 422: "A setting is invalid."},
     body=Body(_TYPES + "SettingsChange"),
+    parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.ONE_CHANGE,
 )
 DELETE: Final = _zone_or_variant(
@@ -112,6 +114,7 @@ DELETE: Final = _zone_or_variant(
     "The zone was deleted.",
     answer=_TYPES + "ZoneDeleted",
     errors=_NO_ZONE,
+    parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.ONE_CHANGE,
 )
 RECORDS: Final = _zone_or_variant(
@@ -211,6 +214,7 @@ IMPORT: Final = _zone_or_variant(
             right=Permission.ALL_ZONES,
         ),
         PUBLISH,
+        IF_UNCHANGED,
     ),
     body=Body(
         {ZONE_FILE_MEDIA_TYPE: TEXT},
@@ -233,6 +237,7 @@ MAKE_SECONDARY: Final = _cluster_wide_zone(
         424: "The zone couldn't be transferred from any primary; `reason` explains why.",
     },
     body=Body(_TYPES + "Primaries"),
+    parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.SEVERAL_CHANGES,
 )
 PROMOTE_SECONDARY: Final = _cluster_wide_zone(
@@ -241,6 +246,7 @@ PROMOTE_SECONDARY: Final = _cluster_wide_zone(
     "The updated zone.",
     answer=_TYPES + "ZoneDetails",
     errors={**_NO_ZONE, 422: "The zone is not a secondary zone."},
+    parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.ONE_CHANGE,
 )
 RETRANSFER: Final = _zone(
@@ -266,6 +272,7 @@ CONSUME_CATALOG: Final = _cluster_wide_zone(
         424: "The zone couldn't be transferred from any primary; `reason` explains why.",
     },
     body=Body(_TYPES + "CatalogPrimaries"),
+    parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.SEVERAL_CHANGES,
 )
 STOP_CONSUMING: Final = _cluster_wide_zone(
@@ -274,6 +281,7 @@ STOP_CONSUMING: Final = _cluster_wide_zone(
     "The catalog zone. It and its members remain as secondary zones.",
     answer=_TYPES + "ZoneDetails",
     errors={**_NO_ZONE, 422: "The zone is not a consumed catalog."},
+    parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.SEVERAL_CHANGES,
 )
 CONFIRM_REMOVALS: Final = _cluster_wide_zone(
@@ -379,6 +387,7 @@ SECURE: Final = _zone(
     "have cached its records, so the DS record can be submitted without the usual wait. `ds-seen` confirms "
     "that the parent zone publishes the DS record. `key-seen` confirms that the zone's other DNS providers "
     "publish the new key.",
+    parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.SEVERAL_CHANGES,
 )
 UNSECURE: Final = _zone(
@@ -394,6 +403,7 @@ UNSECURE: Final = _zone(
             bool,
             default=False,
         ),
+        IF_UNCHANGED,
     ),
     idempotency=Idempotency.SEVERAL_CHANGES,
 )
@@ -443,6 +453,7 @@ _CHECK_RESULT: Final = Parameter(
 
 def dry_run_of(operation: Operation) -> Operation:
     """Declare the dry run of an operation."""
+    parameters = tuple(parameter for parameter in operation.parameters if parameter is not IF_UNCHANGED)
     return replace(
         operation,
         route=operation.route.replace("/v1/", "/v1/dry-run/"),
@@ -454,7 +465,7 @@ def dry_run_of(operation: Operation) -> Operation:
         response_bytes=operation.response_bytes or limits.RESPONSE_LISTING_BYTES,
         description="",
         idempotency=Exempt.NO_CHANGE,
-        parameters=(_CHECK_RESULT,) if operation is CHANGE else operation.parameters,
+        parameters=(_CHECK_RESULT,) if operation is CHANGE else parameters,
     )
 
 
@@ -482,7 +493,10 @@ ADD_TSIG_KEY: Final = _tsig(
     answer=_KEY_TYPES + "KeyAdded",
     returns_secret=True,
     errors={409: "A key with this name already exists."},
-    parameters=(Parameter("replace", "Replace the key if it already exists.", bool, default=False),),
+    parameters=(
+        Parameter("replace", "Replace the key if it already exists.", bool, default=False),
+        IF_UNCHANGED,
+    ),
     body=Body(
         _KEY_TYPES + "TsigKeyInput",
         max_bytes=limits.HTTP_CONTROL_BYTES,
@@ -514,5 +528,6 @@ REMOVE_TSIG_KEY: Final = _tsig(
     answer=_KEY_TYPES + "KeyRemoved",
     errors={404: "No key has this name."},
     in_path=(_NAME,),
+    parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.ONE_CHANGE,
 )

@@ -16,6 +16,7 @@ type never change (see `aspen.state.level`). The tags are allocated as follows:
 | zone history | 80 to 89 |
 | audit log | 90 to 92 |
 | idempotency keys | 93, 94 |
+| conditions | 95 |
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from aspen.errors import CommandError, StorageError
 from aspen.limits.format import KV_REQUEST_RESULT_BYTES, REQUEST_CONTINUATION_BYTES
 from aspen.state.audit.commands import AuditCommand, AuditResult, validate_audit_command
 from aspen.state.idempotency.commands import Idempotent, RequestResult, StoredResponse, continuations_size
+from aspen.state.idempotency.conditions import Conditional, ConditionalResult, validate_subject
 from aspen.state.kv.commands import KvCommand, KvCommandResult, validate_kv_command
 from aspen.state.kv.requests import REQUEST_DIGEST_BYTES
 from aspen.state.packets.commands import PacketCommand, PacketCommandResult, validate_packet_command
@@ -68,6 +70,7 @@ Command = (
     | ClockRewind
     | AuditCommand
     | Idempotent
+    | Conditional
 )
 
 
@@ -96,6 +99,7 @@ Result = (
     | ClockRewindResult
     | AuditResult
     | RequestResult
+    | ConditionalResult
     | Rejected
 )
 
@@ -155,6 +159,11 @@ def _validate_idempotent(command: Idempotent) -> None:
         raise CommandError(f"a stored response must be at most {KV_REQUEST_RESULT_BYTES} bytes")
 
 
+def _validate_conditional(command: Conditional) -> None:
+    validate_subject(command.subject)
+    validate_command(command.step)
+
+
 _VALIDATORS: Final[dict[type, Callable[[Any], None]]] = {
     command_type: validate
     for command_types, validate in (
@@ -164,6 +173,7 @@ _VALIDATORS: Final[dict[type, Callable[[Any], None]]] = {
         (ZoneCommand, validate_zone_command),
         (AuditCommand, validate_audit_command),
         (Idempotent, _validate_idempotent),
+        (Conditional, _validate_conditional),
         (CheckpointCommand, _validate_checkpoint_command),
         (ClockRewind, lambda _command: None),  # The command has no fields to validate.
     )

@@ -24,6 +24,7 @@ from aspen.errors import LevelTooLow, StorageError, with_advice
 from aspen.state.audit.commands import Audited, AuditMembership, AuditTrim
 from aspen.state.commands import ClockRewind, Command
 from aspen.state.idempotency.commands import Idempotent
+from aspen.state.idempotency.conditions import Conditional
 from aspen.state.kv.commands import LeaseCheckpoint
 from aspen.state.packets.commands import PacketReplace, PacketsEvict, PacketsFrom, PacketsPut
 from aspen.state.setting_kinds import DECIMAL, TEXT, Setting, SettingKind, json_codec
@@ -66,6 +67,7 @@ LEVELS: Final[dict[type[Command], int]] = {
     zones.ZoneNsec3Chunk: 8,
     zones.ZoneRestrictedMember: 8,
     Idempotent: 9,
+    Conditional: 9,
 }
 """The feature level of each command type above the first level."""
 KEYED_ACL_LEVEL: Final = 6
@@ -106,6 +108,9 @@ BOUND_PROPOSALS_LEVEL: Final = 9
 """From this level on, a forwarded proposal is valid in only one term. An older leader appends it in any."""
 DELEGATION_LEVEL: Final = 9
 """The level of the layer `DelegationEntry`. From it on, every delegation has a note of its records."""
+SUPPLIED_SECRETS_LEVEL: Final = 9
+"""From this level on, users may supply token secrets. An older member would treat a request with such a token
+that has been revoked like one without a token."""
 AUDIT_LEVEL: Final = LEVELS[Audited]
 """From this level on, changes are recorded in the audit log."""
 SIGNING_ALGORITHM_LEVELS: Final = {10: 7, 14: 7}

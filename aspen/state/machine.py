@@ -34,6 +34,7 @@ from aspen.state.commands import (
 )
 from aspen.state.idempotency.apply import apply_idempotent
 from aspen.state.idempotency.commands import Idempotent
+from aspen.state.idempotency.conditions import Conditional, apply_conditional
 from aspen.state.kv import apply as kv
 from aspen.state.level import RENEWAL_JOURNAL_LEVEL, read_cluster_level
 from aspen.state.packets import eviction
@@ -53,6 +54,7 @@ _HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], Result]]] = {
     **catalog_members.HANDLERS,
     **audit_handlers(apply_change.HANDLERS | catalog_members.HANDLERS),
     Idempotent: lambda context, command: apply_idempotent(_HANDLERS, context, command),
+    Conditional: lambda context, command: apply_conditional(_HANDLERS, context, command),
     ClockRewind: lambda context, _: apply_clock_rewind(context),
 }
 """The handler for each command type, except the state hash commands, which don't change the state."""

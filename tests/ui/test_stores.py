@@ -3,6 +3,7 @@
 import base64
 import json
 import re
+import secrets
 from urllib.parse import quote
 
 import pytest
@@ -271,6 +272,22 @@ def test_tokens_and_tsig_keys_are_shown_once_and_withdrawn(page, ui_node, own):
     told = ui_node.request("GET", "/v1/tokens/self", None, bearer).json
     rights = [[f"zone:{own}.example"], ["queries", "keys:büro/"], ["_acme-challenge.* TXT"]]
     assert [told["write"], told["read"], told["only"]] == rights
+    press(page, "Done")
+    press(page, f"Edit office-{own}")
+    page.get_by_label("Read queries").uncheck()
+    enter(page.get_by_label("New secret"), "weak")
+    shows(page, "secret must be 32 to 128 characters")
+    look(page, "access-token-edit")
+    enter(page.get_by_label("New secret"), secret := secrets.token_hex())
+    shows(page, f"Saved office-{own}")
+    bearer = {"Authorization": f"Bearer office-{own}.{secret}"}
+    told = ui_node.request("GET", "/v1/tokens/self", None, bearer).json
+    assert [told["write"], told["read"], told["only"]] == [rights[0], ["keys:büro/"], rights[2]]
+    press(page, "New token…")
+    page.get_by_label("Name", exact=True).fill(f"supplied-{own}")
+    page.get_by_label("Read packets").check()
+    enter(page.get_by_label("Secret"), secret := secrets.token_hex())
+    shows(page, f"supplied-{own}.{secret}")
     press(page, "Done")
     press(page, "New TSIG key…")
     page.keyboard.type(f"{own}.key\n")

@@ -59,6 +59,8 @@ class AdminGuard:
         self._operators = Operators()
         self.find_scoped_token: Callable[[bytes], Caller | None] = lambda _: None
         """Looks up a scoped token. The default finds none, and is replaced on nodes that are members."""
+        self.may_be_supplied_token: Callable[[bytes], bool] = lambda _: False
+        """Recognizes the format of a scoped token whose secret a user has supplied."""
         self._sso: tuple[SsoHeaders, Callable[[User], Caller]] | None = None
         self._running_requests: dict[Exchange, Caller] = {}
         """Running requests that were authenticated with a token."""
@@ -113,7 +115,7 @@ class AdminGuard:
         token = _sent_token(request)
         if token and (caller := self._check_token(token)) is not None:
             return caller
-        is_scoped_token = _SCOPED_TOKEN.fullmatch(token) is not None
+        is_scoped_token = _SCOPED_TOKEN.fullmatch(token) is not None or self.may_be_supplied_token(token)
         if not self._tokens:
             if is_scoped_token:
                 # The holder of an invalid scoped token must not fall back to full local access.
@@ -146,9 +148,12 @@ class AdminGuard:
     def is_host_allowed(self, request: Request) -> bool:
         return bool(self._tokens) or is_loopback_host(request_host(request))
 
-    def _check_token(self, credentials: bytes) -> Caller | None:
+    def is_admin_token(self, credentials: bytes) -> bool:
         # Compare in constant time, so that timing doesn't reveal how many bytes match.
-        if any([hmac.compare_digest(credentials, token) for token in self._tokens]):
+        return any([hmac.compare_digest(credentials, token) for token in self._tokens])
+
+    def _check_token(self, credentials: bytes) -> Caller | None:
+        if self.is_admin_token(credentials):
             return Caller("admin_token", lambda: credentials in self._tokens)
         return self.find_scoped_token(credentials)
 

@@ -44,6 +44,7 @@ from aspen.operations import (
     Permission,
     idempotency,
 )
+from aspen.operations.conditions import IF_UNCHANGED
 from aspen.state.audit.actor import acting_as
 from aspen.state.audit.commands import Actor
 from aspen.state.ports import Consistency, Proposer, require_data
@@ -63,6 +64,8 @@ response object, a value to encode as JSON, or None for an empty response."""
 Respond = Callable[[], Awaitable[web.StreamResponse]]
 AnswerOnce = Callable[["Call", bytes, Respond], Awaitable[web.StreamResponse]]
 """Answers a write that has an idempotency key, given its raw body and a function that runs its handler."""
+AnswerIfUnchanged = Callable[["Call", Respond], Awaitable[web.StreamResponse]]
+"""Answers a conditional write, given a function that runs its handler."""
 FastPutCallback = Callable[[Exception | None], None]
 """Completes a fast-path PUT: with 204 if given None, otherwise with the error."""
 
@@ -172,6 +175,12 @@ class Call:
         if self._presence.has_closed():
             await self._presence.check()
 
+    async def drain_upload(self) -> None:
+        """Discard the rest of a streamed body. A client that is still sending would never read a refusal."""
+        if self.upload is not None:
+            async for _ in self.upload:
+                pass
+
     async def read_within_budget(self, read: Callable[[], tuple[_T, int]]) -> _T:
         """Call `read`, which returns data and the size of the response for it, and reserve that size.
 
@@ -219,8 +228,15 @@ def _attributed(operation: Operation, handler: Handler) -> Handler:
 class Route:
     """An operation and its handler, with precomputed parsers for the parameters and the body."""
 
-    def __init__(self, operation: Operation, handler: Handler, answer_once: AnswerOnce | None) -> None:
+    def __init__(
+        self,
+        operation: Operation,
+        handler: Handler,
+        answer_once: AnswerOnce | None,
+        answer_if_unchanged: AnswerIfUnchanged | None,
+    ) -> None:
         self.operation = operation
+        self._answer_if_unchanged = answer_if_unchanged
         self._answer_once = None if operation.idempotency is None else answer_once
         self.answer_type = resolve_declared(operation.answer)
         self._handler = _attributed(operation, handler)
@@ -273,9 +289,17 @@ class Route:
             await call.reserve_memory(self.operation.response_bytes)
         if self._answer_once is not None and idempotency.KEY.name in request.headers:
             return await self._answer_once(call, body_untrusted, partial(self._respond, call, arguments))
+        if IF_UNCHANGED.name in call.query:
+            return await self._respond(call, arguments)
         return self._to_response(call, await self._handler(call, *arguments))
 
     async def _respond(self, call: Call, arguments: Sequence[object]) -> web.StreamResponse:
+        if IF_UNCHANGED.name not in call.query:
+            return await self._run_handler(call, arguments)
+        assert self._answer_if_unchanged is not None  # for the type checker
+        return await self._answer_if_unchanged(call, partial(self._run_handler, call, arguments))
+
+    async def _run_handler(self, call: Call, arguments: Sequence[object]) -> web.StreamResponse:
         return self._to_response(call, await self._handler(call, *arguments))
 
     def _to_response(self, call: Call, result: object) -> web.StreamResponse:
@@ -321,6 +345,8 @@ class Router:
         """The PUT fast path. It is given the request and the peer address, and returns True to accept it."""
         self.answer_once: AnswerOnce | None = None
         """Set this before adding routes that write."""
+        self.answer_if_unchanged: AnswerIfUnchanged | None = None
+        """Set this before adding routes that write."""
         self.no_route_error: Callable[[], HttpError] = lambda: HttpError(404, "not_found", "no such route")
         """Returns the error for a path that no route matches."""
         self._routes: dict[Operation, Route] = {}
@@ -331,7 +357,8 @@ class Router:
     def add(self, handlers: Mapping[Operation, Handler]) -> None:
         self.handlers |= handlers
         self._add_routes(
-            Route(operation, handler, self.answer_once) for operation, handler in handlers.items()
+            Route(operation, handler, self.answer_once, self.answer_if_unchanged)
+            for operation, handler in handlers.items()
         )
 
     def _add_routes(self, routes: Iterable[Route]) -> None:

@@ -20,6 +20,7 @@ from aspen.state.idempotency.commands import (
     Step,
     StoredResponse,
 )
+from aspen.state.idempotency.conditions import Condition
 from aspen.state.kv.requests import TOO_MANY_IDEMPOTENCY_KEYS
 from aspen.state.settings import SettingPut, settings_digest
 from aspen.state.zones.commands import ZoneResult, ZoneStatus
@@ -75,26 +76,36 @@ class Attempt:
 @dataclass(slots=True)
 class _Scope:
     attempt: Attempt | None
+    condition: Condition | None
 
 
 _SCOPE: Final[ContextVar[_Scope | None]] = ContextVar("aspen_attempt", default=None)
 
 
 @contextmanager
-def part_of(attempt: Attempt | None) -> Iterator[None]:
-    """Make the commands of the block steps of `attempt`. With None, they must be safe to repeat."""
-    scope = _Scope(attempt)
+def part_of(attempt: Attempt | None, condition: Condition | None = None) -> Iterator[None]:
+    """Make the commands of the block steps of `attempt`. With None, they must be safe to repeat.
+
+    They are subject to `condition`, and not to that of an enclosing block.
+    """
+    scope = _Scope(attempt, condition)
     token = _SCOPE.set(scope)
     try:
         yield
     finally:
         _SCOPE.reset(token)
-        scope.attempt = None  # A task that was started in the block may outlive it.
+        scope.attempt = scope.condition = None  # A task that was started in the block may outlive it.
 
 
 def current_attempt() -> Attempt | None:
     scope = _SCOPE.get()
     return None if scope is None else scope.attempt
+
+
+def pending_condition() -> Condition | None:
+    scope = _SCOPE.get()
+    condition = None if scope is None else scope.condition
+    return condition if condition is not None and condition.is_pending else None
 
 
 def has_taken_effect() -> bool:

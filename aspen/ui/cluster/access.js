@@ -68,6 +68,11 @@ function showSecret(title, purpose, secret, what) {
   return dialog(title, [codeBlock(purpose, secret, what), warning], { cancel: "Done" });
 }
 
+/** Return an error that appears next to the `secret` control, if it concerns the secret. */
+function atSecret(secret, error) {
+  return error.body?.field === "secret" ? fieldError(secret, error.message) : error;
+}
+
 export function mount(root, { signal, query }) {
   const tokens = h("div", null, loadingState());
   const keys = h("div");
@@ -104,11 +109,16 @@ export function mount(root, { signal, query }) {
     const expiry =
       expiresS * 1_000 < Date.now() ? badge("off", "expired") : formatDateTime(expiresS * 1_000).slice(0, -3);
     const effect = "Clients that use this token lose access immediately.";
+    const edit = () => editToken(name, { read, write, only });
     return [
       name,
       permissions,
       expiresS ? expiry : "never",
-      deleteButton("Revoke", name, effect, `/v1/tokens/${name}`, addToken),
+      [
+        button("Edit…", edit, { class: "small", "aria-label": `Edit ${name}` }),
+        " ",
+        deleteButton("Revoke", name, effect, `/v1/tokens/${name}`, addToken),
+      ],
     ];
   }
 
@@ -138,14 +148,14 @@ export function mount(root, { signal, query }) {
   /**
    * Open a dialog that PUTs `body()` under the entered name. Errors about the name appear next to its field.
    */
-  async function create(title, path, name, content, body) {
+  async function create(title, path, name, content, body, secret) {
     const run = () => {
       const typed = encodeURIComponent(name.value.trim().toLowerCase().replace(/\s+/g, "-"));
       if (/^\.*$/.test(typed)) throw fieldError(name, "Enter a name");
       return send("PUT", `${path}/${typed}`, body()).catch((error) => {
         if (error.code?.endsWith("_exists")) throw fieldError(name, "This name is already in use");
         const concernsName = error.code === "bad_name" || error.body?.field === "name";
-        throw concernsName ? fieldError(name, error.message) : error;
+        throw concernsName ? fieldError(name, error.message) : atSecret(secret, error);
       });
     };
     const created = await dialog(title, content, { action: "Create", run, signal });
@@ -159,11 +169,45 @@ export function mount(root, { signal, query }) {
     const permissions = await permissionsField(zones, signal, { granted });
     const lifetime = select(Object.keys(EXPIRY_DAYS));
     const hint = "Identifies the user or application, for example “office”.";
-    const content = [field("Name", name, hint), permissions.content, field("Expires", lifetime)];
-    const body = () => ({ ...permissions.getValue(), expires_in_s: EXPIRY_DAYS[lifetime.value] * 86_400 });
-    const created = await create("New token", "/v1/tokens", name, content, body);
+    const secret = input({ class: "mono" });
+    const content = [
+      field("Name", name, hint),
+      permissions.content,
+      field("Expires", lifetime),
+      field("Secret", secret, "Leave empty to generate one, or enter at least 32 random characters."),
+    ];
+    const body = () => ({
+      ...permissions.getValue(),
+      expires_in_s: EXPIRY_DAYS[lifetime.value] * 86_400,
+      secret: secret.value.trim() || undefined,
+    });
+    const created = await create("New token", "/v1/tokens", name, content, body, secret);
+    if (!created) return;
+    const token = created.token ?? `${created.name}.${secret.value.trim().split(".").pop()}`;
     const purpose = `Pass this token to an application, or sign in with it at ${NODE_URL}/ui/:`;
-    if (created) await showSecret(`Token ${created.name}`, purpose, created.token, "the token");
+    await showSecret(`Token ${created.name}`, purpose, token, "the token");
+  }
+
+  async function editToken(name, granted) {
+    const permissions = await permissionsField(zones, signal, { granted });
+    const lifetime = select(["As before", ...Object.keys(EXPIRY_DAYS)]);
+    const secret = input({ class: "mono" });
+    const content = [
+      permissions.content,
+      field("Expires", lifetime),
+      field("New secret", secret, `Leave empty to keep the secret. The token is ${name}.SECRET.`),
+    ];
+    const run = () => {
+      const body = { ...permissions.getValue(), secret: secret.value.trim() || undefined };
+      if (lifetime.value in EXPIRY_DAYS) body.expires_in_s = EXPIRY_DAYS[lifetime.value] * 86_400;
+      return send("PATCH", `/v1/tokens/${name}`, body).catch((error) => {
+        throw atSecret(secret, error);
+      });
+    };
+    if (!(await dialog(`Edit token ${name}`, content, { action: "Save", run, signal }))) return;
+    await load();
+    addToken.focus();
+    notify(`Saved ${name}.`);
   }
 
   async function newKey() {
@@ -182,7 +226,7 @@ export function mount(root, { signal, query }) {
         throw fieldError(secret, "The secret must be valid base64");
       return { algorithm: algorithm.value, secret: secret.value.trim() || null, only: only.getValue() };
     };
-    const created = await create("New TSIG key", "/v1/tsig-keys", name, content, body);
+    const created = await create("New TSIG key", "/v1/tsig-keys", name, content, body, secret);
     if (!created) return;
     const purpose = `Configure the other server with this name, the algorithm ${created.algorithm}, and the secret:`;
     if (created.secret)

@@ -28,12 +28,13 @@ export function describeResource(resource) {
 }
 
 /** Create the field for record restrictions. `getValue()` returns the rules. */
-export function recordRulesField() {
+export function recordRulesField(rules = []) {
   const textarea = h("textarea", { class: "mono", rows: 2, spellcheck: "false", autocapitalize: "none" });
+  textarea.value = rules.join("\n");
   const hint = "One rule per line, such as “home.example.com A,AAAA” or “_acme-challenge.* TXT”.";
   const content = h(
     "details",
-    null,
+    { open: rules.length > 0 },
     h("summary", null, "Restrict to specific records"),
     field("Names and types", textarea, hint),
   );
@@ -41,14 +42,14 @@ export function recordRulesField() {
 }
 
 /**
- * Create the fields for permissions, starting from `granted`, which is `{read, write}`. `getValue()` returns
- * `{read, write, only}`.
+ * Create the fields for permissions, starting from `granted`, which is `{read, write, only}`. `getValue()`
+ * returns the same fields.
  */
 export async function permissionsField(zones, signal, { granted, hasRecordRules = true }) {
   const writable = granted?.write ?? [];
   const readable = [...writable, ...(granted?.read ?? [])];
   const checkboxes = new Map();
-  const only = recordRulesField();
+  const only = recordRulesField(granted?.only);
   const line = (resource) => {
     const box = (verb, checked) =>
       input({ type: "checkbox", "aria-label": `${verb} ${describeResource(resource)}`, checked });

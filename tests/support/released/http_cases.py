@@ -126,6 +126,9 @@ SERVICES = [
 ACCESS = [
     Case("PUT /v1/tokens/$name", {"read": ["keys:a"], "write": ["zone:$zone"]}, then=["GET /v1/tokens"]),
     Case("GET /v1/tokens/self", given=A_TOKEN, headers=WITH_TOKEN),
+    Case("PATCH /v1/tokens/$name", {"read": ["keys:b"]}, A_TOKEN, ["GET /v1/tokens"]),
+    Case("POST /v1/tokens/$name/verify", {"secret": SECRET}, A_TOKEN),
+    Case("GET /v1/fingerprint?kind=view&name=absent"),
     Case("DELETE /v1/tokens/$name", None, A_TOKEN, ["GET /v1/tokens"]),
     Case("GET /v1/kv/b", given=A_TOKEN, headers=WITH_TOKEN, status=403),
     Case("GET /v1/kv/b", headers={"Authorization": ""}, status=401),
