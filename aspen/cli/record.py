@@ -36,7 +36,7 @@ from aspen.cli.ptr import (
     print_ptr_results,
 )
 from aspen.dns.zones.variant_name import split_view
-from aspen.errors import ClientNotFound, ConfigError, InputError
+from aspen.errors import ClientError, ClientNotFound, ConfigError, InputError
 
 if TYPE_CHECKING:
     from aspen.client import requests, responses
@@ -76,6 +76,14 @@ Ttl = Annotated[
         parser=ttl_argument,
     ),
 ]
+Expect = Annotated[
+    list[str] | None,
+    option(
+        "--expect DATA",
+        "Change nothing and exit 6, unless NAME and TYPE have exactly these served records. Repeat it for "
+        "each record, or pass '' to expect none.",
+    ),
+]
 
 
 _ALLOW_LEADING_DASH: Final = {"ignore_unknown_options": True}
@@ -96,6 +104,7 @@ def set_records(
     disabled: Annotated[
         bool, option("--disabled", "Store the records without serving them. Implies --add.")
     ] = False,
+    expect: Expect = None,
     ptr: Ptr = False,
     publish: Publish = False,
     zone: Zone = None,
@@ -121,10 +130,12 @@ def set_records(
         change["disabled" if disabled else "data"] = qualified
         if comments:
             change["comments"] = _comment_objects(comments)
+        if expect:
+            change["expected"] = await _expected_rrset(nodes, zones, zone_name, owner, rrtype, expect)
         return zone_name, change
 
     zone_name, change = nodes.call_zones(plan)
-    result = nodes.call_zones(lambda zones: zones.change(zone_name, [change], ptr=ptr, publish=publish))
+    result = _send_change(nodes, zone_name, change, ptr=ptr, publish=publish)
     warnings = []
     if not nodes.as_json:
         warnings = nodes.call_zones(lambda zones: lint_after_change(zones, zone_name, change["name"], rrtype))
@@ -145,6 +156,7 @@ def delete(
     name: Owner,
     rrtype: OnlyType = None,
     data: OnlyData = None,
+    expect: Expect = None,
     ptr: Ptr = False,
     zone: Zone = None,
 ) -> None:
@@ -155,6 +167,8 @@ def delete(
     """
     if rrtype is not None:
         _, rrtype, data = _parse_record_arguments([rrtype, *(data or ())], nodes)
+    elif expect:
+        raise ConfigError("--expect needs a TYPE")
     if ptr:
         check_ptr_applies(rrtype)
 
@@ -163,10 +177,12 @@ def delete(
         change: requests.Change = {"op": "delete", "name": owner, "type": rrtype, "data": data or ()}
         if rrtype is not None and data:
             change["data"] = await _qualify_stored_data(nodes, zones, zone_name, owner, rrtype, data)
+        if rrtype is not None and expect:
+            change["expected"] = await _expected_rrset(nodes, zones, zone_name, owner, rrtype, expect)
         return zone_name, change
 
     zone_name, change = nodes.call_zones(plan)
-    result = nodes.call_zones(lambda zones: zones.change(zone_name, [change], ptr=ptr))
+    result = _send_change(nodes, zone_name, change, ptr=ptr)
     if not (result["changed"] or result.get("ptr")):
         # The request itself succeeded, hence the HTTP status 200. The exception selects exit code 3.
         raise ClientNotFound(200, "not_found", "no matching records")
@@ -444,6 +460,42 @@ async def _qualify_stored_data(
         apex, lambda target: target.lower() in stored_words, without_trivial_notes(output.note)
     )
     return [qualifier.qualify_data(rrtype, text) for text in data]
+
+
+async def _expected_rrset(
+    output: Output, zones: NodeZones, zone: str, owner: str, rrtype: str, expect: list[str]
+) -> requests.ExpectedRRset:
+    """Return the condition for --expect. The node compares text and TTLs, so both are taken from it."""
+    from aspen.dns.zones.record_input import data_key, zone_name_from_text
+
+    if expect == [""]:
+        return {"data": []}
+    if "" in expect:
+        raise ConfigError("--expect '' means that there are no records, so it can't be repeated")
+    apex = zone_name_from_text(zone).apex
+    typed = [ascii_data(rrtype, text) for text in expect]
+    qualified = await _qualify_stored_data(output, zones, zone, owner, rrtype, typed)
+    rrsets = await zones.records(zone, owner, rrtype)
+    stored = {data_key(rrtype, text, apex): text for rrset in rrsets for text in rrset["data"]}
+    data = [stored.get(data_key(rrtype, text, apex), text) for text in qualified]
+    return {"data": data, "ttl": rrsets[0]["ttl"] if rrsets else 0}
+
+
+def _send_change(
+    nodes: DryRunNodes, zone: str, change: requests.Change, *, ptr: bool, publish: bool = False
+) -> responses.RecordsChanged:
+    """Send a change. If its condition fails, say what the name has instead."""
+    try:
+        return nodes.call_zones(lambda zones: zones.change(zone, [change], ptr=ptr, publish=publish))
+    except ClientError as error:
+        if error.code != "changed_since" or "expected" not in change:
+            raise
+    from aspen.cli.failures import Exit, ExitCodeError
+
+    rrsets = nodes.call_zones(lambda zones: zones.records(zone, change["name"], change["type"]))
+    current = ", ".join(text for rrset in rrsets for text in rrset["data"]) or "no records"
+    reason = f"{_describe_target(change['name'], change['type'])} is not as expected: it has {current}"
+    raise ExitCodeError(Exit.COMPARE_FAILED, reason, code="changed_since")
 
 
 def _comment_objects(texts: Iterable[str]) -> list[requests.Comment]:

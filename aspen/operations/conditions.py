@@ -29,6 +29,6 @@ FINGERPRINT: Final = Operation(
         Parameter("kind", "The kind of object.", KINDS, required=True),
         Parameter("name", "The object's name.", required=True),
     ),
-    right=Permission.ANY_TOKEN,
+    right=Permission.ANY_ZONE,
     tag="cluster",
 )

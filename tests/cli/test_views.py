@@ -319,3 +319,19 @@ def test_risky_settings_and_records_warn_without_failing(variant):
         assert report.count(rule) == 1
     sh(remedy)
     assert "iteration" not in sh("zone check example.com") + sh("zone dnssec example.com --json")
+
+
+@pytest.mark.parametrize("view", ["", "..internal"])
+def test_expect_makes_a_change_conditional(variant, view):
+    www = f"www.example.com{view}"
+    for wrong in ("''", "2001:db8::2", "2001:db8::1 --expect 2001:db8::2", "'' --dry-run"):
+        sh(f"record set {www} AAAA 2001:db8::3 --expect {wrong}", 6, "it has 2001:db8::1")
+        sh(f"record delete {www} AAAA --expect {wrong}", 6, "AAAA is not as expected")
+    for _ in range(2):
+        sh(f"record set {www} AAAA 2001:db8::3 --expect 2001:db8::1 --idempotency-key once{view}")
+    sh(f"record set {www} AAAA 2001:db8::4 --expect 2001:DB8:0::3")
+    sh(f"record delete {www} --expect 2001:db8::3", 2, "needs a TYPE")
+    sh(f"record delete {www} AAAA --expect nonsense", 2, "nonsense")
+    for rrtype, data in (("MX", "'10 Mail'"), ("TXT", "'v=spf1 -all'"), ("ALIAS", "old")):
+        sh(f"record set new.example.com{view} {rrtype} {data} --ttl 77 --expect ''")
+        sh(f"record delete new.example.com{view} {rrtype} --expect {data.lower()}")

@@ -3,13 +3,15 @@
 import asyncio
 from contextlib import nullcontext
 from functools import partial
+from unittest.mock import patch
 from urllib.parse import quote
 
 import pytest
+from msgspec.structs import replace
 
 from aspen.client import NodeClient, NodeZones, idempotent_writes, if_unchanged
 from aspen.errors import ClientError, OutcomeUnknown
-from aspen.state.idempotency.attempt import pending_condition
+from aspen.state.commands import Conditional, decode_command, encode_command
 from aspen.state.idempotency.commands import Idempotent
 from tests.support.node_handle import everything, quiet_node
 from tests.support.waiting import eventually
@@ -83,15 +85,15 @@ async def assert_guarded(node, kind, name, rival, write):
     assert (await node.send(*stale)).error == (409, "changed_since"), write
 
     # Let the request pass its first comparison, so that only the state machine can stop it.
-    async def propose(command):
-        if (condition := pending_condition()) is not None:
-            condition.digest = bytes(16)
-        return await node.propose(command)
+    async def propose(data, **options):
+        if isinstance(command := decode_command(data), Conditional):
+            data = encode_command(replace(command, digest=bytes(16)))
+        return await real_propose(data, **options)
 
+    real_propose = node.node.consensus.propose
     current = await conditional(node, kind, name, write)
-    node.instead = propose
-    assert (await node.send(*current)).error == (409, "changed_since"), write
-    node.instead = None
+    with patch.object(node.node.consensus, "propose", propose):
+        assert (await node.send(*current)).error == (409, "changed_since"), write
     await require(node, current)
     assert await conditional(node, kind, name, write) != current
 

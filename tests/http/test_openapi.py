@@ -40,7 +40,7 @@ async def test_document_lists_every_route_of_its_listener(nodes, empty_node):
         {"required": True, "content": schema_ref("NewToken")},
     )
     assert put["responses"]["201"]["content"] == schema_ref("TokenInfo")
-    taken = "A token with this name already exists, or the limit on tokens has been reached."
+    taken = "A token with this name or secret already exists, or the limit on tokens has been reached."
     assert put["responses"]["409"] == {"description": taken, "content": schema_ref("Problem")}
     assert set(response.json["components"]["schemas"]) >= {"Problem", "NewToken", "TokenInfo"}
     metrics = paths["/metrics"]["get"]["responses"]

@@ -10,7 +10,7 @@ import structlog
 from aspen.base.token_secrets import parse_secret
 from aspen.client import NodeClient
 from aspen.errors import ClientError, ClientNotFound, InputError
-from aspen.http.tokens import STORED_TOKENS
+from aspen.state.settings import SettingDelete
 
 SECRET = random.Random(1).randbytes(32).hex()
 OTHER = base64.b64encode(random.Random(2).randbytes(32)).decode()
@@ -87,7 +87,7 @@ async def test_refusals(nodes):
                 await client.token_put(name, {"read": ["cluster"], **fields})
 
         async def revoke_first(command):
-            await node.propose(STORED_TOKENS.delete("ci"))
+            await node.propose(SettingDelete("token/ci"))
             return await node.propose(command)
 
         node.instead = revoke_first

@@ -133,6 +133,12 @@ def owner_from_text(text: str, apex: bytes) -> bytes:
     return owner
 
 
+def data_key(type_text: str, data: str, apex: bytes) -> bytes:
+    """Return a value that is equal for all spellings of a record's data. Raises `InputError`."""
+    rrtype = read_type("CNAME" if type_text.upper() == "ALIAS" else type_text)
+    return record_key(rrtype, parse_rdata(rrtype, split_user_data(rrtype, data), apex, stored=True))
+
+
 def read_record(
     name: str,
     rrtype: int,

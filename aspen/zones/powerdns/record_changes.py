@@ -91,7 +91,7 @@ def _to_record_change(
     if type_text != ALIAS:
         type_text = type_name(read_type(type_text))
     if operation not in ("REPLACE", "DELETE"):
-        raise InputError("`changetype` must be REPLACE or DELETE")
+        raise InputError("`changetype` must be REPLACE, DELETE, EXTEND or PRUNE")
     if operation == "DELETE" or (rrset.records == () and not rrset.comments):
         return RecordChange("delete", name, type_text)
     comments = None

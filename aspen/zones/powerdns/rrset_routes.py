@@ -1,8 +1,9 @@
-"""The handler of PATCH, which replaces and deletes a zone's RRsets atomically."""
+"""The handler of PATCH, which changes a zone's RRsets atomically."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import chain
 
 from aspen import limits
 from aspen.base.tasks import Pace
@@ -27,6 +28,7 @@ from aspen.zones.edit.record_changes import add_changes
 from aspen.zones.powerdns import apex_records, record_changes, serials, zone_settings
 from aspen.zones.powerdns.representations import content_as_sent
 from aspen.zones.powerdns.requests import PowerDnsChanges, decode_body, request_author
+from aspen.zones.powerdns.single_records import Steps, read_patch, resolve_steps
 from aspen.zones.routes.defaults import ZoneDefaults
 from aspen.zones.user_zone import UserRRset, UserZone
 
@@ -49,53 +51,77 @@ class RRsetRoutes:
         apex = name.apex
         rrsets = decode_body(body, PowerDnsChanges).rrsets
         ignored: list[str] = []
-        changes = await record_changes.to_record_changes(rrsets, apex, int(self._now_s()), ignored)
+        changes, steps = await read_patch(rrsets, apex, int(self._now_s()), ignored)
+        requested = [*changes, *chain.from_iterable(steps.values())]
         call.caller.require_record_access(
-            apex, ((parse_name(change.name, ROOT), change.type) for change in changes), name.view
+            apex, ((parse_name(change.name, ROOT), change.type) for change in requested), name.view
         )
         self._ignored_log.record(call.caller, ignored, zone=name_to_text(apex))
-        record_changes.check_alias_targets(self._aliases, name, changes)
-        aliased = {name_to_text(alias.owner) for alias in self._aliases.in_zone(name)}
         with self._zones.existing(apex) as zone:
-            changes = record_changes.adapt_to_zone(changes, in_view(zone, name.view), aliased)
+            if not steps:  # Otherwise, the changes are complete only within the transaction.
+                changes = self._adapt(name, changes, in_view(zone, name.view))
             is_secondary = bool(zone.primaries)
         if name.view:
-            await self._change_variant(call, name, changes)
+            await self._change_variant(call, name, changes, steps)
             return
         written = apex_records.required_rrsets(changes, apex, "set")
+        written |= apex_records.required_rrsets(requested, apex, "add")
         deleted = apex_records.required_rrsets(changes, apex, "delete") - written
         if deleted and not is_secondary:
             await self._proposer.require_level(zone_settings.LEVEL, zone_settings.FEATURE)
             changes = apex_records.without_deletions(changes, apex, deleted, self._defaults.nameservers())
-        if not changes:
+        if not changes and not steps:
             return
-        await self._commit(call, name, changes)
+        await self._commit(call, name, changes, steps)
         if written or deleted:
             await apex_records.update_hidden_types(self._editor, self._zones, apex, written, deleted)
 
-    async def _change_variant(self, call: Call, name: ZoneName, changes: Sequence[RecordChange]) -> None:
+    def _adapt(self, name: ZoneName, changes: Sequence[RecordChange], zone: LmdbZone) -> list[RecordChange]:
+        record_changes.check_alias_targets(self._aliases, name, changes)
+        aliased = {name_to_text(alias.owner) for alias in self._aliases.in_zone(name)}
+        return record_changes.adapt_to_zone(changes, zone, aliased)
+
+    async def _change_variant(
+        self, call: Call, name: ZoneName, changes: Sequence[RecordChange], steps: Steps
+    ) -> None:
         """Apply the changes to a variant, and then raise the shared serial if the zone's policy says so."""
         with self._zones.existing(name.apex) as zone:
             changes = [change for change in changes if not _repeats_soa(zone, change)]
             old_serial = zone.serial
             settings = zone.settings
-        if any(change.type == "SOA" and change.op != "comment" for change in changes):
+        if any(change.type == "SOA" and change.op != "comment" for change in chain(changes, *steps.values())):
             raise InputError(f"a variant has the SOA record of its zone: change {name_to_text(name.apex)}")
-        if not changes:
+        if not changes and not steps:
             return
-        result = await self._commit(call, name, changes)
+        result = await self._commit(call, name, changes, steps)
         if result.serial != old_serial:
             editor = self._editor.on_behalf_of(request_author(call))
             bounds = serials.policy_serials(settings, self._now_s())
             await serials.raise_serial(editor, name.apex, bounds)
 
-    async def _commit(self, call: Call, name: ZoneName, changes: Sequence[RecordChange]) -> ZoneResult:
+    async def _commit(
+        self, call: Call, name: ZoneName, changes: Sequence[RecordChange], steps: Steps
+    ) -> ZoneResult:
         async def build(draft: ZoneDraft) -> None:
             draft.check_permissions = call.caller.require_record_access
             draft.may_rewrite = True
-            await add_changes(draft, changes if name.view else await self._with_policy_serial(draft, changes))
+            whole = await self._with_steps(draft, changes, steps) if steps else changes
+            if not whole:
+                draft.is_cancelled = True
+                return
+            await add_changes(draft, whole if name.view else await self._with_policy_serial(draft, whole))
 
         return await self._editor.on_behalf_of(request_author(call)).commit(name, build)
+
+    async def _with_steps(
+        self, draft: ZoneDraft, changes: Sequence[RecordChange], steps: Steps
+    ) -> list[RecordChange]:
+        await draft.catch_up()
+        with draft.read() as zone:
+            draft.serial = zone.serial
+            draft.annotation_revision = zone.annotation_revision
+            whole = [*changes, *await resolve_steps(steps, zone)]
+            return self._adapt(draft.name, sorted(whole, key=lambda change: change.op != "delete"), zone)
 
     async def _with_policy_serial(
         self, draft: ZoneDraft, changes: Sequence[RecordChange]
@@ -106,7 +132,8 @@ class RRsetRoutes:
             minimum = serials.newest_serial(incremented, serials.policy_serials(zone.settings, self._now_s()))
             if minimum == incremented or not await self._changes_served_records(UserZone(zone), changes):
                 return changes
-            draft.serial = zone.serial  # The new SOA record must not overwrite a concurrent change.
+            if draft.serial is None:
+                draft.serial = zone.serial  # The new SOA record must not overwrite a concurrent change.
             return serials.with_minimum_serial(zone, changes, minimum)
 
     async def _changes_served_records(self, zone: UserZone, changes: Sequence[RecordChange]) -> bool:

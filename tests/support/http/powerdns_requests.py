@@ -126,7 +126,7 @@ ROWS = [
     refused("a name must be absolute", WWW | {"name": "www"}, has="www"),
     refused("a name in record data must be absolute", rrset("mx", "MX", "10 mail"), has="10 mail"),
     refused("lego shows the text", rrset("bad", "A", "192.0.2"), has="192.0.2"),
-    refused("no client uses EXTEND", CNAME | {"changetype": "EXTEND"}, has="(?i)changetype"),
+    refused("an unknown change type", CNAME | {"changetype": "APPEND"}, has="(?i)changetype"),
     holds("a rejected patch changes nothing", "never"),
     Row("changes are a list", f"PATCH {ZONE}", 422, {}),
     Row("PowerDNS-Admin finds records", f"GET {SERVER}/search-data?q=WW?.pdns.*", has=[{"type": "CNAME"}]),
