@@ -30,6 +30,7 @@ from aspen.client.calls import (
     send_idempotently,
     unknown_input,
 )
+from aspen.client.conditions import condition_query
 from aspen.client.failover import ClusterCalls, responsive_node
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown, ClientUnavailable
 from aspen.limits import (
@@ -450,6 +451,7 @@ class NodeZones:
             await self._require_views()
         node = await responsive_node(self._client)
         path = build_path(operation, zone)
+        query = {**query, **condition_query(operation)}
 
         async def send(headers: Mapping[str, str]) -> HttpResponse:
             data = body() if callable(body) else body

@@ -23,7 +23,7 @@ FOR_ANY_TOKEN = [
 ROUTES_BY_RESOURCE = {
     "keys:": [r"\w+ /v1/(kv|txn|watch|folders|leases|services|prometheus/services)\b.*"],
     "zone:*": [
-        r"\w+ /v1/(dry-run|zones|zone-defaults|reverse-zones|views|forwards|query-as)\b.*",
+        r"\w+ /v1/(dry-run|zones|zone-defaults|reverse-zones|views|forwards|query-as|fingerprint)\b.*",
         r"\w+ /api(?!.*/tsigkeys).*",
     ],
     "packets": [r"\w+ /v1/packets\b.*"],
