@@ -238,7 +238,7 @@ class NodeDns(Part):
         """Return the route behind `aspen dig --as`, whose answers appear in no metrics and no query log."""
         answers = MessageAnswers(self.context, defer=self.defer)
         answers.upstream = None if self._upstream is None else self._upstream.answers
-        return QueryAsRoute(answers, self.primary, self.node.tsig_keys)
+        return QueryAsRoute(answers, self.primary, self.node.tsig_keys, self.node.config.dns_server.resolvers)
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         yield CookieSecretRotation(self.node.proposer, self.node.settings)

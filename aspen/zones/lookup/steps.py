@@ -2,12 +2,12 @@
 
 They name zones, views and forwarding rules, so they are only for those who may read all zones. They say
 nothing that needs another permission: neither the values of the node's settings, nor anything about a
-service, a packet or a key that isn't in the answer.
+service, a packet or a key that isn't in the answer. The resolvers are named only if they are passed in.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -82,7 +82,7 @@ _Described = Iterator[tuple[Kind, str, str]]
 
 
 def describe_query(
-    served: AnswerContext, query: bytes, client: bytes, key: bytes, reply: bytes
+    served: AnswerContext, query: bytes, client: bytes, key: bytes, reply: bytes, resolvers: Sequence[str]
 ) -> list[LookupStep]:
     """Return the steps for a valid query. `reply` shows what other servers have said. Raises `UnknownKey`."""
     source = served.view_source
@@ -90,7 +90,7 @@ def describe_query(
     subnet = echoed_subnet(reply)
     views = source.begin().for_query(client, subnet, key)
     try:
-        narrator = _Narrator(served.seen_by(views), parse_query(query).qtype, client, key)
+        narrator = _Narrator(served.seen_by(views), parse_query(query).qtype, client, key, resolvers)
         return list(narrator.steps(query, reply))
     finally:
         source.end()
@@ -105,6 +105,7 @@ class _Narrator(NamedTuple):
     qtype: int
     client: bytes
     key: bytes
+    resolvers: Sequence[str]
 
     def steps(self, message: bytes, reply: bytes) -> Iterator[LookupStep]:
         def redirects(outside: OutsideName) -> list[bytes]:
@@ -146,7 +147,7 @@ class _Narrator(NamedTuple):
         for hop in found.hops:
             yield from _at(hop.name, self._in_cluster(hop))
             if hop.outside is not None:
-                yield from _forwarding(hop)
+                yield from _forwarding(hop, self.resolvers)
         if found.error:
             yield LookupStep("unanswered", name_to_text(found.hops[-1].name), "", found.error)
 
@@ -240,10 +241,11 @@ def _variant(zone: VariantZone, owner: bytes, rrtype: int) -> _Described:
     yield "variant", variant, f"the client sees the variant {variant}, which {effect} these records"
 
 
-def _forwarding(hop: Hop) -> Iterator[LookupStep]:
+def _forwarding(hop: Hop, resolvers: Sequence[str]) -> Iterator[LookupStep]:
     name = name_to_text(hop.name)
     if hop.rule is None:
-        yield LookupStep("resolver", name, "", f"{name} is forwarded to the node's resolvers")
+        addresses = f" ({', '.join(resolvers)})" if resolvers else ""
+        yield LookupStep("resolver", name, "", f"{name} is forwarded to the node's resolvers{addresses}")
     else:
         suffix = name_to_text(hop.rule.suffix)
         servers = ", ".join(map(format_address, hop.rule.servers))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from ipaddress import ip_address
 from typing import Annotated, Any
 
@@ -135,10 +136,13 @@ class ViewRoutes:
 class QueryAsRoute:
     """Answers a query with the code that serves real clients, so that ACLs and forwarding apply too."""
 
-    def __init__(self, answers: MessageAnswers, primary: PrimaryHandler, keys: TsigKeys) -> None:
+    def __init__(
+        self, answers: MessageAnswers, primary: PrimaryHandler, keys: TsigKeys, resolvers: Sequence[str]
+    ) -> None:
         self._answers = answers
         self._primary = primary
         self._keys = keys
+        self._resolvers = resolvers
 
     async def get(self, call: Call) -> QueryAnswered:
         parameters = call.query
@@ -150,9 +154,11 @@ class QueryAsRoute:
         client = ip_address(host).packed if host else UNKNOWN_ADDRESS
         matches = _find_matches(self._answers.context.read_views(), client, key)
         message = await self._answer(query, client, (host, 0), key)
+        # The metrics and the health checks name the resolvers to the same readers.
+        resolvers = self._resolvers if call.caller.may_read("cluster") else ()
 
         async def describe() -> list[LookupStep]:
-            return describe_query(self._answers.context, query, client, key, message)
+            return describe_query(self._answers.context, query, client, key, message, resolvers)
 
         # The answer has already waited for the DHT.
         steps = await answer_with_lookups(describe, (host, 0), wait_ms=0)

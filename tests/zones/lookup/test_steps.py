@@ -52,3 +52,15 @@ async def test_steps_use_the_subnet_of_a_trusted_resolver(tmp_path):
         result = await site.send("GET", f"query-as?address={OUTSIDER}&dns={encoded}")
     assert result["response"]["Answer"]
     assert [step["subject"] for step in result["steps"]] == ["internal", "office.lan."]
+
+
+async def test_resolvers_are_named_only_to_readers_of_the_cluster(tmp_path):
+    path = f"query-as?address={INTERNAL}&name=example.net"
+    async with split_site(tmp_path) as site:
+        for name, rights, ending in (
+            ("zones", ["zone:*"], "resolvers"),
+            ("both", ["zone:*", "cluster"], f"resolvers ({site.resolver.address})"),
+        ):
+            token = (await site.send("PUT", f"tokens/{name}", {"read": rights}))["token"]
+            result = await site.send("GET", path, Authorization=f"Bearer {token}")
+            assert result["steps"][-1]["text"].endswith(ending)
