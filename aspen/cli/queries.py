@@ -78,6 +78,9 @@ def top(
     for member in result.members:
         if _is_missing(member) and not nodes.as_json:
             warn(_describe_absence(member))
+        elif member.is_partial and not nodes.as_json:
+            started = _format_time(member.since_s)
+            warn(f"{_label(member)} started at {started}, so any earlier queries to it are missing")
 
 
 @app.command(example="aspen queries watch --client 192.0.2.0/24 --rcode NXDOMAIN")
@@ -156,6 +159,10 @@ def _require_reports(members: Sequence[QueryMember]) -> None:
 # --- top ------------------------------------------------------------------------------------------
 
 
+def _format_time(unix_s: int) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(unix_s))
+
+
 def _format_count(count: int, is_estimate: bool) -> str:
     return f"~{count:,}" if is_estimate else f"{count:,}"
 
@@ -176,7 +183,7 @@ def _print_rows(result: TopQueries) -> None:
 def _print_overview(result: TopQueries) -> None:
     total = _format_count(result.total, result.is_estimate) if result.total else "No"
     noun = "query" if result.total == 1 else "queries"
-    since = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(result.since_s))
+    since = _format_time(result.since_s)
     print(f"{total} {noun} on {_describe_coverage(result.members)} since {since}")
     rankings: dict[str, QueryRanking] = {name: getattr(result, name) for name in _TITLES}
     if not any(row.key for row in result.views.rows):

@@ -11,6 +11,12 @@ QUERY_TOP_MAX: Final = 100
 QUERY_MEMBER_TIMEOUT_MS: Final = 3_000
 # A node works on at most this many summaries of its statistics at once.
 QUERY_RUNNING_SUMMARIES: Final = 16
+# One token or user may have this many of a node's watches, and as many of its summaries.
+QUERY_READER_SLOTS: Final = 6
+# Only administrators get this many last watches, and last summaries.
+QUERY_ADMIN_SLOTS: Final = 4
+# Members that start within this time of the first one have started together.
+QUERY_START_SPREAD_S: Final = 30
 # A node remembers this many requests, to recognize one that is delivered twice.
 QUERY_RECENT_REQUESTS: Final = 1_024
 # A member holds the poll of a watch for this long if nothing matches. The next poll follows after the pause.

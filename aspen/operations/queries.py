@@ -19,6 +19,10 @@ class QueryMember(msgspec.Struct, frozen=True):
     """`ok` if its queries are included. Otherwise `unreachable`, `refused`, `off` or `no_dns`."""
     reason: str
     """Why its queries are left out. The wording may change."""
+    since_s: int = 0
+    """The Unix time from which its queries are counted. It is 0 in a watch, or if they are left out."""
+    is_partial: bool = False
+    """Whether it has started during the window, and later than others. Its earlier queries are missing."""
 
 
 class QueryCount(msgspec.Struct, frozen=True):
@@ -29,6 +33,9 @@ class QueryCount(msgspec.Struct, frozen=True):
     count: int
     rcode: str = ""
     """The response code of a failing name."""
+    example_client: str = ""
+    """For a name, a client with the same zone and views as most of its queries. It may not have asked for
+    this name. It is empty if none is known, and for a reader without `zone:*`."""
 
 
 class QueryRanking(msgspec.Struct, frozen=True):

@@ -12,7 +12,7 @@ from aspen import limits
 from aspen.base.tasks import Tasks, wait_at_most
 from aspen.errors import InputError, Overloaded
 from aspen.operations.queries import AnsweredQuery, QueryEvent, QueryMember, TopQueries
-from aspen.queries.core.summary import Batch, Selection, Summary, WatchFilter, merge
+from aspen.queries.core.summary import Batch, Reader, Selection, Summary, WatchFilter, merge
 from aspen.queries.exchange import Absence, Exchange, OpenWatch, PollWatch, Summarize, new_id
 
 Members = Mapping[int, str]
@@ -23,12 +23,28 @@ async def gather_top(exchange: Exchange, members: Members, question: Summarize, 
     answers = await asyncio.gather(*(exchange.ask(node_id, question, Summary) for node_id in members))
     absences = [answer if isinstance(answer, Absence) else None for answer in answers]
     _raise_if_refused(absences)
-    summaries = [answer for answer in answers if isinstance(answer, Summary)]
-    fields = msgspec.to_builtins(merge(summaries, limit)) if summaries else {}
+    summaries = {
+        node_id: answer
+        for node_id, answer in zip(members, answers, strict=True)
+        if isinstance(answer, Summary)
+    }
+    described = _describe(members, dict(zip(members, absences, strict=True)))
+    fields = {}
+    if summaries:
+        merged = merge(list(summaries.values()), limit)
+        fields = msgspec.to_builtins(merged)
+        described = tuple(_with_period(member, summaries.get(member.node_id), merged) for member in described)
     fields["window"] = question.window
     fields["exact_per_s"] = limits.QUERY_EXACT_PER_S
-    fields["members"] = _describe(members, dict(zip(members, absences, strict=True)))
+    fields["members"] = described
     return msgspec.convert(fields, TopQueries)
+
+
+def _with_period(member: QueryMember, own: Summary | None, merged: Summary) -> QueryMember:
+    if own is None:
+        return member
+    is_partial = own.started_s > max(merged.since_s, merged.started_s + limits.QUERY_START_SPREAD_S)
+    return msgspec.structs.replace(member, since_s=own.since_s, is_partial=is_partial)
 
 
 def _describe(members: Members, absences: Mapping[int, Absence | None]) -> tuple[QueryMember, ...]:
@@ -57,12 +73,18 @@ class ClusterWatch:
     """
 
     def __init__(
-        self, exchange: Exchange, members: Callable[[], Members], filter_: WatchFilter, selection: Selection
+        self,
+        exchange: Exchange,
+        members: Callable[[], Members],
+        filter_: WatchFilter,
+        selection: Selection,
+        reader: Reader,
     ) -> None:
         self._exchange = exchange
         self._current_members = members
         self._filter = filter_
         self._selection = selection
+        self._reader = reader
         self._tasks = Tasks()
         self._followers: dict[int, asyncio.Task[None]] = {}
         self._members: Members = {}
@@ -125,8 +147,9 @@ class ClusterWatch:
     async def _poll_until_absent(self, node_id: int) -> Absence:
         exchange = self._exchange
         watch_id = new_id()
+        opening = OpenWatch(watch_id, self._filter, self._selection, self._reader)
         try:
-            answer = await exchange.ask(node_id, OpenWatch(watch_id, self._filter, self._selection), Batch)
+            answer = await exchange.ask(node_id, opening, Batch)
             while isinstance(answer, Batch):
                 self._set_absence(node_id, None)
                 self._add(node_id, answer)

@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Final, Literal, TypeVar
+from weakref import WeakValueDictionary
 
 import msgspec
 import structlog
@@ -24,8 +25,9 @@ from aspen.base.files import DECODE_ERRORS
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.tasks import Tasks
 from aspen.errors import InputError, Overloaded
-from aspen.queries.core.summary import Batch, Selection, Summary, WatchFilter, Window
+from aspen.queries.core.summary import Batch, Reader, Selection, Summary, WatchFilter, Window
 from aspen.queries.recorder import QueryRecorder
+from aspen.queries.slots import Slots
 from aspen.queries.watches import Watch
 
 log = structlog.get_logger("aspen.queries")
@@ -36,12 +38,14 @@ _T = TypeVar("_T", Summary, Batch)
 class Summarize(msgspec.Struct, frozen=True, tag="summarize"):
     window: Window
     selection: Selection
+    reader: Reader
 
 
 class OpenWatch(msgspec.Struct, frozen=True, tag="open"):
     watch_id: int
     filter: WatchFilter
     selection: Selection
+    reader: Reader
 
 
 class PollWatch(msgspec.Struct, frozen=True, tag="poll"):
@@ -89,7 +93,9 @@ class Responder:
     def __init__(self, recorder: QueryRecorder | None) -> None:
         """`recorder` is None on a node that doesn't serve DNS."""
         self._recorder = recorder
-        self._running_summaries = 0
+        self._summary_slots = Slots(limits.QUERY_RUNNING_SUMMARIES, "requests for statistics")
+        self._watch_slots = Slots(limits.QUERY_WATCHES, "watches of queries")
+        self._turns: WeakValueDictionary[Reader, asyncio.Lock] = WeakValueDictionary()
         self._watches: dict[int, tuple[Watch, ExitStack]] = {}
         self._expiries: dict[int, asyncio.TimerHandle] = {}
 
@@ -112,19 +118,18 @@ class Responder:
             return Absence("refused", str(error), is_bad_request=isinstance(error, InputError))
 
     async def _summarize(self, recorder: QueryRecorder, question: Summarize) -> Summary:
-        if self._running_summaries >= limits.QUERY_RUNNING_SUMMARIES:
-            raise Overloaded("too many requests for statistics are in progress")
-        self._running_summaries += 1
-        try:
-            return await recorder.summary(question.window, question.selection, limits.QUERY_SUMMARY_ROWS)
-        finally:
-            self._running_summaries -= 1
+        with self._summary_slots.hold(question.reader):
+            # The recorder builds one summary at a time. Each reader gets only one place in its queue, so
+            # that a reader's backlog doesn't make the requests of others time out.
+            async with self._turns.setdefault(question.reader, asyncio.Lock()):
+                return await recorder.summary(question.window, question.selection, limits.QUERY_SUMMARY_ROWS)
 
     def _open_watch(self, recorder: QueryRecorder, question: OpenWatch) -> None:
         self.close_watch(question.watch_id)
-        stack = ExitStack()
-        watch = stack.enter_context(recorder.watch(question.filter, question.selection))
-        self._watches[question.watch_id] = (watch, stack)
+        with ExitStack() as stack:
+            stack.enter_context(self._watch_slots.hold(question.reader))
+            watch = stack.enter_context(recorder.watch(question.filter, question.selection))
+            self._watches[question.watch_id] = (watch, stack.pop_all())
         self._expire_later(question.watch_id)
 
     async def _poll_watch(self, watch_id: int) -> Batch | Absence:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import lmdb
 from aiohttp import web
@@ -16,7 +16,7 @@ from aspen import limits
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName, check_view_name
-from aspen.errors import ControlPlaneError, FieldError, Overloaded, StorageError, ViewError, ZoneError
+from aspen.errors import ControlPlaneError, FieldError, StorageError, ViewError, ZoneError
 from aspen.http.permissions import ALL_ZONES, granted_zones, zone_resource
 from aspen.http.server.routing import Call, Caller, Router
 from aspen.http.server.sse import Batches, ServerSentEvent, event_stream
@@ -24,8 +24,9 @@ from aspen.http.server.stall_guard import StallGuard
 from aspen.operations import queries as operations
 from aspen.operations.queries import QueryEvent, TopQueries
 from aspen.queries.cluster import ClusterWatch, Members, gather_top
-from aspen.queries.core.summary import Grant, Selection, WatchFilter
+from aspen.queries.core.summary import Grant, Reader, Selection, WatchFilter
 from aspen.queries.exchange import Exchange, Summarize
+from aspen.queries.slots import Slots
 from aspen.queries.watches import check_filter
 from aspen.state.level import QUERIES_LEVEL
 from aspen.state.ports import Proposer, require_data
@@ -42,14 +43,14 @@ class QueryRoutes:
     origins: Collection[bytes]
     exchange: Exchange
     members: Callable[[], Members]
-    _open_watches: int = 0
+    _watch_slots: Slots = field(default_factory=lambda: Slots(limits.QUERY_WATCHES, "watches of queries"))
 
     def add_routes(self, router: Router) -> None:
         router.add({operations.TOP: self.top, operations.WATCH: self.watch})
 
     async def top(self, call: Call) -> TopQueries:
         await self._require_support()
-        question = Summarize(call.query["window"], self._selection(call))
+        question = Summarize(call.query["window"], self._selection(call), _reader(call.caller))
         return await gather_top(self.exchange, self._selected_members(call), question, call.query["limit"])
 
     async def watch(self, call: Call) -> web.StreamResponse:
@@ -64,16 +65,16 @@ class QueryRoutes:
                 members = self._selected_members(call)
             return members
 
-        watch = ClusterWatch(self.exchange, current_members, filter_, self._selection(call))
-        if self._open_watches >= limits.QUERY_WATCHES:
-            raise Overloaded(f"this node already serves {limits.QUERY_WATCHES} watches of queries")
-        self._open_watches += 1
+        reader = _reader(call.caller)
+        watch = ClusterWatch(self.exchange, current_members, filter_, self._selection(call), reader)
+        never_stalled = StallGuard()  # The queries are live even if this node's replica isn't current.
         try:
-            await watch.start()
-            never_stalled = StallGuard()  # The queries are live even if this node's replica isn't current.
-            return await event_stream(call, _events(watch), never_stalled, lambda _: _named(watch.progress()))
+            with self._watch_slots.hold(reader):
+                await watch.start()
+                return await event_stream(
+                    call, _events(watch), never_stalled, lambda _: _named(watch.progress())
+                )
         finally:
-            self._open_watches -= 1
             await watch.close()
 
     async def _require_support(self) -> None:
@@ -132,6 +133,10 @@ def _parse_zone(text_untrusted: str) -> ZoneName:
         return zone_name_from_text(text_untrusted)
     except ZoneError as error:
         raise FieldError("zone", str(error)) from None
+
+
+def _reader(caller: Caller) -> Reader:
+    return Reader(caller.author_name, is_admin=not caller.is_scoped)
 
 
 def _grants(caller: Caller) -> tuple[Grant, ...] | None:

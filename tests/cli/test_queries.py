@@ -75,6 +75,14 @@ def test_top_marks_estimates_and_fits_the_terminal(monkeypatch):
     assert "names\t1500\testimate\twww.test.\n" in aspen("queries", "top", says="(ns2) is left out").stdout
 
 
+def test_top_names_a_member_that_has_restarted(monkeypatch):
+    members = (BOTH[0], replace(BOTH[1], since_s=90, is_partial=True))
+    top = TopQueries(window="5m", exact_per_s=300, members=members)
+    monkeypatch.setattr("aspen.client.calls.NodeCalls.queries_top", AsyncMock(return_value=top))
+    (warning,) = aspen("queries", "top").stderr.splitlines()
+    assert "node 2 (ns2) started at 1970-01-01 00:01:30 UTC, so any earlier queries" in warning
+
+
 @pytest.fixture
 def eventful_watch(monkeypatch):
     """A member leaves and returns, and then the token is revoked."""

@@ -7,11 +7,16 @@ from types import SimpleNamespace
 import pytest
 
 from aspen import limits
-from aspen.queries.cluster import ClusterWatch
-from aspen.queries.core.summary import Batch, Entry, Selection, WatchFilter
-from aspen.queries.exchange import Exchange, OpenWatch, Responder
+from aspen.queries.cluster import ClusterWatch, gather_top
+from aspen.queries.core.statistics import Statistics
+from aspen.queries.core.summary import Batch, Entry, Reader, Selection, WatchFilter
+from aspen.queries.core.text import ClientPrefixes
+from aspen.queries.exchange import Absence, Exchange, OpenWatch, Responder, Summarize
 from tests.support.real_node import set_limit
 from tests.support.waiting import eventually
+
+ADMIN = Reader("admin token", is_admin=True)
+TOKENS = [Reader(f"token {name}", is_admin=False) for name in "abc"]
 
 
 def batch(*times_ms, skipped=0):
@@ -33,7 +38,7 @@ class Pair:
             1: Exchange(1, Responder(None), self._send),
             2: Exchange(2, self.responder, self._send),
         }
-        self.reader = ClusterWatch(self.exchanges[1], lambda: {2: "ns2"}, WatchFilter(), Selection())
+        self.reader = ClusterWatch(self.exchanges[1], lambda: {2: "ns2"}, WatchFilter(), Selection(), ADMIN)
 
     def _send(self, node_id, frame):
         sender = 1 if node_id == 2 else 2
@@ -90,7 +95,7 @@ async def test_member_discards_a_watch_that_is_closed_or_abandoned(pair, monkeyp
     await eventually(lambda: not pair.open_watches)
 
     set_limit(monkeypatch, "QUERY_WATCH_EXPIRY_MS", 1)
-    await pair.responder.answer(OpenWatch(7, WatchFilter(), Selection()))
+    await pair.responder.answer(OpenWatch(7, WatchFilter(), Selection(), ADMIN))
     assert pair.open_watches == 1
     await eventually(lambda: not pair.open_watches)
 
@@ -98,3 +103,46 @@ async def test_member_discards_a_watch_that_is_closed_or_abandoned(pair, monkeyp
 async def test_loss_of_unknown_size_is_reported(pair):
     await pair.deliver(Batch(is_estimate=True))
     assert (await pair.reader.next_event()).is_estimate
+
+
+async def test_member_shares_its_watches_among_the_readers_of_all_nodes():
+    responder = Pair().responder
+    opened = dict.fromkeys([*TOKENS, ADMIN], 0)
+    for watch_id, reader in enumerate(reader for reader in opened for _ in range(limits.QUERY_WATCHES)):
+        answer = await responder.answer(OpenWatch(watch_id, WatchFilter(), Selection(), reader))
+        opened[reader] += answer == Batch()
+    responder.close()
+    assert list(opened.values()) == [6, 6, 0, 4]
+
+
+async def test_summary_does_not_wait_for_the_backlog_of_another_reader():
+    windows = []
+
+    async def summary(window, _selection, _limit):
+        windows.append(window)
+        await asyncio.sleep(0)
+
+    responder = Responder(SimpleNamespace(is_enabled=True, summary=summary))
+    questions = [*[Summarize("24h", Selection(), TOKENS[0])] * 16, Summarize("5m", Selection(), ADMIN)]
+    answers = await asyncio.gather(*map(responder.answer, questions))
+    assert windows == ["24h", "5m", *["24h"] * 5]
+    assert answers[6] == Absence("refused", "token a already has 6 requests for statistics in progress")
+
+
+@pytest.mark.parametrize(
+    ("starts_s", "expected"),
+    [
+        pytest.param((0, 700), [(600, False), (700, True)], id="restarted"),
+        pytest.param((0, 500), [(600, False), (600, False)], id="restarted before the window"),
+        pytest.param((700, 705), [(700, False), (705, False)], id="together"),
+        pytest.param((598, 603), [(600, False), (603, False)], id="together as the window began"),
+    ],
+)
+async def test_each_member_says_since_when_it_has_counted(starts_s, expected):
+    async def ask(node_id, question, _kind):
+        statistics = Statistics(ClientPrefixes(), starts_s[node_id - 1])
+        *_, summary = statistics.summarize(question.window, question.selection, 10, now_s=900)
+        return summary
+
+    top = await gather_top(SimpleNamespace(ask=ask), {1: "", 2: ""}, Summarize("5m", Selection(), ADMIN), 10)
+    assert [(member.since_s, member.is_partial) for member in top.members] == expected

@@ -3,12 +3,12 @@
 import asyncio
 import json
 from contextlib import AsyncExitStack, aclosing
+from functools import partial
 
 import dns.message
 import dns.query
 import pytest
 
-from aspen import limits
 from aspen.client import NodeClient
 from aspen.errors import ClientError, ClientUnavailable
 from tests.support.cli.runner import Exit, aspen
@@ -157,19 +157,21 @@ async def test_revoked_token_ends_its_watch(site):
 
 
 async def test_watches_are_limited_and_freed(site):
-    async def opens(stack):
+    async def opens(stack, token):
+        client = await stack.enter_async_context(NodeClient(site.url, token=token))
         try:
             return await anext(await stack.enter_async_context(aclosing(client.queries_watch())))
         except ClientUnavailable as error:
             if error.code != "overloaded":
                 raise
 
-    async with NodeClient(site.url, token=ADMIN) as client:
-        for _round in range(2):
-            async with AsyncExitStack() as stack:
-                for _ in range(limits.QUERY_WATCHES):
-                    await eventually(lambda: opens(stack))
-                assert not await opens(stack)
+    shares = {site.token("queries zone:a.test"): share for share in (6, 6, 0)} | {ADMIN: 4}
+    for _round in range(2):
+        async with AsyncExitStack() as stack:
+            for token, share in shares.items():
+                for _ in range(share):
+                    await eventually(partial(opens, stack, token))
+                assert not await opens(stack, token)
 
 
 @pytest.mark.parametrize(

@@ -12,9 +12,10 @@ from aspen import limits
 from aspen.dns.server.query_sampler import Thinner
 from aspen.dns.wire.name import name_from_text
 from aspen.queries.core.statistics import Statistics
-from aspen.queries.core.summary import RANKINGS, Grant, Row, Scope, Selection, merge
+from aspen.queries.core.summary import RANKINGS, Grant, Ranking, Row, Scope, Selection, merge
 from aspen.queries.core.table import Table
 from aspen.queries.core.text import ClientPrefixes
+from tests.support.real_node import set_limit
 from tests.support.tiers import scaled
 
 START = 1_800_000_000
@@ -54,7 +55,7 @@ def test_small_company_is_counted_exactly():
     for window in ("24h", "1h", "5m"):
         summary = summary_of(statistics, window, START + 70)
         assert counts(summary.names) == dict.fromkeys(names, 2) | {names[7]: 3}
-        assert summary.failing.rows == (Row(names[7], 1, "NXDOMAIN"),)
+        assert summary.failing.rows == (Row(names[7], 1, "NXDOMAIN", "0.0.3.31"),)
         assert counts(summary.types) == {"A": 8_000, "AAAA": 1}
         assert (summary.total, len(summary.clients.rows), estimated(summary)) == (8_001, 801, set())
     busy_steps = {point.start_s - START: point.rcodes for point in summary.series if point.rcodes}
@@ -85,7 +86,9 @@ def test_restricted_reader_sees_no_trace_of_other_zones_or_views():
     crowded = counted(*[query(scope=Scope("corp.", "lan", ("lab", "lan")))] * 2, query(), *others)
     grants = (Grant("corp.", "lan"),)
     assert estimated(summary_of(crowded)) == {"names", "failing"}
-    assert summary_of(crowded, grants=grants) == summary_of(alone, grants=grants) == summary_of(alone)
+    assert summary_of(crowded, grants=grants) == summary_of(alone, grants=grants)
+    without_examples = msgspec.structs.replace(summary_of(alone), names=Ranking((Row("www.corp.", 2),)))
+    assert summary_of(alone, grants=grants) == without_examples
     assert summary_of(crowded, grants=grants, view="lab").total == 0
     assert [summary_of(crowded, zone="corp.", view=view).total for view in (None, "lab", "lan", "")] == [
         3,
@@ -103,6 +106,55 @@ def test_long_tail_of_names_leaves_the_leaders_their_counts():
     assert estimated(summary) == {"names", "failing"}
 
 
+def test_hour_of_an_office_has_an_exact_top_ten():
+    random = Random(6)
+    weights = [1 / rank for rank in range(1, 20_001)]
+    statistics = counted()
+    asked = Counter()
+    for elapsed_s in range(0, 3_600, 300):
+        names = [f"host-{rank}.cdn.example.com." for rank in random.choices(range(20_000), weights, k=9_000)]
+        statistics.add(list(map(query, names)), START + elapsed_s)
+        asked.update(names)
+    summary = merge([summary_of(statistics, "1h", START + 3_599)], 10)
+    assert (counts(summary.names), estimated(summary)) == (dict(asked.most_common(10)), set())
+
+
+def test_ranking_from_an_overfull_sum_is_right_unless_it_is_marked(monkeypatch):
+    set_limit(monkeypatch, "QUERY_NAME_TABLE_BYTES", 600)
+    random = Random(7)
+    marks = set()
+    for _ in range(100):
+        statistics = counted()
+        asked = {"names": Counter(), "failing": Counter()}
+        for elapsed_s in range(0, 3_600, 300):
+            for _ in range(15):
+                name = f"n{int(random.paretovariate(0.3))}."
+                rcode = random.choice((0, 0, NXDOMAIN))
+                statistics.add([query(name, rcode=rcode)], START + elapsed_s)
+                asked["names"][name] += 1
+                asked["failing"][name] += bool(rcode)
+        limit = random.choice((1, 3, 10, 100))
+        summary = merge([summary_of(statistics, "1h", START + 3_599)], limit)
+        for title, expected in asked.items():
+            ranking = getattr(summary, title)
+            marks.add(ranking.is_estimate)
+            assert counts(ranking).items() <= expected.items()
+            if not ranking.is_estimate:
+                assert list(counts(ranking).values()) == sorted(expected.values(), reverse=True)[:limit]
+    assert marks == {False, True}
+
+
+def test_example_client_comes_from_the_scope_and_node_that_asked_most():
+    def failures(count, view, host):
+        return [query(scope=Scope(views=(view,)), rcode=NXDOMAIN, client=bytes((10, 0, 0, host)))] * count
+
+    busy = summary_of(counted(*[query()] * 9, *failures(1, "lab", 3), *failures(3, "guest", 2)))
+    quiet = summary_of(counted(*failures(1, "lab", 4)))
+    merged = merge([quiet, busy, quiet], 10)
+    assert merged.names.rows == (Row("www.corp.", 15, "", "10.0.0.1"),)
+    assert merged.failing.rows == (Row("www.corp.", 6, "NXDOMAIN", "10.0.0.2"),)
+
+
 def test_totals_stay_exact_with_more_zones_than_fit():
     summary = summary_of(counted(*(query(scope=Scope(f"zone{number}.")) for number in range(3_000))))
     assert (summary.total, summary.is_estimate, counts(summary.types)) == (3_000, False, {"A": 3_000})
@@ -115,6 +167,7 @@ def test_clients_are_shortened_and_names_are_escaped():
     summary = summary_of(counted(*(query(name, client=client) for client in clients), bits=(24, 32)))
     assert counts(summary.clients) == {"10.0.0.0/24": 2, "2001:2001::/32": 1, "": 1}
     assert counts(summary.names) == {name: 4}
+    assert summary.names.rows[0].example_client == "10.0.0.0/24"
 
 
 def size_of(root) -> int:

@@ -138,7 +138,7 @@ def test_overview_shows_traffic_and_failing_servers(page, ui_node):
     expect(link(page, "Day")).to_have_attribute("aria-current", "true")
     link(page, "dc1.office.lan").click()
     shows(page, f"{STAFF} is in the view internal")
-    shows(page, "this is the answer for their busiest client")
+    shows(page, "an example from the view that asked most")
 
     reload_once_failing(2)
     link(page, "1 service down").click()
@@ -153,6 +153,22 @@ def test_overview_shows_traffic_and_failing_servers(page, ui_node):
         look(page, f"overview-{name}-token")
         expect(page.locator("main")).not_to_contain_text(re.compile("Nothing needs|office|Could not"))
         expect(rows(page, "Top names")).to_have_count(6 if "queries" in rights else 0)
+
+
+def test_failing_name_is_explained_for_a_client_that_it_fails_for(page, ui_node):
+    create_zones(page)
+    for client in (STAFF, STAFF, STRANGER):
+        ask(ui_node, "dc1.office.lan", client=client)
+    visit(page, "queries")
+    rows(page, "Failing names").get_by_role("link").click()
+    shows(page, f"{STRANGER} is in no view")
+    shows(page, "The query is refused")
+    expect(page.locator("main")).not_to_contain_text("The recorded answer")
+
+    send(page, "PUT", "/v1/views/internal", networks=["127.0.0.0/8"])
+    page.reload()
+    shows(page, "The recorded answer was REFUSED, but this lookup gets NOERROR.")
+    look(page, "queries-lookup-differs")
 
 
 def test_live_view_offers_no_lookup_for_a_transfer(page, ui_node):
@@ -193,7 +209,7 @@ def test_live_view_follows_queries_and_explains_them(page, ui_node):
 
     visit(page, forwarded.removeprefix("#/"))
     shows(page, "the zone office.lan. is skipped, because it exists only in other views (internal)")
-    shows(page, "is forwarded to the node's resolvers")
+    shows(page, "is forwarded to the node's resolvers (127.")
     look(page, "queries-lookup")
     send(page, "POST", "/v1/forwards", suffix="office.lan", servers=[SERVERS[0]])
     enter(page.get_by_label("Client address"), STRANGER)
@@ -221,12 +237,14 @@ def test_estimates_skipped_queries_and_failed_reads_are_marked(page, ui_node):
     ask(ui_node, "a.example", client=STRANGER)
     summary = send(page, "GET", "/v1/queries/top")
     summary["names"]["is_estimate"] = True
+    summary["members"][0]["is_partial"] = True
     page.route("**/v1/queries/top*", lambda route: route.fulfill(json=summary))
     page.route("**/v1/services?*", lambda route: route.fulfill(status=503))
     visit(page, "")
     page.reload()
     assert cells(page, "Top names") == [["a.example", "≈1"]]
     assert cells(page, "Top clients") == [[STRANGER, "1"]]
+    shows(page, "Any earlier queries to ns1 are missing. It started")
     shows(page, "Could not read the services.")
     shows(page, "state of servers unknown")
 

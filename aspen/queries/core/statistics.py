@@ -159,13 +159,15 @@ class Statistics:
         step_s = ring.layout.step_s
         first_s = ring.current.start_s - ring.layout.window_s
         totals = _Totals(selection, range(first_s, now_s + 1, step_s))
-        for bucket in [*ring.earlier, ring.current.pack()]:
+        buckets = [*ring.earlier, ring.current.pack()]
+        for bucket in buckets:
             yield from totals.add(bucket)
-        rankings = {}
+        rankings = yield from totals.rank_names(buckets, self._prefixes, limit)
         for name, steps in totals.rankings(self._prefixes, limit):
             rankings[name] = yield from steps
         yield Summary(
             since_s=max(first_s, min(self._started_s, now_s)),
+            started_s=self._started_s,
             step_s=step_s,
             total=sum(rcodes.total() for rcodes in totals.series.values()),
             is_estimate=rankings["rcodes"].is_estimate,
@@ -228,18 +230,71 @@ class _Totals:
             self._estimated_tables.add(table)
         return counts.get(_NO_SCOPE, {})
 
+    def rank_names(
+        self, buckets: list[_PackedBucket], prefixes: ClientPrefixes, limit: int
+    ) -> Generator[None, None, dict[str, Ranking]]:
+        """Rank the names and the failing names, once all buckets have been added.
+
+        The sum only nominates names, which are then counted again. Their counts are thus exact unless a
+        bucket itself has lost some, and `omitted_count` covers the names that the sum has evicted.
+        """
+        most_lost = self._sums[_NAMES].most_lost
+        names, failing = _split_names(self._sums.pop(_NAMES))
+        yield
+        scopes: dict[bytes, Counter[bytes]] = {}
+        if self._selection.grants is None:  # Examples would tell a restricted reader who shares a view.
+            for counts in (names, failing):
+                scopes |= {key: Counter() for key in _descending(counts)[: limits.QUERY_TOP_MAX]}
+                yield
+        names = dict.fromkeys(names, 0)
+        failing = dict.fromkeys(failing, 0)
+        rcodes = set()
+        for bucket in buckets:
+            for scope, items in self._read(bucket, _NAMES).items():
+                for number, (item, count) in enumerate(items.items()):
+                    if number % _PIECE_ROWS == 0:
+                        yield
+                    rcodes.add(item[-1])
+                    for counts, key in ((names, item[:-1]), (failing, item)):
+                        if key in counts:
+                            counts[key] += count
+                        if key in scopes:
+                            scopes[key][scope] += count
+        clients = yield from self._example_clients(buckets, scopes)
+
+        def name_row(key: bytes, count: int) -> Row:
+            return Row(name_to_text(key), count, example_client=prefixes.to_text(clients.get(key, b"")))
+
+        def failing_row(key: bytes, count: int) -> Row:
+            client = prefixes.to_text(clients.get(key, b""))
+            return Row(name_to_text(key[:-1]), count, rcode_name(key[-1]), client)
+
+        is_estimate = _NAMES in self._estimated_tables
+        most_lost_failing = most_lost if any(rcodes) else 0
+        return {
+            "names": (yield from _rank(names, name_row, limit, is_estimate, most_lost * len(rcodes))),
+            "failing": (yield from _rank(failing, failing_row, limit, is_estimate, most_lost_failing)),
+        }
+
+    def _example_clients(
+        self, buckets: list[_PackedBucket], scopes: Mapping[bytes, Counter[bytes]]
+    ) -> Generator[None, None, dict[bytes, bytes]]:
+        """For each key, find the client of its main scope that has the highest count in any bucket."""
+        main_scopes = {key: max(counts, key=counts.__getitem__) for key, counts in scopes.items()}
+        busiest = dict.fromkeys(main_scopes.values(), (0, b""))
+        for bucket in buckets:
+            yield
+            for scope, clients in self._read(bucket, _CLIENTS).items():
+                if scope in busiest:
+                    known = ((count, client) for client, count in clients.items() if client)
+                    busiest[scope] = max([busiest[scope], *known])
+        return {key: busiest[scope][1] for key, scope in main_scopes.items()}
+
     def rankings(self, prefixes: ClientPrefixes, limit: int) -> Iterator[tuple[str, _RankingSteps]]:
         def rank(table: int, counts: Mapping[bytes, int], to_text: Callable[[bytes], str]) -> _RankingSteps:
             return _rank(counts, lambda key, count: Row(to_text(key), count), limit, table in estimated)
 
         estimated = self._estimated_tables
-        by_rcode = self._sum(_NAMES)
-        names: Counter[bytes] = Counter()
-        for key, count in by_rcode.items():
-            names[key[:-1]] += count
-        yield "names", rank(_NAMES, names, name_to_text)
-        failing = {key: count for key, count in by_rcode.items() if key[-1]}
-        yield "failing", _rank(failing, _failing_row, limit, _NAMES in estimated)
         yield "clients", rank(_CLIENTS, self._sum(_CLIENTS), prefixes.to_text)
         types = self._sum(self._types_table)
         yield "types", rank(self._types_table, types, lambda key: type_name(int.from_bytes(key)))
@@ -249,26 +304,39 @@ class _Totals:
         yield "rcodes", rank(self._steps_table, rcodes, bytes.decode)
 
 
-def _failing_row(key: bytes, count: int) -> Row:
-    return Row(name_to_text(key[:-1]), count, rcode_name(key[-1]))
+def _split_names(table: Table) -> tuple[dict[bytes, int], dict[bytes, int]]:
+    """Return the counts by name, and those of the failures by name and response code."""
+    by_rcode = table.contents().counts.get(_NO_SCOPE, {})
+    names: Counter[bytes] = Counter()
+    for key, count in by_rcode.items():
+        names[key[:-1]] += count
+    return names, {key: count for key, count in by_rcode.items() if key[-1]}
+
+
+def _descending(counts: Mapping[bytes, int]) -> list[bytes]:
+    # Two stable sorts are several times as fast as one that compares tuples.
+    return sorted(sorted(counts), key=counts.__getitem__, reverse=True)
 
 
 def _rank(
-    counts: Mapping[bytes, int], to_row: Callable[[bytes, int], Row], limit: int, is_estimate: bool
+    counts: Mapping[bytes, int],
+    to_row: Callable[[bytes, int], Row],
+    limit: int,
+    is_estimate: bool,
+    omitted_count: int = 0,
 ) -> _RankingSteps:
+    """`omitted_count` is the highest count that a key outside `counts` can have."""
     yield
     rows: list[Row] = []
     size = 0
-    omitted_count = 0
-    # Two stable sorts are several times as fast as one that compares tuples.
-    for key in sorted(sorted(counts), key=counts.__getitem__, reverse=True):
+    for key in _descending(counts):
         if len(rows) % _PIECE_ROWS == 0:
             yield
         count = counts[key]
         row = to_row(key, count)
         size += len(row.key) + _ROW_OVERHEAD_BYTES
         if len(rows) == limit or size > limits.QUERY_RANKING_BYTES:
-            omitted_count = count
+            omitted_count = max(omitted_count, count)
             break
         rows.append(row)
     rows.sort(key=lambda row: (-row.count, row.key, row.rcode))

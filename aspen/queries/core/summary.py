@@ -28,6 +28,13 @@ class Scope(NamedTuple):
     """The client's views, in order of precedence."""
 
 
+class Reader(NamedTuple):
+    """A token or user. It is the same reader whichever member it asks."""
+
+    name: str
+    is_admin: bool
+
+
 class Grant(NamedTuple):
     """Allows a reader to see the queries of a zone."""
 
@@ -62,11 +69,13 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
         return self.may_see(scope)
 
 
-class Row(msgspec.Struct, frozen=True):
+class Row(msgspec.Struct, frozen=True, omit_defaults=True):
     key: str
     count: int
     rcode: str = ""
     """The response code of a failing name. A name has a row for each of its codes."""
+    example_client: str = ""
+    """For a leading name, a busy client of the scope that has most of its queries."""
 
 
 class Ranking(msgspec.Struct, frozen=True):
@@ -88,6 +97,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
     since_s: int
     """The Unix time from which queries are included. It is later if the node hasn't run for that long."""
+    started_s: int
+    """The Unix time at which the node, or the first of several nodes, began to count."""
     step_s: int
     total: int
     is_estimate: bool
@@ -152,6 +163,7 @@ def merge(summaries: Sequence[Summary], limit: int) -> Summary:
     }
     return Summary(
         since_s=min(summary.since_s for summary in summaries),
+        started_s=min(summary.started_s for summary in summaries),
         step_s=summaries[0].step_s,
         total=sum(summary.total for summary in summaries),
         is_estimate=any(summary.is_estimate for summary in summaries),
@@ -166,6 +178,7 @@ def _merge_rankings(rankings: Iterable[Ranking], limit: int) -> Ranking:
     # A key may have up to `omitted_count` more queries in each ranking that doesn't list it.
     all_omitted = 0
     ruled_out: Counter[tuple[str, str]] = Counter()
+    examples: dict[tuple[str, str], tuple[int, str]] = {}
     is_estimate = False
     for ranking in rankings:
         is_estimate |= ranking.is_estimate
@@ -173,9 +186,14 @@ def _merge_rankings(rankings: Iterable[Ranking], limit: int) -> Ranking:
         for row in ranking.rows:
             counts[row.key, row.rcode] += row.count
             ruled_out[row.key, row.rcode] += ranking.omitted_count
+            if row.example_client:  # The node with the highest count provides the example.
+                example = (row.count, row.example_client)
+                examples[row.key, row.rcode] = max(example, examples.get((row.key, row.rcode), example))
     top = dict(nsmallest(limit, counts.items(), key=lambda item: (-item[1], item[0])))
     others = (count + all_omitted - ruled_out[key] for key, count in counts.items() if key not in top)
-    omitted_count = max(others, default=all_omitted)
+    omitted_count = max([all_omitted, *others])
+    is_estimate |= len(top) < limit and omitted_count > 0
     is_estimate |= any(ruled_out[key] < all_omitted or count < omitted_count for key, count in top.items())
-    rows = tuple(Row(key, count, rcode) for (key, rcode), count in top.items())
+    clients = {key: client for key, (_, client) in examples.items()}
+    rows = tuple(Row(key, count, rcode, clients.get((key, rcode), "")) for (key, rcode), count in top.items())
     return Ranking(rows, is_estimate, omitted_count)

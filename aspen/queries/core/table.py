@@ -35,10 +35,10 @@ class Table:
         self._counts: dict[Key, int] = {}
         self._scopes: set[bytes] = set()
         self._lossy_scopes: set[bytes] | None = set()
-        self._most_lost = 0
+        self.most_lost = 0
         """The highest count that a key outside the table may have."""
         self._lost_before: dict[Key, int] = {}
-        """What `_most_lost` was when a key entered, for the keys that have survived an eviction."""
+        """What `most_lost` was when a key entered, for the keys that have survived an eviction."""
 
     def add(self, key: Key, count: int, first_count: int) -> None:
         """Add `count` to a key's count. A new key starts with `first_count` instead."""
@@ -66,7 +66,7 @@ class Table:
 
     def _evict(self) -> None:
         rest = self._counts
-        ceilings = {key: count + self._lost_before.get(key, self._most_lost) for key, count in rest.items()}
+        ceilings = {key: count + self._lost_before.get(key, self.most_lost) for key, count in rest.items()}
         self._counts = {}
         self._scopes = set()
         self._used_bytes = 0
@@ -76,7 +76,7 @@ class Table:
                     break
                 self._insert(key, rest.pop(key))
         self._lost_before = {key: ceilings[key] - count for key, count in self._counts.items()}
-        self._most_lost = max([self._most_lost, *(ceilings[key] for key in rest)])
+        self.most_lost = max([self.most_lost, *(ceilings[key] for key in rest)])
         if self._lossy_scopes is not None:
             self._lossy_scopes.update(scope for scope, _ in rest)
             if sum(map(len, self._lossy_scopes)) > self._capacity_bytes // _LOSSY_SHARE:

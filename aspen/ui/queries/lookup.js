@@ -8,7 +8,7 @@ import { stripDot, visibleText } from "../format.js";
 import { mayRead } from "../rights.js";
 import { addressType, asciiName, isReverseZone, zonePage } from "../zones/hosts.js";
 import { formatTtl } from "../zones/records/values.js";
-import { zoneLabel } from "../zones/wording.js";
+import { callout, zoneLabel } from "../zones/wording.js";
 import { LIVE_PAGE, mayReadQueries } from "./selection.js";
 
 /** @typedef {{kind: string, name: string, subject: string, text: string}} Step */
@@ -44,10 +44,12 @@ const WITHOUT_RECORDS = {
   3: ["warn", "The name doesn’t exist (NXDOMAIN)."],
   5: ["warn", "The query is refused (REFUSED)."],
 };
+/** The response codes that a lookup can return, by number. */
+const RCODES = ["NOERROR", "FORMERR", "SERVFAIL", "NXDOMAIN", "NOTIMP", "REFUSED", "YXDOMAIN"];
 const COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"], ["TTL", "minor"]];
 /** @type {Record<string, string>} */
 const ASSUMPTIONS = {
-  busiest: "The lists don’t record who asked for a name, so this is the answer for their busiest client.",
+  example: "The lists don’t record who asked, so this client is an example from the view that asked most.",
   network: "Client addresses are shortened, so this is the answer for the first address of the network.",
 };
 
@@ -57,15 +59,16 @@ export const mayLookUp = () => mayRead("zone", "*");
  * Render a queried name, as a link to its explanation if the user may open that. It stays in ASCII, because
  * anybody can query a name that looks like another.
  * @param {string} name
- * @param {{client?: string, type?: string, assumed?: string}} question
+ * @param {{client?: string, type?: string, rcode?: string, assumed?: string}} question
  */
-export function nameLink(name, { client = "", type, assumed }) {
+export function nameLink(name, { client = "", type, rcode, assumed }) {
   const text = visibleText(stripDot(name));
   if (!mayLookUp() || META_TYPES.includes(type ?? "")) return text;
   const [address, prefixLength] = client.split("/");
   const question = {
     name,
     type,
+    rcode,
     client: address,
     assumed: address && (assumed ?? (prefixLength && "network")),
   };
@@ -98,6 +101,21 @@ function answer({ Status: status, Answer: records = [] }) {
     (status !== 0 || !rows.length) && h("p", { class: "callout" }, badge(kind, title)),
     rows.length > 0 && table("Answer", COLUMNS, rows),
   ];
+}
+
+/**
+ * Warn if the lookup doesn't reproduce the response code of the row that has led here.
+ * @param {string | null} recorded
+ * @param {number} status
+ */
+function mismatchWarning(recorded, status) {
+  const current = RCODES[status] ?? String(status);
+  if (!recorded || recorded === current) return null;
+  return callout(
+    "warn",
+    `The recorded answer was ${visibleText(recorded)}, but this lookup gets ${current}.`,
+    "The client, type or node may differ, or something has changed since then.",
+  );
 }
 
 /** @param {Step} step */
@@ -153,6 +171,7 @@ export async function mount(root, { signal, query, go }) {
     const stepList = h("ol", { class: "lookup-steps", "aria-label": "Steps" }, steps.map(stepItem));
     show(
       result,
+      mismatchWarning(query.get("rcode"), response.Status),
       h("section", null, h("h2", null, "Answer"), answer(response)),
       note(describeViews(client, views), " ", assumption, " ", watchLink),
       steps.length > 0 && h("section", null, h("h2", null, "How the answer was found"), stepList),

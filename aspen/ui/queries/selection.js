@@ -6,9 +6,17 @@ import { emptyState, errorState, h } from "../dom.js";
 import { toSentence } from "../format.js";
 import { live } from "../live.js";
 import { mayRead, readableResources } from "../rights.js";
-import { callout } from "../zones/wording.js";
+import { callout, formatRelativeTime } from "../zones/wording.js";
 
-/** @typedef {{node_id: number, name: string, state: string, reason: string}} Member */
+/**
+ * @typedef {object} Member
+ * @property {number} node_id
+ * @property {string} name
+ * @property {string} state
+ * @property {string} reason
+ * @property {number} since_s
+ * @property {boolean} is_partial
+ */
 
 export const TOP_PAGE = "#/queries";
 export const LIVE_PAGE = "#/queries/live";
@@ -61,10 +69,14 @@ export function missingMembers(members) {
     return emptyState("Query statistics are off", "To see queries here, turn on ", setting, ".");
   }
   return serving
-    .filter(({ state }) => state !== "ok")
-    .map((each) =>
-      callout("warn", `The queries of ${distinctName(each, members)} are missing.`, toSentence(each.reason)),
-    );
+    .filter((member) => member.state !== "ok" || member.is_partial)
+    .map((member) => {
+      const name = distinctName(member, members);
+      if (!member.is_partial)
+        return callout("warn", `The queries of ${name} are missing.`, toSentence(member.reason));
+      const started = formatRelativeTime(member.since_s * 1_000);
+      return callout("warn", `Any earlier queries to ${name} are missing.`, `It started ${started}.`);
+    });
 }
 
 /** @param {Error & {code?: string}} error */

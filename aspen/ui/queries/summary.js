@@ -18,7 +18,7 @@ import {
   TOP_PAGE,
 } from "./selection.js";
 
-/** @typedef {{key: string, count: number, rcode: string}} Row */
+/** @typedef {{key: string, count: number, rcode: string, example_client: string}} Row */
 /** @typedef {keyof typeof LISTS} ListName */
 /**
  * @typedef {object} Totals
@@ -84,13 +84,11 @@ function totals({ total, series, since_s: sinceS, step_s: stepS, is_estimate: is
 /**
  * A name leads to its explanation, a zone or view to its own lists, and any other key to its live queries.
  * @param {string} filter
- * @param {string} key
- * @param {Summary} summary
+ * @param {Row} row
  * @param {URLSearchParams} query
  */
-function keyLink(filter, key, { clients }, query) {
-  if (filter === "name")
-    return nameLink(key, { client: clients.rows.find((row) => row.key)?.key, assumed: "busiest" });
+function keyLink(filter, { key, rcode, example_client: client }, query) {
+  if (filter === "name") return nameLink(key, { client, rcode, assumed: "example" });
   const selection = selectionOf(query);
   const href =
     filter in selection
@@ -113,8 +111,9 @@ function shareBar(fraction) {
 function topList(name, summary, query) {
   const [title, keyTitle, filter, emptyKey] = LISTS[name];
   const { rows, is_estimate: isEstimate } = summary[name];
-  const cells = rows.map(({ key, count, rcode }) => {
-    const label = key ? keyLink(filter, key, summary, query) : h("i", { class: "quiet" }, emptyKey);
+  const cells = rows.map((row) => {
+    const { key, count, rcode } = row;
+    const label = key ? keyLink(filter, row, query) : h("i", { class: "quiet" }, emptyKey);
     return [
       [shareBar(count / rows[0].count), h("span", null, label, rcode !== "" && aside(rcode))],
       (isEstimate ? "≈" : "") + formatCount(count),
