@@ -66,7 +66,7 @@ from aspen.zones.signing.variants import (
 )
 
 # Chunks are small because concurrent writes have to wait while a chunk is applied.
-_CHUNK_RECORDS: Final = limits.ZONE_STAGE_RECORDS // 8
+_CHUNK_RECORDS: Final = limits.ZONE_STAGE_RECORDS // 4
 _FORBIDDEN_AT_APEX: Final = DNSSEC_TYPES | GENERATED_TYPES
 _NO_VIEW: Final = ""
 _T = TypeVar("_T")
