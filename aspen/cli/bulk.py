@@ -35,7 +35,8 @@ def paste(
 ) -> None:
     """Add many records to an existing zone, atomically.
 
-    Each line has the form NAME [TTL] [IN] TYPE DATA, as in a zone file or in the output of dig.
+    Each line has the form NAME [TTL] [IN] TYPE DATA, as in a zone file or in the output of dig. A hosts file,
+    CSV with a header, and Route 53's JSON work too.
     """
     text = _read_text(file)
     file_name = "standard input" if str(file) == "-" else str(file)

@@ -34,7 +34,7 @@ ALLOWED = {
     "the rules by which members admit clients": """base.networks dns.answer.views dns.zones.acl
         dns.zones.audience dns.zones.views""",
     "text of records": """dns.text.* dns.formats.zone_reader dns.zones.zone_file dns.zones.record_input
-        dns.dnssec.records
+        dns.formats.conversion dns.formats.detection dns.dnssec.records
         dns.dnssec.key_files dns.dnssec.keys""",
     "replicated commands, and what they contain": """state.commands state.*.commands state.level
         state.state_hash state.settings state.zones.change dns.zones.rules dns.zones.zone dns.dnssec.rollover

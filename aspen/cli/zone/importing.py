@@ -85,6 +85,8 @@ def import_zone(
 ) -> None:
     """Import a zone from a zone file or by zone transfer. The import is atomic.
 
+    FILE can also be a hosts file, a dnsmasq configuration, CSV with a header, or Route 53's JSON.
+
     $INCLUDE may read files in the directory of FILE and its subdirectories, files directly in its parent
     directory, and files under any --include directory.
 

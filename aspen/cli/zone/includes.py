@@ -29,6 +29,8 @@ _ARGUMENTS: Final = re.compile(
     r'[ \t]+(?:"(?P<quoted>[^"]+)"|(?P<bare>[^\s;"]+))(?:[ \t]+(?P<origin>[^\s;]+))?[ \t]*(?:;.*)?'
 )
 """The rest of an `$INCLUDE` line: a quoted or bare file name, an optional origin and an optional comment."""
+_OCTAL_STAR: Final = re.compile(re.escape(ROUTE_53_STAR) + r"[\w.-]*+(?:\s|\Z)")
+"""Matches the escape in a name of a zone file. In JSON and CSV, the node reads it as `*`."""
 
 
 class IncludeExpander:
@@ -130,5 +132,5 @@ class IncludeExpander:
     def _emit(self, text: str) -> str:
         """Account for `text` as the next part of the combined text, and return it unchanged."""
         self._next_line += text.count("\n")
-        self.has_octal_star |= ROUTE_53_STAR in text
+        self.has_octal_star |= _OCTAL_STAR.search(text) is not None
         return text

@@ -2,13 +2,19 @@
 
 The parser reports the comments and the SOA record, which show who wrote the file. It asks whether an entry is
 a provider's form of an ALIAS, and what to do with an entry that it couldn't parse.
+
+A zone that came from Cloudflare keeps its SOA record and its tags, so Aspen's own export of it looks similar.
+The owner names tell them apart: Cloudflare writes absolute ones, and Aspen relative ones.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NamedTuple
 
-from aspen.dns.formats import cloudflare, route53, tinydns, windows
+from aspen.dns.formats import cloudflare, route53, technitium, tinydns, windows
+from aspen.dns.wire.name import name_to_text
+from aspen.dns.zones.annotation import Comment, comment_from_text
 from aspen.errors import Message
 
 
@@ -26,6 +32,7 @@ class Dialects:
 
     def __init__(self) -> None:
         self._is_from_cloudflare = False
+        self._has_reported_ttl = False
 
     def note_comment(self, line: str) -> None:
         """Look at a line that may have a comment, before it is parsed."""
@@ -48,6 +55,29 @@ class Dialects:
             ttl = None if ttl == cloudflare.AUTOMATIC_TTL else ttl
             return ForeignAlias(data[0], ttl, cloudflare.APEX_CNAME_WARNING)
         return None
+
+    def read_comment(self, text: str) -> tuple[Comment | None, bool]:
+        """Return the comment on a record's line, and True if it marks the record as disabled."""
+        if text.startswith(technitium.MARK_PREFIX) and (mark := technitium.read_mark(text)) is not None:
+            return Comment(mark.comments) if mark.comments else None, mark.disabled
+        return comment_from_text(text), False
+
+    def lost_feature(self, owner: bytes, words: list[str], comment: str) -> str:
+        """Return a warning if a record's comment shows that it relies on a feature of its old provider."""
+        if cloudflare.PROXIED_TAG in comment and words[0].endswith("."):
+            return cloudflare.proxied_warning(name_to_text(owner), words[-1])
+        return (
+            route53.routing_warning(name_to_text(owner)) if comment.startswith(route53.ROUTING_PREFIX) else ""
+        )
+
+    def read_ttl_of_one(self, owner: str, line: int, warn: Callable[[int, str], None]) -> int:
+        """Return the TTL of a record that states one second. `owner` is its name as it was written."""
+        if not (self._is_from_cloudflare and owner.endswith(".")):
+            return 1
+        if not self._has_reported_ttl:
+            self._has_reported_ttl = True
+            warn(line, cloudflare.AUTOMATIC_TTL_WARNING)
+        return cloudflare.SERVED_TTL
 
     def repair(self, words: list[str]) -> list[str] | None:
         """Return other words to try for an entry that couldn't be parsed, or None if there are none."""

@@ -55,6 +55,12 @@ def pasted_lines(data_untrusted: bytes, warn: Note) -> list[str]:
     return textwrap.dedent(text).split("\n")
 
 
+def check_quotes(text: str) -> None:
+    """Raise `InputError` if a word processor has replaced the quotes around a text."""
+    if text.startswith(_TYPOGRAPHIC_QUOTES):
+        raise InputError(f'the text starts with the typographic quote {text[0]}: use " or no quotes')
+
+
 class PastedTextReader(ZoneFileReader):
     """A zone file reader with the lenient rules of the command line."""
 
@@ -87,8 +93,7 @@ class PastedTextReader(ZoneFileReader):
         return super()._parse_line(line)
 
     def _quote(self, text: str) -> str:
-        if text.startswith(_TYPOGRAPHIC_QUOTES):
-            raise InputError(f'the text starts with the typographic quote {text[0]}: use " or no quotes')
+        check_quotes(text)
         if " ;" in text.replace("\t", " ") and self.on_warning is not None:
             reason = "the `;` is part of the text: to make it start a comment, put the text in quotes"
             self.on_warning(self._line_number, reason)

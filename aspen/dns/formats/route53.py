@@ -1,4 +1,4 @@
-"""Reads the aliases in the zone files that cli53 exports from Route 53."""
+"""Reads the aliases and routing policies in the zone files that cli53 exports from Route 53."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from typing import Final
 
 ALIAS_CLASS: Final = "AWS"
 """The word that an alias has in place of the class."""
+ROUTING_PREFIX: Final = "AWS routing="
+"""The start of the comment on a record that has a routing policy."""
 
 
 def alias_target(words: list[str]) -> str | None:
@@ -14,3 +16,7 @@ def alias_target(words: list[str]) -> str | None:
         case ["ALIAS", "A" | "AAAA", target, _hosted_zone, _evaluates_health]:
             return target
     return None
+
+
+def routing_warning(name: str) -> str:
+    return f"Route 53's routing policy for {name} was not carried over, so all clients get the same records"

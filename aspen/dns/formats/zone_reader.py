@@ -29,12 +29,9 @@ from aspen.dns.formats.generate import expand_generate
 from aspen.dns.text.presentation import ALIASES, parse_rdata, type_number
 from aspen.dns.text.svcb import SVCB_TYPES, remove_automatic_hints
 from aspen.dns.text.tokens import parse_name, parse_ttl, split_words, strip_origin_label, tokenize
-from aspen.dns.wire.message import ALIAS, SOA
+from aspen.dns.wire.message import ALIAS, NS, PTR, SOA, A
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.annotation import (
-    Comment,
-    comment_from_text,
-)
+from aspen.dns.zones.annotation import Comment
 from aspen.dns.zones.encoding import ZoneFileDecoder, has_invalid_utf8, read_as_windows_1252
 from aspen.dns.zones.export_marker import MARKER_PREFIX, Destination
 from aspen.dns.zones.record_input import RecordChange
@@ -54,6 +51,7 @@ _PLAIN_LINE: Final = re.compile(r"[\t\r !#-'*-:<-\[\]-~]*+")
 _LOOKS_LIKE_TTL: Final = re.compile(r"\d+(?:[wdhmsWDHMS]\d*)*")
 _CLASSES: Final = frozenset({"IN", "CLASS1"})
 _OTHER_CLASSES: Final = frozenset({"CH", "HS", "CS", "NONE", "ANY"})
+_LARGEST_OCTET: Final = 255
 _BLANKS: Final = (" ", "\t")
 _ANNOTATION_LINE: Final = re.compile(rf"[ \t]*({DISABLED_MARKER}|{COMMENT_MARKER})[ \t]+(.*)", re.DOTALL)
 _UNICODE_SPACE: Final = re.compile(r"[^\S\x00-\x7f]")
@@ -89,6 +87,7 @@ class ZoneFileReader:
         # The state of the current entry, which spans several lines while parentheses are open.
         self._entry: list[str] = []
         self._entry_comments: list[Comment] = []
+        self._entry_is_disabled = False
         self._entry_line = 0
         self._entry_omits_owner = False
         self._entry_bytes = 0
@@ -104,6 +103,9 @@ class ZoneFileReader:
         self.on_warning: Callable[[int, str], None] | None = None
         """Set this to accept the nonstandard syntax of some exports. It is called with the line number and a
         description of each correction."""
+        self.on_advice: Callable[[int, str], None] | None = None
+        """Set this if a person will read the warnings. It is called like `on_warning`, for standard syntax
+        that means something else to its author. Only then is Cloudflare's automatic TTL replaced."""
         self.destination: Destination | None = None
         """Set this to check that the records of a private export stay private."""
         self.marker_warning = ""
@@ -159,6 +161,7 @@ class ZoneFileReader:
                 return None
             self._entry = []
             self._entry_comments = []
+            self._entry_is_disabled = False
             self._entry_line = self._line_number
             self._entry_bytes = 0
             self._entry_omits_owner = line.startswith(_BLANKS)
@@ -176,7 +179,11 @@ class ZoneFileReader:
         entry = self._entry
         self._entry = []
         return self._parse_entry(
-            entry, self._entry_line, self._entry_omits_owner, tuple(self._entry_comments)
+            entry,
+            self._entry_line,
+            self._entry_omits_owner,
+            tuple(self._entry_comments),
+            self._entry_is_disabled,
         )
 
     def _check_marker(self, destination: Destination, line: str) -> None:
@@ -222,7 +229,9 @@ class ZoneFileReader:
             if self.on_warning is not None and not self._has_warned_of_encoding:
                 self._has_warned_of_encoding = True
                 self.on_warning(self._line_number, "comments that are not UTF-8 were read as Windows-1252")
-        return comment_from_text(text)
+        comment, is_disabled = self._dialects.read_comment(text)
+        self._entry_is_disabled |= is_disabled
+        return comment
 
     def _tokenize(self, line: str) -> None:
         for word in tokenize(line):
@@ -247,14 +256,23 @@ class ZoneFileReader:
     # --- entries ------------------------------------------------------------------------------
 
     def _parse_entry(
-        self, words: list[str], line: int, omits_owner: bool, comments: tuple[Comment, ...] = ()
+        self,
+        words: list[str],
+        line: int,
+        omits_owner: bool,
+        comments: tuple[Comment, ...] = (),
+        is_disabled: bool = False,
     ) -> ZoneFileRecord | None:
         try:
             if not omits_owner and words[0].startswith("$"):
                 self._apply_directive(words[0], words[1:])
                 return None
             record, has_ttl = self._parse_record(words, omits_owner, allow_alias=self.aliases is not None)
+            if is_disabled:
+                self._collect(ZoneFileAnnotation(line, record, comments, "disabled"))
+                return None
             if comments:
+                self._advise(line, self._dialects.lost_feature(record.owner, words, comments[-1].content))
                 is_alias = record.rrtype == ALIAS
                 self._collect(ZoneFileAnnotation(line, record, comments, "comment" if is_alias else "served"))
             if record.rrtype != ALIAS or self.aliases is None:
@@ -267,7 +285,7 @@ class ZoneFileReader:
             if words[2:4] == ["ANY", "TSIG"]:
                 return None  # dig includes the TSIG record when it saves a signed transfer.
             if (repaired := self._dialects.repair(words)) is not None:
-                return self._parse_entry(repaired, line, omits_owner, comments)
+                return self._parse_entry(repaired, line, omits_owner, comments, is_disabled)
             message = error.message
             if _UNICODE_SPACE.search("".join(words)):  # Probably pasted from a web page or a document.
                 hint = "; the line contains a Unicode space, but only spaces and tabs separate fields"
@@ -378,7 +396,11 @@ class ZoneFileReader:
         elif rrtype in _TYPES_ENDING_IN_NAME and data and data[-1].endswith(".@"):
             data[-1] = self._correct_name(data[-1])
         rdata = parse_rdata(rrtype, data, self._origin)
+        if omits_owner:
+            self._check_indentation(words, owner, rrtype, ttl)
         if ttl is not None:
+            if ttl == 1 and self.on_advice is not None:
+                ttl = self._dialects.read_ttl_of_one(words[0], self._line_number, self.on_advice)
             self._last_ttl = ttl
         elif self._file_ttl is not None:
             ttl = self._file_ttl
@@ -391,6 +413,33 @@ class ZoneFileReader:
         else:
             ttl = self._default_ttl
         return ZoneRecord(owner, rrtype, ttl, rdata), has_ttl
+
+    def _advise(self, line: int, reason: str) -> None:
+        if reason and self.on_advice is not None:
+            self.on_advice(line, reason)
+
+    def _check_indentation(self, words: list[str], owner: bytes, rrtype: int, ttl: int | None) -> None:
+        """Warn if the first word of an indented line was probably meant as a name.
+
+        Such a line is usually an error, but ` 22 PTR host` and ` spf TXT "…"` are valid.
+        """
+        if ttl is None:
+            # In pasted text, the second type has been put in quotes together with the rest of the line.
+            has_second_type = len(words) > 1 and (words[1] == "TXT" or words[1].startswith('"TXT \\"'))
+            may_be_name = has_second_type and words[0].upper() in ("SPF", "TXT")
+        else:
+            is_unusual_ttl = ttl <= _LARGEST_OCTET and ttl not in (self._last_ttl, self._file_ttl)
+            may_be_name = (
+                is_unusual_ttl and words[0].isdecimal() and _may_precede_numbered_name(owner, rrtype)
+            )
+        if not may_be_name:
+            return
+        field = "type" if ttl is None else "TTL"
+        self._advise(
+            self._line_number,
+            f"the line is indented, so {words[0]} was read as the {field} of another record for "
+            f"{name_to_text(owner)} If it is a name, remove the space before it",
+        )
 
     def _correct_name(self, text: str) -> str:
         """Read a final label `@` as the origin, as GoDaddy and Microsoft 365 intend it."""
@@ -414,6 +463,13 @@ class ZoneFileReader:
 
 def _looks_like_ttl(word: str) -> bool:
     return word[0].isdigit() and (word.isdecimal() or _LOOKS_LIKE_TTL.fullmatch(word) is not None)
+
+
+def _may_precede_numbered_name(owner: bytes, rrtype: int) -> bool:
+    if rrtype == PTR:
+        return b"_" not in owner  # DNS-SD has many PTR records at one name.
+    first_label = owner[1 : 1 + owner[0]]
+    return rrtype in (A, NS) and first_label.isdigit()
 
 
 def _parse_owner(text: str, origin: bytes) -> bytes:

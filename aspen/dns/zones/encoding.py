@@ -16,6 +16,13 @@ _ESCAPED_BYTE: Final = re.compile(r"[\udc80-\udcff]")
 
 _RAW_FORMAT_PREFIX: Final = b"\0\0\0"
 """The start of a file in BIND's raw format, which BIND uses for secondary zones by default."""
+_BINARY_FORMATS: Final = {
+    b"PK\x03\x04": "a spreadsheet (.xlsx or .ods) or another ZIP archive; save it as CSV, or unpack it",
+    b"\xd0\xcf\x11\xe0": "a spreadsheet (.xls) or another Office document; save it as CSV",
+    b"\x1f\x8b\x08": "compressed with gzip; unpack it",
+    b"SQLite format 3\0": "an SQLite database; export its records as CSV",
+}
+"""Describes the files that start with each signature."""
 
 
 class ZoneFileDecoder:
@@ -53,6 +60,9 @@ def _choose_decoder(head: bytes) -> codecs.IncrementalDecoder:
             "the file is in BIND's raw format; "
             "convert it with `named-compilezone -f raw -F text -o NEW ZONE FILE`"
         )
+    for signature, description in _BINARY_FORMATS.items():
+        if head.startswith(signature):
+            raise InputError(f"the file is not text: it is {description}")
     # In UTF-16, every second byte of ASCII text is zero. Assume UTF-16 if over a third of the bytes are zero.
     if head.count(0) > len(head) / 3:
         raise InputError("the file looks like UTF-16 without a byte-order mark; save it as UTF-8")

@@ -62,7 +62,7 @@ export async function pasteRecords(zone, reload) {
     return { ...outcome, added, removed, ptrText: await offers.save() };
   };
   const hint =
-    "One record per line: name, optional TTL, type and value. A zone file or dig’s output works too.";
+    "One record per line: name, optional TTL, type and value. Zone files, dig’s output, hosts files and CSV work too.";
   const content = [
     field("Records", text, hint),
     labelledCheck("Replace the records that have the same name and type", replaces),

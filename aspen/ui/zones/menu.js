@@ -11,7 +11,7 @@ import { copyZone, pasteRecords } from "./bulk.js";
 import { asciiName, zoneFileName, zonePage, zoneRoute } from "./hosts.js";
 import { showZoneCheck } from "./records/findings.js";
 import { toUnicode } from "./records/names.js";
-import { delegationEdits, ImportPreview, readZoneFile } from "./review.js";
+import { delegationEdits, FILE_FORMATS, ImportPreview, readZoneFile } from "./review.js";
 import { updateSettings } from "./secondaries.js";
 import { displayFullName, fullName } from "./views/names.js";
 import { callout, delegationTitle, withFindings, wordedFor, zoneLabel } from "./wording.js";
@@ -154,7 +154,7 @@ async function importFile(zone, reload) {
     throw new Error("The zone has changed since the preview. Review the new diff.");
   };
   const replaced = zone.view ? "everything in which the view differs" : "all records in the zone";
-  const hint = `The file replaces ${replaced}. You can review the diff first.`;
+  const hint = `${FILE_FORMATS} The file replaces ${replaced}. You can review the diff first.`;
   const content = [field("Zone file", file, hint), review.element];
   const outcome = await dialog(`Import into ${stripDot(fullName(zone))}`, content, {
     action: "Import",

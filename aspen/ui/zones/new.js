@@ -11,7 +11,7 @@ import { addressType, splitList, withoutPort, zonePage } from "./hosts.js";
 import { loadFormDraft, saveFormDraft } from "./kept.js";
 import { parseZone } from "./parse.js";
 import { guidedSetup } from "./questions.js";
-import { ImportPreview, readZoneFile } from "./review.js";
+import { FILE_FORMATS, ImportPreview, readZoneFile } from "./review.js";
 import { transferKey } from "./tsig.js";
 import { viewsField } from "./views/private.js";
 
@@ -60,7 +60,7 @@ function importForm(fields, source, go) {
 async function guessDomain(file) {
   const start = (await file.slice(0, 65_536).text()).replace(/[\0\ufeff\ufffd]/g, ""); // Also handles UTF-16.
   const match = /^([\w.-]+)\.\s[^;\r\n]*\bSOA\b/im.exec(start) ?? /^\$ORIGIN\s+([\w.-]+)\./im.exec(start);
-  const fromFileName = file.name.replace(/^db\.|(\.(zone|db|txt|hosts|signed))+$/gi, "");
+  const fromFileName = file.name.replace(/^db\.|(\.(zone|db|txt|hosts|signed|csv|tsv|json|list|conf))+$/gi, "");
   return match?.[1] ?? (fromFileName.includes(".") ? stripDot(fromFileName) : "");
 }
 
@@ -74,9 +74,8 @@ async function fromFile({ go, signal }) {
   const file = input({ type: "file", required: true });
   const domain = input({ required: true });
   const views = input({ class: "mono" });
-  const hint = "A zone file in BIND format. Most DNS providers can export one.";
   const fields = [
-    field("Zone file", file, hint),
+    field("Zone file", file, FILE_FORMATS),
     field("Domain name", domain),
     await viewsField(views, signal),
   ];

@@ -11,6 +11,7 @@ import { splitView } from "./views/names.js";
 import { callout, findingSentence, furtherWarnings } from "./wording.js";
 
 const IMPORT_TIMEOUT_MS = 1_800_000;
+export const FILE_FORMATS = "A zone file, a hosts file, CSV with a header, or Route 53’s JSON.";
 const INITIAL_FINDINGS = 4;
 /** The ways to handle a signed zone, as `[query parameter, button label, explanation]`. */
 const SIGNATURE_OPTIONS = [
@@ -42,9 +43,8 @@ function findingList(kind, findings) {
 
 function diffLines(rrsets, zone) {
   return rrsets.flatMap(({ before, after }) => {
-    const hasTtlChanged = before?.ttl !== after?.ttl && [before, after].every((set) => set?.data.length);
     const values = (set) => [
-      ...set.data.map((value) => (hasTtlChanged ? `${value} (TTL ${set.ttl})` : value)),
+      ...set.data.map((value) => `${value} (TTL ${set.ttl})`),
       ...(set.disabled ?? []).map((value) => `${value} (disabled)`),
       ...displayComments(set),
     ];

@@ -8,7 +8,10 @@ from typing import Final, NamedTuple
 
 from aspen import limits
 from aspen.base.tasks import Pace
+from aspen.dns.formats.conversion import Conversion
+from aspen.dns.formats.detection import recognize
 from aspen.dns.formats.pasted_text import NO_TTL, PastedTextReader, pasted_lines
+from aspen.dns.formats.rows import Format
 from aspen.dns.text.lenient import NameQualifier
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.message import ALIAS, SOA
@@ -57,12 +60,14 @@ async def read_paste(
         raise ZoneError.Limit(f"the text is longer than {limits.PASTE_BYTES} bytes: import it as a zone file")
     destination = Destination(ZoneName(zone.apex, zone.view), zone.settings, audiences.views)
     parser = _PasteParser(zone, None if publish else destination)
-    async for _ in Pace().batches(parser.parse(text_untrusted), limits.ZONE_FILE_BATCH_RECORDS):
-        pass
-    parser.raise_errors()
-    if not parser.rrsets:
-        skipped = "".join(f"; {warning.reason}" for warning in parser.warnings[:1])
-        raise ZoneError.RuleBroken(f"the text has no records to add{skipped}", rule=SYNTAX)
+    try:
+        await parser.run(parser.parse(text_untrusted))
+    except ZoneError.RuleBroken as error:
+        file_format = recognize(text_untrusted) if error.rule == SYNTAX else None
+        if file_format is None:
+            raise
+        parser = _PasteParser(zone, destination=None)
+        await parser.run(parser.convert(file_format, text_untrusted))
     changes = [
         _to_change(zone, owner, rrtype, rrset, replace=replace)
         async for [((owner, rrtype), rrset)] in Pace().batches(parser.rrsets.items(), 1)
@@ -109,12 +114,39 @@ class _PasteParser:
         self.warnings: list[ImportRemark] = []
         self.notes: list[str] = []
 
+    async def run(self, steps: Iterator[None]) -> None:
+        """Take the steps of `parse` or `convert`. Raises `ZoneError` unless they find only valid records."""
+        async for _ in Pace().batches(steps, 1):
+            pass
+        self.raise_errors()
+        if not self.rrsets:
+            skipped = "".join(f"; {warning.reason}" for warning in self.warnings[:1])
+            raise ZoneError.RuleBroken(f"the text has no records to add{skipped}", rule=SYNTAX)
+
+    def convert(self, file_format: Format, text_untrusted: bytes) -> Iterator[None]:
+        """Like `parse`, but for a text in another format."""
+        conversion = Conversion(self._zone.apex, NO_TTL, self._add_parse_error, self._exists)
+        yield from conversion.run(file_format, text_untrusted)
+        self._note(f"the text is read as {file_format.name}")
+        for line, reason in conversion.warnings():
+            self._warn(line, reason)
+        for entry in conversion.records:
+            self._add_record(entry)
+            yield None
+        for line, alias in conversion.aliases:
+            self._add_alias(line, alias)
+            yield None
+        for annotation in conversion.annotations:
+            self._add_annotation(annotation)
+            yield None
+
     def parse(self, text_untrusted: bytes) -> Iterator[None]:
         """Parse the text, yielding after each line and record so that the caller can pace the work."""
         apex = self._zone.apex
         qualifier = NameQualifier(name_to_text(apex), self._exists, self._note)
         reader = PastedTextReader(apex, qualifier, self._add_parse_error)
         reader.on_warning = self._warn
+        reader.on_advice = self._warn
         reader.destination = self._destination
         aliases = reader.aliases = []
         annotations = reader.annotations = []
@@ -132,10 +164,7 @@ class _PasteParser:
                     self._add_record(entry)
                     yield None
                 while aliases:
-                    alias = aliases.pop()
-                    ttl = NO_TTL if alias.ttl is None else alias.ttl
-                    record = ZoneRecord(name_from_text(alias.name), ALIAS, ttl, name_from_text(alias.data[0]))
-                    self._add_record(ZoneFileRecord(reader.line_number, record))
+                    self._add_alias(reader.line_number, aliases.pop())
                 while annotations:
                     self._add_annotation(annotations.pop(0))
                 yield None
@@ -176,6 +205,11 @@ class _PasteParser:
                 line, "the TTL differs from the rest of the RRset, so the lowest is used (RFC 2181 §5.2)"
             )
         rrset.ttl = record.ttl if rrset.ttl is None else min(rrset.ttl, record.ttl)
+
+    def _add_alias(self, line: int, alias: RecordChange) -> None:
+        ttl = NO_TTL if alias.ttl is None else alias.ttl
+        record = ZoneRecord(name_from_text(alias.name), ALIAS, ttl, name_from_text(alias.data[0]))
+        self._add_record(ZoneFileRecord(line, record))
 
     def _add_annotation(self, annotation: ZoneFileAnnotation) -> None:
         line, record, comments, kind = annotation

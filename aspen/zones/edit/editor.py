@@ -172,7 +172,8 @@ class ZoneEditor:
 
         If `check_aliases` is given, it is called with the file's ALIAS records and may reject them. Passing
         it also makes the import strict: it fails instead of skipping an alias, and the zone keeps none of its
-        existing aliases. A variant's import then also fails instead of skipping or correcting a record.
+        existing aliases. A variant's import then also fails instead of skipping or correcting a record. Only
+        an import that isn't strict reads formats other than zone files.
 
         `annotate` provides comments, disabled records and verbatim texts for the records in the file. If it
         is given, the zone keeps none of its existing disabled records.
@@ -183,7 +184,11 @@ class ZoneEditor:
         )
         settings = await self._with_views(name, settings, views)
         async with await self._start_import(name, replace, validator, settings) as zone_import:
-            await zone_import.read(chunks, None if publish else self._destination(name, settings))
+            destination = None if publish else self._destination(name, settings)
+            if exact:
+                await zone_import.read(chunks, destination)
+            else:
+                await zone_import.read_any_format(chunks, destination, self.zones, name)
             if annotate is not None:
                 await asyncio.to_thread(zone_import.annotations.add_changes, annotate)
             await self._proposer.barrier(Consistency.CONSISTENT)

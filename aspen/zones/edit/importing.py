@@ -17,6 +17,7 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.nsec3 import RECOMMENDED_NSEC3PARAM
 from aspen.dns.dnssec.records import ZonePart
+from aspen.dns.formats.conversion import Conversion
 from aspen.dns.formats.zone_reader import ZoneFileReader
 from aspen.dns.zones.export_marker import Destination
 from aspen.dns.zones.import_checks import ImportValidator
@@ -30,12 +31,14 @@ from aspen.errors import MasterFileError
 from aspen.state.idempotency.continuation import Continuation
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import Author, StagedZone, ZonePresigned, ZoneResult
+from aspen.state.zones.reader import LmdbZones
 from aspen.zones.aliases.importing import add_imported_aliases, imported_aliases, stage_alias_records
 from aspen.zones.annotations.importing import ImportedAnnotations
 from aspen.zones.draft.draft import ZoneDraft
 from aspen.zones.draft.staging import Upload
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.import_intake import ImportIntake
+from aspen.zones.edit.other_formats import UploadedFile, missing_apex_records
 from aspen.zones.signing.previous_keys import remember_previous_keys
 from aspen.zones.signing.previous_nsec3 import remember_nsec3param
 from aspen.zones.variants.importing import ImportScope, find_import_scope
@@ -81,6 +84,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         self, proposer: Proposer, apex: bytes, default_ttl_s: int, validator: ImportValidator
     ) -> None:
         self._apex = apex
+        self._default_ttl_s = default_ttl_s
         self._validator = validator
         self._reader = ZoneFileReader(apex, default_ttl_s, validator.add_parse_error)
         self._parsed_annotations: list[ZoneFileAnnotation] = []
@@ -111,6 +115,33 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
             await self._stage_records(self._reader.finish())
         except MasterFileError as error:  # The rest of the file can't be parsed.
             self._validator.add_parse_error(error)
+        await self._finish(may_be_unsigned=False)
+
+    async def read_any_format(
+        self, chunks: AsyncIterable[bytes], destination: Destination | None, zones: LmdbZones, name: ZoneName
+    ) -> None:
+        """Like `read`, but for a file that a person has brought, which needn't be a zone file."""
+        file = UploadedFile(chunks)
+        file_format = await file.detect_format(name)
+        if file_format is None:
+            self._reader.on_advice = self._validator.add_parse_warning
+            await self.read(file.chunks(), destination)
+            return
+        conversion = Conversion(self._apex, self._default_ttl_s, self._validator.add_parse_error)
+        steps = conversion.run(file_format, await file.read_beyond(limits.CONVERTED_BYTES))
+        async for _ in self._pace.batches(steps, 1):
+            pass
+        for line, reason in conversion.warnings():
+            self._validator.add_parse_warning(line, reason)
+        if not name.view:
+            added = await missing_apex_records(
+                zones, self._apex, conversion, self._validator.add_parse_warning
+            )
+            await self._stage_records(ZoneFileRecord(line=0, record=record) for record in added)
+        await self._stage_records(iter(conversion.records))
+        self.aliases += [alias for _, alias in conversion.aliases]
+        async for [annotation] in self._pace.batches(conversion.annotations, 1):
+            self.annotations.add(annotation)
         await self._finish(may_be_unsigned=False)
 
     async def receive(
