@@ -73,6 +73,7 @@ nav:
           - Create and edit zones: how-to/zones.md
           - Point a name at another with ALIAS: how-to/alias.md
           - Change many records at once: how-to/bulk-changes.md
+          - Keep DNS in git: how-to/dns-in-git.md
           - Manage reverse DNS: how-to/reverse-dns.md
           - Review and undo changes: how-to/zone-history.md
           - Sign zones with DNSSEC: how-to/dnssec.md
@@ -110,6 +111,7 @@ nav:
       - Data and protocols:
           - Zones: reference/zones.md
           - Records and zone files: reference/zone-files.md
+          - The DNS directory: reference/dns-directory.md
           - DNSSEC: reference/dnssec.md
           - DNS server: reference/dns.md
           - Zone transfers and dynamic updates: reference/transfers.md

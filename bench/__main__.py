@@ -27,6 +27,7 @@ NAMES: Final = (
     "storm",
     "renewals",
     "aliases",
+    "apply",
     "backup",
     "commands",
     "dns",

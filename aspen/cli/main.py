@@ -31,6 +31,8 @@ COMMANDS: Final = {
     "view": "view:app",
     "forward": "forward:app",
     "migrate": "migrate:app",
+    "export": "apply:export",
+    "apply": "apply:apply",
     "dig": "dig.commands:dig",
     "queries": "queries:app",
     "kv": "kv.commands:app",
@@ -53,7 +55,7 @@ app = Group(
     "come before or after the command. Durations take a unit, as in 500ms, 10s, 5m, 1h30m or 2d.",
     sections={
         "Run nodes": ["dev", "node", "cluster", "config", "relay"],
-        "Serve DNS": ["zone", "record", "search", "view", "forward", "pkarr", "migrate"],
+        "Serve DNS": ["zone", "record", "search", "view", "forward", "pkarr", "migrate", "export", "apply"],
         "Coordinate applications": ["kv", "service"],
         "Control access": ["token", "grant", "audit"],
         "Diagnose problems": ["doctor", "health", "peers", "dig", "queries", "version"],

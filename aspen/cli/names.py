@@ -16,7 +16,6 @@ import typer
 
 from aspen.cli.durations import duration
 from aspen.dns.text import lenient
-from aspen.dns.text.lenient import ROUTE_53_STAR as ROUTE_53_STAR
 from aspen.dns.text.lenient import NameQualifier as NameQualifier
 from aspen.dns.zones.variant_name import check_view_name, split_view
 from aspen.errors import ClientError, InputError

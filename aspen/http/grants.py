@@ -116,7 +116,7 @@ class Grants:
         return GrantList(tuple(grants), sso_enabled=bool(self._sso.proxies))
 
     async def put(self, call: Call, subject: str, body: GrantedAccess) -> Grant:
-        access = _validate_access(body)
+        access = validate_access(body)
         await require_supported(self._proposer, access.read + access.write)
         existing = GRANTS.keys(self._settings)
         if len(existing) >= SSO_GRANTS and subject not in existing:
@@ -158,7 +158,7 @@ def _combine(name: str, granted: list[GrantedAccess], is_valid: Callable[[], boo
     return ScopedCaller(name, TokenPermissions(tuple(read), tuple(write)), is_valid)
 
 
-def _validate_access(access: GrantedAccess) -> GrantedAccess:
+def validate_access(access: GrantedAccess) -> GrantedAccess:
     """Normalize the resources of a grant. Raises `InputError`."""
     resource_count = len(access.read) + len(access.write)
     if access.admin:

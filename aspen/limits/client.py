@@ -57,6 +57,27 @@ DEV_LINE_BYTES: Final = 1_048_576
 # `aspen doctor` waits this long for each external service to respond.
 DOCTOR_TIMEOUT_MS: Final = 5_000
 
+# --- `aspen export` and `aspen apply` -------------------------------------------------------------
+
+# The maximum size of the TOML file.
+APPLY_FILE_BYTES: Final = 16 << 20
+
+# This many zones are read concurrently.
+APPLY_CONCURRENT_READS: Final = 4
+
+# A zone's edit is split once its old and new RRsets have this many records, or this many bytes of JSON.
+APPLY_EDIT_RECORDS: Final = 10_000
+APPLY_EDIT_BYTES: Final = 1_048_576
+
+# In a zone that is too large to be rewritten, an edit and its signatures must fit in one command.
+APPLY_LARGE_ZONE_EDIT_RECORDS: Final = 500
+
+# A terminal shows this many lines of each step.
+APPLY_SHOWN_LINES: Final = 50
+
+# The interval between progress messages.
+APPLY_PROGRESS_MS: Final = 2_000
+
 # --- migration from another server ----------------------------------------------------------------
 
 # The old server, a secondary or the system resolver must answer a query within this time.

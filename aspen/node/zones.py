@@ -42,6 +42,7 @@ from aspen.zones.routes.defaults import ZoneDefaults
 from aspen.zones.routes.dry_run import DryRunParts, DryRunProposer, add_dry_runs
 from aspen.zones.routes.dyndns import UPDATE, UPDATE_BY_POST, DynDns
 from aspen.zones.routes.routes import ZoneRoutes
+from aspen.zones.routes.source import SourceRoutes
 from aspen.zones.routes.tsig_keys import add_tsig_keys
 from aspen.zones.routes.views import ViewRoutes, refuse_query_as
 from aspen.zones.secondary.catalog_consumer import CatalogConsumer
@@ -101,6 +102,7 @@ class Zones(Part):
             node.proposer, node.zones, node.tsig_keys, self._transfers, node.dnssec, self._aliases
         )
         zones.add_routes(http.router)
+        SourceRoutes(node.dnssec, self._aliases).add_routes(http.router)
         defaults = ZoneDefaults(node.proposer, node.settings)
         defaults.add_routes(http.router)
         powerdns = PowerDnsRoutes(

@@ -67,6 +67,12 @@ _ACME_IDENTIFIER: Final = x509.ObjectIdentifier("1.3.6.1.5.5.7.1.31")
 _DER_DIGEST_HEADER: Final = b"\x04\x20"  # the tag and length of an OCTET STRING of 32 bytes
 
 
+def published_challenges(settings: LmdbSettings) -> list[tuple[str, str]]:
+    """Return the name and text of each DNS-01 challenge that the cluster has published for itself."""
+    parts = (key.partition("/") for key in _DNS_CHALLENGES.all(settings))
+    return [(name, text) for name, _, text in parts]
+
+
 class ChallengeRecords(Protocol):
     """Manages the TXT records for DNS-01, which are at `_acme-challenge.<name>`.
 

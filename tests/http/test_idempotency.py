@@ -32,6 +32,11 @@ WRITES = [
     ("POST", "/v1/zones/d.test/import?replace=false", ZONE_FILE),
     ("POST", f"{ZONE}/records", setting("192.0.2.2", expected={"ttl": 0, "data": []})),
     ("POST", f"{ZONE}/paste", b"pasted A 192.0.2.3"),
+    (
+        "PATCH",
+        f"{ZONE}/source",
+        {"before": [], "after": [{"name": "s", "type": "TXT", "ttl": 5, "data": ["a"]}]},
+    ),
     ("PUT", "/v1/views/inside", {"networks": ["10.0.0.0/8"]}),
     ("POST", f"{ZONE}..inside/records", setting("10.0.0.1")),
     ("POST", f"{ZONE}/dnssec", {}),

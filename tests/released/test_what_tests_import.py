@@ -10,9 +10,10 @@ ALLOWED = {
     "a progress display that only a terminal shows": "cli.zone.importing",
     "public": """api api.* client client.* config config.* deterministic errors identity identity.*
         operations.kv_types limits limits.format base.z32
-        cli.main migrate node pkarr.client""",
+        apply cli.main migrate node pkarr.client""",
     "the offline commands, which a test runs in-process as another user": "cluster.offline",
     "the translation of other servers' configurations": "migrate.core.*",
+    "the DNS directory, and the order of its steps": "apply.applying apply.core.* apply.directory",
     "the syntax of addresses, and the bound on responses": "base.addresses base.bodies",
     "wire formats": """dns.wire.* pkarr.core.* discovery.core.* net.handshake net.records net.streams
         nat_relay.core raft.node.snapshots pkarr.dht pkarr.dht_network tcp.proxy_header""",

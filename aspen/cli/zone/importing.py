@@ -26,10 +26,10 @@ from aspen.cli.findings import (
 )
 from aspen.cli.ptr import Publish
 from aspen.cli.table import pluralize
-from aspen.cli.zone.includes import IncludeExpander
 from aspen.cli.zone.options import Name, OnlyInViews
 from aspen.cli.zone.progress import node_progress
 from aspen.cli.zone.variants import IMPORT_SCOPES
+from aspen.dns.includes import IncludeExpander
 from aspen.errors import ClientError, InputError
 from aspen.limits import ZONE_AUTO_CHECK_RECORDS
 

@@ -7,7 +7,9 @@ from typing import Final
 
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.tsig import ALGORITHMS, Algorithm, TsigKey
-from aspen.dns.zones.update_rules import normalize_rule
+from aspen.dns.zones.acl import stored_acl
+from aspen.dns.zones.update_rules import keys_named_by_self_rules, normalize_rule
+from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import DnsWireError, FieldError, InputError, Message
 from aspen.limits import TSIG_KEY_NAME_CHARS, TSIG_KEY_RULES, TSIG_SECRET_BYTES, TSIG_SECRET_MIN_BYTES
 
@@ -24,6 +26,14 @@ def find_algorithm(name: str) -> Algorithm:
         if normalized in (algorithm.text, name_to_text(algorithm.wire).rstrip(".")):
             return algorithm
     raise InputError(f"the algorithm must be one of {', '.join(ALGORITHMS)}")
+
+
+def keys_named_by(settings: ZoneSettings) -> list[str]:
+    notify_keys = (entry.partition("#")[2] for entry in settings.notify)
+    acl_keys = (*stored_acl(settings.transfer_acl).keys, *stored_acl(settings.update_acl).keys)
+    names = [*settings.transfer_keys, *settings.update_keys, *acl_keys, *filter(None, notify_keys)]
+    names += keys_named_by_self_rules(settings)
+    return list(dict.fromkeys(names))
 
 
 def make_key(

@@ -11,8 +11,7 @@ import msgspec
 
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.tsig import ALGORITHMS, Algorithm, TsigKey
-from aspen.dns.zones.acl import stored_acl
-from aspen.dns.zones.update_rules import keys_named_by_self_rules
+from aspen.dns.zones.tsig_keys import keys_named_by
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.state.setting_kinds import Description, Properties, SettingKind, msgpack_codec
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
@@ -72,12 +71,8 @@ class TsigKeys:
 
     def missing(self, settings: ZoneSettings) -> tuple[str, ...]:
         """Return the names of the keys that a zone's settings refer to but that don't exist."""
-        notify_keys = (entry.partition("#")[2] for entry in settings.notify)
-        acl_keys = (*stored_acl(settings.transfer_acl).keys, *stored_acl(settings.update_acl).keys)
-        names = [*settings.transfer_keys, *settings.update_keys, *acl_keys, *filter(None, notify_keys)]
-        names += keys_named_by_self_rules(settings)
         missing = []
-        for name in dict.fromkeys(names):
+        for name in keys_named_by(settings):
             stored = STORED_TSIG_KEYS.get(self.settings, stored_key_name(name))
             if stored is None or stored.known_algorithm is None:
                 missing.append(name)

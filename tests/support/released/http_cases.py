@@ -150,6 +150,13 @@ ZONES = [
     Case(f"GET {ZONE}", given=A_ZONE),
     Case(f"GET {ZONE}/records?name=www&type=A", given=A_ZONE),
     Case(f"GET {ZONE}/export", given=A_ZONE),
+    Case(f"GET {ZONE}/source", given=A_ZONE),
+    Case(
+        f"PATCH {ZONE}/source",
+        {"before": [], "after": [{"name": "ftp.$zone.", "type": "A", "ttl": 60, "data": ["192.0.2.3"]}]},
+        A_ZONE,
+        RECORDS,
+    ),
     Case(f"GET {ZONE}/check", given=A_CHANGED_ZONE),
     Case(f"GET {ZONE}/history", given=A_CHANGED_ZONE),
     Case(f"GET {ZONE}/import", given=A_ZONE),

@@ -102,6 +102,9 @@ DELEGATIONS = {
         (*PRIVATE_CHILD, set_address(f"{PARENT}..office", "10.0.0.6")),
         set_view("office", "127.1.1.0/24", f"{OUTSIDER}/32", secondaries=[OUTSIDER]),
     ),
+    "create a nested variant from its source": Case(
+        PRIVATE_CHILD, Request("PATCH", f"/v1/zones/{PARENT}..office/source", {"before": [], "after": []})
+    ),
     "forward a subdomain": Case(SIGNED_PARENT, FORWARD_CHILD),
     "stop forwarding a subdomain": Case(
         (*SIGNED_PARENT, FORWARD_CHILD), Request("DELETE", f"/v1/forwards?suffix={CHILD}")

@@ -18,7 +18,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO, Final
 
-from aspen.cli.names import ROUTE_53_STAR
+from aspen.dns.text.lenient import ROUTE_53_STAR
 from aspen.dns.zones.encoding import ZoneFileDecoder
 from aspen.errors import ConfigError, InputError
 from aspen.limits import CLIENT_IMPORT_BYTES, ZONE_FILE_INCLUDE_DEPTH
@@ -40,8 +40,14 @@ class IncludeExpander:
     recorded in `include_errors`.
     """
 
-    def __init__(self, zone_file: Path, directories: Iterable[Path] = ()) -> None:
-        """`directories` are the additional directories from which files may be included."""
+    def __init__(
+        self, zone_file: Path, directories: Iterable[Path] = (), *, is_confined: bool = False
+    ) -> None:
+        """`directories` are the additional directories from which files may be included.
+
+        With `is_confined`, the parent directory isn't allowed by itself, and the user can't add others.
+        """
+        self._is_confined = is_confined
         self._zone_file = zone_file
         self._directory = zone_file.parent.resolve()
         self._allowed_directories = (self._directory, *(directory.resolve() for directory in directories))
@@ -109,6 +115,8 @@ class IncludeExpander:
             included = (self._directory / (match["quoted"] or match["bare"])).resolve()
             is_in_parent = included.parent == self._directory.parent and not included.name.startswith(".")
             is_in_allowed_tree = any(map(included.is_relative_to, self._allowed_directories))
+            if self._is_confined and not is_in_allowed_tree:
+                raise InputError(f"{included} is outside {self._allowed_directories[-1]}")
             if not (is_in_parent or is_in_allowed_tree):
                 raise InputError(
                     f"{included} is outside {self._directory}: allow it with --include {included.parent}"

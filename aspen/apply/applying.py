@@ -1,0 +1,157 @@
+"""Reads a directory and a cluster, checks everything that can be checked, and then makes the steps."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+from aspen.apply.cluster import Cluster
+from aspen.apply.core.description import Progress, Step, layer_name
+from aspen.apply.core.plan import Goal, plan
+from aspen.apply.core.report import ApplyReport, describe_step
+from aspen.apply.core.review import Problem, find_problems, find_warnings, known_views, large_deletions
+from aspen.apply.directory import Directory
+from aspen.apply.kinds import KINDS
+from aspen.apply.secret_values import Secrets
+from aspen.apply.steps import make_step, require_permission
+from aspen.client import NodeClient
+from aspen.client.services import Services
+from aspen.dns.wire.name import name_from_text
+from aspen.dns.zones.export_marker import Destination
+from aspen.dns.zones.variant_name import ZoneName
+from aspen.errors import ClientError, ClientNotFound, HttpError, ZoneRuleError
+from aspen.http.permissions import zone_resource
+
+
+async def apply(
+    client: NodeClient,
+    directory: Path,
+    *,
+    dry_run: bool = False,
+    prune: bool = False,
+    force: bool = False,
+    publish: bool = False,
+    environment: Mapping[str, str] | None = None,
+    on_plan: Callable[[ApplyReport], None] | None = None,
+    progress: Progress | None = None,
+) -> ApplyReport:
+    """Make the cluster match a directory, as `aspen apply` does.
+
+    `environment` has the secrets, and defaults to that of the process. `on_plan` is called before any change.
+
+    Raises `ConfigError` for mistakes in the files. Raises `ClientError` if a request fails, with the code
+    `needs_force` for a large deletion, or `changed_since` if a step would overwrite a later change.
+    """
+    progress = progress or (lambda *_: None)
+    files = Directory(directory)
+    files.read_zone_files(progress)
+    files.raise_mistakes()
+    cluster = await Cluster.connect(client)
+    current = await cluster.describe(files.description, progress, everything=prune)
+    secrets = Secrets(files, os.environ if environment is None else environment)
+    await secrets.compare(client, current)
+    goal = Goal(current, files.description, prune=prune)
+    _check_unreadable(files, goal, dry_run=dry_run)
+    _check_signing(files, goal)
+    if not publish:
+        _check_markers(files, goal)
+    for problem in (*find_problems(goal), *await _ask_node(cluster, goal)):
+        files.report(problem)
+    files.raise_mistakes()
+
+    steps = plan(goal, secrets.changed, cluster.own_grants)
+    report = ApplyReport(list(map(describe_step, steps)), [*files.warnings, *find_warnings(goal)], dry_run)
+    if on_plan is not None:
+        on_plan(report)
+    if not force and (deletions := list(large_deletions(goal))):
+        reason = f"nothing was changed, because the plan {', and '.join(deletions)}: add --force to proceed"
+        raise ClientError(0, "needs_force", reason)
+    if steps and not dry_run:
+        await _run(cluster, steps, secrets, report, progress)
+    return report
+
+
+async def _run(
+    cluster: Cluster, steps: list[Step], secrets: Secrets, report: ApplyReport, progress: Progress
+) -> None:
+    try:
+        for step in steps:
+            require_permission(cluster.caller, step)
+    except HttpError as error:
+        raise ClientError(error.status, error.code, f"nothing was changed, because {error}") from None
+    # A cluster that can't check conditions yet says so now, and not halfway.
+    await cluster.client.fingerprint(steps[0].kind, steps[0].name)
+    for done, step in enumerate(steps):
+        progress("making changes", done, len(steps))
+        try:
+            warnings = await make_step(cluster, step, secrets)
+        except ClientError as error:
+            error.args = (f"stopped at step {done + 1} of {len(steps)}, `{report.steps[done]}`: {error}",)
+            raise
+        report.warnings += [text if step.name in text else f"{step.name}: {text}" for text in warnings]
+    progress("making changes", len(steps), len(steps))
+
+
+def _check_unreadable(files: Directory, goal: Goal, *, dry_run: bool) -> None:
+    unreadable = [kind for kind in KINDS if kind not in goal.objects]
+    named = ", ".join(KINDS[kind].section for kind in unreadable if goal.wanted.of(kind))
+    if named and not dry_run:
+        raise ClientError(403, "no_right", f"nothing was changed, because this token may not manage {named}")
+    skipped = ", ".join(KINDS[kind].section for kind in unreadable) if goal.prune else named
+    if skipped:
+        files.warnings.append(f"the plan leaves out what this token may not read: {skipped}")
+
+
+def _check_signing(files: Directory, goal: Goal) -> None:
+    """Unsigning asks the parent to remove the DS record, so an omission must not start it."""
+    for name, options in files.options.items():
+        zone = goal.current.zones.get(name)
+        if zone is not None and zone.signing is not None and options.dnssec is None:
+            files.report(
+                Problem("zone", name, (), "the zone is signed: add dnssec = true, or false to stop that")
+            )
+
+
+def _check_markers(files: Directory, goal: Goal) -> None:
+    """Keep the export of private records private, as an import does."""
+    views = goal.current.views | known_views(goal)
+    for name, zone in goal.wanted.zones.items():
+        old = goal.current.zones.get(name)
+        is_reconfigured = old is None or old.config != zone.config
+        for view in zone.layers:
+            file = files.zone_files[layer_name(name, view)]
+            destination = Destination(ZoneName(name_from_text(name), view), zone.config, views)
+            for line, marker in file.markers if is_reconfigured or view in goal.layers[name] else ():
+                try:
+                    if warning := destination.check_marker(marker):
+                        files.warnings.append(f"{file.place(line)}: {warning}")
+                except ZoneRuleError as error:
+                    files.mistakes.append(f"{file.place(line)}: {error.message.summary}, or add --publish")
+
+
+async def _ask_node(cluster: Cluster, goal: Goal) -> list[Problem]:
+    """Find the mistakes that depend on the node's configuration, or on views that the caller can't list."""
+    problems = []
+    for name, _, config in goal.changes("check"):
+        try:
+            if config is not None:
+                await Services(cluster.client).check(name, config, dry_run=True)
+        except ClientError as error:
+            if error.status not in (400, 409):
+                raise
+            problems.append(Problem("check", name, (), str(error)))
+    for name, zone in goal.wanted.zones.items() if "view" not in goal.objects else ():
+        readable = [
+            view
+            for view in zone.config.views
+            if cluster.caller.may_read(zone_resource(name_from_text(name), view))
+        ]
+        for view in sorted({*readable, *zone.layers} - {"", *goal.wanted.views}):
+            try:
+                await cluster.source(layer_name(name, view), records=False)
+            except ClientNotFound as error:
+                if f"no view {view}" in str(error):  # A missing zone has the same code.
+                    key = ("variants", view) if view in zone.layers else ("views",)
+                    problems.append(Problem("zone", name, key, str(error)))
+    return problems

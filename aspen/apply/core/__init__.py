@@ -1,0 +1,1 @@
+"""Descriptions, their text forms, and the plan between two of them, without any I/O."""

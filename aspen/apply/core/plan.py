@@ -1,0 +1,421 @@
+"""Derives the steps that turn one description into another.
+
+No step may show old data to a new audience, or new data to an old one. So a run first takes access away, then
+changes the data, and gives access last. An object that both loses and gains clients takes two steps (see
+`narrowing`). Every state in between is an ordinary one, from which the next run can plan.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from enum import IntEnum, auto
+from itertools import chain
+from typing import Any, Final
+
+from msgspec.structs import asdict, replace
+
+from aspen.apply.core import narrowing, records
+from aspen.apply.core.description import (
+    Description,
+    Kind,
+    Layer,
+    Step,
+    Zone,
+    ZoneConfig,
+    layer_name,
+)
+from aspen.apply.core.zone_text import name_order
+from aspen.base.networks import networks
+from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
+from aspen.dns.zones.source import RRsets
+from aspen.dns.zones.views import ViewDefinition
+
+_NO_CLIENTS: Final = ViewDefinition()
+
+
+class _Phase(IntEnum):
+    REVOKE = auto()
+    NARROW_ZONES = auto()
+    SET_KEYS = auto()
+    NARROW_VIEWS = auto()
+    DELETE_KEYS = auto()
+    CREATE_VIEWS = auto()
+    SET_FORWARDS = auto()
+    DELETE_CHECKS = auto()
+    SET_PRIMARIES = auto()
+    CLEAR_THE_WAY = auto()
+    """The deletion of zones, and the edits, after which an ALIAS no longer publishes another zone's data."""
+    CREATE_ZONES = auto()
+    EDIT = auto()
+    CREATE_BLOCKED_ZONES = auto()
+    """Until its edit, the parent has a CNAME or DNAME in their place."""
+    ENABLE_ORIGINS = auto()
+    """The zones that will restrict the names of checked services."""
+    SET_CHECKS = auto()
+    WIDEN_ZONES = auto()
+    DELETE_ZONES = auto()
+    DELETE_FORWARDS = auto()
+    SET_ALIASES = auto()
+    """An ALIAS may follow only the private zones that exist when it is set."""
+    WIDEN_VIEWS = auto()
+    DELETE_UNUSED_VARIANTS = auto()
+    DELETE_VIEWS = auto()
+    SIGN = auto()
+    OPEN = auto()
+    """The catalog's settings, which apply to all zones, and the updates that were suspended."""
+    GRANT = auto()
+    REVOKE_OWN = auto()
+
+
+def lineage(name: str) -> list[str]:
+    """Return a name and its ancestors."""
+    wire = name_from_text(name).lower()
+    return [name_to_text(wire[offset:]) for offset in label_offsets(wire)]
+
+
+def senders_that_move(
+    old: Mapping[str, ViewDefinition], new: Mapping[str, ViewDefinition], *, between_views: bool = False
+) -> ViewDefinition:
+    """Return the keys and secondaries whose view changes. Without one, they update the zone itself."""
+
+    def moving(field: str) -> tuple[str, ...]:
+        before, after = (
+            {entry: name for name, view in views.items() for entry in getattr(view, field)}
+            for views in (old, new)
+        )
+        entries = before.keys() & after.keys() if between_views else before.keys() | after.keys()
+        return tuple(sorted(entry for entry in entries if before.get(entry) != after.get(entry)))
+
+    return ViewDefinition(keys=moving("keys"), secondaries=moving("secondaries"))
+
+
+class Goal:
+    """The state that a run must reach, given that unnamed objects stay unless they are pruned."""
+
+    def __init__(self, current: Description, wanted: Description, *, prune: bool) -> None:
+        self.current = current
+        self.wanted = wanted
+        self.prune = prune
+        self.objects = {
+            kind: wanted.of(kind) if prune else objects | wanted.of(kind)
+            for kind, objects in current.objects.items()
+        }
+        self.views: dict[str, ViewDefinition] = self.objects.get("view", {})
+        self.deleted_zones = {
+            name: zone
+            for name, zone in current.zones.items()
+            if prune and name not in wanted.zones and not self.stays_member(zone)
+        }
+        self.layers = {name: self._layers(name, zone) for name, zone in wanted.zones.items()}
+        """By zone and view, the old and new records of each layer that changes. None means no such layer."""
+
+    def stays_member(self, zone: Zone) -> bool:
+        catalog = self.wanted.zones.get(zone.member_of)
+        if catalog is not None:
+            return catalog.config.catalog
+        return bool(zone.member_of) and not (self.prune and zone.member_of in self.current.zones)
+
+    def _layers(self, name: str, zone: Zone) -> dict[str, tuple[RRsets | None, RRsets | None]]:
+        existing = self.current.zones[name].layers if name in self.current.zones else {}
+        changes: dict[str, tuple[RRsets | None, RRsets | None]] = {}
+        for view in sorted({*zone.layers, *(filter(None, existing) if self.prune else ())}):
+            layer = existing.get(view, Layer({}))
+            old, new = records.current_and_wanted(name, view, layer, zone)
+            has_records_of_others = len(old) < len(layer.rrsets)
+            if view not in existing:
+                changes[view] = (None, new)
+            elif view not in zone.layers and not (has_records_of_others or layer.is_automatic):
+                changes[view] = (old, None)
+            elif records.changed_keys(old, new):
+                changes[view] = (old, new)
+        return changes
+
+    def changes(self, kind: Kind) -> list[tuple[str, Any, Any]]:
+        old = self.current.of(kind)
+        new = self.objects.get(kind, {})
+        return [
+            (name, old.get(name), new.get(name))
+            for name in sorted({*old, *new})
+            if old.get(name) != new.get(name)
+        ]
+
+
+def plan(goal: Goal, new_secrets: Collection[tuple[Kind, str]], own_grants: Collection[str]) -> list[Step]:
+    """`new_secrets` differ from the stored ones. `own_grants` are the subjects that match the caller."""
+    return _Planner(goal, new_secrets, own_grants).steps()
+
+
+class _Planner:
+    def __init__(
+        self, goal: Goal, new_secrets: Collection[tuple[Kind, str]], own_grants: Collection[str]
+    ) -> None:
+        self._goal = goal
+        self._current = goal.current
+        self._wanted = goal.wanted
+        self._new_secrets = new_secrets
+        self._own_grants = own_grants
+        self._phases: dict[_Phase, list[Step]] = {phase: [] for phase in _Phase}
+        self._moving = senders_that_move(goal.current.views, goal.views)
+        self._changes_views = bool(goal.changes("view"))
+        self._changed_services = {name for name, _, _ in goal.changes("check")}
+        self._changed_zones = set(goal.deleted_zones) | {
+            name
+            for name, zone in goal.wanted.zones.items()
+            if goal.layers[name]
+            or name not in goal.current.zones
+            or goal.current.zones[name].config != zone.config
+        }
+        zones = goal.current.zones.values()
+        self._has_catalog = not goal.current.has_all_zones or any(
+            zone.config.is_own_catalog for zone in zones
+        )
+
+    def steps(self) -> list[Step]:
+        for name in sorted(self._wanted.zones, key=name_order):
+            self._plan_zone(name, self._wanted.zones[name])
+        self._plan_deleted_zones()
+        self._plan_simple("forward", _Phase.SET_FORWARDS, _Phase.DELETE_FORWARDS)
+        self._plan_simple("check", _Phase.SET_CHECKS, _Phase.DELETE_CHECKS)
+        self._plan_views()
+        self._plan_unused_variants()
+        changes_data = any(self._phases.values())
+        self._plan_simple("tsig-key", _Phase.SET_KEYS, _Phase.DELETE_KEYS)
+        self._plan_access("token", narrowing.narrow_token, changes_data)
+        self._plan_access("grant", narrowing.narrow_grant, changes_data)
+        return _mark_temporary(list(chain.from_iterable(self._phases.values())))
+
+    def _move(self, kind: Kind, name: str, value: Any, *stages: tuple[_Phase, Any]) -> None:
+        """Take an object from its current value through those of `stages`."""
+        sets_secret = (kind, name) in self._new_secrets and value is not None
+        for phase, following in stages:
+            if following != value or sets_secret:
+                self._phases[phase].append(Step(kind, name, value, following, sets_secret=sets_secret))
+                sets_secret = False
+            value = following
+
+    # --- everything but zones -----------------------------------------------------------------
+
+    def _changes(self, kind: Kind) -> Iterator[tuple[str, Any, Any]]:
+        yield from self._goal.changes(kind)
+        for name, value in self._current.of(kind).items():
+            if (kind, name) in self._new_secrets and value == self._wanted.of(kind)[name]:
+                yield name, value, value
+
+    def _plan_simple(self, kind: Kind, setting: _Phase, deleting: _Phase) -> None:
+        for name, old, new in self._changes(kind):
+            self._move(kind, name, old, (deleting if new is None else setting, new))
+
+    def _plan_access(self, kind: Kind, narrow: Callable[[Any, Any], Any], changes_data: bool) -> None:
+        for name, old, new in self._changes(kind):
+            if kind == "grant" and name in self._own_grants and old is not None and old.admin:
+                self._move(kind, name, old, (_Phase.REVOKE_OWN, new))
+            elif old is None:
+                self._move(kind, name, old, (_Phase.GRANT, new))
+            elif new is None or not changes_data:
+                self._move(kind, name, old, (_Phase.REVOKE, new))
+            else:
+                self._move(kind, name, old, (_Phase.REVOKE, narrow(old, new)), (_Phase.GRANT, new))
+
+    def _plan_views(self) -> None:
+        changes = self._goal.changes("view")
+        is_only_change = len(changes) == 1 and not any(self._phases.values())
+        for name, old, new in changes:
+            if old is None or is_only_change:  # Nothing that is old refers to a new view.
+                self._move(
+                    "view", name, old, (_Phase.CREATE_VIEWS if old is None else _Phase.NARROW_VIEWS, new)
+                )
+                continue
+            views = chain(self._current.views.items(), self._goal.views.items())
+            taken = {network for other, view in views if other != name for network in view.networks}
+            narrow = narrowing.narrow_view(old, new or _NO_CLIENTS, taken)
+            last = _Phase.DELETE_VIEWS if new is None else _Phase.WIDEN_VIEWS
+            self._move("view", name, old, (_Phase.NARROW_VIEWS, narrow), (last, new))
+
+    # --- zones --------------------------------------------------------------------------------
+
+    def _plan_zone(self, name: str, zone: Zone) -> None:
+        old = self._current.zones.get(name)
+        if old is None:
+            self._plan_creation(name, zone)
+        else:
+            self._plan_change(name, old, zone)
+        signing = zone.signing
+        before = None if old is None else old.signing
+        if signing is not None and before is not None:  # A field without a value stays as it is.
+            signing = replace(
+                before, **{key: each for key, each in asdict(signing).items() if each is not None}
+            )
+            if signing.denial == "nsec":
+                signing = replace(signing, nsec3param=None)
+        self._move("signing", name, before, (_Phase.SIGN, signing))
+
+    def _suspended(self, config: ZoneConfig) -> ZoneConfig:
+        return narrowing.without_updates(config) if narrowing.may_update(config, self._moving) else config
+
+    def _plan_creation(self, name: str, zone: Zone) -> None:
+        config = zone.config
+        if config.is_own_catalog:
+            self._move("zone", name, None, (_Phase.OPEN, config))
+            return
+        phase = _Phase.CREATE_BLOCKED_ZONES if _is_redirected(self._current, name) else _Phase.CREATE_ZONES
+        if config.primaries:
+            secondary = replace(config, catalog=False, member_query_acl=())
+            self._move("zone", name, None, (phase, secondary), (_Phase.OPEN, config))
+            return
+        # An import can only limit the zone to views, so it stays disabled until it has all the rest.
+        first = ZoneConfig(views=config.views)
+        if first != config or len(zone.layers) > 1:
+            first = replace(first, enabled=False)
+        layers = {view: self._before_aliases(name, view, keeps_old=False) for view in self._goal.layers[name]}
+        self._phases[phase].append(Step("zone", name, None, first, {"": Layer(layers.pop(""))}))
+        for view, rrsets in layers.items():
+            self._phases[phase] += records.edit_steps(layer_name(name, view), None, rrsets)
+        self._move("zone", name, first, (phase, self._suspended(config)), (_Phase.OPEN, config))
+
+    def _plan_change(self, name: str, old: Zone, zone: Zone) -> None:
+        new = zone.config
+        narrow = self._while_data_changes(name, old.config, new)
+        stages = [(_Phase.NARROW_ZONES, narrow)]
+        if narrow.catalog and not new.catalog:
+            narrow = replace(narrow, catalog=False, member_query_acl=())
+            stages.append((_Phase.NARROW_ZONES, narrow))
+        if narrow.primaries and narrow.primaries != new.primaries:
+            narrow = replace(narrow, primaries=new.primaries)
+            stages.append((_Phase.SET_PRIMARIES, narrow))
+        self._move("zone", name, old.config, *stages)
+        self._plan_edits(name, keeps_old=narrow.settings == new.settings)
+        if new.primaries and not narrow.primaries:
+            secondary = replace(narrow, primaries=new.primaries, presigned=False)
+            lost: dict[str, Layer] = {view: layer for view, layer in old.layers.items() if not view}
+            self._phases[_Phase.EDIT].append(Step("zone", name, narrow, secondary, lost))
+            narrow = secondary
+        phase = _Phase.ENABLE_ORIGINS if new.include_generated and not narrow.enabled else _Phase.WIDEN_ZONES
+        wide = replace(narrow, **new.settings)
+        during = narrow if new.is_own_catalog else self._suspended(wide)
+        self._move("zone", name, narrow, (phase, during), (_Phase.OPEN, wide), (_Phase.OPEN, new))
+
+    def _while_data_changes(self, name: str, old: ZoneConfig, new: ZoneConfig) -> ZoneConfig:
+        if old == new:
+            return self._suspended(old)
+        target = replace(old, **new.settings)
+        inherits = self._has_catalog and not old.is_own_catalog
+        narrow = narrowing.narrow_zone(old, new, has_catalog=inherits)
+        is_only_narrowed = target == narrowing.narrow_zone(target, old, has_catalog=inherits)
+        # Through an ALIAS, a delegation or the catalog, the data of other zones matters too.
+        is_only_change = not (
+            self._goal.layers[name]
+            or len(self._changed_zones) > 1
+            or self._changes_views
+            or self._changed_services
+            or old.primaries != new.primaries
+        )
+        if is_only_change or is_only_narrowed:
+            narrow = target
+        if "view" in self._current.objects and not set(narrow.views) <= self._current.views.keys():
+            narrow = narrowing.closed(replace(narrow, views=old.views))  # Its views don't exist yet.
+        return self._suspended(narrow)
+
+    def _plan_deleted_zones(self) -> None:
+        """Children go before their parents, and a catalog before its members, which it would restore."""
+        zones = self._goal.deleted_zones
+        for name in sorted(zones, key=name_order, reverse=True):
+            zone = zones[name]
+            config = zone.config
+            phase = _Phase.DELETE_ZONES
+            if config.catalog:
+                phase = _Phase.REVOKE
+            elif narrowing.may_update(config, self._moving):
+                config = narrowing.without_updates(config)
+                self._move("zone", name, zone.config, (_Phase.NARROW_ZONES, config))
+            publishes = any(self._publishing(name, layer.rrsets) for layer in zone.layers.values())
+            if publishes or _is_redirected(self._wanted, name):
+                phase = min(phase, _Phase.CLEAR_THE_WAY)
+            self._phases[phase].append(Step("zone", name, config, None, zone.layers))
+
+    def _plan_unused_variants(self) -> None:
+        """A variant can outlast the delegations for which the cluster has kept or restored it."""
+        steps = chain.from_iterable(self._phases.values())
+        if not self._goal.prune or not any(step.kind in ("zone", "view", "forward") for step in steps):
+            return
+        for name, zone in self._wanted.zones.items():
+            for view, layer in self._current.zones.get(name, zone).layers.items():
+                if view and layer.maintained and view not in zone.layers:
+                    step = Step(
+                        "records", layer_name(name, view), None, None, note="if no delegation needs it"
+                    )
+                    self._phases[_Phase.DELETE_UNUSED_VARIANTS].append(step)
+
+    # --- records ------------------------------------------------------------------------------
+
+    def _plan_edits(self, name: str, *, keeps_old: bool) -> None:
+        """Variants first hide more, then the zone changes, and then they hide less."""
+        changes = self._goal.layers[name]
+        first: list[Step] = []
+        last: list[Step] = []
+        base: list[Step] = []
+        names: set[str] = set()
+        phase = _Phase.EDIT
+        for view in sorted(changes, key=self._view_size):
+            old, final = changes[view]
+            layer = layer_name(name, view)
+            if self._publishing(name, old or {}) - self._publishing(name, final or {}):
+                phase = _Phase.CLEAR_THE_WAY
+            if final is None:
+                last.insert(0, Step("records", layer, old, None))
+                continue
+            new = self._before_aliases(name, view, keeps_old=keeps_old)
+            if view:
+                cover = records.covering(old or {}, new, names)
+                first += records.edit_steps(layer, old, cover)
+                last[:0] = records.edit_steps(layer, cover, new)
+            else:
+                names = {owner for owner, _ in records.changed_keys(old or {}, new)}
+                base += records.edit_steps(layer, old, new)
+        self._phases[phase] += first + base + last
+
+    def _view_size(self, view: str) -> int:
+        """The variant of a nested view keeps the enclosing one's from its clients, so it must come first."""
+        definition = self._goal.views.get(view) or self._current.views.get(view, _NO_CLIENTS)
+        return networks(definition.networks).address_count() if view else -1
+
+    def _before_aliases(self, name: str, view: str, *, keeps_old: bool) -> RRsets:
+        """Plan a later step for each ALIAS whose target isn't ready, and return the records until then."""
+        old, new = (rrsets or {} for rrsets in self._goal.layers[name][view])
+        published = self._publishing(name, old)
+        waiting = {owner for owner, _ in self._publishing(name, new) - published}
+        if not waiting:
+            return new
+        early = records.without_aliases(new, waiting, is_variant=bool(view))
+        if keeps_old:  # The name has an answer in the meantime.
+            answered = waiting & {owner for owner, _ in old}
+            early = records.with_names_from(early, old, answered - {owner for owner, _ in published})
+        self._phases[_Phase.SET_ALIASES] += records.edit_steps(layer_name(name, view), early, new)
+        return early
+
+    def _publishing(self, zone: str, rrsets: RRsets) -> set[tuple[str, str]]:
+        """Return the owner and target of each ALIAS whose target's service or other zone changes."""
+        aliases = (
+            (each.name, target) for each in rrsets.values() if each.type == "ALIAS" for target in each.data
+        )
+        return {(owner, target) for owner, target in aliases if self._is_changing(target, zone)}
+
+    def _is_changing(self, target: str, alias_zone: str) -> bool:
+        if target.lower().partition(".service.")[0] in self._changed_services:
+            return True
+        return any(name in self._changed_zones and name != alias_zone for name in lineage(target))
+
+
+def _mark_temporary(steps: list[Step]) -> list[Step]:
+    last = {(step.kind, step.name): step for step in steps}
+    return [
+        step if step is last[step.kind, step.name] else step._replace(note=step.note or "continued below")
+        for step in steps
+    ]
+
+
+def _is_redirected(description: Description, name: str) -> bool:
+    """Return True if a parent has a CNAME or DNAME record that rules out a delegation of the name."""
+    names = lineage(name)
+    keys = {(name, "CNAME"), *((each, "DNAME") for each in names)}
+    parents = (description.zones[each] for each in names[1:] if each in description.zones)
+    return any(key in layer.rrsets for zone in parents for layer in zone.layers.values() for key in keys)

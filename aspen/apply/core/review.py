@@ -1,0 +1,209 @@
+"""Finds what the cluster would refuse halfway through a plan, and what needs `--force`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from aspen import limits
+from aspen.apply.core import narrowing, records
+from aspen.apply.core.description import Kind, Layer, Zone, ZoneConfig, layer_name
+from aspen.apply.core.plan import Goal, senders_that_move
+from aspen.apply.core.zone_text import by_name
+from aspen.dns.wire.name import name_from_text
+from aspen.dns.zones.audience import audience
+from aspen.dns.zones.rules import ZoneRecord, check_delegation, check_target
+from aspen.dns.zones.source import RRsetKey, RRsets, check_source_node, to_node
+from aspen.dns.zones.tsig_keys import keys_named_by
+from aspen.dns.zones.variant_name import split_view
+from aspen.dns.zones.views import ViewDefinition, check_conflicts, check_totals
+from aspen.errors import AspenError, InputError
+
+_EMPTY_CATALOG_RRSETS: Final = 3
+_MAX_COUNTS: Final[dict[Kind, int]] = {
+    "forward": limits.FORWARD_RULE_COUNT,
+    "grant": limits.SSO_GRANTS,
+    "token": limits.TOKENS,
+}
+
+
+class Problem(NamedTuple):
+    kind: Kind
+    name: str
+    key: tuple[str, ...]
+    """The key in the object's table or, for records, the name and type of the RRset."""
+    reason: str
+
+
+def find_problems(goal: Goal) -> Iterator[Problem]:
+    if "view" in goal.objects:
+        yield from _view_problems(goal)
+    for kind, limit in _MAX_COUNTS.items():
+        if len(goal.objects.get(kind, ())) > limit and goal.changes(kind):
+            yield Problem(
+                kind, goal.changes(kind)[-1][0], (), f"the cluster would have more than {limit} of these"
+            )
+    catalogs = [name for name, zone in _final_zones(goal).items() if zone.config.is_own_catalog]
+    for name in catalogs[1:]:
+        yield Problem(
+            "zone", name, ("catalog",), f"the cluster's catalog is {catalogs[0]}, and it can have only one"
+        )
+    for name, zone in goal.wanted.zones.items():
+        if reason := _role_problem(goal, name, zone):
+            yield Problem("zone", name, (), reason)
+        if name not in goal.current.zones:
+            for key in _undefined_keys(goal, (text.partition("#")[2] for text in zone.config.primaries)):
+                yield Problem("zone", name, ("primaries",), f"the TSIG key {key} is not defined")
+        existing = goal.current.zones[name].layers if name in goal.current.zones else {}
+        for view, (old, new) in goal.layers[name].items():
+            problems = list(_alias_loops(new or {}))
+            if old is not None and new is not None:
+                problems += _edit_problems(name, view, existing[view], old, new)
+            yield from (Problem("records", layer_name(name, view), key, reason) for key, reason in problems)
+
+
+def _undefined_keys(goal: Goal, names: Iterable[str]) -> list[str]:
+    absolute = {f"{name.lower().removesuffix('.')}." for name in names if name}
+    return sorted(absolute.difference(goal.objects.get("tsig-key", absolute)))
+
+
+def _final_zones(goal: Goal) -> dict[str, Zone]:
+    kept = {name: zone for name, zone in goal.current.zones.items() if name not in goal.deleted_zones}
+    return kept | goal.wanted.zones
+
+
+def _view_problems(goal: Goal) -> Iterator[Problem]:
+    def require(view: str, kind: Kind, name: str, *key: str) -> Iterator[Problem]:
+        if view and view not in goal.views:
+            state = "would be pruned" if view in goal.current.views else "is not defined"
+            yield Problem(kind, name, key, f"the view {view} {state}: add [views.{view}]")
+
+    for name, definition in goal.wanted.views.items():
+        try:
+            check_conflicts(name, goal.views)
+            check_totals(goal.views)
+        except AspenError as error:
+            yield Problem("view", name, (), str(error))
+        for key in _undefined_keys(goal, definition.keys):
+            yield Problem("view", name, ("keys",), f"the TSIG key {key} is not defined")
+    for name in goal.wanted.of("forward"):
+        yield from require(split_view(name)[1], "forward", name)
+    moving = senders_that_move(goal.current.views, goal.views, between_views=True)
+    for name, zone in _final_zones(goal).items():
+        for view in zone.config.views:
+            yield from require(view, "zone", name, "views")
+        for view in sorted({*zone.layers, *_kept_variants(goal, name)}):
+            yield from require(view, "zone", name, "variants", view)
+        if name not in goal.wanted.zones and narrowing.may_update(zone.config, moving):
+            reason = "its updates must pause while a key or secondary moves to another view: add the zone"
+            yield Problem("zone", name, (), reason)
+
+
+def _kept_variants(goal: Goal, name: str) -> list[str]:
+    layers = goal.current.zones[name].layers if name in goal.current.zones else {}
+    deleted = {view for view, (_, new) in goal.layers.get(name, {}).items() if new is None}
+    return [view for view, layer in layers.items() if view and view not in deleted and not layer.is_automatic]
+
+
+def _role_problem(goal: Goal, name: str, zone: Zone) -> str:
+    new = zone.config
+    current = goal.current.zones.get(name)
+    old = ZoneConfig() if current is None else current.config
+    if new.presigned and not old.presigned:
+        return "the directory has no signatures: first run `aspen zone import --presigned`"
+    if current is None:
+        return ""
+    if goal.stays_member(current):
+        return f"the catalog {current.member_of} manages this zone: remove it from the file"
+    if old.is_own_catalog != new.is_own_catalog and not _is_unfinished_catalog(name, current):
+        return "a zone can't become the cluster's catalog, or stop being it: delete it first"
+    if new.has_source and not old.has_source and current.has_signatures:
+        return "another server signs this zone: first take it over with `aspen zone secure`"
+    if new.primaries and old.has_source and current.has_signatures:
+        return "Aspen still signs this zone: set dnssec = false, and wait until it is unsigned"
+    if new.primaries and _kept_variants(goal, name):
+        return "a secondary zone can't have variants: delete them with --prune"
+    return ""
+
+
+def _is_unfinished_catalog(name: str, zone: Zone) -> bool:
+    rrsets = zone.layers.get("", Layer({})).rrsets
+    return len(rrsets) == _EMPTY_CATALOG_RRSETS and (f"version.{name}", "TXT") in rrsets
+
+
+def _edit_problems(
+    zone: str, view: str, current: Layer, old: RRsets, new: RRsets
+) -> Iterator[tuple[RRsetKey, str]]:
+    """An edit has stricter rules than an import, and must fit in with the records of others."""
+    apex = name_from_text(zone)
+    of_others = by_name(rrset for key, rrset in current.rrsets.items() if key not in old)
+    wanted = by_name(new.values())
+    for key in sorted(records.changed_keys(old, new) & new.keys()):
+        rrset = new[key]
+        owner = name_from_text(rrset.name)
+        node = to_node([*wanted[rrset.name], *of_others.get(rrset.name, ())])
+        try:
+            check_source_node(owner, node, apex, is_variant=bool(view))
+            if rrset.data and not view:
+                check_delegation(owner, node, apex)
+                for rdata in node[rrset.rrtype].rdatas:
+                    check_target(ZoneRecord(owner, rrset.rrtype, rrset.ttl, rdata), apex)
+        except InputError as error:
+            yield key, f"{error}; the name has ignored records" if rrset.name in of_others else str(error)
+
+
+def _alias_loops(rrsets: RRsets) -> Iterator[tuple[RRsetKey, str]]:
+    targets = {
+        each.name: each.data[0].lower() for each in rrsets.values() if each.type == "ALIAS" and each.data
+    }
+    for name, target in targets.items():
+        for _ in range(limits.ALIAS_LOOP_LINKS):
+            if target == name or target not in targets:
+                break
+            target = targets[target]
+        if target == name:
+            yield (name, "ALIAS"), "an ALIAS can't point to itself, directly or through other ALIAS records"
+
+
+def large_deletions(goal: Goal) -> Iterator[str]:
+    """Describe each zone or view that would lose more than a third of its records, as an import does."""
+    if goal.deleted_zones and not (goal.wanted.zones or any(goal.wanted.objects.values())):
+        yield "deletes everything, as the file is empty"
+    for name in sorted(goal.wanted.zones.keys() & goal.current.zones.keys()):
+        current = goal.current.zones[name]
+        if goal.wanted.zones[name].config.primaries and not current.config.primaries:
+            yield f"replaces all records of {name} with those of its primaries"
+        for view, (old, new) in goal.layers[name].items():
+            if old is None or new is None:
+                continue
+            lost = records.count_lost(old, new)
+            total = records.count(old) + (records.count(current.layers[""].rrsets) if view else 0)
+            if 3 * lost > total:
+                yield f"deletes {lost} of the {total} records of {layer_name(name, view)}"
+
+
+def known_views(goal: Goal) -> dict[str, ViewDefinition]:
+    """Return the final views. If the caller may not read them, each is assumed to have clients of its own."""
+    if "view" in goal.objects:
+        return goal.views
+    zones = (*goal.current.zones.values(), *goal.wanted.zones.values())
+    return {
+        view: ViewDefinition(keys=(view,)) for zone in zones for view in (*zone.config.views, *zone.layers)
+    }
+
+
+def find_warnings(goal: Goal) -> Iterator[str]:
+    """Describe the missing keys, and the zones that more clients will see."""
+    for name, zone in goal.wanted.zones.items():
+        of_primaries = (text.partition("#")[2] for text in zone.config.primaries)
+        for key in _undefined_keys(goal, (*keys_named_by(zone.config), *of_primaries)):
+            yield f"{name} refers to an undefined TSIG key, {key}"
+    views = known_views(goal)
+    old_views = goal.current.objects.get("view", views)
+    for name, zone in _final_zones(goal).items():
+        old = goal.current.zones.get(name)
+        if old is None or not old.config.enabled or (old.config == zone.config and old_views == views):
+            continue
+        for view in ("", *_kept_variants(goal, name)):
+            if not audience(old_views, old.config, view).includes(audience(views, zone.config, view)):
+                yield f"more clients will see {layer_name(name, view)}"

@@ -1,0 +1,137 @@
+"""`aspen export` and `aspen apply`: keep a cluster's configuration in a directory."""
+
+from __future__ import annotations
+
+import sys
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from aspen.cli.command import argument, option
+from aspen.cli.common import Nodes, printable, warn
+from aspen.cli.dry_run import DryRun
+from aspen.cli.failures import Exit
+from aspen.errors import InputError
+from aspen.limits import APPLY_PROGRESS_MS, APPLY_SHOWN_LINES
+
+if TYPE_CHECKING:
+    from aspen.apply import ApplyReport
+
+_COLORS: Final = {"+": "green", "-": "red"}
+
+Directory = Annotated[Path, argument("DIR", "The directory with dns.toml and the zone files.")]
+
+
+def export(
+    nodes: Nodes,
+    directory: Directory,
+    force: Annotated[bool, option("--force", "Overwrite the files that differ from the cluster.")] = False,
+) -> None:
+    """Write the cluster's zones, views, rules, checks and permissions to a directory.
+
+    Secrets are never exported. The file names an environment variable for each.
+    """
+    import msgspec
+
+    import aspen.apply
+
+    report = nodes.call_async(
+        lambda client: aspen.apply.export(client, directory, force=force, progress=_Progress(nodes))
+    )
+    _warn(nodes, report.warnings)
+    files = _count(len(report.written), "file")
+    text = f"Exported {_count(report.zones, 'zone')} to {directory}: {files} written."
+    nodes.show(msgspec.to_builtins(report), text)
+
+
+def apply(
+    nodes: Nodes,
+    directory: Directory,
+    dry_run: DryRun = False,
+    exit_code: Annotated[
+        bool, option("--exit-code", "With --dry-run, exit 6 if the cluster differs from the directory.")
+    ] = False,
+    prune: Annotated[
+        bool, option("--prune", "Delete the zones and other objects that DIR doesn't name.")
+    ] = False,
+    force: Annotated[
+        bool, option("--force", "Allow deleting more than a third of a zone's records.")
+    ] = False,
+    publish: Annotated[
+        bool, option("--publish", "Allow showing a private export to a wider audience.")
+    ] = False,
+) -> None:
+    """Make the cluster match a directory that `aspen export` or you have written.
+
+    The command checks all files, shows its plan, and changes only what differs. If it is interrupted, run it
+    again.
+    """
+    import msgspec
+
+    import aspen.apply
+
+    if exit_code and not dry_run:
+        raise InputError("--exit-code applies only together with --dry-run")
+    shown_warnings = 0
+
+    def show_plan(plan: ApplyReport) -> None:
+        nonlocal shown_warnings
+        if not nodes.as_json:
+            _print_plan(plan)
+        _warn(nodes, plan.warnings)
+        shown_warnings = len(plan.warnings)
+
+    report = nodes.call_async(
+        lambda client: aspen.apply.apply(
+            client,
+            directory,
+            dry_run=dry_run,
+            prune=prune,
+            force=force or exit_code,  # A large difference is drift like any other.
+            publish=publish,
+            on_plan=show_plan,
+            progress=_Progress(nodes),
+        )
+    )
+    _warn(nodes, report.warnings[shown_warnings:])
+    steps = _count(len(report.steps), "step")
+    outcome = f"Dry run: {steps} planned, nothing was changed." if dry_run else f"Applied {steps}."
+    nodes.show(msgspec.to_builtins(report), outcome if report.steps else "Nothing to change.")
+    if exit_code and report.steps:
+        raise SystemExit(Exit.COMPARE_FAILED)
+
+
+def _print_plan(plan: ApplyReport) -> None:
+    """The signs are in the first column, so that a pull request can highlight the plan as a diff."""
+    for step in plan.steps:
+        typer.secho(printable(str(step)), bold=True)
+        shown = step.diff[:APPLY_SHOWN_LINES] if sys.stdout.isatty() else step.diff
+        for line in shown:
+            typer.secho(printable(line), fg=_COLORS[line[0]])
+        if len(shown) < len(step.diff):
+            print(f"… and {len(step.diff) - len(shown)} more; in a pipe, all lines are shown")
+        print(flush=True)
+
+
+def _warn(nodes: Nodes, warnings: list[str]) -> None:
+    for text in () if nodes.as_json else dict.fromkeys(warnings):
+        warn(printable(text))
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
+
+
+class _Progress:
+    """Prints a line now and then, which also suits the log of a pipeline."""
+
+    def __init__(self, nodes: Nodes) -> None:
+        self._nodes = nodes
+        self._last_s = time.monotonic()
+
+    def __call__(self, activity: str, done: int, total: int) -> None:
+        if time.monotonic() - self._last_s >= APPLY_PROGRESS_MS / 1_000:
+            self._last_s = time.monotonic()
+            self._nodes.note(f"[{done}/{total}] {activity}")

@@ -1,0 +1,350 @@
+"""`export` and `apply` against a node in this process."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from aspen.apply import ApplyReport, apply, applying, export
+from aspen.client import NodeClient
+from aspen.client.zones import NodeZones
+from aspen.errors import ClientError, ConfigError
+from aspen.state.settings import SettingPut
+from tests.support.real_node import real_node, set_limit, url_of
+from tests.support.waiting import eventually
+
+HEAD = "$TTL 300\n@ SOA ns.example.net. hostmaster 7 7200 900 1209600 300\n@ NS ns.example.net.\n"
+ZONE = '[zones."a.test"]\nfile = "a.zone"\n'
+VIEW = '[views.inside]\nnetworks = ["10.0.0.0/8"]\n'
+VARIANT = 'variants.inside = "inside.zone"\n'
+ENVIRONMENT = {"TOKEN_CI": secrets.token_hex(32), "TSIG_DHCP": secrets.token_hex(32)}
+EVERYTHING = f"""
+{VIEW}keys = ["dhcp"]
+[tsig_keys.dhcp]
+only = ["*.dhcp.a.test A"]
+secret_env = "TSIG_DHCP"
+[tokens.ci]
+write = ["zone:a.test", "keys:ci/"]
+expires = 2030-01-01T01:00:00+01:00
+secret_env = "TOKEN_CI"
+[grants."group:DNS admins"]
+admin = true
+[forwards."ad.a.test..inside"]
+servers = ["127.0.0.1:5399"]
+{ZONE}{VARIANT}update_keys = ["dhcp"]
+dnssec = {{denial = "nsec3", parents = ["127.0.0.1:5399"]}}
+[zones."corp.a.test"]
+file = "plain.zone"
+views = ["inside"]
+[zones."pub.a.test"]
+file = "plain.zone"
+[zones."64/26.2.0.192.in-addr.arpa"]
+file = "plain.zone"
+[zones."."]
+file = "plain.zone"
+enabled = false
+[zones."catalog.invalid"]
+catalog = true
+transfer_acl = ["192.0.2.9"]
+"""
+FILES = {
+    "a": HEAD + "www A 192.0.2.1 ; first\nwww A 192.0.2.2 ; second\n;aspen-disabled www A 192.0.2.3\n"
+    '@ ALIAS host.corp ; why\n*.w TXT "a; b"\nold MX 1 www\n',
+    "inside": 'www ALIAS host.corp\nold TYPE65411 \\# 0\n*.w 300 TXT "a; b"\n',
+    "plain": HEAD + "host A 10.0.0.1\n",
+}
+
+
+class Site:
+    """A directory and a cluster."""
+
+    def __init__(self, node: Any, client: NodeClient, path: Path) -> None:
+        self.node = node
+        self.client = client
+        self.zones = NodeZones(client)
+        self.path = path
+        path.mkdir()
+
+    def write(self, toml: str | None = None, **zone_files: str) -> None:
+        if toml is not None:
+            (self.path / "dns.toml").write_text(toml)
+        for name, text in zone_files.items():
+            (self.path / f"{name}.zone").write_text(text)
+
+    async def apply(self, **options: Any) -> ApplyReport:
+        return await apply(self.client, self.path, **{"environment": ENVIRONMENT} | options)
+
+    async def converge(self, **options: Any) -> list[str]:
+        report = await self.apply(**options)
+        assert (await self.apply(dry_run=True, **options)).steps == []
+        return list(map(str, report.steps))
+
+    async def data(self, name: str, rrtype: str = "A", zone: str = "a.test") -> list[str]:
+        return [text for rrset in await self.zones.records(zone, name, rrtype) for text in rrset["data"]]
+
+    async def set(self, name: str, rrtype: str, data: str, zone: str = "a.test") -> None:
+        await self.zones.change(zone, [{"op": "set", "name": name, "type": rrtype, "data": [data]}])
+
+
+async def _site(path: Path) -> AsyncIterator[Site]:
+    async with (
+        real_node(path / "node", admin_token="a" * 32) as node,
+        NodeClient(url_of(node), token="a" * 32) as client,
+    ):
+        yield Site(node, client, path / "dns")
+
+
+@pytest.fixture
+async def site(tmp_path: Path) -> AsyncIterator[Site]:
+    async for each in _site(tmp_path):
+        yield each
+
+
+@pytest.fixture
+async def other(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
+    async for each in _site(tmp_path_factory.mktemp("other")):
+        yield each
+
+
+def after_the_plan(monkeypatch: pytest.MonkeyPatch, write: Callable[[], Any]) -> None:
+    make_step = applying.make_step
+
+    async def interfere(*arguments: Any) -> list[str]:
+        monkeypatch.setattr(applying, "make_step", make_step)
+        await write()
+        return await make_step(*arguments)
+
+    monkeypatch.setattr(applying, "make_step", interfere)
+
+
+async def test_an_export_rebuilds_the_cluster_and_prune_empties_it(site: Site, other: Site) -> None:
+    site.write(EVERYTHING, **FILES)
+    await site.converge(prune=True)
+    assert (await export(site.client, site.path)).written == []
+    written = (await export(site.client, other.path)).written
+    assert {"zones/@.zone", "zones/64%2F26.2.0.192.in-addr.arpa.zone", "zones/a.test..inside.zone"} < {
+        *written
+    }
+    text = "".join((other.path / file).read_text() for file in written)
+    assert "192.0.2.2 ; second" in text
+    assert ";aspen @\t60\tIN\tALIAS\thost.corp.a.test. ; why" in text
+    assert not any(word in text for word in (*ENVIRONMENT.values(), "\npub\t", "\ncorp\t", "\nad\t"))
+    assert (await apply(site.client, other.path, prune=True, environment={})).steps == []
+
+    await other.converge(prune=True)
+    assert (await apply(other.client, site.path, prune=True, environment=ENVIRONMENT)).steps == []
+    assert await eventually(lambda: other.data("@"), "the ALIAS to follow its private target") == ["10.0.0.1"]
+    other.write("")
+    assert await other.converge() == []
+    with pytest.raises(ClientError, match="the file is empty"):
+        await other.apply(prune=True)
+    await other.converge(prune=True, force=True)
+    assert (await other.zones.list_all(), await other.zones.views(), await other.client.tokens()) == (
+        [],
+        [],
+        [],
+    )
+
+    site.write(ZONE + 'dnssec.parents = ["127.0.0.1:5399"]', a=HEAD)
+    await site.converge(prune=True, force=True)
+    assert await site.zones.views() == []
+
+
+NAME_STATES = [
+    "",
+    "x A 192.0.2.1\n",
+    "x 60 A 192.0.2.1 ; note\n;aspen-disabled x 60 A 192.0.2.2\nx TXT a\n",
+    "x CNAME T\n",
+    "x CNAME t\n",
+    "x ALIAS t ; note\n",
+    "x 30 ALIAS nowhere\n",
+    ";aspen-comment x A ; only a comment\n",
+    "x DNAME t\n",
+    "y.x A 192.0.2.1\n",
+]
+
+
+async def test_every_state_of_a_name_turns_into_every_other(site: Site) -> None:
+    def text(states: list[str], first: int, second: int) -> str:
+        count = len(states)
+        chosen = (states[(first * (number // count) + second * number) % count] for number in range(count**2))
+        return "".join(state.replace("x ", f"x{number} ") for number, state in enumerate(chosen))
+
+    in_variant = [*NAME_STATES, "x TYPE65411 \\# 0\n", "x TYPE65411 \\# 2 0001\n"]
+    for factors in ((1, 0), (0, 1), (1, 1)):
+        zone = HEAD + "t A 192.0.2.1\n" + text(NAME_STATES, *factors)
+        site.write(VIEW + ZONE + VARIANT, a=zone, inside="$TTL 300\n" + text(in_variant, *factors))
+        assert await site.converge(force=True)
+
+
+async def test_an_edit_is_one_change_that_can_be_undone(site: Site) -> None:
+    site.write(ZONE, a=HEAD + "www A 192.0.2.1\n")
+    assert await site.converge() == ["create zone a.test."]
+    site.write(a=HEAD.replace(" 7 ", " 99 ") + "WWW.a.test. 5m IN A 192.0.2.1\n")
+    assert await site.converge() == []
+    site.write(a=HEAD.replace(" 7 7200", " 99 3600") + "www A 192.0.2.2\nftp CNAME www\n")
+    assert await site.converge() == ["change records a.test."]
+    assert (await site.zones.show("a.test"))["serial"] == 8
+    await site.zones.undo("a.test")
+    assert (await site.data("www"), await site.data("ftp", "CNAME")) == (["192.0.2.1"], [])
+
+
+async def test_names_of_others_stay_and_do_not_stop_the_run(site: Site, monkeypatch: Any) -> None:
+    site.write(VIEW + ZONE + 'ignore = ["*.dhcp.a.test A"]', a=HEAD)
+    await site.converge()
+    await site.set("pc.dhcp", "A", "10.0.0.9", "a.test..inside")
+    await site.node.proposer.propose(SettingPut("tls/acme-challenge/dns/a.test/ours", b""))
+    await site.set("_acme-challenge", "TXT", "ours")
+    site.write(a=HEAD + "_acme-challenge TXT mine\n")
+    after_the_plan(monkeypatch, lambda: site.set("tv.dhcp", "A", "192.0.2.9"))
+    assert await site.converge(prune=True) == ["change records a.test."]
+    assert await site.data("_acme-challenge", "TXT") == ['"mine"', '"ours"']
+    assert await site.data("tv.dhcp") == ["192.0.2.9"]
+    assert await site.data("pc.dhcp", zone="a.test..inside") == ["10.0.0.9"]
+    site.write(a=HEAD + "tv.dhcp CNAME www\n")
+    with pytest.raises(ConfigError, match=r"line 4: .* ignored records"):
+        await site.apply()
+
+
+async def test_a_change_after_the_plan_stops_the_run(site: Site, monkeypatch: Any) -> None:
+    cases = [
+        (VIEW + ZONE, "www A 192.0.2.1", lambda: site.set("www", "A", "192.0.2.7")),
+        (VIEW + ZONE, "www CNAME x", lambda: site.set("www", "CNAME", "y")),
+        (VIEW + ZONE + "default_ttl_s = 5", "", lambda: site.zones.configure("a.test", {"default_ttl_s": 6})),
+        (
+            VIEW.replace("/8", "/9") + ZONE,
+            "",
+            lambda: site.zones.set_view("inside", networks=["10.1.0.0/16"]),
+        ),
+        (VIEW, "", lambda: site.set("new", "A", "192.0.2.7")),
+    ]
+    for toml, record, write in cases:
+        site.write(VIEW + ZONE, a=HEAD)
+        await site.converge()
+        site.write(toml, a=HEAD + record)
+        after_the_plan(monkeypatch, write)
+        with pytest.raises(ClientError, match="stopped at step 1 of 1") as raised:
+            await site.apply(prune=True)
+        assert raised.value.code == "changed_since"
+
+
+async def test_large_edits_are_split_and_large_deletions_need_force(site: Site, monkeypatch: Any) -> None:
+    set_limit(monkeypatch, "APPLY_EDIT_RECORDS", 200)
+    site.write(ZONE, a=HEAD + "$GENERATE 1-250 h$ A 192.0.2.$\n")
+    await site.converge()
+    site.write(a=HEAD)
+    with pytest.raises(ClientError, match="deletes 250 of the 252 records"):
+        await site.apply()
+    assert await site.converge(force=True) == [f"change records a.test. (part {n} of 2)" for n in (1, 2)]
+
+
+async def test_mistakes_that_depend_on_the_cluster_are_found_before_any_change(site: Site) -> None:
+    toml = ZONE + VARIANT + '[tokens.ci]\nread = ["zone:*"]\nsecret_env = "UNSET"\n'
+    toml += '[checks.web]\ncheck = "tcp:5399"\naddresses = ["127.0.0.1"]\n[views.lab]\nkeys = ["none"]'
+    site.write(toml, a=HEAD + "x ALIAS x\n;aspen-view only lab\n", inside="")
+    with pytest.raises(ConfigError) as raised:
+        await site.apply()
+    places = sorted(Path(problem.partition(":")[0]).name for problem in raised.value.problems)
+    assert places == ["a.zone, line 4", "a.zone, line 5", *(f"dns.toml, line {n}" for n in (11, 3, 6, 7))]
+    assert await site.zones.views() == []
+
+
+async def test_a_private_export_needs_publish(site: Site) -> None:
+    site.write(VIEW + ZONE + 'views = ["inside"]', a=";aspen-view only inside\n" + HEAD)
+    await site.converge()
+    site.write(VIEW + ZONE)
+    with pytest.raises(ConfigError, match="--publish"):
+        await site.apply()
+    assert "more clients will see a.test." in (await site.apply(publish=True)).warnings
+    assert await site.converge() == []
+
+
+async def test_unsigning_is_explicit_and_waits_for_the_parent(site: Site) -> None:
+    signed = ZONE + 'dnssec.parents = ["127.0.0.1:5399"]\n'
+    site.write(signed, a=HEAD)
+    await site.converge()
+    for denial in ("nsec3", "nsec"):
+        site.write(signed + f'dnssec.denial = "{denial}"')
+        assert await site.converge() == ["change the signing of a.test."]
+    site.write(ZONE)
+    with pytest.raises(ConfigError, match="add dnssec = true"):
+        await site.apply()
+    site.write(ZONE + "dnssec = false")
+    assert "stop signing a.test." in await site.converge()
+    assert (await site.zones.show("a.test"))["signed"]
+
+
+async def test_secrets_are_rotated(site: Site) -> None:
+    site.write(
+        '[tokens.ci]\nread = ["zone:*"]\nsecret_env = "TOKEN_CI"\n[tsig_keys.k]\nsecret_file = "k.zone"'
+    )
+    for _ in range(2):
+        token, key = secrets.token_hex(32), secrets.token_hex(32)
+        site.write(k=f"{key}\n")
+        assert len(await site.converge(environment={"TOKEN_CI": token})) == 2
+        assert await site.client.token_verify("ci", token)
+        assert await site.client.tsig_key_matches("k", "hmac-sha256", key)
+
+
+async def test_limited_tokens_work_for_what_the_file_names(site: Site, tmp_path: Path) -> None:
+    site.write(VIEW + '[zones."b.test"]\nfile = "a.zone"', a=HEAD, inside="x A 10.0.0.1")
+    await site.converge()
+    writer = await site.client.token_put("writer", {"write": ["zone:a.test"]})
+    reader = await site.client.token_put("reader", {"read": ["zone:*"]})
+    site.write(ZONE + VARIANT + '[grants."user:x"]\nadmin = true')
+    async with NodeClient(url_of(site.node), token=reader["token"]) as client:
+        report = await apply(client, site.path, dry_run=True)
+        assert report.steps
+        assert report.warnings == ["the plan leaves out what this token may not read: grants"]
+        site.write(ZONE + VARIANT)
+        with pytest.raises(ClientError, match="nothing was changed"):
+            await apply(client, site.path)
+    async with NodeClient(url_of(site.node), token=writer["token"]) as client:
+        await apply(client, site.path, prune=True)
+        assert (await export(client, tmp_path / "part")).zones == 1
+        site.write(ZONE + 'views = ["typo"]')
+        with pytest.raises(ConfigError, match=r"line 3: .* no view typo"):
+            await apply(client, site.path)
+    assert [zone["name"] for zone in await site.zones.list_all()] == ["a.test.", "b.test."]
+
+
+async def test_an_export_keeps_what_was_written_by_hand(site: Site) -> None:
+    site.write(
+        ZONE + 'ignore = ["_acme-challenge.*"]\n[zones."b.test"]\nfile = "a.zone"', a="; shared\n" + HEAD
+    )
+    await site.converge()
+    await site.set("_acme-challenge", "TXT", "x")
+    await site.set("www", "A", "192.0.2.1")
+    with pytest.raises(ClientError, match="--force"):
+        await export(site.client, site.path)
+    assert not (site.path / "zones").exists()
+    assert (await export(site.client, site.path, force=True)).written == ["zones/a.test.zone", "dns.toml"]
+    assert "_acme" not in (site.path / "zones/a.test.zone").read_text()
+    assert await site.converge(prune=True) == []
+
+
+async def test_secondary_zones_and_consumed_catalogs(site: Site, other: Site) -> None:
+    catalog = '[zones."catalog.invalid"]\ncatalog = true\n'
+    other.write(ZONE + catalog + 'transfer_acl = ["127.0.0.0/8"]', a=HEAD + "www A 192.0.2.1")
+    await other.converge()
+    await eventually(lambda: other.zones.records("catalog.invalid", rrtype="PTR"), "the catalog to be filled")
+    primaries = 'primaries = ["{}:{}"]\n'.format(*other.node.dns.address)
+    secondary = '[zones."a.test"]\n' + primaries
+    for toml, address in ((secondary, "192.0.2.1"), (ZONE, "192.0.2.2"), (secondary, "192.0.2.1")):
+        site.write(toml, a=HEAD + "www A 192.0.2.2")
+        await site.converge(force=True)
+        assert await site.data("www") == [address]
+    site.write(catalog + primaries + 'member_query_acl = ["10.0.0.0/8"]')
+    await site.converge(prune=True)
+    await eventually(lambda: site.node.zones.has(b"\1a\4test\0"), "the member to be added")
+    assert await site.converge(prune=True) == []
+    assert (await export(site.client, site.path)).written == []
+    site.write("")
+    assert await site.converge(prune=True, force=True) == [
+        "delete zone catalog.invalid.",
+        "delete zone a.test.",
+    ]
