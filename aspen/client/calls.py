@@ -849,8 +849,7 @@ class NodeCalls(KvCalls):
         """Send a request once and return the response.
 
         An error status raises a subclass of `ClientError`, unless the status is listed in `accept`.
-        `timeout_ms` applies to the whole request, and 0 disables it. It is extended for as long as the
-        response keeps arriving at 1,000 bytes per second or more.
+        `timeout_ms` applies to the whole request, and 0 disables it.
         """
         is_write = method not in ("GET", "HEAD")
         sub_path = await self._find_sub_path()

@@ -11,6 +11,7 @@ from typing import Self
 from aspen import limits
 from aspen.client.failover import ClusterCalls
 from aspen.client.node import NodeClient, read_watch, report_stall
+from aspen.client.timeouts import DEFAULT_TIMEOUT_MS
 from aspen.errors import ClientCompacted, ClientUnavailable
 from aspen.operations.kv_types import Changes
 
@@ -32,10 +33,12 @@ class Client(ClusterCalls):
         addrs: Sequence[str],
         *,
         token: str | None = None,
-        timeout_ms: int = limits.CLIENT_REQUEST_MS,
+        timeout_ms: int = DEFAULT_TIMEOUT_MS,
         monotonic: bool = False,
     ) -> None:
-        """Create a client. `timeout_ms` covers a call and its retries, but never ends a steady download.
+        """Create a client. `timeout_ms` applies to a call including its retries.
+
+        A timeout that you pass is a hard limit. The default is extended for a steady download.
 
         Raises `ConfigError` for an invalid address.
         """
@@ -109,7 +112,7 @@ class Client(ClusterCalls):
                 # revision. Assume that the cluster has lost that revision, for example in a restore.
                 raise ClientCompacted(last_error.status, last_error.code, str(last_error))
             # Give up only after every node has been tried, even if the first one used up the timeout.
-            if failed_attempts > len(self._nodes) and loop.time() - failing_since > self._timeout_s:
+            if failed_attempts > len(self._nodes) and loop.time() - failing_since > self._timeout_ms / 1_000:
                 raise last_error
             await asyncio.sleep(random.uniform(0.5, 1.0) * backoff_ms / 1_000)  # noqa: S311  jitter
             backoff_ms = min(2 * backoff_ms, limits.CLIENT_RETRY_MAX_MS)

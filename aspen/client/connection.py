@@ -33,7 +33,7 @@ class Connection:
         self._http = HTTPSConnection(netloc, context=self._tls) if self._tls else HTTPConnection(netloc)
         self._resources = ExitStack()
         self._has_body = False
-        self._deadline: ProgressDeadline | None = None
+        self._extensible_deadline: ProgressDeadline | None = None
 
     def open(self, path: str, connect_timeout_s: float, idle_timeout_s: float | None) -> None:
         """Raises `ClientUnavailable`."""
@@ -64,9 +64,9 @@ class Connection:
                 socket.socket.shutdown(self._http.sock, socket.SHUT_RDWR)
 
     @contextmanager
-    def enforcing(self, deadline: ProgressDeadline) -> Iterator[None]:
+    def enforcing(self, deadline: ProgressDeadline, *, may_extend: bool) -> Iterator[None]:
         """Raise `TimeoutError` at the deadline. A socket timeout would restart with every read."""
-        self._deadline = deadline
+        self._extensible_deadline = deadline if may_extend else None
         finished = Event()
         Thread(target=self._abort_at, args=(deadline, finished)).start()
         try:
@@ -120,8 +120,8 @@ class Connection:
         """Return the next part of the response body, or nothing at its end."""
         response = self.response
         part = response.read1(_READ_BYTES)
-        if self._deadline is not None:
-            self._deadline.extend(len(part), time.monotonic())
+        if self._extensible_deadline is not None:
+            self._extensible_deadline.extend(len(part), time.monotonic())
         if part:
             self._has_body = True
         elif response.length:  # This is what remains of the announced length.

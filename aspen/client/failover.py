@@ -21,6 +21,7 @@ from typing import Final
 from aspen import limits
 from aspen.client.calls import HttpResponse, KvCalls, NodeCalls, Query
 from aspen.client.idempotency import hides_outcome, may_still_repeat, refuses_automatic_key
+from aspen.client.timeouts import DEFAULT_TIMEOUT_MS, ExtensibleMs
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
 from aspen.operations import END_IF_STALLED, admin, kv
 from aspen.operations.idempotency import AUTOMATIC
@@ -34,13 +35,13 @@ class ClusterCalls(KvCalls):
     """The key-value operations, with failover. A subclass implements `pause`."""
 
     def __init__(
-        self, nodes: Sequence[NodeCalls], timeout_ms: int = limits.CLIENT_REQUEST_MS, monotonic: bool = False
+        self, nodes: Sequence[NodeCalls], timeout_ms: int = DEFAULT_TIMEOUT_MS, monotonic: bool = False
     ) -> None:
         """`timeout_ms` applies to a call including its retries. Raises `ConfigError` if `nodes` is empty."""
         if not nodes:
             raise ConfigError("a client needs the address of at least one node")
         self._nodes = nodes
-        self._timeout_s = timeout_ms / 1_000
+        self._timeout_ms = timeout_ms
         self._monotonic = monotonic
         self._current = 0
         """The index of the node that receives the next request."""
@@ -72,7 +73,8 @@ class ClusterCalls(KvCalls):
         has_automatic_key = AUTOMATIC in headers
         started_s = time.monotonic()
         is_monotonic_read = self._monotonic and method == "GET" and path.startswith(_PATHS_WITH_MIN_REVISION)
-        timeout_s = self._timeout_s if timeout_ms is None else timeout_ms / 1_000
+        timeout_ms = self._timeout_ms if timeout_ms is None else timeout_ms
+        timeout_s = timeout_ms / 1_000
         deadline = started_s + timeout_s
         backoff_ms = limits.CLIENT_RETRY_MIN_MS
         attempts = 0
@@ -91,6 +93,9 @@ class ClusterCalls(KvCalls):
                 # A node may accept the connection and then hang, so save half of the time for another node.
                 # The wait of a long poll is no sign of a hang, so it isn't halved.
                 remaining_ms -= max(remaining_ms - wait_ms, 0) // 2
+            attempt_ms = max(remaining_ms, 1)
+            if isinstance(timeout_ms, ExtensibleMs):
+                attempt_ms = ExtensibleMs(attempt_ms)
             index = self._current
             parameters = {**(query or {}), **consistency_override}
             if attempts and _requested_wait_ms(query):
@@ -100,7 +105,7 @@ class ClusterCalls(KvCalls):
                 parameters["min_revision"] = str(min_revision)
             try:
                 response = await self._nodes[index].request(
-                    method, path, parameters, body=body, headers=headers, timeout_ms=max(remaining_ms, 1)
+                    method, path, parameters, body=body, headers=headers, timeout_ms=attempt_ms
                 )
             except ClientOutcomeUnknown as error:
                 self._fail_over(index, is_unreachable=error.status == 0)  # Status 0 means no response.

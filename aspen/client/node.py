@@ -29,8 +29,9 @@ from aspen.client.calls import (
     response_error,
     tls_error,
 )
+from aspen.client.timeouts import DEFAULT_TIMEOUT_MS, ExtensibleMs
 from aspen.errors import ClientError, ClientUnavailable
-from aspen.limits import CLIENT_CONNECT_MS, CLIENT_IDLE_TIMEOUT_MS, CLIENT_REQUEST_MS, CLIENT_RESPONSE_BYTES
+from aspen.limits import CLIENT_CONNECT_MS, CLIENT_IDLE_TIMEOUT_MS, CLIENT_RESPONSE_BYTES
 from aspen.operations import admin, kv, queries
 from aspen.operations.kv_types import Changes
 
@@ -54,10 +55,13 @@ class NodeClient(NodeCalls):
 
     It never retries a request, because only the caller knows whether it is safe to repeat a write that got no
     response. Failures raise subclasses of `ClientError`.
+
+    If you pass `timeout_ms`, it is a hard limit for each request. The default is extended for as long as the
+    response keeps arriving at 1,000 bytes per second or more.
     """
 
     def __init__(
-        self, addr: str = DEFAULT_ADDR, *, token: str | None = None, timeout_ms: int = CLIENT_REQUEST_MS
+        self, addr: str = DEFAULT_ADDR, *, token: str | None = None, timeout_ms: int = DEFAULT_TIMEOUT_MS
     ) -> None:
         self.base: URL = parse_addr(addr)
         self._headers = {"Authorization": f"Bearer {check_header_value('the token', token)}"} if token else {}
@@ -94,13 +98,14 @@ class NodeClient(NodeCalls):
         headers: Mapping[str, str] | None,
         timeout_ms: int | None,
     ) -> tuple[int, bytes, str]:
-        timeout_s = (self._timeout_ms if timeout_ms is None else timeout_ms) / 1_000
+        timeout_ms = self._timeout_ms if timeout_ms is None else timeout_ms
+        timeout_s = timeout_ms / 1_000
         now = asyncio.get_running_loop().time
         deadline = ProgressDeadline(timeout_s, now())
         timeout = asyncio.timeout_at(deadline.at_s if timeout_s > 0 else None)
 
         def extend_deadline(size_bytes: int) -> None:
-            if timeout_s > 0 and not response.content.is_eof():
+            if isinstance(timeout_ms, ExtensibleMs) and not response.content.is_eof():
                 deadline.extend(size_bytes, now())
                 timeout.reschedule(deadline.at_s)
 

@@ -37,7 +37,8 @@ from aspen.client.calls import (
 )
 from aspen.client.connection import Connection
 from aspen.client.failover import ClusterCalls
-from aspen.limits import CLIENT_CONNECT_MS, CLIENT_IDLE_TIMEOUT_MS, CLIENT_REQUEST_MS
+from aspen.client.timeouts import DEFAULT_TIMEOUT_MS, ExtensibleMs
+from aspen.limits import CLIENT_CONNECT_MS, CLIENT_IDLE_TIMEOUT_MS
 
 T = TypeVar("T")
 
@@ -45,10 +46,10 @@ T = TypeVar("T")
 class BlockingNodeClient(NodeCalls):
     """A blocking client for one node. Run its calls with `finish`. Each request opens a new connection."""
 
-    def __init__(self, addr: str, *, token: str | None = None, timeout_ms: int = CLIENT_REQUEST_MS) -> None:
+    def __init__(self, addr: str, *, token: str | None = None, timeout_ms: int = DEFAULT_TIMEOUT_MS) -> None:
         self.base: NodeUrl = parse_url(addr)
         self._headers = {"Authorization": f"Bearer {check_header_value('the token', token)}"} if token else {}
-        self._timeout_s = timeout_ms / 1_000
+        self._timeout_ms = timeout_ms
 
     async def exchange(
         self,
@@ -59,8 +60,8 @@ class BlockingNodeClient(NodeCalls):
         headers: Mapping[str, str] | None,
         timeout_ms: int | None,
     ) -> tuple[int, bytes, str]:
-        timeout_s = self._timeout_s if timeout_ms is None else timeout_ms / 1_000
-        async with self._send(method, path, query, body, headers, timeout_s=timeout_s) as connection:
+        timeout_ms = self._timeout_ms if timeout_ms is None else timeout_ms
+        async with self._send(method, path, query, body, headers, timeout_ms=timeout_ms) as connection:
             content = await self._run(connection, connection.read_body)
         response = connection.response
         return response.status, content, response.headers.get("Aspen-Revision", "")
@@ -84,18 +85,19 @@ class BlockingNodeClient(NodeCalls):
         body: bytes | AsyncIterable[bytes] | None = None,
         headers: Mapping[str, str] | None = None,
         *,
-        timeout_s: float = 0,
+        timeout_ms: int = 0,
         idle_timeout_s: float | None = None,
     ) -> AsyncIterator[Connection]:
         """Send a request, and yield the connection when the response begins. Errors become `ClientError`."""
         target = request_target(path, query)
         all_headers = self._encode_headers(headers or {}, has_body=body is not None)
-        deadline = ProgressDeadline(timeout_s, time.monotonic())
-        connect_timeout_s = min(CLIENT_CONNECT_MS / 1_000, timeout_s or self._timeout_s)
+        deadline = ProgressDeadline(timeout_ms / 1_000, time.monotonic())
+        may_extend = isinstance(timeout_ms, ExtensibleMs)
+        connect_timeout_s = min(CLIENT_CONNECT_MS, timeout_ms or self._timeout_ms) / 1_000
         with closing(Connection(self.base, method)) as connection:
             await self._run(connection, partial(connection.open, path, connect_timeout_s, idle_timeout_s))
             try:
-                with connection.enforcing(deadline) if timeout_s else nullcontext():
+                with connection.enforcing(deadline, may_extend=may_extend) if timeout_ms else nullcontext():
                     if isinstance(body, AsyncIterable):
                         await self._upload(connection, target, all_headers, body)
                     else:

@@ -38,7 +38,9 @@ class SyncClient:
         timeout_ms: int = 10000,
         monotonic: bool = False,
     ) -> None:
-        """Create a client. `timeout_ms` covers a call and its retries, but never ends a steady download.
+        """Create a client. `timeout_ms` applies to a call including its retries.
+
+        A timeout that you pass is a hard limit. The default is extended for a steady download.
 
         Raises `ConfigError` for an invalid address.
         """

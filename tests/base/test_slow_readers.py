@@ -9,6 +9,7 @@ import socket
 import ssl
 import struct
 from contextlib import ExitStack, closing, suppress
+from http.client import HTTPResponse
 
 import dns.message
 import pytest
@@ -17,8 +18,8 @@ from structlog.testing import capture_logs
 
 from aspen import limits
 from aspen.base.progress_deadline import ProgressDeadline
-from aspen.client import NodeClient
-from aspen.client.plain import BlockingNodeClient, finish
+from aspen.client import Client, NodeClient
+from aspen.client.plain import BlockingClusterClient, BlockingNodeClient, finish
 from aspen.errors import ClientUnavailable
 from tests.support.http.front_end import dot_address, start_with_workers
 from tests.support.http.http2_client import OPERATOR, TOKEN, Http2
@@ -186,44 +187,52 @@ async def test_large_http_responses_reach_a_slow_reader(connect, nodes, workers)
     assert stream.body == value
 
 
-@pytest.mark.parametrize("is_blocking", [False, True])
-@pytest.mark.parametrize("part_bytes", [100_000, 10])
-async def test_clients_wait_for_a_slow_response_but_not_for_a_trickle(
-    turn_clock, monkeypatch, is_blocking, part_bytes
-):
-    parts = 8
-    received = []
-    extend = ProgressDeadline.extend
+async def fetch(kind, addr, client_options, call_options):
+    if kind in (NodeClient, Client):
+        async with kind(addr if kind is NodeClient else [addr, addr], **client_options) as client:
+            return await client.call("GET", "/v1/kv", **call_options)
+    client = kind(addr if kind is BlockingNodeClient else [BlockingNodeClient(addr)] * 2, **client_options)
+    return await asyncio.to_thread(finish, client.call("GET", "/v1/kv", **call_options))
 
-    def record(deadline, size_bytes, now_s):
-        extend(deadline, size_bytes, now_s)
-        received.append(size_bytes)
+
+@pytest.mark.parametrize("kind", [NodeClient, Client, BlockingNodeClient, BlockingClusterClient])
+@pytest.mark.parametrize(
+    ("part_bytes", "client_options", "call_options", "completes"),
+    [
+        pytest.param(2_000, {}, {}, True, id="steady"),
+        pytest.param(10, {}, {}, False, id="trickle"),
+        pytest.param(2_000, {"timeout_ms": limits.CLIENT_REQUEST_MS}, {}, False, id="limit of the client"),
+        pytest.param(2_000, {}, {"timeout_ms": limits.CLIENT_REQUEST_MS}, False, id="limit of the call"),
+    ],
+)
+async def test_only_the_default_timeout_is_extended_and_only_for_a_steady_download(
+    turn_clock, monkeypatch, kind, part_bytes, client_options, call_options, completes
+):
+    body = bytes(30 * part_bytes)
+    read1 = HTTPResponse.read1
+
+    def read_for_a_second(response, _size):
+        turn_clock(1)
+        return read1(response, part_bytes)
+
+    async def iterate_each_second(content):
+        while part := await content.read(part_bytes):
+            turn_clock(1)
+            await asyncio.sleep(0.001)  # Let the timers fire that are now due.
+            yield part
 
     async def respond(reader, writer):
-        with closing(writer):
+        with closing(writer), suppress(ConnectionError, asyncio.IncompleteReadError):
             await reader.readuntil(b"\r\n\r\n")
-            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % (parts * part_bytes))
-            for part in range(parts):
-                await eventually(lambda part=part: sum(received) == part * part_bytes or request.done())
-                turn_clock(30)
-                writer.write(bytes(part_bytes))
-            await reader.read()
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
 
-    async def fetch(addr):
-        arguments = ("GET", "/v1/kv", None, None, None, 100_000)
-        if is_blocking:
-            return await asyncio.to_thread(finish, BlockingNodeClient(addr).exchange(*arguments))
-        async with NodeClient(addr) as client:
-            return await client.exchange(*arguments)
-
-    monkeypatch.setattr(ProgressDeadline, "extend", record)
-    accepted = asyncio.Queue()
-    async with await asyncio.start_server(lambda *ends: accepted.put_nowait(ends), "127.0.0.1", 0) as server:
-        request = asyncio.create_task(fetch(f"127.0.0.1:{server.sockets[0].getsockname()[1]}"))
-        with suppress(ConnectionError):
-            await respond(*await accepted.get())
-    if part_bytes > 30 * limits.SLOWEST_BYTES_PER_S:
-        assert await request == (200, bytes(parts * part_bytes), "")
-    else:
-        with pytest.raises(ClientUnavailable, match="timed out"):
-            await request
+    monkeypatch.setattr(HTTPResponse, "read1", read_for_a_second)
+    monkeypatch.setattr("aiohttp.StreamReader.iter_any", iterate_each_second)
+    monkeypatch.setattr("aiohttp.StreamReader.is_eof", lambda content: content.at_eof())
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+        request = fetch(kind, f"127.0.0.1:{server.sockets[0].getsockname()[1]}", client_options, call_options)
+        if completes:
+            assert (await request).body == body
+        else:
+            with pytest.raises(ClientUnavailable, match="timed out"):
+                await request
