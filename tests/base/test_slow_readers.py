@@ -14,6 +14,7 @@ from http.client import HTTPResponse
 import dns.message
 import pytest
 from dns.rcode import NOERROR, NOTAUTH, SERVFAIL
+from dns.rdatatype import TXT
 from structlog.testing import capture_logs
 
 from aspen import limits
@@ -157,6 +158,37 @@ async def test_a_slow_secondary_leaves_slots_for_others_and_has_a_time_limit(con
     turn_clock(limits.DNS_TRANSFER_MS / 1_000)
     await eventually(lambda: node.node.dns.primary.aborted_transfers == 3)
     assert await rcode(1) == NOERROR
+
+
+@pytest.mark.parametrize("has_space", [True, False])
+async def test_a_slow_transfer_ends_its_transaction_and_keeps_its_version(
+    connect, turn_clock, nodes, has_space
+):
+    node = await nodes.start(DNS_TCP_WRITE_MS=10**9)
+    await load_zone(node, texts(900))
+    if not has_space:
+        nodes.limit(DNS_TRANSFER_SPOOL_RESERVE_BYTES=2**60)
+    environment = node.node.store.environment
+
+    def oldest_read_version():
+        versions = [line.split()[-1] for line in environment.readers().splitlines()]
+        return min((int(version) for version in versions if version.isdigit()), default=2**64)
+
+    with capture_logs() as logs:
+        slow = await connect(node.dns_address)
+        records = (await slow.start_transfer()).answer
+        version = environment.info()["last_txnid"]
+        await load_zone(node, texts(1))
+        turn_clock(limits.DNS_TRANSFER_SPOOL_MS / 1_000)
+        if has_space:
+            await eventually(lambda: oldest_read_version() > version, "the end of the transaction")
+        else:
+            await eventually(lambda: outcomes(logs), "the warning")
+            assert outcomes(logs) == [("zone_transfer_not_spooled", "too little space is free")]
+    while len(records) < 900 + HEAD_RECORDS:
+        records += dns.message.from_wire(await slow.message(), one_rr_per_rrset=True).answer
+    assert records[0] == records[-1]
+    assert len({record.name for record in records if record.rdtype == TXT}) == 900
 
 
 @pytest.mark.parametrize("workers", [0, 1])

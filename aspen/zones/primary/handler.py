@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
 from functools import partial
 from typing import Any, Final
 
@@ -22,7 +23,6 @@ import structlog
 
 from aspen import limits
 from aspen.base.ratelimit import client_key
-from aspen.base.tasks import Pace
 from aspen.dns.answer import transfer
 from aspen.dns.answer.respond import AnswerContext, DnsTransport, Reply, answer, error_reply, size_limit
 from aspen.dns.answer.settings import Staleness
@@ -70,6 +70,7 @@ from aspen.zones.primary.request import (
     RefusalLog,
     read_rcode,
 )
+from aspen.zones.primary.spool import Spool
 from aspen.zones.primary.transfer_slots import TransferSlots
 from aspen.zones.primary.update import Updates, parse_update_zone
 
@@ -312,17 +313,27 @@ class PrimaryHandler:
             failure = await self._transfer_barrier(query) or self._transfer_refusal(request, query)
             if failure is not None:
                 return failure
-            with self._views.transferring(query.name, request.address, request.key_name) as zone:
+            with ExitStack() as reading:
+                zone = reading.enter_context(
+                    self._views.transferring(query.name, request.address, request.key_name)
+                )
                 if zone is None:
                     return NOT_AUTHORITATIVE
                 copy = SecondaryAccess(self._zones).copy_for(zone, request.address, request.key_name)
-                return await self._send_zone(request, query, copy, serial, send)
+                return await self._send_zone(request, query, copy, serial, send, reading)
         finally:
             self._transfer_slots.release(client)
 
     async def _send_zone(
-        self, request: DnsRequest, query: Query, zone: LmdbZone, serial: int | None, send: Send
+        self,
+        request: DnsRequest,
+        query: Query,
+        zone: LmdbZone,
+        serial: int | None,
+        send: Send,
+        reading: ExitStack,
     ) -> Receipt | None:
+        """`reading` holds the zone's read transaction, which may end before the transfer does."""
         form, records = transfer.plan_transfer(zone, serial, request.transport)
         tsig_bytes = 0 if request.signer is None else request.signer.overhead_bytes
         options = b""
@@ -330,14 +341,14 @@ class PrimaryHandler:
             options = expire_option(seconds_until_expiry(zone, int(self._now_s())))
         messages = transfer.transfer_messages(request.message, query, records, tsig_bytes, options)
         if form is TransferKind.SOA:
-            await _send_messages(messages, send)
+            await self._send_messages(messages, send, reading)
             self.transfers[form] += 1
             return None
         name = ZoneName(zone.apex, zone.view)
         receipt = partial(self._record_transfer, name, zone.serial, form, request.client_text)
         try:
             async with asyncio.timeout(limits.DNS_TRANSFER_MS / 1_000):
-                await _send_messages(messages, send)
+                await self._send_messages(messages, send, reading)
         except TimeoutError:
             receipt(f"the transfer took longer than {limits.DNS_TRANSFER_MS // 1_000} seconds")
             raise
@@ -378,18 +389,12 @@ class PrimaryHandler:
             return None
         return await self._barrier(zone.settings.consistency)
 
-
-async def _send_messages(messages: Iterator[bytes], send: Send) -> None:
-    """Don't yield after the last message, or a client that then disconnects would seem to have aborted."""
-    pace = Pace()
-    while True:
-        with pace:
-            message = next(messages, None)
-        if message is None:
-            return
-        await pace.throttle()
-        if message:  # An empty message is only an opportunity to yield to the event loop.
-            await send(message)
+    async def _send_messages(self, messages: Iterator[bytes], send: Send, reading: ExitStack) -> None:
+        """Don't yield after the last message, or a client that then disconnects would seem to abort."""
+        with closing(Spool(messages, self._zones.store, reading.close)) as spool:
+            while (message := await spool.take()) is not None:
+                if message:  # An empty message is only an opportunity to yield to the event loop.
+                    await send(message)
 
 
 def _failure_reply(request: DnsRequest, failure: Outcome) -> bytes:
