@@ -360,13 +360,19 @@ class PrimaryHandler:
     def _record_transfer(
         self, zone: ZoneName, serial: int, form: TransferKind, client: str, failure: str
     ) -> None:
-        details = {"zone": str(zone), "serial": serial, "form": form.value, "client": client}
         if failure:
             self.aborted_transfers += 1
-            log.warning("zone_transfer_aborted", **details, reason=failure)
+            log.warning(
+                "zone_transfer_aborted",
+                zone=str(zone),
+                serial=serial,
+                form=form.value,
+                client=client,
+                reason=failure,
+            )
         else:
             self.transfers[form] += 1
-            log.info("zone_transferred", **details)
+            log.info("zone_transferred", zone=str(zone), serial=serial, form=form.value, client=client)
 
     def _transfer_refusal(self, request: DnsRequest, query: Query) -> Outcome | None:
         """Return the reason to refuse a transfer (RFC 5936 §2.2.1), or None to allow it."""
