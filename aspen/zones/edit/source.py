@@ -41,7 +41,7 @@ from aspen.state.zones.variant_reader import VariantsOfView, VariantZone, withou
 from aspen.tls.acme import published_challenges
 from aspen.zones.aliases.edit import AliasEdit
 from aspen.zones.annotations.stage import annotation_record, require_annotations
-from aspen.zones.draft.draft import AliasEntry, VariantPlan, ZoneDraft
+from aspen.zones.draft.draft import AliasEntry, Build, VariantPlan, ZoneDraft
 from aspen.zones.draft.proposing import check_editable
 from aspen.zones.edit.delegation_plan import Plan, read_child
 from aspen.zones.signing.delegation import group_records
@@ -117,23 +117,35 @@ class _NodeEdit(NamedTuple):
     """The new RRsets and annotations. None deletes one."""
 
 
-async def edit_source(before: Sequence[SourceRRset], after: Sequence[SourceRRset], draft: ZoneDraft) -> None:
-    """Fill a draft that replaces some RRsets with others. Raises `HttpError` 409 if any has changed."""
-    old = await _by_owner(before, draft.apex)
-    new = await _by_owner(after, draft.apex)
-    await draft.catch_up()
-    with draft.read() as zone:
-        check_editable(zone)
-        source = await read_source(without_view(draft.zones), zone)
-        edits = [
-            _edit_node(source, owner, old.get(owner, []), new.get(owner, []))
-            async for owners in Pace().batches(sorted({*old, *new}), limits.ZONE_SLICE)
-            for owner in owners
-        ]
-        if isinstance(zone, VariantZone):
-            await _edit_variant(draft, zone, edits)
-        else:
-            await _edit_zone(draft, zone, edits)
+async def source_edit(apex: bytes, before: Sequence[SourceRRset], after: Sequence[SourceRRset]) -> Build:
+    """Return a change that replaces some RRsets with others. It raises `HttpError` 409 if any has changed.
+
+    Every other write to the zone makes the change start over. A new attempt reuses the work for the names
+    that are as they were, so that it can fit between two writes of a DHCP server.
+    """
+    old = await _by_owner(before, apex)
+    new = await _by_owner(after, apex)
+    owners = sorted({*old, *new})
+    inputs: dict[bytes, object] = {}
+    edits: dict[bytes, _NodeEdit] = {}
+
+    async def build(draft: ZoneDraft) -> None:
+        await draft.catch_up()
+        with draft.read() as zone:
+            check_editable(zone)
+            source = await read_source(without_view(draft.zones), zone)
+            async for batch in Pace().batches(owners, limits.ZONE_SLICE):
+                for owner in batch:
+                    found = (source.node(owner), source.maintained.get(owner))
+                    if found != inputs.get(owner):
+                        edits[owner] = _edit_node(source, owner, old.get(owner, []), new.get(owner, []))
+                        inputs[owner] = found
+            if isinstance(zone, VariantZone):
+                await _edit_variant(draft, zone, list(edits.values()))
+            else:
+                await _edit_zone(draft, zone, list(edits.values()))
+
+    return build
 
 
 async def _by_owner(rrsets: Sequence[SourceRRset], apex: bytes) -> dict[bytes, list[SourceRRset]]:

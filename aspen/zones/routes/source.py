@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from functools import partial
 from typing import Final, Literal
 
 import msgspec
@@ -27,7 +26,7 @@ from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import in_view
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.dnssec.admin import DnssecAdmin
-from aspen.zones.edit.source import edit_source, read_source
+from aspen.zones.edit.source import read_source, source_edit
 from aspen.zones.review.change import Review
 from aspen.zones.routes.callers import user_for
 from aspen.zones.routes.routes import send_zone
@@ -120,7 +119,7 @@ class SourceRoutes:
         review = Review(
             self._zones, user.reader, origins=self._changes.origins, served=self._aliases.served()
         )
-        build = partial(edit_source, body.before, body.after)
+        build = await source_edit(apex, body.before, body.after)
         try:
             async with review.of_records(
                 name, [RecordChange("comment", *each.key) for each in rrsets]
