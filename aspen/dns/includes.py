@@ -21,7 +21,7 @@ from typing import IO, Final
 from aspen.dns.text.lenient import ROUTE_53_STAR
 from aspen.dns.zones.encoding import ZoneFileDecoder
 from aspen.errors import ConfigError, InputError
-from aspen.limits import CLIENT_IMPORT_BYTES, ZONE_FILE_INCLUDE_DEPTH
+from aspen.limits import CLIENT_IMPORT_BYTES, FORMAT_DETECTION_BYTES, ZONE_FILE_INCLUDE_DEPTH
 
 _INCLUDE: Final = re.compile(r"\$(?<=^\$)INCLUDE\b(.*)", re.IGNORECASE | re.MULTILINE)
 """Matches `$INCLUDE` at the start of a line. A pattern that begins with `^` would search far more slowly."""
@@ -29,8 +29,6 @@ _ARGUMENTS: Final = re.compile(
     r'[ \t]+(?:"(?P<quoted>[^"]+)"|(?P<bare>[^\s;"]+))(?:[ \t]+(?P<origin>[^\s;]+))?[ \t]*(?:;.*)?'
 )
 """The rest of an `$INCLUDE` line: a quoted or bare file name, an optional origin and an optional comment."""
-_OCTAL_STAR: Final = re.compile(re.escape(ROUTE_53_STAR) + r"[\w.-]*+(?:\s|\Z)")
-"""Matches the escape in a name of a zone file. In JSON and CSV, the node reads it as `*`."""
 
 
 class IncludeExpander:
@@ -63,13 +61,25 @@ class IncludeExpander:
         """For each segment, its source file and first line in that file."""
         self.include_errors: dict[int, str] = {}
         """Maps a line of the combined text to the reason why its `$INCLUDE` failed."""
-        self.has_octal_star = False
-        """Whether the text contains Route 53's octal escape for `*`."""
+        self._head = b""
+        """The start of the combined text, which shows its format."""
+        self._contains_octal_star = False
+
+    @property
+    def has_octal_star(self) -> bool:
+        """Whether the text is a zone file with Route 53's escape for `*`. Other formats read it as meant."""
+        if not self._contains_octal_star:
+            return False
+        from aspen.dns.formats.detection import recognize  # Few imports need it, and it is slow to load.
+
+        return recognize(self._head) is None
 
     def read_chunks(self, stream: IO[bytes]) -> Iterator[bytes]:
         """Yield the combined text. Raises `ConfigError` or `OSError` if reading cannot continue."""
         for text in self._read(self._zone_file, stream, depth=0):
-            yield text.encode("utf-8", "surrogateescape")
+            chunk = text.encode("utf-8", "surrogateescape")
+            self._head += chunk[: FORMAT_DETECTION_BYTES - len(self._head)]
+            yield chunk
 
     def locate(self, line: int) -> tuple[Path, int]:
         """Return the source file and line number for a line of the combined text."""
@@ -140,5 +150,5 @@ class IncludeExpander:
     def _emit(self, text: str) -> str:
         """Account for `text` as the next part of the combined text, and return it unchanged."""
         self._next_line += text.count("\n")
-        self.has_octal_star |= _OCTAL_STAR.search(text) is not None
+        self._contains_octal_star |= ROUTE_53_STAR in text
         return text

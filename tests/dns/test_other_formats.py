@@ -1,5 +1,6 @@
 """The readers of hosts files, dnsmasq's options, CSV and Route 53's JSON, and how a format is recognized."""
 
+import io
 import json
 import random
 from typing import NamedTuple
@@ -9,6 +10,7 @@ import pytest
 from aspen import limits
 from aspen.dns.formats.conversion import Conversion
 from aspen.dns.formats.detection import recognize
+from aspen.dns.includes import IncludeExpander
 from aspen.dns.text.presentation import check_rdata, format_rdata, type_name
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.zone_file import owner_text
@@ -110,6 +112,37 @@ def test_hosts_file_in_a_reverse_zone():
     ]
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "192.0.2.2 tv\n192.0.2.1 nas.lan\n192.0.2.1 git.lan",
+        "host-record=tv,192.0.2.2\nhost-record=nas.lan,192.0.2.1\nhost-record=git.lan,192.0.2.1",
+        "name,ip\ntv,192.0.2.2\nnas.lan,192.0.2.1",
+        "name,domain,ip\ntv,,192.0.2.2\nnas,lan,192.0.2.1",
+    ],
+)
+def test_list_of_hosts_becomes_ptr_records(text):
+    result = read(text, "2.0.192.in-addr.arpa")
+    assert result.records == ["1 300 PTR nas.lan."]
+    assert [subject for _, subject in subjects(result)] == ["tv"]
+
+
+@pytest.mark.parametrize(
+    ("text", "is_misread"),
+    [
+        ("\\052.w\tA\t192.0.2.1", True),
+        ("a CNAME \\052.w;comment", True),
+        ("name\tip\n\\052.w\t192.0.2.1", False),
+        ("ip,name\n192.0.2.1,\\052.w\n", False),
+        (ROUTE_53, False),
+    ],
+)
+def test_octal_star_misleads_only_in_a_zone_file(tmp_path, text, is_misread):
+    expander = IncludeExpander(tmp_path / "file")
+    assert b"".join(expander.read_chunks(io.BytesIO(text.encode("utf-16")))) == text.encode()
+    assert expander.has_octal_star == is_misread
+
+
 def test_block_list_is_refused_briefly():
     summary, cause = read("".join(f"0.0.0.0 ad{number}.test\n" for number in range(100))).errors
     assert summary == "the text was read as a hosts file, but has no records for example.com."
@@ -134,6 +167,26 @@ def test_dnsmasq():
         (7, "example.com,mail"),
     ]
     assert read('address="/lan/127.0.0.1"', "lan").records == ["@ 300 A 127.0.0.1", "* 300 A 127.0.0.1"]
+
+
+def test_dnsmasq_precedence():
+    """These are the answers of dnsmasq 2.90."""
+    result = read(
+        "address=/a.lan/192.0.2.1\naddress=/*.a.lan/192.0.2.2\nhost-record=b.lan,192.0.2.3,192.0.2.4", "lan"
+    )
+    assert result.records == ["a 300 A 192.0.2.1", "*.a 300 A 192.0.2.2", "b 300 A 192.0.2.4"]
+    assert subjects(result) == [(3, "b.lan")]
+
+
+def test_names_that_interrupt_a_dnsmasq_wildcard_are_reported():
+    result = read("address=/lan/192.0.2.1\nhost-record=a.b.lan,192.0.2.2\naddress=/*.c.lan/192.0.2.3", "lan")
+    assert subjects(result) == [(2, "b.lan, c.lan")]
+
+
+def test_dnsmasq_without_readable_records_is_named():
+    summary, cause = read("dhcp-host=00:00:5e:00:53:01,pc,192.0.2.1").errors
+    assert "read as a dnsmasq configuration" in summary
+    assert "dhcp-host lines were skipped" in cause
 
 
 def test_table():

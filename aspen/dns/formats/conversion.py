@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Final
 
 from aspen import limits
@@ -15,7 +16,7 @@ from aspen.dns.text.presentation import ALIASES, parse_rdata, type_number
 from aspen.dns.text.tokens import parse_name, strip_origin_label
 from aspen.dns.text.user_input import split_user_data
 from aspen.dns.wire.message import AAAA, ALIAS, CNAME, A
-from aspen.dns.wire.name import name_to_text, relative_to
+from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
 from aspen.dns.zones.annotation import Comment
 from aspen.dns.zones.encoding import ZoneFileDecoder, has_invalid_utf8, read_as_windows_1252
 from aspen.dns.zones.record_input import RecordChange
@@ -26,6 +27,7 @@ from aspen.errors import InputError, MasterFileError, ZoneRuleError
 _NAME: Final = re.compile(r"@|(?:[\w*/.-]|\\.)++", re.ASCII)
 """DNS allows any character in a name, but in these formats any other one is a mistake."""
 _SUBJECT_CHARS: Final = 100
+_WILDCARD_LABEL: Final = b"\x01*"
 
 
 @dataclass
@@ -60,6 +62,8 @@ class Conversion:
         )
         self._rrsets: set[tuple[bytes, int]] = set()
         """The owners and types of the rows that are neither disabled nor fallbacks."""
+        self._subtrees: set[bytes] = set()
+        """The parents of the wildcards that have `covers_subtree`."""
         self._seen: set[tuple[bytes, int, bytes]] = set()
         self._warnings: dict[str, _Warning] = {}
         self.records: list[ZoneFileRecord] = []
@@ -88,6 +92,7 @@ class Conversion:
         # The data is parsed last, because the meaning of a name in it depends on which names exist.
         # Served records go first, so that they win over their disabled duplicates.
         for owner, rrtype, row in sorted(self._rows, key=lambda entry: entry[2].is_disabled):
+            self._check_subtrees(owner, row)
             try:
                 self._add_record(owner, rrtype, row)
             except InputError as error:
@@ -137,6 +142,18 @@ class Conversion:
         self._names.add(name_to_text(owner))
         if not (row.is_fallback or row.is_disabled):
             self._rrsets.add((owner, rrtype))
+        if row.covers_subtree:
+            self._subtrees.add(owner.removeprefix(_WILDCARD_LABEL))
+
+    def _check_subtrees(self, owner: bytes, row: Row) -> None:
+        """Warn if a name takes its branch of the tree away from a wildcard (RFC 4592 §2.2)."""
+        name = owner.removeprefix(_WILDCARD_LABEL)
+        for child, parent in pairwise(label_offsets(name)):
+            if name[parent:] in self._subtrees:
+                reason = (
+                    "unlike in dnsmasq, the address of a parent domain doesn't apply at or below these names"
+                )
+                self._add_notice(Notice(row.line, reason, name_to_text(name[child:]).removesuffix(".")))
 
     def _add_record(self, owner: bytes, rrtype: int, row: Row) -> None:
         if row.is_fallback and self._has_any(owner, rrtype, CNAME):

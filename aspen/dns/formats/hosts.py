@@ -21,10 +21,16 @@ _RECORD_FIELDS: Final = re.compile(r"(?:\d+ |IN )*+(?:A|AAAA|CNAME|PTR|ptr|TXT) 
 _OPTION: Final = re.compile(r"(?=.*[=-]|dnssec$)([a-z][a-z\d-]*)\s*(?:=\s*(.*))?")
 """Matches an option of dnsmasq. A plain word is more likely a host name that has lost its address."""
 _OPTION_COMMENT: Final = re.compile(r"\s#")
-_READ_OPTIONS: Final = re.compile(r"(?:address|host-record|cname)\s*=")
 _OTHER_RECORD_OPTIONS: Final = frozenset(
     {"caa-record", "dhcp-host", "dns-rr", "mx-host", "naptr-record", "ptr-record", "srv-host", "txt-record"}
 )
+_TYPICAL_OPTIONS: Final = _OTHER_RECORD_OPTIONS | {
+    "address",
+    "host-record",
+    "cname",
+    "addn-hosts",
+    "dhcp-range",
+}
 _SYSTEM_NAME: Final = re.compile(r"broadcasthost|ip(?:v?6)-(?:localnet|mcastprefix|all[a-z]+)")
 _BLOCKED: Final = "the entries of a block list were skipped, because Aspen doesn't block names"
 _LOCAL: Final = "entries that apply only to the machine itself were skipped"
@@ -36,14 +42,21 @@ def is_hosts_line(line: str) -> bool:
 
 
 def is_dnsmasq(lines: list[str]) -> bool:
-    return bool(_OPTION.fullmatch(lines[0].partition("#")[0])) and any(map(_READ_OPTIONS.match, lines))
+    options = {line.partition("=")[0].rstrip() for line in lines if "=" in line}
+    return bool(_OPTION.fullmatch(lines[0].partition("#")[0]) and options & _TYPICAL_OPTIONS)
 
 
 def read(text: str, zone: str) -> Iterator[Item]:
+    reverse_names: set[str] = set()
     for number, line in numbered_lines(text):
         yield None
         try:
-            yield from _read_line(number, line.strip(), zone)
+            for item in _read_line(number, line.strip(), zone):
+                if isinstance(item, Row) and item.type == "PTR":
+                    if item.name in reverse_names:
+                        continue  # As in dnsmasq, an address maps back only to its first name.
+                    reverse_names.add(item.name)
+                yield item
         except InputError as error:
             yield MasterFileError(number, error.message)
 
@@ -83,11 +96,18 @@ def _host_rows(
     elif not is_reverse(zone):
         for name in names:
             yield Row(number, _host_name(name), address_type(str(address)), str(address), ttl)
-    elif full_name := next((name for name in names if "." in name), None):
-        owner = name_in_zone(address, zone) or reverse_name(address)
-        yield Row(number, owner, "PTR", _host_name(full_name), ttl)
     else:
-        yield Notice(number, "hosts without a full name got no PTR record", names[0])
+        name = next((name for name in names if "." in name), names[0])
+        yield reverse_row(Row(number, name, address_type(str(address)), str(address), ttl), zone)
+
+
+def reverse_row(host: Row, zone: str) -> Row | Notice:
+    """Turn a host's address record into its PTR record in a reverse zone. Raises `InputError`."""
+    address = _parse_address(host.data)
+    if "." not in host.name:
+        return Notice(host.line, "hosts without a full name got no PTR record", host.name or host.data)
+    owner = name_in_zone(address, zone) or reverse_name(address)
+    return host._replace(name=owner, type="PTR", data=_host_name(host.name))
 
 
 def _read_option(number: int, option: str, value: str, zone: str) -> Iterator[Item]:
@@ -97,10 +117,15 @@ def _read_option(number: int, option: str, value: str, zone: str) -> Iterator[It
         fields, ttl = _split_fields(value)
         names = [field for field in fields if not _ADDRESS.fullmatch(field)]
         addresses = [field for field in fields if _ADDRESS.fullmatch(field)]
-        if not names or len(addresses) not in (1, 2):
+        if not names or not addresses:
             raise InputError("expected host-record=NAME[,NAME…],ADDRESS[,ADDRESS][,TTL]")
-        for address in addresses:
-            yield from _host_rows(number, names, _parse_address(address), zone, ttl)
+        last_addresses = {address.version: address for address in map(_parse_address, addresses)}
+        if len(last_addresses) < len(addresses):
+            yield Notice(
+                number, "as in dnsmasq, a host-record has only its last IPv4 and IPv6 address", names[0]
+            )
+        for address in last_addresses.values():
+            yield from _host_rows(number, names, address, zone, ttl)
     elif option == "cname":
         fields, ttl = _split_fields(value)
         if len(fields) < 2:
@@ -128,9 +153,17 @@ def _read_address_option(number: int, value: str) -> Iterator[Item]:
         if name in (".", "#.") or "*" in name:
             yield Notice(number, "patterns that a DNS wildcard can't express were skipped", f"/{domain}/")
             continue
-        if not domain.startswith("*."):
+        includes_domain = not domain.startswith("*.")
+        if includes_domain:
             yield Row(number, name, address_type(address), address, is_fallback=True)
-        yield Row(number, f"*.{name}", address_type(address), address, is_fallback=True)
+        yield Row(
+            number,
+            f"*.{name}",
+            address_type(address),
+            address,
+            is_fallback=includes_domain,
+            covers_subtree=True,
+        )
 
 
 def _split_fields(value: str) -> tuple[list[str], int | None]:

@@ -21,6 +21,8 @@ class Row(NamedTuple):
     is_disabled: bool = False
     is_fallback: bool = False
     """If True, the row gives way to other rows that have the same name and type, and to a CNAME."""
+    covers_subtree: bool = False
+    """If True, the row is a wildcard whose author expects it to apply at and below other names too."""
 
 
 class Notice(NamedTuple):

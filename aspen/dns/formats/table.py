@@ -8,8 +8,9 @@ from collections.abc import Generator, Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
-from aspen.dns.formats import cloudflare
+from aspen.dns.formats import cloudflare, hosts
 from aspen.dns.formats.rows import Item, Notice, Row, absolute, address_type, numbered_lines
+from aspen.dns.text.reverse import is_reverse
 from aspen.dns.text.tokens import parse_ttl
 from aspen.errors import InputError, MasterFileError
 from aspen.limits import TABLE_HEADER_BYTES, TABLE_HEADER_LINES, ZONE_FILE_ENTRY_BYTES
@@ -178,16 +179,18 @@ class _TableRow:
     def read(self, zone: str, has_full_names: bool) -> Iterator[Item]:
         rrtype = self._cell("type").upper().removesuffix(" RECORD")
         self._check_other_cells(rrtype)
-        name = self._name(zone, has_full_names)
+        needs_ptr = not rrtype and is_reverse(zone)
+        name = self._host_name() if needs_ptr else self._name(zone, has_full_names)
         ttl = self._ttl()
         is_disabled = self._flag("disabled") is True or self._flag("enabled") is False
         if self._flag("proxied"):
             self._note("records that Cloudflare proxied will now be served without the proxy", name)
         for value in self._values(rrtype):
             data = self._with_numbers(rrtype, value)
-            yield Row(
+            row = Row(
                 self._line, name, rrtype or address_type(value), data, ttl, self._cell("comment"), is_disabled
             )
+            yield hosts.reverse_row(row, zone) if needs_ptr else row
         yield from self._notices
 
     def _note(self, reason: str, subject: str) -> None:
@@ -215,6 +218,14 @@ class _TableRow:
         for column, heading in enumerate(header.headings):
             if column not in used and self._cells[column]:
                 self._note("some columns were ignored", heading or f"column {column + 1}")
+
+    def _host_name(self) -> str:
+        """Return the name for a PTR record. Only the table's own zone column can complete it."""
+        name = self._cell("name")
+        domain = self._cell("zone")
+        if not name or not domain or name.endswith(".") or _ends_with_zone(name, absolute(domain)):
+            return name
+        return absolute(domain if name == "@" else f"{name}.{domain}")
 
     def _name(self, zone: str, has_full_names: bool) -> str:
         name = self._cell("name")
