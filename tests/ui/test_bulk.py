@@ -164,3 +164,15 @@ def test_international_zone_shows_both_forms(page, ui_node):
     expect(rows(page, "Zones")).to_contain_text([name])
     rows(page, "Zones").get_by_role("link").click()
     expect(page.locator("h1")).to_contain_text(name)
+
+
+def test_spreadsheet_becomes_a_zone(page, ui_node):
+    visit(page, "zones/new/file")
+    table = "Name;IP address;TTL;Rack\r\nbücher;192.0.2.7;60;7\r\n".encode("cp1252")
+    file = {"name": "sheet.example.csv", "mimeType": "text/csv", "buffer": table}
+    page.get_by_label("Zone file").set_input_files(file)
+    shows(page, "columns were ignored: Rack")
+    look(page, "spreadsheet")
+    button(page, "Create sheet.example").click()
+    shows(page, "Created sheet.example")
+    assert listed(ui_node, "sheet.example", "xn--bcher-kva") == [(60, ["192.0.2.7"])]
