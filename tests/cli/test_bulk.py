@@ -287,3 +287,9 @@ def test_embedded_client_pastes_copies_and_replaces(server):
     server.run(zones.copy("a.test", "b.test"))
     assert server.run(zones.replace_address("192.0.2.1", "192.0.2.9")).complete
     assert records("b.test") == {"www.b.test. 3600 IN A 192.0.2.9"}
+
+
+@pytest.mark.parametrize("table", ["name\tip\n\\052.w\t192.0.2.1\n", "ip,name\n192.0.2.1,\\052.w\n"])
+def test_octal_star_in_a_table_is_a_wildcard(server, table):
+    assert "octal" not in sh("zone import star.example -", table).stderr
+    assert "\n*.w\t" in sh("zone export star.example").stdout

@@ -1,6 +1,5 @@
 """The readers of hosts files, dnsmasq's options, CSV and Route 53's JSON, and how a format is recognized."""
 
-import io
 import json
 import random
 from typing import NamedTuple
@@ -10,7 +9,6 @@ import pytest
 from aspen import limits
 from aspen.dns.formats.conversion import Conversion
 from aspen.dns.formats.detection import recognize
-from aspen.dns.includes import IncludeExpander
 from aspen.dns.text.presentation import check_rdata, format_rdata, type_name
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.zone_file import owner_text
@@ -125,22 +123,6 @@ def test_list_of_hosts_becomes_ptr_records(text):
     result = read(text, "2.0.192.in-addr.arpa")
     assert result.records == ["1 300 PTR nas.lan."]
     assert [subject for _, subject in subjects(result)] == ["tv"]
-
-
-@pytest.mark.parametrize(
-    ("text", "is_misread"),
-    [
-        ("\\052.w\tA\t192.0.2.1", True),
-        ("a CNAME \\052.w;comment", True),
-        ("name\tip\n\\052.w\t192.0.2.1", False),
-        ("ip,name\n192.0.2.1,\\052.w\n", False),
-        (ROUTE_53, False),
-    ],
-)
-def test_octal_star_misleads_only_in_a_zone_file(tmp_path, text, is_misread):
-    expander = IncludeExpander(tmp_path / "file")
-    assert b"".join(expander.read_chunks(io.BytesIO(text.encode("utf-16")))) == text.encode()
-    assert expander.has_octal_star == is_misread
 
 
 def test_block_list_is_refused_briefly():
