@@ -12,7 +12,14 @@ from itertools import islice
 from typing import Any, Self, TypeVar
 from weakref import WeakValueDictionary
 
-from aspen.limits import PACE_IDLE_US, PACE_MAX_SLEEP_MS, PACE_SAVED_MS, PACE_SLICE_MS, SHUTDOWN_POLL_MS
+from aspen.limits import (
+    PACE_IDLE_SHARE,
+    PACE_IDLE_US,
+    PACE_MAX_SLEEP_MS,
+    PACE_SAVED_MS,
+    PACE_SLICE_MS,
+    SHUTDOWN_POLL_MS,
+)
 
 _T = TypeVar("_T")
 
@@ -127,13 +134,13 @@ class OtherWork:
         # Within an iteration, this task runs ahead of the callbacks for I/O, so it takes two to see them.
         await asyncio.sleep(0)
         await asyncio.sleep(0)
-        return self._is_work(time.perf_counter() - started_at)
+        return time.perf_counter() - started_at > PACE_IDLE_US / 1_000_000
 
     async def runs_during(self, seconds: float) -> bool:
         """Sleep, and return True if the process has worked meanwhile."""
         cpu_before_s = time.process_time()
         await asyncio.sleep(seconds)
-        return self._is_work(time.process_time() - cpu_before_s)
+        return time.process_time() - cpu_before_s > seconds * PACE_IDLE_SHARE
 
     def watch_threads(self) -> None:
         """Watch until the task next waits. A thread that runs after that may well be working for the task."""
@@ -142,10 +149,6 @@ class OtherWork:
 
     def _stop_watching(self) -> None:
         self._switches = None
-
-    @staticmethod
-    def _is_work(seconds: float) -> bool:
-        return seconds > PACE_IDLE_US / 1_000_000
 
 
 def _context_switches() -> int:
@@ -189,14 +192,16 @@ class Pace:
     A task that repeats endlessly passes `asyncio.sleep` as `sleep`, which limits it on an idle node too.
     """
 
-    __slots__ = ("_clock", "_sleep", "_started_at", "_worked_s")
+    __slots__ = ("_clock", "_sleep", "_slice_s", "_started_at", "_worked_s")
 
     def __init__(
         self,
         clock: Callable[[], float] = time.perf_counter,
         sleep: Callable[[float], Awaitable[None]] | None = None,
+        slice_ms: float | None = None,
     ) -> None:
         self._clock = clock
+        self._slice_s = (PACE_SLICE_MS if slice_ms is None else slice_ms) / 1_000
         self._sleep = sleep or SleepWhileBusy(OtherWork())
         self._started_at = 0.0
         self._worked_s = 0.0
@@ -211,9 +216,9 @@ class Pace:
     async def throttle(self, times: int = 1) -> None:
         """Sleep for at most `times` the time worked since the last sleep, and at most `PACE_MAX_SLEEP_MS`.
 
-        Return immediately if the task has worked for less than `PACE_SLICE_MS`.
+        Return immediately if the task has worked for less than its slice, by default `PACE_SLICE_MS`.
         """
-        if self._worked_s >= PACE_SLICE_MS / 1_000:
+        if self._worked_s >= self._slice_s:
             worked_s = self._worked_s
             self._worked_s = 0.0
             await self._sleep(min(times * worked_s, PACE_MAX_SLEEP_MS / 1_000))

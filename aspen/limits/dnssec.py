@@ -82,8 +82,9 @@ DNSSEC_BATCH_CHANGES: Final = 200
 # A command with more changes than this is signed in a thread.
 DNSSEC_INLINE_CHANGES: Final = 20
 
-# Signing a whole zone yields to the event loop after this many names.
-DNSSEC_SIGN_NAMES: Final = 8
+# Signing a whole zone takes this many names at a time, and looks for other work after this long.
+DNSSEC_SIGN_NAMES: Final = 4
+DNSSEC_SIGN_SLICE_MS: Final = 0.35
 
 # How long a client waits for a whole zone to be signed.
 DNSSEC_SIGN_MS: Final = 1_800_000

@@ -137,8 +137,10 @@ PACE_SLICE_MS: Final = 1
 PACE_MAX_SLEEP_MS: Final = 250
 PACE_SAVED_MS: Final = 5
 
-# An event loop that has nothing to do takes less than this to wake up and poll.
+# An event loop that has nothing to do takes less than this to poll.
 PACE_IDLE_US: Final = 100
+# A process that has nothing to do uses the CPU for less than this share of a sleep, mainly to wake up.
+PACE_IDLE_SHARE: Final = 0.25
 
 # --- Garbage collection ------------------------------------------------------------------------
 

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from aspen.base.tasks import OtherWork, SleepWhileBusy
-from aspen.limits import PACE_IDLE_US, PACE_SAVED_MS
+from aspen.limits import PACE_SAVED_MS
 
 pytestmark = pytest.mark.both_loops
 
@@ -57,7 +57,7 @@ async def test_busy_node_gets_the_saved_time_once_and_then_half_of_the_time():
 
 
 def compute():
-    ends_at = time.process_time() + 2 * PACE_IDLE_US / 1_000_000
+    ends_at = time.process_time() + 0.001
     while time.process_time() < ends_at:
         pass
 

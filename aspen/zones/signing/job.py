@@ -224,7 +224,7 @@ class SigningJob:
         earlier = list(self._uploads.values())
         if self.imported is not None:
             earlier.append(self.imported.content)
-        pace = Pace()
+        pace = Pace(slice_ms=limits.DNSSEC_SIGN_SLICE_MS)
         chunk_type = dnssec_chunk_type(self.nsec3param)
         upload = Upload(self.proposer, self.apex, pace, chunk_records=_CHUNK_RECORDS, chunk_type=chunk_type)
         self._uploads[view] = upload
