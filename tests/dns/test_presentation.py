@@ -16,6 +16,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from aspen.dns.text.plain_types import PLAIN_READERS
 from aspen.dns.text.presentation import check_rdata, format_rdata, parse_rdata, type_name, type_number
 from aspen.dns.text.tokens import split_words
 from aspen.dns.text.user_input import split_user_data
@@ -262,3 +263,22 @@ def test_rfc5952_every_pattern_of_zero_groups_is_shortened_like_ipaddress():
     for groups in itertools.product((b"\0\0", b"\x0a\0", b"\xff\xff"), repeat=8):
         rdata = b"".join(groups)
         assert format_rdata(type_number("AAAA"), rdata) == str(ipaddress.IPv6Address(rdata))
+
+
+@pytest.mark.parametrize(
+    ("type_text", "address_class", "separator", "parts"),
+    [
+        ("A", ipaddress.IPv4Address, ".", ["0", "9", "10", "200", "255"]),
+        ("AAAA", ipaddress.IPv6Address, ":", ["", "0", "09", "aF", "Afff"]),
+    ],
+)
+def test_addresses_are_read_like_ipaddress(type_text, address_class, separator, parts):
+    unusual = ["", "00", "01", "256", "00000", "192.0.2.1", "0x1", "1_0", *"agG@`/+ ²\udc80"]
+    rng = random.Random(1)
+    for _ in range(20_000):
+        text = separator.join(rng.choices(parts * 15 + unusual, k=rng.randint(1, 10)))
+        try:
+            expected = address_class(text).packed
+        except ValueError:
+            expected = None
+        assert PLAIN_READERS[type_number(type_text)]([text], ROOT) == expected, text

@@ -137,8 +137,9 @@ def _axfr_records(zone: TransferZone, soa: ZoneRecord) -> Iterator[RecordFields]
     """Yield the records of a full transfer (RFC 5936 §2.2)."""
     yield soa
     for owner, node in zone.walk_served():
-        for rrtype, rrset in node.items():
+        for rrtype in node:
             if rrtype != SOA:
+                rrset = node[rrtype]
                 for rdata in rrset.rdatas:
                     ttl = original_ttl(rdata) if rrtype == RRSIG else rrset.ttl
                     yield owner, rrtype, ttl, rdata

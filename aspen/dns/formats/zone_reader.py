@@ -57,6 +57,8 @@ _ANNOTATION_LINE: Final = re.compile(rf"[ \t]*({DISABLED_MARKER}|{COMMENT_MARKER
 _UNICODE_SPACE: Final = re.compile(r"[^\S\x00-\x7f]")
 _TYPES_ENDING_IN_NAME: Final = frozenset({2, 5, 12, 15, 33, 39})
 """NS, CNAME, PTR, MX, SRV and DNAME."""
+_new_tuple: Final = tuple.__new__
+"""Creates a named tuple twice as fast as calling its class."""
 
 
 class ZoneFileReader:
@@ -276,7 +278,7 @@ class ZoneFileReader:
                 is_alias = record.rrtype == ALIAS
                 self._collect(ZoneFileAnnotation(line, record, comments, "comment" if is_alias else "served"))
             if record.rrtype != ALIAS or self.aliases is None:
-                return ZoneFileRecord(line, record)
+                return _new_tuple(ZoneFileRecord, (line, record))
             target = name_to_text(record.rdata)
             ttl = record.ttl if has_ttl else None
             self.aliases.append(RecordChange("set", name_to_text(record.owner), "ALIAS", (target,), ttl))
@@ -412,7 +414,7 @@ class ZoneFileReader:
             ttl = minimum
         else:
             ttl = self._default_ttl
-        return ZoneRecord(owner, rrtype, ttl, rdata), has_ttl
+        return _new_tuple(ZoneRecord, (owner, rrtype, ttl, rdata)), has_ttl
 
     def _advise(self, line: int, reason: str) -> None:
         if reason and self.on_advice is not None:

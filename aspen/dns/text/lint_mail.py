@@ -29,7 +29,6 @@ _SPF_COMMON_TERM: Final = re.compile(
     rf"[-~]all|a|mx|ip4:(?:{_OCTET}\.){{3}}{_OCTET}(?:/(?:3[0-2]|[12]?[0-9]))?"
 )
 """The valid terms that policies mostly consist of, and that would be slow to check with `ipaddress`."""
-_SPF_NAME_END: Final = re.compile("[:/=]")
 _SPF_QUALIFIERS: Final = "+-~?"
 _SPF_LOOKUP_TERMS: Final = frozenset({"include", "a", "mx", "ptr", "exists", "redirect"})
 _SPF_MAX_LOOKUPS: Final = 10
@@ -98,7 +97,7 @@ def _lint_spf(text: str) -> str:
     for term in terms:
         if reason := _lint_spf_term(term):
             return f"`{term[:_QUOTED_CHARS]}` {reason}, which invalidates the whole policy (RFC 7208 §4.6)"
-    names = [_SPF_NAME_END.split(term.lstrip(_SPF_QUALIFIERS))[0] for term in terms]
+    names = [_spf_term_name(term) for term in terms]
     if "all" in terms or "+all" in terms:
         return "`+all` allows every host to send mail for this name; use `-all` or `~all`"
     if "all" in names:
@@ -110,6 +109,13 @@ def _lint_spf(text: str) -> str:
     if lookups > _SPF_MAX_LOOKUPS:
         return f"the policy needs {lookups} lookups, but {_SPF_MAX_LOOKUPS} are allowed (RFC 7208 §4.6.4)"
     return ""
+
+
+def _spf_term_name(term: str) -> str:
+    name = term.lstrip(_SPF_QUALIFIERS)
+    for separator in ":/=":
+        name = name.partition(separator)[0]
+    return name
 
 
 def _lint_spf_term(term: str) -> str:

@@ -28,11 +28,23 @@ def _read_aaaa(words: Sequence[str], _: bytes) -> bytes | None:
 
 
 def _read_ipv4(text: str) -> bytes | None:
-    numbers = text.split(".")
-    try:
-        return b"".join([_OCTETS[number] for number in numbers]) if len(numbers) == 4 else None
-    except KeyError:
-        return None
+    address = 0
+    octet_count = 0
+    octet = 0
+    digit_count = 0
+    for code in text.encode("ascii", "replace") + b".":
+        if code == ord(".") and digit_count and octet_count < _IPV4_BYTES:
+            address = address << 8 | octet
+            octet_count += 1
+            octet = digit_count = 0
+            continue
+        digit = _digit_value(code)
+        has_leading_zero = digit_count > 0 and octet == 0
+        octet = 10 * octet + digit
+        digit_count += 1
+        if digit > 9 or octet > 255 or has_leading_zero:
+            return None
+    return address.to_bytes(_IPV4_BYTES, "big") if octet_count == _IPV4_BYTES else None
 
 
 def _read_ipv6(text: str) -> bytes | None:
@@ -55,9 +67,31 @@ def _read_ipv6(text: str) -> bytes | None:
 def _read_hex_groups(text: str) -> bytes | None:
     if not text:
         return b""
-    if not _HEX_GROUPS.fullmatch(text):
-        return None
-    return bytes.fromhex("".join([group.zfill(4) for group in text.split(":")]))
+    groups = b""
+    group = 0
+    digit_count = 0
+    for code in text.encode("ascii", "replace") + b":":
+        if code == ord(":") and digit_count and len(groups) < _IPV6_BYTES:
+            groups = groups + group.to_bytes(2, "big")
+            group = digit_count = 0
+            continue
+        digit = _digit_value(code)
+        group = 16 * group + digit
+        digit_count += 1
+        if digit == _NO_DIGIT or digit_count > 4:
+            return None
+    return groups
+
+
+def _digit_value(code: int) -> int:
+    """Read a hexadecimal digit. Once compiled, this is much faster than `int` or a regular expression."""
+    if ord("0") <= code <= ord("9"):
+        return code - ord("0")
+    if ord("a") <= code <= ord("f"):
+        return code - ord("a") + 10
+    if ord("A") <= code <= ord("F"):
+        return code - ord("A") + 10
+    return _NO_DIGIT
 
 
 def _read_numbers_and_name(words: Sequence[str], origin: bytes, number_count: int) -> bytes | None:
@@ -113,7 +147,7 @@ def _write_ds(rdata: bytes) -> str | None:
 
 
 def _write_a(rdata: bytes) -> str | None:
-    return f"{rdata[0]}.{rdata[1]}.{rdata[2]}.{rdata[3]}" if len(rdata) == 4 else None
+    return ".".join([_DECIMALS[octet] for octet in rdata]) if len(rdata) == 4 else None
 
 
 def _write_aaaa(rdata: bytes) -> str:
@@ -143,9 +177,9 @@ def _write_texts(rdata: bytes) -> str:
     return " ".join(texts)
 
 
-_OCTETS: Final = {str(octet): bytes((octet,)) for octet in range(256)}
-"""The valid parts of an IPv4 address. Looking them up is several times faster than `ipaddress`."""
-_HEX_GROUPS: Final = re.compile("[0-9A-Fa-f]{1,4}(?::[0-9A-Fa-f]{1,4}){0,7}")
+_DECIMALS: Final = [str(octet) for octet in range(256)]
+_NO_DIGIT: Final = 16
+_IPV4_BYTES: Final = 4
 _IPV6_BYTES: Final = 16
 _IPV4_MAPPED: Final = bytes(10) + b"\xff\xff"
 _ZERO_RUNS: Final = [":" + "0:" * groups for groups in range(8, 1, -1)]

@@ -200,17 +200,22 @@ def read_record_fields(message_untrusted: bytes, offset: int) -> tuple[bytes, in
     start = offset + _RR_FIXED_BYTES
     if start > len(message):
         raise DnsWireError("a record runs past the end of the message")
-    rrtype = _read_u16(message, offset)
-    rrclass = _read_u16(message, offset + _CLASS_OFFSET)
-    ttl = _read_u16(message, offset + _TTL_OFFSET) << 16 | _read_u16(message, offset + _TTL_OFFSET + 2)
-    end = start + _read_u16(message, offset + _RDLENGTH_OFFSET)
+    rrtype = read_u16(message, offset)
+    rrclass = read_u16(message, offset + _CLASS_OFFSET)
+    ttl = read_u32(message, offset + _TTL_OFFSET)
+    end = start + read_u16(message, offset + _RDLENGTH_OFFSET)
     if end > len(message):
         raise DnsWireError("RDATA runs past the end of the message")
     return owner, rrtype, rrclass, ttl, start, end
 
 
-def _read_u16(message: bytes, offset: int) -> int:
-    return message[offset] << 8 | message[offset + 1]
+def read_u16(data: bytes, offset: int) -> int:
+    """Read a big-endian integer. In compiled code, this is much faster than `struct`."""
+    return data[offset] << 8 | data[offset + 1]
+
+
+def read_u32(data: bytes, offset: int) -> int:
+    return read_u16(data, offset) << 16 | read_u16(data, offset + 2)
 
 
 def read_records(message_untrusted: bytes, sections: int = 1) -> Iterator[WireRecord]:

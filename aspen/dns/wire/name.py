@@ -107,7 +107,12 @@ def ancestor_offsets(name: bytes, apex: bytes) -> list[int]:
 
 def split_labels(name: bytes) -> list[bytes]:
     """Return the labels of a name without their length bytes. The root label is omitted."""
-    return [name[offset + 1 : offset + 1 + name[offset]] for offset in label_offsets(name)[:-1]]
+    labels = []
+    offset = 0
+    while length := name[offset]:
+        labels.append(name[offset + 1 : offset + 1 + length])
+        offset += 1 + length
+    return labels
 
 
 def relative_to(name: bytes, origin: bytes) -> bytes | None:
@@ -143,6 +148,8 @@ def name_from_text(text: str) -> bytes:
     if text in (".", ""):
         return ROOT
     octets = text.encode("utf-8", "surrogateescape")
+    if octets.isalnum() and len(octets) <= DNS_LABEL_BYTES:  # Most names in a zone file are one plain label.
+        return _LENGTH_BYTES[len(octets)] + octets + ROOT
     parts = []
     labels = _unescape_labels(octets, text) if "\\" in text else octets.removesuffix(b".").split(b".")
     for label in labels:

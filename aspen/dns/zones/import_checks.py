@@ -208,7 +208,7 @@ class ImportValidator:
     def _warn_of_likely_mistakes(self, entry: ZoneFileRecord) -> None:
         owner, rrtype, _, rdata = entry.record
         if owner.endswith(self._apex_twice) or (
-            rrtype in _TYPES_WITH_NAMES and self._apex_twice in rdata.lower()
+            rrtype in _TYPES_WITH_NAMES and rdata.lower().find(self._apex_twice) >= 0
         ):
             self._warn(entry, self._missing_dot_hint())
         elif rrtype == PTR and rdata.lower().endswith(self._reverse_apex) and b"_" not in owner:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import lru_cache
 from typing import Final, Literal, NamedTuple
 
 from aspen.dns.text.presentation import format_rdata, type_name
@@ -64,15 +65,22 @@ def write_zone_file(
                 yield from _annotated_lines(name, node, rrtype)
                 continue
             rrset = node[rrtype]
-            type_text = type_name(rrtype)
+            columns = _middle_columns(rrset.ttl, rrtype)
             for rdata in rrset.rdatas:
-                yield f"{name}\t{rrset.ttl}\tIN\t{type_text}\t{format_rdata(rrtype, rdata)}\n"
+                yield f"{name}{columns}{format_rdata(rrtype, rdata)}\n"
     for owner, ttl, target in aliases:
         yield f"{ALIAS_PREFIX}{owner_text(owner, apex)}\t{ttl}\tIN\tALIAS\t{target}\n"
 
 
+@lru_cache  # A zone has few combinations.
+def _middle_columns(ttl: int, rrtype: int) -> str:
+    return f"\t{ttl}\tIN\t{type_name(rrtype)}\t"
+
+
 def _types_in_order(node: Node) -> list[int]:
-    types = sorted({annotated_type(rrtype) for rrtype in node})
+    types = sorted(node)
+    if any(rrtype & ANNOTATION for rrtype in types):
+        types = sorted({annotated_type(rrtype) for rrtype in types})
     if SOA in types:
         types.remove(SOA)
         types.insert(0, SOA)
@@ -83,7 +91,7 @@ def _annotated_lines(name: str, node: Node, rrtype: int) -> Iterator[str]:
     """Yield the lines of an RRset that has an annotation."""
     annotation = read_annotation(node, rrtype)
     type_text = type_name(rrtype)
-    start = f"{name}\t{annotation.ttl}\tIN\t{type_text}\t"
+    start = name + _middle_columns(annotation.ttl, rrtype)
     served = node[rrtype].rdatas if rrtype in node else ()
     lines = {record_id(rdata): start + format_rdata(rrtype, rdata) for rdata in served}
     for rdata in annotation.disabled:

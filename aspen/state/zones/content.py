@@ -25,7 +25,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from aspen.dns.dnssec.records import join_dnssec, split_dnssec
-from aspen.dns.wire.message import CNAME, DNAME, NS, SOA
+from aspen.dns.wire.message import CNAME, DNAME, NS, SOA, read_u16, read_u32
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import below_dname_error, check_node
 from aspen.dns.zones.zone import NO_DATA, EncodedRRset, Node, soa_serial
@@ -81,6 +81,8 @@ def key_to_name(key: bytes) -> bytes:
     """Decode a key into a relative name. This is the inverse of `name_key`."""
     if not key:
         return b""
+    if key.isalnum():
+        return len(key).to_bytes(1, "big") + key
     labels = key.split(_SEPARATOR)
     if 1 in key:
         labels = [label.replace(b"\1\1", b"\0").replace(b"\1\2", b"\1") for label in labels]
@@ -106,7 +108,9 @@ def decode_node(value: bytes) -> dict[int, RRset]:
     offset = 0
     end = len(value)
     while offset < end:
-        rrtype, ttl, count = _RRSET.unpack_from(value, offset)
+        rrtype = read_u16(value, offset)
+        ttl = read_u32(value, offset + _TTL_OFFSET)
+        count = read_u16(value, offset + _COUNT_OFFSET)
         offset += _RRSET_BYTES
         rdatas = []
         for _ in range(count):

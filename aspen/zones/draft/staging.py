@@ -33,11 +33,12 @@ from aspen.state.zones.commands import (
     ZoneResult,
     ZoneStatus,
 )
+from aspen.zones.draft.chunk_buffer import ChunkBuffer
 from aspen.zones.draft.downgrade import propose_change, propose_zone
 from aspen.zones.draft.proposing import check_result
 
-_CHUNK_BYTES: Final = limits.ZONE_STAGE_BYTES // 2
-"""The size at which a chunk is sent. It leaves room for the record that reaches it."""
+_CHUNK_ANNOTATIONS: Final = limits.ZONE_STAGE_RECORDS // 2
+"""Annotations take longer to apply than records."""
 
 
 @dataclass(eq=False)
@@ -55,26 +56,23 @@ class Upload(AbstractAsyncContextManager["Upload"]):
     """The stage ID and the number of chunks sent so far. Pass it to resume an existing stage."""
     validator: ImportValidator | None = None
     """If set, rejected records are reported here and skipped, so that an import lists all of its errors."""
-    chunk_records: int = limits.ZONE_STAGE_RECORDS // 2
+    chunk_records: int = limits.ZONE_STAGE_RECORDS
     """The number of records at which a chunk is sent."""
     chunk_type: type[ZoneChunk] = ZoneChunk
 
     def __post_init__(self) -> None:
         self.is_used = self.staged.chunks > 0
-        self._records: list[ZoneFileRecord] = []
-        self._bytes = 0
+        self._buffer = ChunkBuffer(self.chunk_records)
         self._annotations: list[ZoneRecord] = []
         self._annotation_bytes = 0
         self._sent_s = time.monotonic()
 
     async def add(self, entries: Iterable[ZoneFileRecord]) -> None:
-        for entry in entries:
-            record = entry.record
+        remaining = iter(entries)
+        while self._buffer.fill(remaining):
+            await self.flush()
+        if self._buffer.entries:
             self.is_used = True
-            self._records.append(entry)
-            self._bytes += len(record.rdata) + len(record.owner)
-            if len(self._records) >= self.chunk_records or self._bytes >= _CHUNK_BYTES:
-                await self.flush()
 
     async def add_node(self, owner: bytes, node: Node) -> None:
         """Add the records of a name, and any annotations among them."""
@@ -90,14 +88,13 @@ class Upload(AbstractAsyncContextManager["Upload"]):
         self.is_used = True
         self._annotations.append(record)
         self._annotation_bytes += len(record.rdata) + len(record.owner)
-        if len(self._annotations) >= self.chunk_records or self._annotation_bytes >= limits.ZONE_STAGE_BYTES:
+        if len(self._annotations) >= _CHUNK_ANNOTATIONS or self._annotation_bytes >= limits.ZONE_STAGE_BYTES:
             await self._flush_annotations()
 
     async def flush(self) -> None:
         """Send the buffered records. A stage needs at least one chunk, even if it is empty."""
-        records = self._records
-        self._records = []
-        self._bytes = 0
+        records = self._buffer.entries
+        self._buffer = ChunkBuffer(self.chunk_records)
         self.is_used = True
         if records or not self.staged.chunks:
             await self._send(records)

@@ -242,7 +242,7 @@ async def test_zone_routes_are_in_the_openapi_document(idle_node):
     below = {"": "get patch delete", "/primaries": "post delete", "/catalog": "post", "/export": "get"}
     below |= {"/check": "get", "/dnssec": "get post delete", "/history": "get", "/undo": "post"}
     below |= {"/retransfer": "post", "/consumer": "post delete", "/consumer/removals": "post"}
-    below |= {"/copy": "post", "/paste": "post"}
+    below |= {"/copy": "post", "/paste": "post", "/source": "get patch"}
     below |= dict.fromkeys(("/records", "/import", "/dnssec/keys"), "get post")
     assert shown.pop("/v1/zones") == {"get", "post"}
     expected = {"/v1/zones/{zone}" + path: set(methods.split()) for path, methods in below.items()}
@@ -305,8 +305,8 @@ async def test_zone_file_is_imported_and_exported(idle_node, monkeypatch):
         return result
 
     idle_node.instead = apply_and_lose_result
-    replaced = await idle_node.send("POST", IMPORT, FILE + hosts(1_100))
-    assert (replaced.json["serial"], replaced.json["changed"], lost_results) == (41, 1_104, [])
+    replaced = await idle_node.send("POST", IMPORT, FILE + hosts(2_100))
+    assert (replaced.json["serial"], replaced.json["changed"], lost_results) == (41, 2_104, [])
 
 
 async def test_import_can_create_a_disabled_zone(idle_node):
@@ -336,17 +336,17 @@ async def test_invalid_or_interrupted_import_changes_nothing(idle_node):
         (b"www CNAME ns1\n", 6, "cname-alone"),
         (b"y DNSKEY 257 3 13 AQID\n", 6, "signed"),
     ):
-        refused = await idle_node.send("POST", IMPORT, FILE + more + hosts(600))
+        refused = await idle_node.send("POST", IMPORT, FILE + more + hosts(1_200))
         assert (refused.status, refused.json["line"], refused.json["rule"]) == (422, line, rule)
         assert refused.json["reason"].startswith(f"line {line}: ")
         assert (await idle_node.get_json(ZONE), (await idle_node.get_json(IMPORT))["imports"]) == (before, [])
     idle_node.applied.clear()
     conn = await Connection.open(address := idle_node.node.http.address)
     head = f"POST {IMPORT} HTTP/1.1\r\nHost: {address[0]}:{address[1]}\r\nContent-Length: 9999999\r\n\r\n"
-    await conn.send(head.encode() + FILE + hosts(1_200))
+    await conn.send(head.encode() + FILE + hosts(2_400))
     await eventually(lambda: len(idle_node.applied) > 1)
     (in_progress,) = (await idle_node.get_json(IMPORT))["imports"]
-    assert in_progress["records"] > 500
+    assert in_progress["records"] > 1_000
     await conn.close()
     assert await idle_node.get_json(ZONE) == before
 
@@ -379,16 +379,16 @@ async def test_records_that_other_servers_load_are_imported_with_warnings(idle_n
 
 
 async def test_large_names_split_import_chunks_and_limit_batch_changes(idle_node, monkeypatch):
-    set_limit(monkeypatch, "ZONE_REWRITTEN_BYTES", 15_000)
+    set_limit(monkeypatch, "ZONE_REWRITTEN_BYTES", 30_000)
     # Cycle through the names, so that every chunk has records for all of them.
-    texts = [f'n{name} TXT "{number} {"x" * 100}"\n' for number in range(100) for name in range(10)]
+    texts = [f'n{name} TXT "{number} {"x" * 100}"\n' for number in range(200) for name in range(10)]
     result = await idle_node.send("POST", IMPORT, FILE + "".join(texts).encode())
-    assert (result.status, result.json["changed"]) == (200, 1_004)
+    assert (result.status, result.json["changed"]) == (200, 2_004)
     sequences = [command.sequence for command in idle_node.applied if isinstance(command, ZoneChunk)]
     assert sequences == list(range(len(sequences)))
     assert len(sequences) > 5
     assert [len(r["data"]) for r in (await idle_node.get_json(ZONE + "/records?type=TXT"))["records"]] == [
-        100
+        200
     ] * 10
     set_limit(monkeypatch, "ZONE_REWRITTEN_BYTES", 500)
     more = [op("add", f"n{name}", "TXT", "y") for name in range(3)]
