@@ -6,6 +6,7 @@ import difflib
 import os
 import re
 import tomllib
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cached_property, partial
@@ -52,6 +53,8 @@ from aspen.zones.signing.denial import parse_nsec3param
 FILE_NAME: Final = "dns.toml"
 ZONES: Final = "zones"
 _INVISIBLE: Final = re.compile(r"[^\S \t]|[\0\u200b\ufeff]")
+_VARIABLE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_HEX_SECRET: Final = re.compile(r"[0-9A-Fa-f]{32,}")
 _CATALOG_QUERY_ACL: Final = ("127.0.0.0/8", "::1/128")
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -99,11 +102,13 @@ class Directory:
         self.options: dict[str, ZoneOptions] = {}
         self.secret_places: dict[tuple[Kind, str], SecretPlace] = {}
         self.zone_files: dict[str, ZoneFile] = {}
+        self.uses: Counter[Path] = Counter()
+        """By real path, how often each file is named as a zone file or included in one."""
         self.mistakes: list[str] = []
         self.warnings: list[str] = []
         self._tables: dict[tuple[Kind, str], KeyPath] = {}
         self.exists = not may_be_missing or (path / FILE_NAME).exists()
-        self._text, document = _read_toml(path / FILE_NAME) if self.exists else ("", {})
+        self._text, document = _read_toml(path) if self.exists else ("", {})
         readers: dict[str, Callable[[KeyPath, Any], None]] = {ZONES: self._read_zone}
         readers |= {each.section: partial(self._read_object, kind) for kind, each in KINDS.items()}
         for section, tables in document.items():
@@ -113,6 +118,9 @@ class Directory:
                 for name, table in _require_table(tables).items():
                     with self._at((section, name)):
                         readers[section]((section, name), _require_table(table))
+
+    def has_key(self, zone: str, key: str) -> bool:
+        return (*self._tables["zone", zone], key) in self._lines
 
     # --- mistakes -----------------------------------------------------------------------------
 
@@ -207,6 +215,8 @@ class Directory:
         for place in places:
             if bool(place.secret_env) == bool(place.secret_file):
                 raise InputError("give either secret_env or secret_file")
+            with self._at((*path, "secret_env")):
+                _check_variable(place.secret_env)
             self.secret_places[kind, name] = place
         self.description.objects[kind][name] = value
 
@@ -236,9 +246,21 @@ class Directory:
                     self._read_zone_file(name, view, path_within(self.path, file))
             progress("reading zone files", done, len(self.options))
 
+    @cached_property
+    def _secret_files(self) -> set[Path]:
+        files = (place.secret_file for place in self.secret_places.values())
+        return {real_path(self.path / file) for file in files if file and "\0" not in file}
+
+    def _admit(self, path: Path) -> None:
+        real = real_path(path_within(self.path, str(path.absolute())))
+        if real in self._secret_files:
+            raise InputError(f"{path} holds a secret, so it can't be a zone file")
+        self.uses[real] += 1
+
     def _read_zone_file(self, name: str, view: str, path: Path) -> None:
         zone = self.description.zones[name]
-        includes = IncludeExpander(path, [self.path], is_confined=True)
+        self._admit(path)
+        includes = IncludeExpander(path, admit=self._admit)
         data = bytearray()
         with path.open("rb") as stream:
             for chunk in includes.read_chunks(stream):
@@ -261,20 +283,48 @@ class Directory:
             self.zone_files[layer_name(name, view)] = file
 
 
+def real_path(path: Path) -> Path:
+    """Unlike `Path.resolve`, this leaves a loop of links for `open` to report."""
+    return Path(os.path.realpath(path))
+
+
 def path_within(directory: Path, file: str) -> Path:
-    """Raises `InputError`. The plan for somebody's pull request must not quote other files of the machine."""
+    """Raises `InputError`. The plan for somebody's pull request must not quote other files of the machine.
+
+    That includes hidden ones, because the directory may be a checkout with credentials in `.git` or `.env`.
+    """
+    root = real_path(directory)
     path = directory / file
-    if "\0" in file or not Path(os.path.realpath(path)).is_relative_to(directory.resolve()):
+    if "\0" in file or not real_path(path).is_relative_to(root):
         raise InputError(f"{file!r} is outside {directory}")
+    # Kubernetes mounts a ConfigMap as links into a directory whose name starts with two dots.
+    if any(
+        part.startswith(".") and not part.startswith("..") for part in real_path(path).relative_to(root).parts
+    ):
+        raise InputError(f"{file!r} is hidden, and may hold secrets: use a path without a leading dot")
     return path
 
 
-def _read_toml(file: Path) -> tuple[str, dict[str, Any]]:
+def _check_variable(name: str) -> None:
+    """Later messages quote the name, so it must not be the secret itself."""
+    if name and (not _VARIABLE.fullmatch(name) or _HEX_SECRET.fullmatch(name)):
+        raise InputError("expected the name of an environment variable, such as TOKEN_CI, and not its value")
+
+
+def _read_toml(directory: Path) -> tuple[str, dict[str, Any]]:
+    try:
+        file = path_within(directory, FILE_NAME)
+    except InputError:
+        raise ConfigError(
+            f"{directory / FILE_NAME} links to a file that is hidden or outside {directory}"
+        ) from None
     try:
         text = decode_text(read_bounded(file, limits.APPLY_FILE_BYTES))
         return text, tomllib.loads(text)
     except FileNotFoundError:
         raise ConfigError(f"there is no {file}: `aspen export {file.parent}` writes one") from None
+    except NotADirectoryError:
+        raise ConfigError(f"{directory} is a file: give the directory that contains {FILE_NAME}") from None
     except OSError as error:
         raise ConfigError(f"can't read {file}: {describe_os_error(error)}") from None
     except UnicodeDecodeError as error:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -26,12 +25,22 @@ from aspen.apply.core.description import (
 from aspen.apply.core.plan import Goal, plan
 from aspen.apply.core.toml_text import format_table
 from aspen.apply.core.zone_text import name_order, zone_file_lines
-from aspen.apply.directory import FILE_NAME, ZONES, Directory, SecretPlace, ZoneOptions, path_within
+from aspen.apply.directory import (
+    FILE_NAME,
+    ZONES,
+    Directory,
+    SecretPlace,
+    ZoneOptions,
+    path_within,
+    real_path,
+)
 from aspen.apply.kinds import KINDS, KindWithSecret
 from aspen.client import NodeClient
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.export_marker import export_marker
 from aspen.errors import ClientError
+from aspen.http.permissions import zone_resource
+from aspen.http.server.routing import Caller
 
 _HEADER: Final = "# `aspen apply` makes a cluster match this file.\n"
 _STEM_CHARS: Final = 200
@@ -61,7 +70,7 @@ async def export(
     previous.read_zone_files(progress)  # A file with mistakes counts as different.
     cluster = await Cluster.connect(client)
     current = await cluster.describe(previous.description, progress, everything=True)
-    files = _Files(current, previous)
+    files = _Files(current, previous, cluster.caller)
     _write(directory, files.texts, force=force)
     return ExportReport(len(files.zones), list(files.texts), list(files.warnings()))
 
@@ -77,19 +86,22 @@ def _write(directory: Path, texts: dict[str, str], *, force: bool) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         # A zone file that is cut short would still be valid, and delete the remaining records.
         partial = path.with_name(f".{path.name}.partial")
-        partial.write_bytes(data)
-        if path.exists():
-            partial.chmod(path.stat().st_mode)
+        partial.unlink(missing_ok=True)  # It may be a link to another file.
+        with partial.open("xb") as stream:
+            if path.exists():
+                partial.chmod(path.stat().st_mode)
+            stream.write(data)
         partial.replace(path)
 
 
 class _Files:
     """The files to write. One that already means the same is left alone, with its comments and layout."""
 
-    def __init__(self, current: Description, previous: Directory) -> None:
+    def __init__(self, current: Description, previous: Directory, caller: Caller) -> None:
+        self._caller = caller
         self._current = current
         self._previous = previous
-        self._uses = Counter(Path(file) for each in previous.options.values() for file in each.files.values())
+        self._named = {Path(file) for each in previous.options.values() for file in each.files.values()}
         self._variables = {place.secret_env for place in previous.secret_places.values()}
         self.zones = {name: zone for name, zone in current.zones.items() if not zone.member_of}
         self.texts: dict[str, str] = {}
@@ -116,11 +128,18 @@ class _Files:
                 continue
             marker = export_marker(zone.config, view)
             if not self._is_file_current(name, view, marker):
-                if not file or self._uses[Path(file)] > 1:  # Other zones still need a shared file.
+                # Other zones still need a shared file. One without uses holds a secret.
+                if not file or self._uses(file) != 1:
                     file = self._new_file(layer_name(name, view))
                 self.texts[file] = "".join(zone_file_lines(name_from_text(name), rrsets, marker))
             files[view] = file
+        for view, file in options.variants.items() if zone.config.has_source else ():
+            if not self._caller.may_read(zone_resource(name_from_text(name), view)):
+                files[view] = file  # Otherwise, the next run with --prune would delete the variant.
         return files
+
+    def _uses(self, file: str) -> int:
+        return self._previous.uses[real_path(path_within(self._previous.path, file))]
 
     def _is_file_current(self, name: str, view: str, marker: str) -> bool:
         file = self._previous.zone_files.get(layer_name(name, view))
@@ -140,7 +159,7 @@ class _Files:
         stem = quote(name.removesuffix("."), safe="")
         if name.startswith("."):
             stem = f"@{stem}"
-        while len(stem) > _STEM_CHARS or Path(ZONES, f"{stem}.zone") in self._uses:
+        while len(stem) > _STEM_CHARS or self._uses(f"{ZONES}/{stem}.zone"):
             stem = f"{stem[: _STEM_CHARS // 2]}@{hashlib.sha256(stem.encode()).hexdigest()[:_DIGEST_CHARS]}"
         return f"{ZONES}/{stem}.zone"
 
@@ -182,12 +201,12 @@ class _Files:
     def warnings(self) -> Iterator[str]:
         unreadable = [handler.section for kind, handler in KINDS.items() if kind not in self._current.objects]
         if not self._current.has_all_zones:
-            unreadable.append("other zones")
+            unreadable.append("other zones and variants")
         if unreadable:
             yield f"the export leaves out what this token may not read: {', '.join(unreadable)}"
         used = {Path(file) for files in self._files.values() for file in files.values()}
-        for file in sorted(self._uses.keys() - used):
-            yield f"{self._previous.path / file} is no longer used"
+        for file in sorted(self._named - used):
+            yield f"{FILE_NAME} no longer names {self._previous.path / file}"
         for name, zone in self._current.zones.items():
             if zone.config.presigned:
                 yield f"another server signs {name}, so only its settings were exported"

@@ -60,7 +60,7 @@ def apply(
         bool, option("--force", "Allow deleting more than a third of a zone's records.")
     ] = False,
     publish: Annotated[
-        bool, option("--publish", "Allow showing a private export to a wider audience.")
+        bool, option("--publish", "Allow showing private records to a wider audience.")
     ] = False,
 ) -> None:
     """Make the cluster match a directory that `aspen export` or you have written.
@@ -89,8 +89,9 @@ def apply(
             directory,
             dry_run=dry_run,
             prune=prune,
-            force=force or exit_code,  # A large difference is drift like any other.
-            publish=publish,
+            # A difference that needs one of these options is drift like any other.
+            force=force or exit_code,
+            publish=publish or exit_code,
             on_plan=show_plan,
             progress=_Progress(nodes),
         )

@@ -12,9 +12,10 @@ make the node restore the previous origin and owner name afterwards.
 
 from __future__ import annotations
 
+import os
 import re
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import IO, Final
 
@@ -39,13 +40,17 @@ class IncludeExpander:
     """
 
     def __init__(
-        self, zone_file: Path, directories: Iterable[Path] = (), *, is_confined: bool = False
+        self,
+        zone_file: Path,
+        directories: Iterable[Path] = (),
+        *,
+        admit: Callable[[Path], None] | None = None,
     ) -> None:
         """`directories` are the additional directories from which files may be included.
 
-        With `is_confined`, the parent directory isn't allowed by itself, and the user can't add others.
+        `admit` replaces the rules of this module. It gets each file's real path, and may raise `InputError`.
         """
-        self._is_confined = is_confined
+        self._admit = admit or self._check_allowed
         self._zone_file = zone_file
         self._directory = zone_file.parent.resolve()
         self._allowed_directories = (self._directory, *(directory.resolve() for directory in directories))
@@ -122,15 +127,8 @@ class IncludeExpander:
         try:
             if match is None:
                 raise InputError("$INCLUDE takes a file name and an optional origin")
-            included = (self._directory / (match["quoted"] or match["bare"])).resolve()
-            is_in_parent = included.parent == self._directory.parent and not included.name.startswith(".")
-            is_in_allowed_tree = any(map(included.is_relative_to, self._allowed_directories))
-            if self._is_confined and not is_in_allowed_tree:
-                raise InputError(f"{included} is outside {self._allowed_directories[-1]}")
-            if not (is_in_parent or is_in_allowed_tree):
-                raise InputError(
-                    f"{included} is outside {self._directory}: allow it with --include {included.parent}"
-                )
+            included = Path(os.path.realpath(self._directory / (match["quoted"] or match["bare"])))
+            self._admit(included)
             stream = included.open("rb")
         except (InputError, OSError) as error:
             reason = f"{included}: {error.strerror}" if isinstance(error, OSError) else str(error)
@@ -142,6 +140,13 @@ class IncludeExpander:
         with stream:
             yield from self._read(included, stream, depth + 1)
         yield self._emit("\n$INCLUDED end")
+
+    def _check_allowed(self, included: Path) -> None:
+        is_in_parent = included.parent == self._directory.parent and not included.name.startswith(".")
+        if not (is_in_parent or any(map(included.is_relative_to, self._allowed_directories))):
+            raise InputError(
+                f"{included} is outside {self._directory}: allow it with --include {included.parent}"
+            )
 
     def _start_segment(self, file: Path, line: int) -> None:
         self._segment_starts.append(self._next_line)

@@ -53,6 +53,10 @@ def steps(old: Directory, new: Directory) -> list[str]:
         (ZONE + ZONE.replace("a.test", "A.test."), "3: .* already defined on line 1"),
         (ZONE.replace("a.zone", "b.zone"), "2: .* can't read"),
         (ZONE.replace("a.zone", "../a.zone"), "2: .* is outside"),
+        (ZONE.replace("a.zone", ".git/config"), "2: .* is hidden"),
+        (ZONE + '[tsig_keys.k]\nsecret_file = "a.zone"', "2: .* holds a secret"),
+        ('[tsig_keys.k]\nsecret_env = "c2VjcmV0cw=="', "2: [^=]* not its value$"),
+        (f'[tsig_keys.k]\nsecret_env = "{"f7" * 32}"', "2: [^7]* not its value$"),
         ("[zones.a.test]", r'1: .* write \[zones."a.test"\]'),
         ("[[zones]]", "1: .* expected a table"),
         ("\n[view.x]", "2: .* did you mean views"),
@@ -79,6 +83,7 @@ def test_a_mistake_in_the_toml_file_has_its_line(tmp_path: Path, toml: str, mist
         ("x.example. ALIAS y", "line 4: .* not in the zone"),
         ("y.x A 192.0.2.1\nx DNAME z", "line 4: .* below the DNAME"),
         ("pc.dhcp A 192.0.2.1", "line 4: .* left to others"),
+        ("$INCLUDE .env", "line 4: .* is hidden"),
         ("$INCLUDE v.zone", "v.zone, line 2"),
         ("$INCLUDE ../beside.zone", "line 4: .* outside"),
     ],
@@ -86,6 +91,28 @@ def test_a_mistake_in_the_toml_file_has_its_line(tmp_path: Path, toml: str, mist
 def test_a_mistake_in_a_zone_file_has_its_line(tmp_path: Path, records: str, mistake: str) -> None:
     with pytest.raises(ConfigError, match=mistake):
         read(tmp_path, ZONE + 'ignore = ["*.dhcp.a.test"]', records, "\nx A bad")
+
+
+@pytest.mark.parametrize("target", ["../other", ".env"])
+@pytest.mark.parametrize("link", ["dns.toml", "a.zone", "v.zone"])
+def test_a_link_reaches_no_other_file(tmp_path: Path, link: str, target: str) -> None:
+    (tmp_path / "dns").mkdir()
+    (tmp_path / "dns" / link).symlink_to(target)
+    with pytest.raises(ConfigError, match=r"is (hidden|outside)"):
+        read(tmp_path / "dns", ZONE, "$INCLUDE v.zone")
+
+
+def test_a_loop_of_links_is_a_mistake(tmp_path: Path) -> None:
+    (tmp_path / "loop").symlink_to("loop")
+    with pytest.raises(ConfigError, match=r"a.zone, line 4: .*loop"):
+        read(tmp_path, ZONE, "$INCLUDE loop")
+
+
+def test_the_directory_may_be_hidden_or_a_config_map(tmp_path: Path) -> None:
+    (tmp_path / ".dns/..data").mkdir(parents=True)
+    for name in ("dns.toml", "a.zone"):
+        (tmp_path / ".dns" / name).symlink_to(f"..data/{name}")
+    assert list(read(tmp_path / ".dns", ZONE).zone_files) == ["a.test."]
 
 
 def test_any_text_survives_the_writer_and_the_search_for_lines() -> None:
