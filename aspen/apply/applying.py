@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from aspen.apply.cluster import Cluster
+from aspen.apply.core.alias_chains import AliasChains
 from aspen.apply.core.description import Progress, Step, layer_name
 from aspen.apply.core.plan import Goal, plan
 from aspen.apply.core.report import ApplyReport, describe_step
@@ -19,9 +20,9 @@ from aspen.client import NodeClient
 from aspen.client.services import Services
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.export_marker import Destination
-from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.zones.variant_name import ZoneName, split_view
 from aspen.errors import ClientError, ClientNotFound, HttpError, ZoneRuleError
-from aspen.http.permissions import zone_resource
+from aspen.http.permissions import ALL_ZONES, zone_resource
 
 
 async def apply(
@@ -56,7 +57,12 @@ async def apply(
     _check_signing(files, goal)
     if not publish:
         _check_markers(files, goal)
-    for problem in (*find_problems(goal), *await _ask_node(cluster, goal)):
+    await _check_forwards(files, cluster, goal)
+    for problem in (
+        *find_problems(goal),
+        *await _alias_loops(cluster, goal),
+        *await _ask_node(cluster, goal),
+    ):
         files.report(problem)
     files.raise_mistakes()
 
@@ -128,6 +134,35 @@ def _check_markers(files: Directory, goal: Goal) -> None:
                         files.warnings.append(f"{file.place(line)}: {warning}")
                 except ZoneRuleError as error:
                     files.mistakes.append(f"{file.place(line)}: {error.message.summary}, or add --publish")
+
+
+async def _check_forwards(files: Directory, cluster: Cluster, goal: Goal) -> None:
+    """Only a node knows the cluster's own addresses, to which no rule may point."""
+    for name, _, rule in goal.changes("forward"):
+        if rule is None:
+            continue
+        suffix, view = split_view(name)
+        try:
+            cluster.caller.require_access(ALL_ZONES, write=True)
+            await cluster.zones.set_forward(suffix, rule.servers, view=view, dry_run=True)
+        except HttpError:
+            files.warnings.append("this token may not check whether forwarding rules point at the cluster")
+            return
+        except ClientError as error:
+            if error.status != 400:
+                raise
+            files.report(Problem("forward", name, ("servers",), str(error)))
+
+
+async def _alias_loops(cluster: Cluster, goal: Goal) -> list[Problem]:
+    chains = AliasChains(goal)
+    while True:
+        problems = list(chains.find_loops())
+        if not chains.unread:
+            return problems
+        for name in sorted(chains.unread):
+            zone = await cluster.zone(name, records=True)
+            chains.add(name, zone.layers if zone else {})
 
 
 async def _ask_node(cluster: Cluster, goal: Goal) -> list[Problem]:

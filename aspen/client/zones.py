@@ -675,11 +675,11 @@ class NodeZones:
         return response["rules"]
 
     async def set_forward(
-        self, suffix: str, servers: Sequence[str], *, view: str = ""
+        self, suffix: str, servers: Sequence[str], *, view: str = "", dry_run: bool = False
     ) -> responses.ForwardDetails:
         """Forward a domain's names to `servers`, for a view or for all. The result may have `warnings`."""
         body: requests.ForwardInput = {"suffix": suffix, "servers": servers, "view": view}
-        return await self._call(forwards.SET_FORWARD, body=body)
+        return await self._call(forwards.SET_FORWARD, body=body, dry_run=dry_run or None)
 
     async def delete_forward(self, suffix: str, *, view: str | None = None) -> responses.ForwardRule:
         """Delete a rule. If the domain has several, give its `view`, which is empty for all clients."""

@@ -30,7 +30,10 @@ SET_FORWARD: Final = _forwards(
     errors={409: "Other clients keep changing the rules."},
     body=Body(_TYPES + "ForwardInput"),
     repeatable=True,
-    parameters=(IF_UNCHANGED,),
+    parameters=(
+        Parameter("dry_run", "Only validate the domain and the servers, and store nothing.", bool),
+        IF_UNCHANGED,
+    ),
     idempotency=Idempotency.ONE_CHANGE,
 )
 DELETE_FORWARD: Final = _forwards(

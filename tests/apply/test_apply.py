@@ -6,6 +6,7 @@ import secrets
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,6 +15,7 @@ from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.errors import ClientError, ConfigError
 from aspen.state.settings import SettingPut
+from aspen.zones.edit import source
 from tests.support.real_node import real_node, set_limit, url_of
 from tests.support.waiting import eventually
 
@@ -228,7 +230,7 @@ async def test_a_change_after_the_plan_stops_the_run(site: Site, monkeypatch: An
         site.write(toml, a=HEAD + record)
         after_the_plan(monkeypatch, write)
         with pytest.raises(ClientError, match="stopped at step 1 of 1") as raised:
-            await site.apply(prune=True)
+            await site.apply(prune=True, force=True)
         assert raised.value.code == "changed_since"
 
 
@@ -251,6 +253,79 @@ async def test_mistakes_that_depend_on_the_cluster_are_found_before_any_change(s
     places = sorted(Path(problem.partition(":")[0]).name for problem in raised.value.problems)
     assert places == ["a.zone, line 4", "a.zone, line 5", *(f"dns.toml, line {n}" for n in (11, 3, 6, 7))]
     assert await site.zones.views() == []
+
+
+async def test_pruning_a_zone_or_variant_needs_force(site: Site) -> None:
+    site.write(VIEW + ZONE + VARIANT, a=HEAD, inside="x A 10.0.0.1")
+    await site.converge()
+    for toml, deleted in ((VIEW + ZONE, "variant a.test..inside"), (VIEW, "zone a.test.")):
+        site.write(toml)
+        with pytest.raises(ClientError, match=f"deletes the {deleted}: add --force"):
+            await site.apply(prune=True)
+        assert len(await site.converge(prune=True, force=True)) == 1
+    site.write("")
+    assert await site.converge(prune=True) == ["delete view inside"]
+
+
+async def test_a_large_edit_fits_between_writes_to_ignored_names(site: Site, monkeypatch: Any) -> None:
+    """Work stands in for time: another write overtakes every attempt that prepares a name."""
+    site.write(ZONE + 'ignore = ["*.dhcp.a.test"]', a=HEAD)
+    await site.converge()
+    edit_node = Mock(wraps=source._edit_node)
+    edit_zone = source._edit_zone
+    prepared = []
+
+    async def overtake(*arguments: Any) -> None:
+        await edit_zone(*arguments)
+        prepared.append(edit_node.call_count)
+        if edit_node.called:
+            edit_node.reset_mock()
+            await site.set(f"pc{len(prepared)}.dhcp", "A", "192.0.2.9")
+
+    monkeypatch.setattr(source, "_edit_node", edit_node)
+    monkeypatch.setattr(source, "_edit_zone", overtake)
+    site.write(a=HEAD + "$GENERATE 1-2000 h$ A 192.0.2.1\n")
+    assert await site.converge() == ["change records a.test."]
+    assert prepared == [2000, 0]
+    assert await site.data("pc1.dhcp") == ["192.0.2.9"]
+
+
+async def test_alias_loops_across_zones_are_found_before_any_change(site: Site) -> None:
+    async def places() -> list[str]:
+        with pytest.raises(ConfigError, match="can't point to itself") as raised:
+            await site.apply()
+        return [Path(problem.partition(":")[0]).name for problem in raised.value.problems]
+
+    both = VIEW + ZONE + VARIANT + '[zones."b.test"]\nfile = "b.zone"\n'
+    there, back = "x ALIAS Y.b.test.\n", "y ALIAS x.a.test.\n"
+    site.write(both, a=HEAD + there, b=HEAD + back, inside="")
+    assert await places() == ["a.zone, line 4", "b.zone, line 4"]
+    site.write(both + 'variants.inside = "v.zone"', a=HEAD, b=HEAD, inside=there, v=back)
+    assert await places() == ["inside.zone, line 1", "v.zone, line 1"]
+    assert await site.zones.views() == []
+
+    # The public ALIAS doesn't see the variant, so this is no loop.
+    site.write(both, a=HEAD + "x A 192.0.2.1", b=HEAD + back)
+    await site.converge()
+    # The way back is in a zone that the file doesn't name, or at an ignored name.
+    for toml in (ZONE, both + 'ignore = ["y.b.test"]'):
+        site.write(toml, a=HEAD + there, b=HEAD)
+        assert await places() == ["a.zone, line 4"]
+    # Reversing a chain is no loop either.
+    site.write(both, b=HEAD + "y A 192.0.2.1")
+    await site.converge()
+
+
+async def test_a_rule_that_points_at_the_cluster_is_found_before_any_change(site: Site) -> None:
+    rules = '[forwards."a.test..inside"]\nservers = ["127.0.0.1:5399"]\n[forwards.b]\nservers = ["{}:{}"]'
+    site.write(VIEW + rules.format(*site.node.dns.address))
+    with pytest.raises(ConfigError, match=r"line 6: .* would loop"):
+        await site.apply()
+    assert (await site.zones.views(), await site.zones.forwards()) == ([], [])
+    reader = await site.client.token_put("reader", {"read": ["zone:*"]})
+    async with NodeClient(url_of(site.node), token=reader["token"]) as client:
+        report = await apply(client, site.path, dry_run=True)
+    assert report.warnings == ["this token may not check whether forwarding rules point at the cluster"]
 
 
 async def test_a_private_export_needs_publish(site: Site) -> None:
@@ -339,7 +414,7 @@ async def test_secondary_zones_and_consumed_catalogs(site: Site, other: Site) ->
         await site.converge(force=True)
         assert await site.data("www") == [address]
     site.write(catalog + primaries + 'member_query_acl = ["10.0.0.0/8"]')
-    await site.converge(prune=True)
+    await site.converge(prune=True, force=True)
     await eventually(lambda: site.node.zones.has(b"\1a\4test\0"), "the member to be added")
     assert await site.converge(prune=True) == []
     assert (await export(site.client, site.path)).written == []

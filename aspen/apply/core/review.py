@@ -43,7 +43,7 @@ def find_problems(goal: Goal) -> Iterator[Problem]:
             yield Problem(
                 kind, goal.changes(kind)[-1][0], (), f"the cluster would have more than {limit} of these"
             )
-    catalogs = [name for name, zone in _final_zones(goal).items() if zone.config.is_own_catalog]
+    catalogs = [name for name, zone in final_zones(goal).items() if zone.config.is_own_catalog]
     for name in catalogs[1:]:
         yield Problem(
             "zone", name, ("catalog",), f"the cluster's catalog is {catalogs[0]}, and it can have only one"
@@ -56,10 +56,9 @@ def find_problems(goal: Goal) -> Iterator[Problem]:
                 yield Problem("zone", name, ("primaries",), f"the TSIG key {key} is not defined")
         existing = goal.current.zones[name].layers if name in goal.current.zones else {}
         for view, (old, new) in goal.layers[name].items():
-            problems = list(_alias_loops(new or {}))
             if old is not None and new is not None:
-                problems += _edit_problems(name, view, existing[view], old, new)
-            yield from (Problem("records", layer_name(name, view), key, reason) for key, reason in problems)
+                for rrset, reason in _edit_problems(name, view, existing[view], old, new):
+                    yield Problem("records", layer_name(name, view), rrset, reason)
 
 
 def _undefined_keys(goal: Goal, names: Iterable[str]) -> list[str]:
@@ -67,7 +66,7 @@ def _undefined_keys(goal: Goal, names: Iterable[str]) -> list[str]:
     return sorted(absolute.difference(goal.objects.get("tsig-key", absolute)))
 
 
-def _final_zones(goal: Goal) -> dict[str, Zone]:
+def final_zones(goal: Goal) -> dict[str, Zone]:
     kept = {name: zone for name, zone in goal.current.zones.items() if name not in goal.deleted_zones}
     return kept | goal.wanted.zones
 
@@ -89,7 +88,7 @@ def _view_problems(goal: Goal) -> Iterator[Problem]:
     for name in goal.wanted.of("forward"):
         yield from require(split_view(name)[1], "forward", name)
     moving = senders_that_move(goal.current.views, goal.views, between_views=True)
-    for name, zone in _final_zones(goal).items():
+    for name, zone in final_zones(goal).items():
         for view in zone.config.views:
             yield from require(view, "zone", name, "views")
         for view in sorted({*zone.layers, *_kept_variants(goal, name)}):
@@ -152,29 +151,23 @@ def _edit_problems(
             yield key, f"{error}; the name has ignored records" if rrset.name in of_others else str(error)
 
 
-def _alias_loops(rrsets: RRsets) -> Iterator[tuple[RRsetKey, str]]:
-    targets = {
-        each.name: each.data[0].lower() for each in rrsets.values() if each.type == "ALIAS" and each.data
-    }
-    for name, target in targets.items():
-        for _ in range(limits.ALIAS_LOOP_LINKS):
-            if target == name or target not in targets:
-                break
-            target = targets[target]
-        if target == name:
-            yield (name, "ALIAS"), "an ALIAS can't point to itself, directly or through other ALIAS records"
-
-
 def large_deletions(goal: Goal) -> Iterator[str]:
     """Describe each zone or view that would lose more than a third of its records, as an import does."""
     if goal.deleted_zones and not (goal.wanted.zones or any(goal.wanted.objects.values())):
         yield "deletes everything, as the file is empty"
+    elif goal.deleted_zones:
+        first, *others = goal.deleted_zones
+        yield f"deletes the zone {first}" + (f" and {len(others)} more" if others else "")
     for name in sorted(goal.wanted.zones.keys() & goal.current.zones.keys()):
         current = goal.current.zones[name]
         if goal.wanted.zones[name].config.primaries and not current.config.primaries:
             yield f"replaces all records of {name} with those of its primaries"
         for view, (old, new) in goal.layers[name].items():
-            if old is None or new is None:
+            if old is None:
+                continue
+            if new is None:
+                if records.count(old):
+                    yield f"deletes the variant {layer_name(name, view)}"
                 continue
             lost = records.count_lost(old, new)
             total = records.count(old) + (records.count(current.layers[""].rrsets) if view else 0)
@@ -200,7 +193,7 @@ def find_warnings(goal: Goal) -> Iterator[str]:
             yield f"{name} refers to an undefined TSIG key, {key}"
     views = known_views(goal)
     old_views = goal.current.objects.get("view", views)
-    for name, zone in _final_zones(goal).items():
+    for name, zone in final_zones(goal).items():
         old = goal.current.zones.get(name)
         if old is None or not old.config.enabled or (old.config == zone.config and old_views == views):
             continue

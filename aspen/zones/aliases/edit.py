@@ -15,6 +15,7 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import CNAME
 from aspen.dns.wire.name import name_to_text
+from aspen.dns.zones.alias_loops import check_no_loop
 from aspen.errors import InputError
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import (
@@ -69,18 +70,8 @@ class AliasEdit:
         alias = Alias(self._apex, owner, name_to_text(target), ttl, self._view)
         approved = approvals(self._clients, alias, self.before.get(owner))
         alias = replace(alias, approved=approved)
-        if self._forms_loop(alias):
-            raise InputError("an ALIAS can't point to itself, directly or through other ALIAS records")
+        check_no_loop(owner, alias, lambda link: self.after.get(link.canonical_target) or self._find(link))
         self.after[owner] = alias
-
-    def _forms_loop(self, alias: Alias) -> bool:
-        link = alias
-        for _ in range(limits.ALIAS_LOOP_LINKS):
-            target = link.canonical_target
-            if target == alias.owner or (following := self.after.get(target) or self._find(link)) is None:
-                break
-            link = following
-        return link.canonical_target == alias.owner
 
     def _find(self, link: Alias) -> Alias | None:
         """Return the ALIAS of another zone that `link` copies, if it can lead back to the edited records."""

@@ -66,6 +66,11 @@ class ForwardAdmin:
     def all(self) -> list[ForwardDetails]:
         return [self._details(rule) for rule in FORWARD_RULES.all(self._settings).values()]
 
+    async def validate(self, suffix: str, servers: Sequence[str], view: str) -> ForwardDetails:
+        """Check a rule without storing it. Its view needn't exist yet."""
+        await self.require_level()
+        return self._details(parse_rule(suffix, servers, view, self._is_member))
+
     async def put(self, suffix: str, servers: Sequence[str], view: str) -> ForwardDetails:
         """Create or replace the rule for a suffix and a view, which is empty for all clients."""
         rule = parse_rule(suffix, servers, view, self._is_member)

@@ -41,7 +41,9 @@ class ForwardRoutes:
         await self._admin.require_level()
         return ForwardList(self._admin.all())
 
-    async def put(self, _call: Call, body: ForwardInput) -> ForwardDetails:
+    async def put(self, call: Call, body: ForwardInput) -> ForwardDetails:
+        if call.query.get("dry_run"):
+            return await self._admin.validate(body.suffix, body.servers, body.view)
         return await self._admin.put(body.suffix, body.servers, body.view)
 
     async def delete(self, call: Call) -> ForwardRule:
