@@ -397,7 +397,7 @@ def test_import_and_export_are_atomic(sh, monkeypatch):
     assert result.stdout == "imported 1103 records into example., serial 1\n"
     sh("zone import example a.zone --no-replace", 1)
     sh("zone export example out.db")
-    assert sh("zone import example out.db").stdout.endswith("serial 2\n")
+    assert sh("zone import example out.db").stdout.endswith("serial 1\n")
     exported = Path("out.db").read_text()
     assert sh("zone export example").stdout.replace(" 2 7200", " 1 7200") == exported
     break_exports(monkeypatch)

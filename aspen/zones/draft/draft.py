@@ -131,6 +131,8 @@ class ZoneDraft:
     """The number of records that stages add or remove on their own. They aren't reported as changed."""
     content: Upload | None = None
     """The staged records that `command` activates."""
+    undelegated: dict[bytes, Node] = field(default_factory=dict)
+    """For an import, the nodes with the cluster's own delegations as they would be without those."""
     restored: RetainedCopy | None = None
     """The deleted zone that `command` restores."""
     _uploads: list[Upload] = field(default_factory=list)

@@ -129,6 +129,24 @@ class Plan:
     def to_remove(self, layer: ZoneName) -> list[ZoneRecord]:
         return _without(self._owned(layer), self.wanted.get(layer, _NOTHING).records)
 
+    def restorable(self, layer: ZoneName) -> list[ZoneRecord]:
+        """Return the owned records of a layer that the cluster would write again if they were removed."""
+        claim = self.owned.get(layer)
+        if claim is None or not self._is_automatic(layer):
+            return []
+        if claim.basis is Basis.RULE:
+            return list(claim.records)
+        if self._child is None or not self._child.settings.enabled:
+            return []
+        current = delegation_records(self.name, self._child.node)
+        if any(record.rrtype == NS for record in _without(current, claim.records)):
+            return []  # A new delegation would have other servers.
+        return [
+            record
+            for record in claim.records
+            if record in current or (record.rrtype == DS and self._has_key(record.rdata))
+        ]
+
     def only_conceal(self, future: Placement) -> None:
         """Plan nothing but the removal of the records that a coming change would reveal."""
         self.wanted = dict(self.owned)

@@ -55,7 +55,7 @@ from aspen.zones.draft.draft import Commit, VariantPlan, ZoneDraft
 from aspen.zones.draft.proposing import check_result
 from aspen.zones.edit.delegation_notes import KEPT_DELEGATIONS, Claims, is_upgraded, merge, write_notes
 from aspen.zones.edit.delegation_plan import Child, Plan, read_child
-from aspen.zones.signing.delegation import NodeLookup, group_records, rrset_records
+from aspen.zones.signing.delegation import NodeLookup, group_records, is_signed_here, rrset_records
 from aspen.zones.signing.incremental import KeyStore
 from aspen.zones.signing.placement import Placement
 
@@ -276,6 +276,17 @@ class Delegations:
                 return
 
     # --- reading ------------------------------------------------------------------------------
+
+    async def undelegated(self, layer: ZoneName) -> dict[bytes, Node]:
+        """See `ZoneDraft.undelegated`."""
+        if not is_signed_here(self._zones, layer.apex):
+            return {}
+        nodes: dict[bytes, Node] = {}
+        async for names in Pace().batches(await self._subtrees([layer.apex]), DNSSEC_SCAN_NAMES):
+            records = [record for plan in self._plans(names, Run()) for record in plan.restorable(layer)]
+            if records:
+                nodes |= _edited_nodes(Placement(self._zones).stored(layer), records, added=[])
+        return nodes
 
     def _plans(self, names: Iterable[bytes], run: Run) -> Iterable[Plan]:
         placement = Placement(self._zones)

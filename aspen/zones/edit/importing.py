@@ -39,6 +39,7 @@ from aspen.zones.draft.staging import Upload
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.import_intake import ImportIntake
 from aspen.zones.edit.other_formats import UploadedFile, missing_apex_records
+from aspen.zones.edit.unchanged_import import drop_needless_activation
 from aspen.zones.signing.previous_keys import remember_previous_keys
 from aspen.zones.signing.previous_nsec3 import remember_nsec3param
 from aspen.zones.variants.importing import ImportScope, find_import_scope
@@ -211,17 +212,25 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
             alias_records = await stage_alias_records(zones, name.apex, upload, aliases, keeps_addresses=True)
         self.annotations.note_deleted_aliases(aliases.before.keys() - aliases.after.keys())
         warnings += await self.annotations.stage(zones)
+        unchanged_count: int | None = None
 
         async def build(draft: ZoneDraft) -> None:
+            nonlocal unchanged_count
             add_imported_aliases(draft, aliases, upload)
             draft.derived_count = len(alias_records)
             self._add_activation(draft, settings, replace)
+            draft.undelegated = await changes.delegations.undelegated(name)
+            unchanged_count = await drop_needless_activation(draft)
 
         dropped = _DroppedDnssec(self._validator.dropped_dnskeys, self._validator.has_dropped_nsec3)
         was_signed = not name.view and (dropped.dnskeys or dropped.has_nsec3)
         if was_signed:
             _DROPPED_DNSSEC.save(dropped)
         result = await changes.commit(name, build, author)
+        if unchanged_count is not None:
+            await upload.abandon()
+            await changes.delegations.repair([name.apex])  # An earlier import may have been interrupted.
+            result = msgspec.structs.replace(result, changed=unchanged_count - len(alias_records))
         if was_signed:
             await dropped.remember(changes, name.apex)
         all_warnings = (*self._validator.warnings(), *warnings)

@@ -104,6 +104,12 @@ class VariantStage:
             if not plan.moves_delegation:
                 is_edit = draft.variant_plan is None and plan.action is VariantAction.EDIT
                 apply_delegation_rules(Placement(self._zones), zone, plan, is_edit=is_edit)
+            if draft.undelegated:  # An import needn't remove a delegation that would be restored at once.
+                nodes = plan.nodes.items()
+                if all(_keeps_records(zone, draft, owner, node) for owner, node in nodes):
+                    plan.nodes = {
+                        owner: node for owner, node in nodes if node != draft.undelegated.get(owner)
+                    }
             creates = plan.action is VariantAction.IMPORT and not zone.exists
             if not (plan.nodes or plan.aliases or creates or plan.action is VariantAction.DELETE):
                 return ZoneResult(ZoneStatus.DONE, zone.serial, plan.changed)
@@ -163,6 +169,10 @@ class VariantStage:
         diff, others, chain_nodes, chunk_type = signed
         chain = layer_changes(chain_nodes) if chunk_type is None else await upload(chain_nodes, chunk_type)
         return diff, (msgspec.structs.replace(changes, chain=chain), *others)
+
+
+def _keeps_records(zone: VariantZone, draft: ZoneDraft, owner: bytes, node: Node) -> bool:
+    return node == draft.undelegated.get(owner) or records_of(node) == (zone.own.node(owner) or {})
 
 
 def _is_large(draft: ZoneDraft) -> bool:

@@ -61,8 +61,8 @@ def kept(node, apex=APEX):
         return [len([*zone.walk()]) for zone in map(history.before, history.entries()) if zone]
 
 
-async def bring_in(node, hosts, zone="example.com"):
-    text = HEAD.format(1) + "".join(f"h{at} A 192.0.2.9\n" for at in range(hosts))
+async def bring_in(node, hosts, zone="example.com", serial=1):
+    text = HEAD.format(serial) + "".join(f"h{at} A 192.0.2.9\n" for at in range(hosts))
     return await node.zones.import_zone(zone, text.encode())
 
 
@@ -216,8 +216,8 @@ async def test_global_limit_evicts_largest_and_superseded_copies_first(zone_node
     set_limit(monkeypatch, "ZONE_DIFFERENCE_RECORDS", 0)
     await bring_in(zone_node, 10, "low.example.com")
     await zone_node.zones.delete("low.example.com")
-    for _ in range(3):
-        await bring_in(zone_node, 10)
+    for serial in (10, 11, 12):
+        await bring_in(zone_node, 10, serial=serial)
     for most, left in ((42, ([12], [12, 12])), (28, ([12], [12])), (14, ([], [12]))):
         set_limit(monkeypatch, "HISTORY_COPY_RECORDS", most)
         await expire_history(zone_node)
