@@ -82,6 +82,8 @@ def fix_environment(level: int, seed: int) -> None:
         importlib.import_module("zone_corrections").switch_off()
     if str(Path(aspen.__file__).parents[1]) == os.environ.get("CURRENT_TREE"):
         importlib.import_module("zone_corrections").omit_new_warnings()
+        # The releases stage signatures in smaller chunks.
+        patch("aspen.zones.signing.job._CHUNK_RECORDS", limits.ZONE_STAGE_RECORDS // 8).start()
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
 
 

@@ -68,8 +68,8 @@ def _common_query_acl(old: Texts, new: Texts) -> Texts:
 
 def _common_acl(old: Texts, new: Texts) -> Texts:
     """For transfers and updates, whose entries may have keys."""
-    if old == new:
-        return new
+    if old in (new, _NOBODY):
+        return old
     first, second = (_spelled_out(acl) if has_only_negations(acl) else acl for acl in (old, new))
     return _with_negations([entry for entry in _common(first, second) if not is_negated(entry)], old, new)
 
@@ -107,6 +107,19 @@ def narrow_zone(old: ZoneConfig, new: ZoneConfig, *, has_catalog: bool) -> ZoneC
     if has_catalog and has_rules and not (narrow.transfer_acl or narrow.transfer_keys):
         return replace(narrow, transfer_acl=_NOBODY)  # Otherwise it would inherit the catalog's rules.
     return narrow
+
+
+def within_acl(zone: ZoneConfig, acl: Texts) -> ZoneConfig:
+    """Refuse the queries that `acl` refuses."""
+    if not acl or networks(_spelled_out(acl)).includes(networks(_spelled_out(zone.query_acl))):
+        return zone
+    return replace(zone, query_acl=_common_query_acl(zone.query_acl, acl))
+
+
+def without_transfers(zone: ZoneConfig, senders: ViewDefinition) -> ZoneConfig:
+    """Refuse all transfers if the zone may allow them to some of these keys and secondaries."""
+    as_updates = ZoneConfig(update_acl=zone.transfer_acl, update_keys=zone.transfer_keys)
+    return replace(zone, transfer_acl=_NOBODY, transfer_keys=()) if may_update(as_updates, senders) else zone
 
 
 def closed(zone: ZoneConfig) -> ZoneConfig:

@@ -24,10 +24,12 @@ from aspen.apply.core.description import (
     ZoneConfig,
     layer_name,
 )
+from aspen.apply.core.moving_clients import MovingClients
 from aspen.apply.core.zone_text import name_order
 from aspen.base.networks import networks
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
 from aspen.dns.zones.source import RRsets
+from aspen.dns.zones.variant_name import split_view
 from aspen.dns.zones.views import ViewDefinition
 
 _NO_CLIENTS: Final = ViewDefinition()
@@ -35,6 +37,8 @@ _NO_CLIENTS: Final = ViewDefinition()
 
 class _Phase(IntEnum):
     REVOKE = auto()
+    DELETE_ALIASES = auto()
+    """Those that would publish other addresses before the edit of their zone."""
     NARROW_ZONES = auto()
     SET_KEYS = auto()
     NARROW_VIEWS = auto()
@@ -43,8 +47,10 @@ class _Phase(IntEnum):
     SET_FORWARDS = auto()
     DELETE_CHECKS = auto()
     SET_PRIMARIES = auto()
+    DELETE_ZONES_EARLY = auto()
+    """Those that publish another zone's data, or are in the way of a CNAME or DNAME."""
     CLEAR_THE_WAY = auto()
-    """The deletion of zones, and the edits, after which an ALIAS no longer publishes another zone's data."""
+    """The edits after which an ALIAS no longer publishes another zone's data."""
     CREATE_ZONES = auto()
     EDIT = auto()
     CREATE_BLOCKED_ZONES = auto()
@@ -62,7 +68,7 @@ class _Phase(IntEnum):
     DELETE_VIEWS = auto()
     SIGN = auto()
     OPEN = auto()
-    """The catalog's settings, which apply to all zones, and the updates that were suspended."""
+    """The catalog's settings, which apply to all zones, and the requests that were suspended."""
     GRANT = auto()
     REVOKE_OWN = auto()
 
@@ -156,7 +162,12 @@ class _Planner:
         self._own_grants = own_grants
         self._phases: dict[_Phase, list[Step]] = {phase: [] for phase in _Phase}
         self._moving = senders_that_move(goal.current.views, goal.views)
-        self._changes_views = bool(goal.changes("view"))
+        self._changed_views = len(goal.changes("view"))
+        self._narrow_views = goal.views | {
+            name: self._narrow_view(name, old, new) for name, old, new in goal.changes("view") if old
+        }
+        self._clients_of_old_zones = MovingClients(goal.current.views, self._narrow_views, goal.views)
+        self._clients_of_new_zones = MovingClients(self._narrow_views, goal.views)
         self._changed_services = {name for name, _, _ in goal.changes("check")}
         self._changed_zones = set(goal.deleted_zones) | {
             name
@@ -164,6 +175,12 @@ class _Planner:
             if goal.layers[name]
             or name not in goal.current.zones
             or goal.current.zones[name].config != zone.config
+        }
+        self._edited_early = {
+            name
+            for name, views in goal.layers.items()
+            for view in views
+            if self._obsolete_aliases(name, view)
         }
         zones = goal.current.zones.values()
         self._has_catalog = not goal.current.has_all_zones or any(
@@ -225,11 +242,13 @@ class _Planner:
                     "view", name, old, (_Phase.CREATE_VIEWS if old is None else _Phase.NARROW_VIEWS, new)
                 )
                 continue
-            views = chain(self._current.views.items(), self._goal.views.items())
-            taken = {network for other, view in views if other != name for network in view.networks}
-            narrow = narrowing.narrow_view(old, new or _NO_CLIENTS, taken)
             last = _Phase.DELETE_VIEWS if new is None else _Phase.WIDEN_VIEWS
-            self._move("view", name, old, (_Phase.NARROW_VIEWS, narrow), (last, new))
+            self._move("view", name, old, (_Phase.NARROW_VIEWS, self._narrow_views[name]), (last, new))
+
+    def _narrow_view(self, name: str, old: ViewDefinition, new: ViewDefinition | None) -> ViewDefinition:
+        views = chain(self._current.views.items(), self._goal.views.items())
+        taken = {network for other, view in views if other != name for network in view.networks}
+        return narrowing.narrow_view(old, new or _NO_CLIENTS, taken)
 
     # --- zones --------------------------------------------------------------------------------
 
@@ -249,8 +268,21 @@ class _Planner:
                 signing = replace(signing, nsec3param=None)
         self._move("signing", name, before, (_Phase.SIGN, signing))
 
-    def _suspended(self, config: ZoneConfig) -> ZoneConfig:
-        return narrowing.without_updates(config) if narrowing.may_update(config, self._moving) else config
+    def _suspended(self, name: str, config: ZoneConfig) -> ZoneConfig:
+        """Keep out the requests that would reach the wrong variant until the views are final."""
+        if narrowing.may_update(config, self._moving):
+            config = narrowing.without_updates(config)
+        if name not in self._changed_zones and self._changed_views <= 1:
+            return config
+        versions = [each.zones[name] for each in (self._current, self._wanted) if name in each.zones]
+        old = set(filter(None, versions[0].layers))
+        new = set(filter(None, versions[-1].layers))
+        new |= old - self._goal.layers.get(name, {}).keys()
+        is_public = not any(zone.config.views or zone.config.query_acl for zone in versions)
+        if (old or new) and not is_public:
+            config = narrowing.without_transfers(config, self._moving)
+        clients = self._clients_of_old_zones if name in self._current.zones else self._clients_of_new_zones
+        return narrowing.within_acl(config, clients.query_acl(old, new, is_public=is_public))
 
     def _plan_creation(self, name: str, zone: Zone) -> None:
         config = zone.config
@@ -270,7 +302,7 @@ class _Planner:
         self._phases[phase].append(Step("zone", name, None, first, {"": Layer(layers.pop(""))}))
         for view, rrsets in layers.items():
             self._phases[phase] += records.edit_steps(layer_name(name, view), None, rrsets)
-        self._move("zone", name, first, (phase, self._suspended(config)), (_Phase.OPEN, config))
+        self._move("zone", name, first, (phase, self._suspended(name, config)), (_Phase.OPEN, config))
 
     def _plan_change(self, name: str, old: Zone, zone: Zone) -> None:
         new = zone.config
@@ -291,12 +323,12 @@ class _Planner:
             narrow = secondary
         phase = _Phase.ENABLE_ORIGINS if new.include_generated and not narrow.enabled else _Phase.WIDEN_ZONES
         wide = replace(narrow, **new.settings)
-        during = narrow if new.is_own_catalog else self._suspended(wide)
+        during = narrow if new.is_own_catalog else self._suspended(name, wide)
         self._move("zone", name, narrow, (phase, during), (_Phase.OPEN, wide), (_Phase.OPEN, new))
 
     def _while_data_changes(self, name: str, old: ZoneConfig, new: ZoneConfig) -> ZoneConfig:
         if old == new:
-            return self._suspended(old)
+            return self._suspended(name, old)
         target = replace(old, **new.settings)
         inherits = self._has_catalog and not old.is_own_catalog
         narrow = narrowing.narrow_zone(old, new, has_catalog=inherits)
@@ -305,7 +337,7 @@ class _Planner:
         is_only_change = not (
             self._goal.layers[name]
             or len(self._changed_zones) > 1
-            or self._changes_views
+            or self._changed_views
             or self._changed_services
             or old.primaries != new.primaries
         )
@@ -313,7 +345,7 @@ class _Planner:
             narrow = target
         if "view" in self._current.objects and not set(narrow.views) <= self._current.views.keys():
             narrow = narrowing.closed(replace(narrow, views=old.views))  # Its views don't exist yet.
-        return self._suspended(narrow)
+        return self._suspended(name, narrow)
 
     def _plan_deleted_zones(self) -> None:
         """Children go before their parents, and a catalog before its members, which it would restore."""
@@ -324,12 +356,12 @@ class _Planner:
             phase = _Phase.DELETE_ZONES
             if config.catalog:
                 phase = _Phase.REVOKE
-            elif narrowing.may_update(config, self._moving):
-                config = narrowing.without_updates(config)
+            else:
+                config = self._suspended(name, config)
                 self._move("zone", name, zone.config, (_Phase.NARROW_ZONES, config))
             publishes = any(self._publishing(name, layer.rrsets) for layer in zone.layers.values())
             if publishes or _is_redirected(self._wanted, name):
-                phase = min(phase, _Phase.CLEAR_THE_WAY)
+                phase = min(phase, _Phase.DELETE_ZONES_EARLY)
             self._phases[phase].append(Step("zone", name, config, None, zone.layers))
 
     def _plan_unused_variants(self) -> None:
@@ -338,12 +370,19 @@ class _Planner:
         if not self._goal.prune or not any(step.kind in ("zone", "view", "forward") for step in steps):
             return
         for name, zone in self._wanted.zones.items():
-            for view, layer in self._current.zones.get(name, zone).layers.items():
-                if view and layer.maintained and view not in zone.layers:
-                    step = Step(
-                        "records", layer_name(name, view), None, None, note="if no delegation needs it"
-                    )
-                    self._phases[_Phase.DELETE_UNUSED_VARIANTS].append(step)
+            old = self._current.zones.get(name, zone)
+            views = {view for view, layer in old.layers.items() if view and layer.maintained}
+            if old.has_signatures and len(zone.layers) > 1:  # A new one may come to shadow the zone's others.
+                views |= self._views_below(name) - old.layers.keys()
+            for view in sorted(views - zone.layers.keys()):
+                step = Step("records", layer_name(name, view), None, None, note="if no delegation needs it")
+                self._phases[_Phase.DELETE_UNUSED_VARIANTS].append(step)
+
+    def _views_below(self, parent: str) -> set[str]:
+        """Return the views of the rules and private zones that a zone may have to delegate."""
+        children = [split_view(name) for name in self._wanted.of("forward")]
+        children += [(name, view) for name, zone in self._wanted.zones.items() for view in zone.config.views]
+        return {view for name, view in children if view and parent in lineage(name)[1:]}
 
     # --- records ------------------------------------------------------------------------------
 
@@ -358,8 +397,9 @@ class _Planner:
         for view in sorted(changes, key=self._view_size):
             old, final = changes[view]
             layer = layer_name(name, view)
-            if self._publishing(name, old or {}) - self._publishing(name, final or {}):
+            if self._obsolete_aliases(name, view):
                 phase = _Phase.CLEAR_THE_WAY
+                old = self._delete_aliases_first(name, view)
             if final is None:
                 last.insert(0, Step("records", layer, old, None))
                 continue
@@ -372,6 +412,26 @@ class _Planner:
                 names = {owner for owner, _ in records.changed_keys(old or {}, new)}
                 base += records.edit_steps(layer, old, new)
         self._phases[phase] += first + base + last
+
+    def _obsolete_aliases(self, name: str, view: str) -> set[tuple[str, str]]:
+        old, new = self._goal.layers[name][view]
+        return self._publishing(name, old or {}) - self._publishing(name, new or {})
+
+    def _delete_aliases_first(self, name: str, view: str) -> RRsets:
+        """Plan the deletions that can't wait for a layer's edit, and return the records that remain.
+
+        The target's zone may be edited just as early. And in other views, the target has other addresses.
+        """
+        old = self._goal.layers[name][view][0] or {}
+        changes_views = self._current.zones[name].config.views != self._wanted.zones[name].config.views
+        owners = {
+            owner
+            for owner, target in self._obsolete_aliases(name, view)
+            if changes_views or not self._edited_early.isdisjoint(set(lineage(target)) - {name})
+        }
+        remaining = records.without_aliases(old, owners, is_variant=bool(view))
+        self._phases[_Phase.DELETE_ALIASES] += records.edit_steps(layer_name(name, view), old, remaining)
+        return remaining
 
     def _view_size(self, view: str) -> int:
         """The variant of a nested view keeps the enclosing one's from its clients, so it must come first."""

@@ -86,6 +86,8 @@ async def find_undelegated(zones: LmdbZones, origins: Collection[bytes], zone: Z
         if delegates(zone, child):
             return False
         info = zones.info(child)
+        if info is not None and not (info.settings.enabled and zone.settings.enabled):
+            return False  # It gets its delegation once both zones are enabled.
         if info is not None and not placement.exists_throughout(info.settings, zone.settings):
             return False
         return not any(layer.apex == apex and layer.view for layer in placement.of(child).layers)
