@@ -11,7 +11,15 @@ from aspen.apply.core.alias_chains import AliasChains
 from aspen.apply.core.description import Progress, Step, layer_name
 from aspen.apply.core.plan import Goal, plan
 from aspen.apply.core.report import ApplyReport, describe_step
-from aspen.apply.core.review import Problem, find_problems, find_warnings, known_views, large_deletions
+from aspen.apply.core.review import (
+    Problem,
+    find_problems,
+    find_warnings,
+    known_views,
+    large_deletions,
+    lifted_restrictions,
+)
+from aspen.apply.core.toml_text import format_value
 from aspen.apply.directory import Directory
 from aspen.apply.kinds import KINDS
 from aspen.apply.secret_values import Secrets
@@ -57,6 +65,7 @@ async def apply(
     _check_signing(files, goal)
     if not publish:
         _check_markers(files, goal)
+        _check_publishing(files, goal)
     await _check_forwards(files, cluster, goal)
     for problem in (
         *find_problems(goal),
@@ -117,6 +126,19 @@ def _check_signing(files: Directory, goal: Goal) -> None:
             files.report(
                 Problem("zone", name, (), "the zone is signed: add dnssec = true, or false to stop that")
             )
+
+
+def _check_publishing(files: Directory, goal: Goal) -> None:
+    """A forgotten key, or a file from before the zone became private, must not publish the zone."""
+    for name, zone in goal.wanted.zones.items():
+        old = goal.current.zones.get(name)
+        if old is None:
+            continue
+        for key in lifted_restrictions(old.config, zone.config):
+            if not files.has_key(name, key):
+                kept, lifted = (format_value(getattr(each.config, key)) for each in (old, zone))
+                reason = f"private names would become public: add {key} = {kept}, or {lifted} to publish them"
+                files.report(Problem("zone", name, (), reason))
 
 
 def _check_markers(files: Directory, goal: Goal) -> None:

@@ -338,6 +338,48 @@ async def test_a_private_export_needs_publish(site: Site) -> None:
     assert await site.converge() == []
 
 
+async def test_an_omitted_key_publishes_nothing(site: Site) -> None:
+    origin = '[zones."aspen.test"]\nfile = "a.zone"\nviews = ["inside"]\n'
+    for table, key, private, public in (
+        (ZONE, "views", '["inside"]', "[]"),
+        (ZONE, "query_acl", '["10.0.0.0/8"]', "[]"),
+        (origin, "include_generated", "true", "false"),
+    ):
+        site.write(f"{VIEW}{table}{key} = {private}", a=HEAD)
+        await site.converge()
+        site.write(VIEW)
+        warnings = (await site.apply(prune=True, force=True, dry_run=True)).warnings
+        assert any("everybody will see" in text for text in warnings) == (table == origin)
+        site.write(VIEW + table)
+        with pytest.raises(ConfigError, match=f"line 3: .* would become public: add {key}"):
+            await site.apply()
+        site.write(f"{VIEW}{table}{key} = {public}")
+        assert len(await site.converge()) == 1
+
+
+async def test_a_redirection_must_leave_room_for_unlisted_records(site: Site) -> None:
+    child = '[zones."x.sub.a.test"]\nfile = "child.zone"\n'
+    signed = ZONE + 'dnssec.parents = ["127.0.0.1:5399"]\n'
+    site.write(child + signed + 'ignore = ["*.dhcp.a.test"]', a=HEAD, child=HEAD)
+    await site.converge()
+    await site.set("pc.dhcp", "A", "192.0.2.9")
+    for name, rrtype in (("dhcp", "DNAME"), ("sub", "DNAME"), ("x.sub", "DNAME"), ("x.sub", "CNAME")):
+        site.write(a=f"{HEAD}{name} {rrtype} example.net.")
+        with pytest.raises(ConfigError, match=f"a.zone, line 4: .*{rrtype}"):
+            await site.apply(dry_run=True)
+
+
+async def test_a_pruned_zone_can_be_restored_without_its_view(site: Site) -> None:
+    site.write(VIEW + ZONE + 'views = ["inside"]', a=HEAD)
+    await site.converge()
+    site.write("")
+    await site.converge(prune=True, force=True)
+    await site.zones.undo("a.test")
+    assert await site.converge() == []
+    assert (await export(site.client, site.path, force=True)).zones == 1
+    assert await site.converge(prune=True) == []
+
+
 async def test_unsigning_is_explicit_and_waits_for_the_parent(site: Site) -> None:
     signed = ZONE + 'dnssec.parents = ["127.0.0.1:5399"]\n'
     site.write(signed, a=HEAD)
@@ -400,6 +442,28 @@ async def test_an_export_keeps_what_was_written_by_hand(site: Site) -> None:
     assert (await export(site.client, site.path, force=True)).written == ["zones/a.test.zone", "dns.toml"]
     assert "_acme" not in (site.path / "zones/a.test.zone").read_text()
     assert await site.converge(prune=True) == []
+
+
+@pytest.mark.parametrize("file", ["including.zone", "link.zone"])
+async def test_an_export_changes_no_other_zone_or_file(site: Site, file: str) -> None:
+    site.write(f'{ZONE}[zones."b.test"]\nfile = "{file}"', a=HEAD, including="$INCLUDE a.zone")
+    (site.path / "link.zone").symlink_to("a.zone")
+    (site.path / ".dns.toml.partial").symlink_to("../outside")
+    await site.converge()
+    await site.set("www", "A", "192.0.2.1")
+    assert (await export(site.client, site.path, force=True)).written == ["zones/a.test.zone", "dns.toml"]
+    assert not (site.path / "../outside").exists()
+    assert await site.converge() == []
+
+
+async def test_an_export_keeps_the_variants_that_its_token_may_not_read(site: Site) -> None:
+    site.write(VIEW + ZONE + VARIANT, a=HEAD, inside="x A 10.0.0.1")
+    await site.converge()
+    await site.zones.configure("a.test", {"notify": ["127.0.0.1:5399"]})
+    token = await site.client.token_put("public", {"read": ["zone-only:a.test"]})
+    async with NodeClient(url_of(site.node), token=token["token"]) as client:
+        assert (await export(client, site.path, force=True)).written == ["dns.toml"]
+    assert await site.converge(prune=True) == ["delete token public"]
 
 
 async def test_secondary_zones_and_consumed_catalogs(site: Site, other: Site) -> None:

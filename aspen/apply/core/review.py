@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from aspen import limits
 from aspen.apply.core import narrowing, records
 from aspen.apply.core.description import Kind, Layer, Zone, ZoneConfig, layer_name
-from aspen.apply.core.plan import Goal, senders_that_move
+from aspen.apply.core.plan import Goal, lineage, senders_that_move
 from aspen.apply.core.zone_text import by_name
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.audience import audience
@@ -57,7 +57,10 @@ def find_problems(goal: Goal) -> Iterator[Problem]:
         existing = goal.current.zones[name].layers if name in goal.current.zones else {}
         for view, (old, new) in goal.layers[name].items():
             if old is not None and new is not None:
-                for rrset, reason in _edit_problems(name, view, existing[view], old, new):
+                problems = list(_edit_problems(name, view, existing[view], old, new))
+                if not view:
+                    problems += _redirection_problems(goal, existing[view], old, new)
+                for rrset, reason in problems:
                     yield Problem("records", layer_name(name, view), rrset, reason)
 
 
@@ -69,6 +72,13 @@ def _undefined_keys(goal: Goal, names: Iterable[str]) -> list[str]:
 def final_zones(goal: Goal) -> dict[str, Zone]:
     kept = {name: zone for name, zone in goal.current.zones.items() if name not in goal.deleted_zones}
     return kept | goal.wanted.zones
+
+
+def _keeps_config(goal: Goal, name: str) -> bool:
+    old = goal.current.zones.get(name)
+    if old is None or name in goal.deleted_zones:
+        return False
+    return goal.wanted.zones.get(name, old).config == old.config
 
 
 def _view_problems(goal: Goal) -> Iterator[Problem]:
@@ -90,7 +100,9 @@ def _view_problems(goal: Goal) -> Iterator[Problem]:
     moving = senders_that_move(goal.current.views, goal.views, between_views=True)
     for name, zone in final_zones(goal).items():
         for view in zone.config.views:
-            yield from require(view, "zone", name, "views")
+            # A zone that was restored from the history may have outlived its view.
+            if view in goal.current.views or not _keeps_config(goal, name):
+                yield from require(view, "zone", name, "views")
         for view in sorted({*zone.layers, *_kept_variants(goal, name)}):
             yield from require(view, "zone", name, "variants", view)
         if name not in goal.wanted.zones and narrowing.may_update(zone.config, moving):
@@ -151,6 +163,25 @@ def _edit_problems(
             yield key, f"{error}; the name has ignored records" if rrset.name in of_others else str(error)
 
 
+def _redirection_problems(
+    goal: Goal, current: Layer, old: RRsets, new: RRsets
+) -> Iterator[tuple[RRsetKey, str]]:
+    """A new CNAME or DNAME must leave room for the records that no file lists."""
+    added = {
+        key for key, rrset in new.items() if rrset.type in ("CNAME", "DNAME") and rrset.data
+    } - old.keys()
+    if not added:
+        return
+    children = {name for name, rrtype in current.maintained if rrtype == "NS" and _keeps_config(goal, name)}
+    for name, rrtype in sorted(added):
+        if name in children:
+            yield (name, rrtype), f"{name} is delegated to a zone of the cluster, so it can't have a {rrtype}"
+    ignored = {rrset.name for key, rrset in current.rrsets.items() if key not in old and rrset.data}
+    below = {(above, "DNAME"): name for name in sorted(children | ignored) for above in lineage(name)[1:]}
+    for key in sorted(added & below.keys()):
+        yield key, f"a DNAME can't have names below it, but the cluster has {below[key]}"
+
+
 def large_deletions(goal: Goal) -> Iterator[str]:
     """Describe each zone or view that would lose more than a third of its records, as an import does."""
     if goal.deleted_zones and not (goal.wanted.zones or any(goal.wanted.objects.values())):
@@ -175,6 +206,18 @@ def large_deletions(goal: Goal) -> Iterator[str]:
                 yield f"deletes {lost} of the {total} records of {layer_name(name, view)}"
 
 
+def lifted_restrictions(old: ZoneConfig, new: ZoneConfig) -> Iterator[str]:
+    """Yield the settings whose change shows private names to everybody."""
+    if old.member_query_acl and new.catalog and not new.member_query_acl:
+        yield "member_query_acl"
+    if audience({}, old).is_public:
+        return
+    if audience({}, new).is_public and not new.is_own_catalog:
+        yield from (key for key in ("views", "query_acl") if getattr(old, key))
+    elif old.include_generated and not new.include_generated:
+        yield "include_generated"
+
+
 def known_views(goal: Goal) -> dict[str, ViewDefinition]:
     """Return the final views. If the caller may not read them, each is assumed to have clients of its own."""
     if "view" in goal.objects:
@@ -191,6 +234,9 @@ def find_warnings(goal: Goal) -> Iterator[str]:
         of_primaries = (text.partition("#")[2] for text in zone.config.primaries)
         for key in _undefined_keys(goal, (*keys_named_by(zone.config), *of_primaries)):
             yield f"{name} refers to an undefined TSIG key, {key}"
+    for name, zone in goal.deleted_zones.items():
+        if zone.config.include_generated and not audience({}, zone.config).is_public:
+            yield f"without the zone {name}, everybody will see the names that Aspen generates there"
     views = known_views(goal)
     old_views = goal.current.objects.get("view", views)
     for name, zone in final_zones(goal).items():
