@@ -97,7 +97,7 @@ async def run(site: Site, exported: Exported, after_step=None):
     async with SteppingClient(site.handle.url) as client:
         client.after_step = after_step
         return await apply(
-            client, exported.directory, prune=True, force=True, environment=exported.environment
+            client, exported.directory, prune=True, force=True, publish=True, environment=exported.environment
         )
 
 
