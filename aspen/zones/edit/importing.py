@@ -123,7 +123,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
     ) -> None:
         """Like `read`, but for a file that a person has brought, which needn't be a zone file."""
         file = UploadedFile(chunks)
-        file_format = await file.detect_format(name)
+        file_format = await file.detect_format(name, self._validator.add_parse_warning)
         if file_format is None:
             self._reader.on_advice = self._validator.add_parse_warning
             await self.read(file.chunks(), destination)

@@ -31,12 +31,23 @@ class UploadedFile:
         self._head = bytearray()
         self._is_complete = False
 
-    async def detect_format(self, name: ZoneName) -> Format | None:
+    async def detect_format(self, name: ZoneName, warn: Callable[[int, str], None]) -> Format | None:
         """Return the format, or None for a zone file."""
         if starts_like_zone_file(await self.read_beyond(0)):
             return None
         file_format = recognize(await self.read_beyond(limits.FORMAT_DETECTION_BYTES))
-        return None if file_format is None or await self._may_be_zone_file(name) else file_format
+        if file_format is None:
+            return None
+        count = await self._count_as_zone_file(name.apex)
+        is_empty = count == 0 and self._is_complete
+        if count is None or (is_empty and not name.view):  # Only a variant's file can be empty.
+            return file_format
+        if not count:
+            warn(
+                0,
+                f"this looks like {file_format.name}, but was read as a zone file, where ; starts a comment",
+            )
+        return None
 
     async def chunks(self) -> AsyncIterator[bytes]:
         yield bytes(self._head)
@@ -52,11 +63,13 @@ class UploadedFile:
             self._head += chunk or b""
         return bytes(self._head)
 
-    async def _may_be_zone_file(self, name: ZoneName) -> bool:
+    async def _count_as_zone_file(self, apex: bytes) -> int | None:
+        """Return the number of records in the start of the file, or None if that is no valid zone file."""
+
         def fail(error: MasterFileError) -> None:
             raise error
 
-        reader = ZoneFileReader(name.apex, limits.ZONE_TTL_DEFAULT_S, fail)
+        reader = ZoneFileReader(apex, limits.ZONE_TTL_DEFAULT_S, fail)
         reader.aliases = []
         reader.on_warning = lambda _line, _reason: None
         head = bytes(self._head[: limits.FORMAT_DETECTION_BYTES])
@@ -65,12 +78,11 @@ class UploadedFile:
         try:
             async for [start] in Pace().batches(range(0, len(head), step), 1):
                 count += len(list(reader.feed(head[start : start + step])))
-            if not self._is_complete:
-                return True
-            count += len(list(reader.finish()))
+            if self._is_complete:
+                count += len(list(reader.finish()))
         except MasterFileError:
-            return False
-        return bool(count or name.view)  # Only a variant's file can be empty.
+            return None
+        return count
 
 
 async def missing_apex_records(
@@ -104,8 +116,8 @@ async def missing_apex_records(
     else:
         warn(
             0,
-            f"{cause}, so the zone's name server is `{_PLACEHOLDER_SERVER}`: "
-            "change that before you delegate the zone",
+            f"{cause}, so the zone's name server is {_PLACEHOLDER_SERVER} "
+            "Change that before you delegate the zone",
         )
     new_zone = NewZone(name_to_text(apex), servers[:1] or (_PLACEHOLDER_SERVER,))
     return [record for record in new_zone_records(new_zone, apex, serial=1) if record.rrtype in missing]

@@ -33,7 +33,7 @@ async def add(request, tsig_node):
 
 async def test_hosts_file_creates_a_zone(tsig_node):
     [warning] = await send(tsig_node, "import", "192.0.2.7 nas")
-    assert "the zone's name server is `localhost.`" in warning
+    assert "the zone's name server is localhost." in warning
     text = await exported(tsig_node)
     assert "IN NS localhost.\n" in text
     assert "IN A 192.0.2.7\n" in text
@@ -50,6 +50,13 @@ async def test_valid_zone_file_stays_one(tsig_node):
     await send(tsig_node, "import", f"192.0.2.1 ns ns1\n{START}")
     await send(tsig_node, "paste", "192.0.2.2 ns ns1\n")
     assert (await exported(tsig_node)).count("IN NS ns1.example.com.") == 3
+
+
+async def test_table_that_is_also_an_empty_variant_gets_a_warning(tsig_node):
+    await send(tsig_node, "import", START)
+    await tsig_node.send("PUT", "/v1/views/office", b'{"networks": ["10.0.0.0/8"]}')
+    response = await tsig_node.send("POST", f"{ZONE}..office/import", b";name;ip\n;nas;10.0.0.7\n")
+    assert any("looks like CSV" in warning["reason"] for warning in response.json["warnings"])
 
 
 async def test_hosts_file_may_start_with_a_valid_record(tsig_node, add):
