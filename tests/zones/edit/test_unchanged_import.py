@@ -78,3 +78,34 @@ async def test_any_difference_is_imported(node):
         await node.send("PUT", "/v1/views/lab", {})
         serial = (await post(node, f"{ZONE}/import", base))["serial"]
         assert (await post(node, f"{ZONE}/import{query}", text))["serial"] > serial, text
+
+
+@pytest.mark.parametrize("signed", [False, True])
+async def test_small_differences_are_stored(node, signed):
+    records = "$TTL 60\n@ MX 1 mx\nweb CNAME host ; note\nlost 30 ALIAS nowhere\nlost TXT text ; stays\n"
+    common = [("1 mx", "1 MX"), ("host", "Host"), ("note", "Note"), (" ; note", ""), ("text", "Text")]
+    common += [
+        ("@ MX", "@ 61 MX"),
+        ("lost 30", "lost 31"),
+        ("nowhere", "Nowhere"),
+        ("lost TXT", "lost 9 TXT"),
+    ]
+    common += [("web", ";aspen-disabled web")]
+    in_soa = [("@ SOA", "@ 61 SOA"), ("admin", "Admin"), ("3600", "3601"), ("86400 60", "86400 61")]
+
+    async def imported(path, text):
+        await post(node, f"{path}/import", text)
+        serial = (await node.get_json(path))["serial"]
+        return (await export(node, path)).replace(f". {serial} ", ". ")
+
+    await node.send("PUT", "/v1/views/lab", {"networks": ["10.0.0.0/8"]})
+    await post(node, f"{ZONE}/import", APEX)
+    await post(node, "/v1/zones/child.shop.example/import", APEX)
+    await post(node, "/v1/zones/private.shop.example/import?views=lab", APEX)
+    if signed:
+        await post(node, f"{ZONE}/dnssec", {})
+    for path, text, changes in ((VARIANT, records, common), (ZONE, APEX + records, common + in_soa)):
+        before = await imported(path, text)
+        for change in changes:
+            assert await imported(path, text.replace(*change)) != before, change
+            assert await imported(path, text) == before, change
