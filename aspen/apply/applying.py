@@ -9,7 +9,8 @@ from pathlib import Path
 from aspen.apply.cluster import Cluster
 from aspen.apply.core.alias_chains import AliasChains
 from aspen.apply.core.description import Progress, Step, layer_name
-from aspen.apply.core.plan import Goal, plan
+from aspen.apply.core.hidden_records import HiddenRecords
+from aspen.apply.core.plan import Goal, plan, unprotected_zones
 from aspen.apply.core.report import ApplyReport, describe_step
 from aspen.apply.core.review import (
     Problem,
@@ -67,15 +68,15 @@ async def apply(
         _check_markers(files, goal)
         _check_publishing(files, goal)
     await _check_forwards(files, cluster, goal)
-    for problem in (
-        *find_problems(goal),
-        *await _alias_loops(cluster, goal),
-        *await _ask_node(cluster, goal),
-    ):
+    await _check_aliases(files, cluster, goal)
+    for problem in (*find_problems(goal), *await _ask_node(cluster, goal)):
         files.report(problem)
     files.raise_mistakes()
 
     steps = plan(goal, secrets.changed, cluster.own_grants)
+    _check_unnamed_zones(files, goal)
+    await _check_hidden_records(files, cluster, goal, steps, publish=publish)
+    files.raise_mistakes()
     report = ApplyReport(list(map(describe_step, steps)), [*files.warnings, *find_warnings(goal)], dry_run)
     if on_plan is not None:
         on_plan(report)
@@ -176,15 +177,41 @@ async def _check_forwards(files: Directory, cluster: Cluster, goal: Goal) -> Non
             files.report(Problem("forward", name, ("servers",), str(error)))
 
 
-async def _alias_loops(cluster: Cluster, goal: Goal) -> list[Problem]:
+def _check_unnamed_zones(files: Directory, goal: Goal) -> None:
+    for name in unprotected_zones(goal):
+        reason = "a client or secondary could get the wrong variant while it changes views: add the zone"
+        files.report(Problem("zone", name, (), reason))
+
+
+async def _check_hidden_records(
+    files: Directory, cluster: Cluster, goal: Goal, steps: list[Step], *, publish: bool
+) -> None:
+    hidden = HiddenRecords(goal.current, steps)
+    for name in hidden.parents():
+        zone = goal.current.zones.get(name)
+        if zone is not None and not zone.layers:
+            zone = await cluster.zone(name, records=True)
+        for problem in dict.fromkeys(hidden.find_revealed(name, zone.layers if zone else {})):
+            if publish:
+                files.warnings.append(f"{problem.name}: {problem.reason}")
+            else:
+                advice = "delete the record in an earlier run, create it in a later one, or add --publish"
+                files.report(problem._replace(reason=f"{problem.reason}: {advice}"))
+
+
+async def _check_aliases(files: Directory, cluster: Cluster, goal: Goal) -> None:
     chains = AliasChains(goal)
     while True:
         problems = list(chains.find_loops())
+        warnings = list(chains.find_private_targets())
         if not chains.unread:
-            return problems
+            break
         for name in sorted(chains.unread):
             zone = await cluster.zone(name, records=True)
             chains.add(name, zone.layers if zone else {})
+    files.warnings += warnings
+    for problem in problems:
+        files.report(problem)
 
 
 async def _ask_node(cluster: Cluster, goal: Goal) -> list[Problem]:

@@ -129,4 +129,9 @@ def _without_source(details: responses.ZoneDetails) -> Zone:
         config = msgspec.convert({**details["settings"], **role}, ZoneConfig)
     except msgspec.ValidationError as error:  # Leaving out a setting could make the zone public.
         raise ClientError(200, "unknown_setting", f"the node is newer than this program: {error}") from None
-    return Zone(config, member_of=details.get("member_of", ""), has_signatures=details["signed"])
+    return Zone(
+        config,
+        member_of=details.get("member_of", ""),
+        has_signatures=details["signed"],
+        variants=tuple(details.get("variants", ())),
+    )

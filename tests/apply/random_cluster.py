@@ -11,6 +11,8 @@ from typing import Any
 from tests.zones.interruptions.site import PRIMARY, PRIMARY_PORT, Request, Site
 
 ZONES = ("shop.example.", "lan.shop.example.", "other.example.", "copy.example.")
+HIDDEN_NAME = "db.lan.shop.example."
+"""The parent may have a record here too, which only the child zone hides."""
 OWN_CATALOG = "own.catalog."
 CONSUMED_CATALOG = "their.catalog."
 LABELS = ("@", "www", "db", "*.apps")
@@ -48,6 +50,9 @@ class Builder:
             check = {"check": f"tcp:{PRIMARY_PORT}", "addresses": ["127.0.0.1"], "ttl_s": self._ttl()}
             await self._send("PUT", f"checks/{service}", check)
         await self._add_access()
+        for layer in self._some(each for each in self._layers if each.startswith(ZONES[0])):
+            hidden = {"op": "set", "name": HIDDEN_NAME, "type": "TXT", "data": [self._address()]}
+            await self._try(f"{layer}/records", {"changes": [hidden]})
 
     async def _send(self, method: str, path: str, body: Any) -> Any:
         return (await self._site.require(Request(method, f"/v1/{path}", body))).json

@@ -357,6 +357,113 @@ async def test_an_omitted_key_publishes_nothing(site: Site) -> None:
         assert len(await site.converge()) == 1
 
 
+def two_views(inside: int, lab: int) -> str:
+    return f'[views.inside]\nnetworks = ["10.{inside}.0.0/16"]\n[views.lab]\nnetworks = ["10.{lab}.0.0/16"]\n'
+
+
+async def test_moving_clients_need_the_zones_whose_variants_they_could_get(site: Site) -> None:
+    zone = ZONE + VARIANT + 'variants.lab = "inside.zone"\nvariants.all = "all.zone"\n'
+    rest = VIEW.replace("inside", "all") + '[zones."b.test"]\nfile = "a.zone"\nviews = ["lab"]'
+    site.write(two_views(1, 2) + zone + rest, a=HEAD, inside="x A 10.0.0.1", all="secret A 10.0.0.2")
+    await site.converge()
+    views = await site.zones.views()
+    site.write(two_views(2, 1))
+    with pytest.raises(ConfigError, match=r"zone a\.test\.: .* wrong variant .* add the zone"):
+        await site.apply()
+    assert await site.zones.views() == views
+    site.write(two_views(2, 1) + zone)
+    assert (await site.converge())[0] == "change zone a.test. (continued below)"
+    site.write(two_views(2, 3))
+    assert await site.converge() == ["change view lab"]
+
+
+async def test_moving_secondaries_need_their_private_zones(site: Site) -> None:
+    views = '[views.{}]\nsecondaries = ["127.0.0.9"]\n[views.{}]\n'
+    zone = ZONE + VARIANT + 'views = ["inside", "lab"]\ntransfer_acl = ["127.0.0.9"]'
+    site.write(views.format("inside", "lab") + zone, a=HEAD, inside="x A 10.0.0.1")
+    await site.converge()
+    site.write(views.format("lab", "inside"))
+    with pytest.raises(ConfigError, match=r"wrong variant .* add the zone"):
+        await site.apply()
+
+
+@pytest.mark.parametrize(("file", "layer"), [("a", "a.test"), ("inside", "a.test..inside")])
+async def test_only_a_new_target_lets_an_alias_publish(site: Site, file: str, layer: str) -> None:
+    async def set_alias(record: str, child: str = "") -> tuple[bool, set[str]]:
+        site.write(**{file: head + record}, b=HEAD + "* A 10.0.0.1\n" + child)
+        warnings = (await site.apply(dry_run=True)).warnings
+        await site.converge()
+        findings = (await site.zones.check(layer))["findings"]
+        rules = {each["rule"] for each in findings} & {"alias-private", "alias-publishes"}
+        return any("will publish addresses from b.test." in text for text in warnings), rules
+
+    head = (HEAD if file == "a" else "") + "*.c CNAME db.b.test.\nd DNAME b.test.\n"
+    public = two_views(1, 2) + ZONE + VARIANT
+    site.write(public, a=HEAD, inside="")
+    assert await set_alias("x ALIAS db.b.test.") == (False, set())
+    site.write(public + '[zones."b.test"]\nfile = "b.zone"\nviews = ["lab"]')
+    for number, record in enumerate(
+        ("x ALIAS db.b.test. ; why", "x 9 ALIAS db.b.test.", "x ALIAS DB.b.test.")
+    ):
+        assert await set_alias(record, f"n TXT {number}") == (False, {"alias-private"})
+    site.write(public)
+    for target in ("www.b.test.", "any.c", "db.d"):
+        assert await set_alias(f"x ALIAS {target}") == (True, {"alias-publishes"})
+    assert await set_alias("x 9 ALIAS db.d") == (False, {"alias-publishes"})
+
+
+async def test_records_that_a_child_hides_stay_hidden(site: Site) -> None:
+    async def assert_refused() -> None:
+        with pytest.raises(ConfigError, match=r"x\.sub\.a\.test\. A would show .* --publish"):
+            await site.apply()
+
+    child = '[zones."sub.a.test"]\nfile = "child.zone"\n'
+    hidden = HEAD + "x.sub A 10.0.0.1"
+    site.write(ZONE + child, a=hidden, child=HEAD)
+    assert await site.converge() == ["create zone sub.a.test.", "create zone a.test."]
+    # The child would go before the record, or come after it.
+    site.write(ZONE + child + "enabled = false", a=HEAD)
+    await assert_refused()
+    assert any("would show" in text for text in (await site.apply(publish=True)).warnings)
+    site.write(ZONE + child, a=hidden)
+    await assert_refused()
+    site.write(a=hidden + "\nsub NS x.sub")
+    await site.converge()
+    # Between the child's views, a client would get the parent, which the file needn't name.
+    private = ZONE + 'query_acl = ["10.0.0.0/8"]\n' + child + 'views = ["inside", "lab"]'
+    site.write(two_views(1, 2) + private, a=hidden)
+    await site.converge()
+    site.write(two_views(2, 1))
+    await assert_refused()
+    await site.zones.configure("a.test", {"query_acl": []})
+    assert await site.converge()
+
+
+async def test_a_secondary_between_views_gets_no_hidden_record(site: Site) -> None:
+    views = '[views.{}]\nsecondaries = ["127.0.0.9"]\n[views.{}]\n'
+    zones = ZONE + VARIANT + 'variants.lab = "inside.zone"\n'
+    zones += (
+        'transfer_acl = ["127.0.0.9", "127.0.0.9/32#k", "::1"]\n[zones."sub.a.test"]\nfile = "child.zone"'
+    )
+    site.write(a=HEAD + "x.sub A 10.0.0.1", inside="x.sub A 10.0.0.2", child=HEAD)
+    site.write(views.format("inside", "lab") + zones)
+    await site.converge()
+    site.write(views.format("lab", "inside"))
+    with pytest.raises(ConfigError, match="would show"):
+        await site.apply()
+
+
+async def test_a_disabled_parent_or_child_is_delegated_once_enabled(site: Site) -> None:
+    site.write(a=HEAD)
+    for parent, disabled in (("a.test", "a.test"), ("b.test", "sub.b.test")):
+        toml = f'[zones."sub.{parent}"]\nfile = "a.zone"\n[zones."{parent}"]\nfile = "a.zone"\n'
+        toml += 'dnssec.parents = ["127.0.0.1:5399"]'
+        site.write(toml.replace(f'"{disabled}"]', f'"{disabled}"]\nenabled = false'))
+        await site.converge()
+        await site.zones.configure(disabled, {"enabled": True})
+        assert await site.data("sub", "NS", parent) == ["ns.example.net."]
+
+
 async def test_a_redirection_must_leave_room_for_unlisted_records(site: Site) -> None:
     child = '[zones."x.sub.a.test"]\nfile = "child.zone"\n'
     signed = ZONE + 'dnssec.parents = ["127.0.0.1:5399"]\n'

@@ -10,10 +10,10 @@ import pytest
 
 from aspen.apply import apply, export
 from aspen.client import NodeClient
-from aspen.errors import ClientUnavailable, NoLeader
+from aspen.errors import ClientUnavailable, ConfigError, NoLeader
 from tests.apply import observation
 from tests.apply.observation import Sight, settle, sights
-from tests.apply.random_cluster import Builder
+from tests.apply.random_cluster import HIDDEN_NAME, Builder
 from tests.support.dns.scripted_primary import scripted
 from tests.support.real_node import set_limit
 from tests.support.tiers import scaled, seeds
@@ -93,11 +93,17 @@ async def behavior(site: Site, environment: dict[str, str]) -> set[str]:
     return await observation.configuration(site, environment) | await observation.answers(site)
 
 
-async def run(site: Site, exported: Exported, after_step=None):
+async def run(site: Site, exported: Exported, after_step=None, **options):
     async with SteppingClient(site.handle.url) as client:
         client.after_step = after_step
         return await apply(
-            client, exported.directory, prune=True, force=True, publish=True, environment=exported.environment
+            client,
+            exported.directory,
+            prune=True,
+            force=True,
+            publish=True,
+            environment=exported.environment,
+            **options,
         )
 
 
@@ -123,7 +129,7 @@ async def assert_reproduced(site: Site, exported: Exported) -> None:
     await assert_nothing_to_do(site, exported)
 
 
-async def run_step_by_step(site: Site, exported: Exported, after_step) -> None:
+async def run_step_by_step(site: Site, exported: Exported, after_step, **options) -> None:
     """Lose the response to each write, so that every step is planned by a new run."""
     steps = []
 
@@ -134,7 +140,7 @@ async def run_step_by_step(site: Site, exported: Exported, after_step) -> None:
 
     for _ in range(MAX_RUNS):
         with suppress(Interrupted):
-            await run(site, exported, interrupt)
+            await run(site, exported, interrupt, **options)
             return
     pytest.fail(f"the runs make no progress: {steps[-4:]}")
 
@@ -194,13 +200,18 @@ async def test_no_step_reveals_a_record(exported, site, seed):
         for sight in seen:
             first_seen.setdefault(sight, f"step {len(steps)}, {step}")
 
-    await (run_step_by_step if seed % 2 else run)(site, exported, look)
+    plans = []
+    await (run_step_by_step if seed % 2 else run)(site, exported, look, on_plan=plans.append)
+    unprotected = UNPROTECTED
+    warnings = (text for plan in plans for text in plan.warnings)
+    if any(f"{HIDDEN_NAME} TXT would show" in text for text in warnings):  # Such a plan needs --publish.
+        unprotected += (f'{HIDDEN_NAME} TXT "10.',)
     allowed = before | await sights(site)
     # Any client could ask from outside, so it learns nothing from what the outsider gets.
     leaks = {
         f"{step}: {client} gets {record}"
         for (client, record), step in first_seen.items()
-        if allowed.isdisjoint({(client, record), (OUTSIDER, record)}) and not record.startswith(UNPROTECTED)
+        if allowed.isdisjoint({(client, record), (OUTSIDER, record)}) and not record.startswith(unprotected)
     }
     print(*enumerate(steps, 1), sep="\n")
     assert steps
@@ -209,3 +220,31 @@ async def test_no_step_reveals_a_record(exported, site, seed):
     # A zone that is about to become unsigned still delegates the rules below it.
     differences = await behavior(site, exported.environment) ^ exported.behavior
     assert_same({line for line in differences if "asks ad.shop.example." not in line}, set())
+
+
+@pytest.mark.parametrize("seed", seeds(2, nightly=20, first=400))
+async def test_moving_clients_reveals_nothing_of_unnamed_zones(site, tmp_path, seed):
+    await Builder(site, seed).build()
+    await settle(site)
+    views = (await site.handle.get_json("/v1/views"))["views"]
+    tables = (
+        f"[views.{view['name']}]\nnetworks = {other['networks']}\nkeys = {other['keys']}\n"
+        for view, other in zip(views, views[1:] + views[:1], strict=True)
+    )
+    (tmp_path / "dns.toml").write_text("".join(tables))
+    before = await sights(site)
+    seen: set[Sight] = set()
+
+    async def look(_: str) -> None:
+        seen.update(await sights(site))
+
+    async with SteppingClient(site.handle.url) as client:
+        client.after_step = look
+        try:
+            await apply(client, tmp_path)
+        except ConfigError as error:
+            refusals = error.problems
+            assert all(text.endswith(("add the zone", "add --publish")) for text in refusals)
+            assert not seen
+    allowed = before | await sights(site)
+    assert_same({each for each in seen - allowed if (OUTSIDER, each.record) not in allowed}, set())

@@ -91,6 +91,8 @@ class Zone:
     member_of: str = ""
     """In a cluster, the consumed catalog that manages the zone."""
     has_signatures: bool = False
+    variants: tuple[str, ...] = ()
+    """In a cluster, the views that have a variant, even if `layers` hasn't been read."""
 
 
 @dataclass

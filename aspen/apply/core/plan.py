@@ -151,6 +151,18 @@ def plan(goal: Goal, new_secrets: Collection[tuple[Kind, str]], own_grants: Coll
     return _Planner(goal, new_secrets, own_grants).steps()
 
 
+def unprotected_zones(goal: Goal) -> list[str]:
+    """Return the zones that would have to refuse some clients for a while, but that the run may not touch."""
+    planner = _Planner(goal, new_secrets=(), own_grants=())
+    unnamed = goal.current.zones.keys() - goal.wanted.zones.keys() - goal.deleted_zones.keys()
+    configs = ((name, goal.current.zones[name].config) for name in sorted(unnamed))
+    return [
+        name
+        for name, config in configs
+        if config.enabled and planner.without_moving_clients(name, config) != config
+    ]
+
+
 class _Planner:
     def __init__(
         self, goal: Goal, new_secrets: Collection[tuple[Kind, str]], own_grants: Collection[str]
@@ -190,6 +202,8 @@ class _Planner:
     def steps(self) -> list[Step]:
         for name in sorted(self._wanted.zones, key=name_order):
             self._plan_zone(name, self._wanted.zones[name])
+        # A child must be there before its parent, whose records it may hide.
+        self._phases[_Phase.CREATE_ZONES].sort(key=self._count_new_parents, reverse=True)
         self._plan_deleted_zones()
         self._plan_simple("forward", _Phase.SET_FORWARDS, _Phase.DELETE_FORWARDS)
         self._plan_simple("check", _Phase.SET_CHECKS, _Phase.DELETE_CHECKS)
@@ -272,10 +286,13 @@ class _Planner:
         """Keep out the requests that would reach the wrong variant until the views are final."""
         if narrowing.may_update(config, self._moving):
             config = narrowing.without_updates(config)
+        return self.without_moving_clients(name, config)
+
+    def without_moving_clients(self, name: str, config: ZoneConfig) -> ZoneConfig:
         if name not in self._changed_zones and self._changed_views <= 1:
             return config
         versions = [each.zones[name] for each in (self._current, self._wanted) if name in each.zones]
-        old = set(filter(None, versions[0].layers))
+        old = {*versions[0].variants, *filter(None, versions[0].layers)}
         new = set(filter(None, versions[-1].layers))
         new |= old - self._goal.layers.get(name, {}).keys()
         is_public = not any(zone.config.views or zone.config.query_acl for zone in versions)
@@ -303,6 +320,10 @@ class _Planner:
         for view, rrsets in layers.items():
             self._phases[phase] += records.edit_steps(layer_name(name, view), None, rrsets)
         self._move("zone", name, first, (phase, self._suspended(name, config)), (_Phase.OPEN, config))
+
+    def _count_new_parents(self, step: Step) -> int:
+        above = lineage(split_view(step.name)[0])[1:]
+        return sum(name in self._wanted.zones and name not in self._current.zones for name in above)
 
     def _plan_change(self, name: str, old: Zone, zone: Zone) -> None:
         new = zone.config
@@ -457,7 +478,7 @@ class _Planner:
         aliases = (
             (each.name, target) for each in rrsets.values() if each.type == "ALIAS" for target in each.data
         )
-        return {(owner, target) for owner, target in aliases if self._is_changing(target, zone)}
+        return {(owner, target.lower()) for owner, target in aliases if self._is_changing(target, zone)}
 
     def _is_changing(self, target: str, alias_zone: str) -> bool:
         if target.lower().partition(".service.")[0] in self._changed_services:

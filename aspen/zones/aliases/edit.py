@@ -61,14 +61,17 @@ class AliasEdit:
         self._in_other_zones: dict[Alias, Alias | None] = {}
         """The results of `_find`, which are kept because many aliases of an import share a target."""
 
-    def set(self, owner: bytes, target: bytes, ttl: int) -> None:
+    def set(self, owner: bytes, target: bytes, ttl: int, *, renews_approvals: bool = True) -> None:
         """Add or replace an ALIAS. Raises `InputError` if it would form a loop, or its name is too long."""
         if len(alias_setting(self._apex, owner, self._view).encode()) > limits.SETTING_NAME_BYTES:
             raise InputError("the name is too long for an ALIAS")
         if ttl == UNSPECIFIED_TTL:
             ttl = limits.ALIAS_TTL_S
         alias = Alias(self._apex, owner, name_to_text(target), ttl, self._view)
-        approved = approvals(self._clients, alias, self.before.get(owner))
+        old = self.before.get(owner)
+        approved = approvals(self._clients, alias, old)
+        if not renews_approvals and old and (old.view, old.canonical_target) == (self._view, target.lower()):
+            approved = old.approved
         alias = replace(alias, approved=approved)
         check_no_loop(owner, alias, lambda link: self.after.get(link.canonical_target) or self._find(link))
         self.after[owner] = alias
@@ -114,7 +117,7 @@ class AliasEdit:
             elif entry.target is None:
                 self.after.pop(entry.owner, None)
             else:
-                self.set(entry.owner, entry.target, entry.ttl)
+                self.set(entry.owner, entry.target, entry.ttl, renews_approvals=entry.renews_approvals)
 
     def new_owners(self) -> list[bytes]:
         """Return the names that had no ALIAS before the edit, and have one after it."""

@@ -61,6 +61,8 @@ class AliasEntry(NamedTuple):
     target: bytes | None = None
     """None deletes the ALIAS."""
     ttl: int = UNSPECIFIED_TTL
+    renews_approvals: bool = True
+    """If False, an ALIAS that keeps its target may follow no more private zones than before."""
 
 
 DraftEntry = RecordEntry | AliasEntry

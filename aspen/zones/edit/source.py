@@ -212,7 +212,11 @@ def _alias_entries(edits: Sequence[_NodeEdit]) -> Iterator[AliasEntry]:
     """Delete first, so that the old targets can't form a loop with the new ones."""
     changes = [(edit.owner, edit.changed[ALIAS]) for edit in edits if ALIAS in edit.changed]
     yield from (AliasEntry(owner) for owner, _ in changes)
-    yield from (AliasEntry(owner, rrset.rdatas[0], rrset.ttl) for owner, rrset in changes if rrset)
+    yield from (
+        AliasEntry(owner, rrset.rdatas[0], rrset.ttl, renews_approvals=False)
+        for owner, rrset in changes
+        if rrset
+    )
 
 
 async def _edit_zone(draft: ZoneDraft, zone: LmdbZone, edits: Sequence[_NodeEdit]) -> None:
