@@ -69,6 +69,8 @@ async def test_zone_file_import_and_export(new_cluster):
     done = await store.import_zone("example.com", chunks())
     assert (done.serial, done.changed) == (40, 4)
     text = await store.export_zone("example.com")
+    assert (await store.import_zone("example.com", text.encode())).serial == 40
+    text = text.replace("192.0.2.53", "192.0.2.54")
     assert (await store.import_zone("example.com", text.encode())).serial == 41
     assert await store.export_zone("example.com") == text.replace(" 40 7200", " 41 7200")
     for wrong, line, rule in ((FILE + b"www CNAME ns1\n", 6, "cname-alone"), (b"$INCLUDE x\n", 1, "syntax")):

@@ -297,7 +297,7 @@ async def test_nsec3_chain_equals_that_of_bind(chain, nsec3param, member, bind):
 
 async def test_unbound_validates_throughout_a_switch_of_the_chain(member, tmp_path):
     """The resolver keeps its cache, and is asked before each command of a switch and after the last."""
-    await member.bring_in(text_of() + "\n".join(hosts(100)))
+    await member.bring_in(text_of() + "\n".join(hosts(200)))
     anchor = f"DNSKEY {(await member.secure()).dnskey}"
     propose = member.propose
     rounds = itertools.count()

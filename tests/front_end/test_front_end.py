@@ -156,7 +156,8 @@ async def test_every_protocol_works_through_a_worker(nodes, library):
     length = int.from_bytes(await dot.reader.readexactly(2))
     assert query.is_response(dns.message.from_wire(await dot.reader.readexactly(length)))
     top = await node.node.dns.queries.summary("5m", Selection(), 10)
-    assert (top.names.rows, top.clients.rows) == ((Row("example.com.", 2),), (Row("127.0.0.1", 2),))
+    assert top.names.rows == (Row("example.com.", 2, example_client="127.0.0.1"),)
+    assert top.clients.rows == (Row("127.0.0.1", 2),)
 
     # A client that doesn't read holds up its own responses in the node, and nobody else's.
     value = os.urandom(MIB // 2)

@@ -226,12 +226,14 @@ async def test_a_token_with_rules_changes_only_its_records(dyndns_node):
     assert (await dyndns_node.put("/v1/views/lan", b"{}")).status == 200
     nas = {"changes": [{"op": "add", "name": "nas", "type": "A", "data": ["10.0.0.1"]}]}
     assert (await dyndns_node.request("POST", f"{ZONE}..lan/records", json.dumps(nas).encode())).status == 200
+    other = {"name": "other.dyn.test.", "type": "A", "ttl": 60, "data": ["192.0.2.9"]}
+    bodies = {"paste": b"other A 192.0.2.9", "source": json.dumps({"before": [], "after": [other]}).encode()}
     dyndns_node.commands.clear()
     for route in dyndns_node.node.http.router.handlers:
         path = route.path.format_map({part.name: "dyn.test" for part in route.in_path} | {"view": "lan"})
         is_allowed = f"{route.method} {path.replace('..lan', '')}" in ALLOWED
         if route.method != "GET" and "/zones" in path and not is_allowed:
-            body = b"other A 192.0.2.9" if path.endswith("/paste") else b"{}"
+            body = bodies.get(path.rpartition("/")[2], b"{}")
             assert (
                 "may not" in (await dyndns_node.request(route.method, path, body, **bearer)).body.decode()
             ), path
