@@ -13,6 +13,7 @@ import os
 import re
 import sys
 import time
+from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -47,6 +48,19 @@ ROFF_ESCAPES: Final = {"\\": r"\e", "-": r"\-", "'": r"\(aq", '"': r"\(dq", "~":
 PREFORMATTED: Final = "\b\n"
 """Marks a paragraph of a help text that must not be wrapped."""
 
+COMMON_OPTIONS: Final = "Common options"
+COMMON_OPTIONS_INTRO: Final = (
+    "Every command takes `--help`. Each command below lists which of the others it takes."
+)
+MIN_COMMON_USES: Final = 10
+"""An option that this many commands take is described under `COMMON_OPTIONS`."""
+SETTINGS_COMMAND: Final = "aspen zone configure"
+MIN_GROUP_SIZE: Final = 5
+"""Commands that share a group of this many options with `SETTINGS_COMMAND` refer to it for them."""
+
+HelpRecord = tuple[str, str]
+"""The syntax and the description of an option or argument, as `--help` prints them."""
+
 
 def documented_commands(context: Any = None) -> Iterator[Any]:
     """Yield the contexts of `aspen` and of all its documented subcommands, in alphabetical order."""
@@ -62,8 +76,61 @@ def _context(command: Any, name: str, parent: Any) -> Any:
     return command.context_class(command, info_name=name, parent=parent, **command.context_settings)
 
 
+class SharedOptions:
+    """Decides where the options that commands share are described, both here and in the reference page.
+
+    Two options are the same only if their whole help is, including the default. An option that only a few
+    commands share stays with each of them, because a reference would be no shorter than its description.
+    """
+
+    def __init__(self, contexts: list[Any]) -> None:
+        users = defaultdict(list)
+        for context in contexts:
+            for parameter, record in _help_records(context).items():
+                if parameter.param_type_name == "option":
+                    users[record].append(context.command_path)
+
+        self.common: dict[str, str] = {}
+        """Maps the syntax of each common option to its description."""
+        self._headings: dict[HelpRecord, str] = {}
+        for record, commands in sorted(users.items()):
+            if len(commands) >= MIN_COMMON_USES:
+                syntax, description = record
+                self.common[syntax] = description
+                self._headings[record] = COMMON_OPTIONS
+            elif SETTINGS_COMMAND in commands and list(users.values()).count(commands) >= MIN_GROUP_SIZE:
+                self._headings[record] = SETTINGS_COMMAND
+
+    def own(self, context: Any) -> dict[Any, HelpRecord]:
+        """Return the arguments and options that are described with the command."""
+        return {
+            parameter: record
+            for parameter, record in _help_records(context).items()
+            if self._headings.get(record) in (None, context.command_path)
+        }
+
+    def references(self, context: Any) -> dict[str, list[str]]:
+        """Return the names of the command's other options by the heading that describes them.
+
+        `--help` is left out, because every command takes it.
+        """
+        names = defaultdict(list)
+        for parameter, record in _help_records(context).items():
+            heading = self._headings.get(record)
+            if heading not in (None, context.command_path) and "--help" not in parameter.opts:
+                names[heading].append(parameter.opts[0])
+        return {heading: sorted(names[heading]) for heading in names}
+
+
+def _help_records(context: Any) -> dict[Any, HelpRecord]:
+    """Return the help of a command's arguments and options. Hidden ones have none."""
+    parameters = context.command.get_params(context)
+    return {parameter: record for parameter in parameters if (record := parameter.get_help_record(context))}
+
+
 def manual_page(doc_dir: str) -> str:
     root, *commands = documented_commands()
+    options = SharedOptions([root, *commands])
     # SOURCE_DATE_EPOCH is the convention for the date of a reproducible build.
     build_time = float(os.environ.get("SOURCE_DATE_EPOCH") or time.time())
     date = time.strftime("%Y-%m-%d", time.gmtime(build_time))
@@ -78,9 +145,12 @@ def manual_page(doc_dir: str) -> str:
         ".SH DESCRIPTION",
         *_paragraphs(DESCRIPTION),
         ".SH OPTIONS",
-        *_parameters(root),
+        *_parameters(root, options),
+        f".SS {COMMON_OPTIONS}",
+        *_paragraphs(COMMON_OPTIONS_INTRO),
+        *_definitions(options.common),
         ".SH COMMANDS",
-        *(line for context in commands for line in _command(context)),
+        *(line for context in commands for line in _command(context, options)),
         ".SH EXIT STATUS",
         *_definitions(_exit_codes()),
         ".SH ENVIRONMENT",
@@ -95,13 +165,11 @@ def manual_page(doc_dir: str) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _command(context: Any) -> Iterator[str]:
+def _command(context: Any, options: SharedOptions) -> Iterator[str]:
     yield f".SS {_escape(context.command_path)}"
     yield from _usage(context)
     yield from _paragraphs(context.command.help or "")
-    # A group has no options other than --help.
-    if not hasattr(context.command, "commands"):
-        yield from _parameters(context)
+    yield from _parameters(context, options)
     yield from _paragraphs(context.command.epilog or "")
 
 
@@ -110,10 +178,11 @@ def _usage(context: Any) -> Iterator[str]:
     yield _escape(" ".join(context.command.collect_usage_pieces(context)))
 
 
-def _parameters(context: Any) -> Iterator[str]:
-    """Describe the arguments and options of a command. Hidden ones have no help record."""
-    records = (parameter.get_help_record(context) for parameter in context.command.get_params(context))
-    yield from _definitions(dict(record for record in records if record))
+def _parameters(context: Any, options: SharedOptions) -> Iterator[str]:
+    yield from _definitions(dict(options.own(context).values()))
+    for heading, names in options.references(context).items():
+        label = heading if heading == COMMON_OPTIONS else f"Options as for `{heading}`"
+        yield from _paragraphs(f"{label}: `{', '.join(names)}`.")
 
 
 def _exit_codes() -> dict[str, str]:

@@ -15,6 +15,7 @@ from tests.support.releases import RELEASES
 
 sys.path.append(str(ROOT / "scripts"))
 
+import http_page
 import pages
 
 pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
@@ -29,7 +30,7 @@ def test_cli_page_is_fresh():
 
 
 def test_http_page_settings_page_and_sync_types_are_fresh():
-    assert pages.http_page(asyncio.run(pages.document())) == DOCS[pages.HTTP_PAGE], "run make pages"
+    assert http_page.render(asyncio.run(pages.document())) == DOCS[pages.HTTP_PAGE], "run make pages"
     assert pages.settings_page(DOCS[pages.SETTINGS_PAGE]) == DOCS[pages.SETTINGS_PAGE], "run make pages"
     assert pages.sync_types() == pages.SYNC_TYPES.read_text("utf-8"), "run make pages"
 

@@ -59,6 +59,15 @@ def test_manual_page_covers_the_reference(manual):
     assert [name for name in {*commands, *options} if name not in manual.stdout] == []
 
 
+def test_manual_page_describes_shared_options_once(manual):
+    reference = (ROOT / "docs/reference/cli.md").read_text("utf-8")
+    text = " ".join(manual.stdout.split())
+    assert text.count("Print the result as one JSON document.") == 1
+    expected = re.findall(r"\(#(?:common-options|aspen-zone-configure)\): (.*)\.", reference.replace("`", ""))
+    assert expected
+    assert re.findall(r"(?:Common options|Options as for aspen zone configure): (.*?)\.", text) == expected
+
+
 def test_manual_page_lists_exit_codes(manual):
     assert re.search(r"^ +3 +Not found\.$", manual.stdout, re.MULTILINE)
 

@@ -66,6 +66,9 @@ _AUTH_ERRORS: Final = {
 GENERIC_ERRORS: Final = _COMMON_ERRORS | _BODY_ERRORS | _AUTH_ERRORS
 """The errors that are not specific to an operation. The manual lists them only once."""
 
+KEY_CONFLICTS: Final = "With a key: `request_reused`, `already_applied` or `possibly_incomplete`."
+"""What an idempotency key adds to the description of status 409."""
+
 
 def document(operations: Iterable[Operation], *, version: str) -> dict[str, Any]:
     """Return the OpenAPI document, ready to be encoded as JSON."""
@@ -113,8 +116,7 @@ def _path_item(operation: Operation) -> dict[str, Any]:
 
 
 def _with_idempotency_key(operation: Operation) -> Operation:
-    codes = "`request_reused`, `already_applied` or `possibly_incomplete`"
-    conflicts = f"{operation.errors.get(409, '')} With a key: {codes}."
+    conflicts = f"{operation.errors.get(409, '')} {KEY_CONFLICTS}"
     return msgspec.structs.replace(
         operation,
         parameters=(*operation.parameters, idempotency.KEY),

@@ -1,0 +1,345 @@
+"""Renders an OpenAPI document as docs/reference/http-api.md.
+
+The document describes each route in full, but the page says shared things once:
+
+- A parameter of many routes is described at the top of the page, or of the only section that uses it.
+- An error of every route in a section is described at the top of that section.
+- The fields of a request body are listed with the first route that takes it.
+- A dry run refers to the route that it previews for the parameters and errors that both have.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple
+
+from page_format import code_list, link, table
+
+from aspen.http.server.openapi import GENERIC_ERRORS, KEY_CONFLICTS
+
+INTRO: Final = """\
+This page lists the HTTP routes of a node. A body such as "JSON (`ZoneView`)" has the media type
+`application/json`, and its full schema has that name in the node's OpenAPI 3.1 document, `GET /openapi.json`.
+
+Routes that are marked as **admin routes** require [authentication](../how-to/access-control.md). Either
+connect over loopback as a local administrator, or send a token in the header `Authorization: Bearer <token>`.
+If a proxy needs that header for itself, send `Aspen-Token: <token>` instead, which fails with 403, not 401.
+The other routes are public, unless their description says otherwise.
+
+Every GET route also supports HEAD. This page omits `/relay`, the WebSocket endpoint of the
+[NAT relay](../how-to/nat-relays.md), which only other nodes use.
+
+## Errors
+
+An error response has a JSON body of the form `{"error": code, "reason": text, "summary": text}`. Programs
+should branch only on the stable code in `error`, and on `rule` and `field`, because the texts can change.
+
+`reason` is the message for users. `summary` is that message without advice for the command line, and without
+the place of the error if `line`, `record` or `field` gives it. The findings of a zone check and the remarks
+about an import have both texts too. The [PowerDNS API](powerdns-api.md) uses PowerDNS's format instead.
+
+The following errors are not specific to a route, and are not repeated below. After a 503, the code tells you
+whether it is [safe to retry a write](../explanation/consistency.md#writes)."""
+
+ROUTING_ERRORS: Final = {
+    404: "The path is unknown.",
+    405: "The path doesn't support this method.",
+    500: "An internal error occurred.",
+}
+"""Errors that the OpenAPI document doesn't attribute to any operation."""
+
+SECTIONS: Final = {
+    "zones": "Zones",
+    "dry-run": "Dry runs",
+    "dyndns": "Dynamic DNS",
+    "dns": "DNS over HTTPS",
+    "powerdns": "PowerDNS API",
+    "pkarr": "pkarr",
+    "packets": "pkarr administration",
+    "services": "Services",
+    "kv": "Keys, leases and transactions",
+    "search": "Search",
+    "cluster": "Cluster",
+    "tokens": "Tokens",
+    "grants": "Users and groups",
+    "health": "Health and metrics",
+    "ui": "Dashboard",
+}
+"""Maps OpenAPI tags to section titles, in page order. Sections for other tags follow at the end."""
+
+DRY_RUN_PREFIX: Final = "/v1/dry-run/"
+TAG_OVERRIDES: Final = {DRY_RUN_PREFIX: "dry-run", "/nic/": "dyndns"}
+"""Paths with these prefixes get a separate section, so that the main zone operations come first."""
+
+METHODS: Final = ("get", "put", "post", "delete", "patch")
+MAX_ENUM_VALUES: Final = 12
+"""A longer enumeration, such as the dashboard's file names, is shown as a plain type."""
+
+COMMON_PARAMETERS: Final = "Common parameters"
+MIN_COMMON_USES: Final = 15
+"""A parameter or error of fewer routes stays with each of them, where it is easier to find."""
+
+
+class Parameter(NamedTuple):
+    name: str
+    location: str
+    type: str
+    description: str
+
+    def extends(self, other: Parameter) -> bool:
+        """Return whether this is `other` with more sentences in its description."""
+        is_same_otherwise = self._replace(description=other.description) == other
+        return is_same_otherwise and self.description.startswith(f"{other.description} ")
+
+
+class Response(NamedTuple):
+    status: str
+    description: str
+
+
+class Route(NamedTuple):
+    heading: str
+    section: str
+    operation: dict[str, Any]
+    parameters: list[Parameter]
+    responses: list[Response]
+
+
+def render(document: dict[str, Any]) -> str:
+    return "\n\n".join(_Page(document).blocks()) + "\n"
+
+
+class _Page:
+    def __init__(self, document: dict[str, Any]) -> None:
+        self.schemas = document["components"]["schemas"]
+        self.routes = {route.heading: route for route in _routes(document)}
+        self.common = _common_parameters(self.routes.values())
+        self.listed_bodies: dict[str, str] = {}
+        """Maps the name of a schema to the heading under which its fields have been listed."""
+
+    def blocks(self) -> Iterator[str]:
+        yield "# HTTP API"
+        yield INTRO
+        errors = GENERIC_ERRORS | ROUTING_ERRORS
+        errors[409] = KEY_CONFLICTS.replace("a key", "an [idempotency key](idempotency.md)")
+        yield table(("Status", "Meaning"), ((str(status), errors[status]) for status in sorted(errors)))
+        yield f"## {COMMON_PARAMETERS}"
+        yield from self._common_parameter_blocks(COMMON_PARAMETERS)
+
+        sections: dict[str, list[Route]] = {title: [] for title in SECTIONS.values()}
+        for route in self.routes.values():
+            sections.setdefault(route.section, []).append(route)
+        for title, routes in sections.items():
+            yield f"## {title}"
+            yield from self._common_parameter_blocks(title)
+            section_errors = _errors_of_all(routes) if len(routes) >= MIN_COMMON_USES else []
+            if section_errors:
+                yield "Every route in this section can fail with:"
+                yield _response_list(section_errors)
+            for route in routes:
+                yield from self._route_blocks(route, section_errors)
+
+    def _common_parameter_blocks(self, heading: str) -> Iterator[str]:
+        if parameters := [parameter for parameter, place in self.common.items() if place == heading]:
+            yield "Each route below lists which of these common parameters it takes."
+            yield _parameter_table(parameters)
+
+    def _route_blocks(self, route: Route, section_errors: list[Response]) -> Iterator[str]:
+        yield f"### {route.heading}"
+        summary = route.operation["summary"]
+        if not summary.endswith((".", "?")):
+            summary += "."
+        if route.operation.get("security"):
+            summary += " *Admin route.*"
+        yield summary
+        if "description" in route.operation:
+            yield route.operation["description"]
+
+        yield from self._parameter_blocks(route)
+        if body := route.operation.get("requestBody"):
+            yield from self._body_blocks(route, body)
+
+        responses = [response for response in route.responses if response not in section_errors]
+        if (previewed := self._previewed(route)) and (shared := _errors_of_all([route, previewed])):
+            responses = [response for response in responses if response not in shared]
+            statuses = ", ".join(error.status for error in shared)
+            responses.append(Response(statuses, f"As for {link(previewed.heading)}."))
+        yield "Responses:"
+        yield _response_list(responses)
+
+    def _previewed(self, route: Route) -> Route | None:
+        """Return the route of which this one is the dry run."""
+        if DRY_RUN_PREFIX not in route.heading:
+            return None
+        return self.routes[route.heading.replace(DRY_RUN_PREFIX, "/v1/")]
+
+    def _parameter_blocks(self, route: Route) -> Iterator[str]:
+        previewed = self._previewed(route)
+        own, borrowed, common = [], [], []
+        for parameter in route.parameters:
+            if parameter in self.common:
+                common.append(link(self.common[parameter], f"`{parameter.name}`"))
+            elif previewed and parameter in previewed.parameters:
+                borrowed.append(parameter.name)
+            else:
+                own.append(self._without_common_text(parameter))
+        if own:
+            yield _parameter_table(own)
+        if previewed and borrowed:
+            yield f"Parameters as for {link(previewed.heading)}: {code_list(borrowed)}."
+        if common:
+            yield f"{COMMON_PARAMETERS}: {', '.join(common)}."
+
+    def _without_common_text(self, parameter: Parameter) -> Parameter:
+        for common, heading in self.common.items():
+            if parameter.extends(common):
+                addition = parameter.description.removeprefix(common.description)
+                return parameter._replace(description=f"A {link(heading, 'common parameter')}.{addition}")
+        return parameter
+
+    def _body_blocks(self, route: Route, body: dict[str, Any]) -> Iterator[str]:
+        label = "Request body" if body.get("required") else "Optional request body"
+        text = f"{label}: {_media_types(body)}."
+        tables = []
+        for content in body["content"].values():
+            name = _reference_name(content.get("schema"))
+            if name in self.listed_bodies:
+                text += f" Its fields are listed under {link(self.listed_bodies[name])}."
+            elif rows := list(_field_rows(self.schemas.get(name, {}), self.schemas)):
+                self.listed_bodies[name] = route.heading
+                tables.append(table(("Field", "Type", "Default"), rows))
+        yield text
+        yield from tables
+
+
+def _routes(document: dict[str, Any]) -> Iterator[Route]:
+    for path, path_item in document["paths"].items():
+        for method, operation in path_item.items():
+            if method in METHODS:
+                tag = _section_tag(path, operation)
+                parameters = [*path_item.get("parameters", ()), *operation.get("parameters", ())]
+                yield Route(
+                    heading=f"`{method.upper()} {path}`",
+                    section=SECTIONS.get(tag, tag.capitalize()),
+                    operation=operation,
+                    parameters=list(map(_parameter, parameters)),
+                    responses=list(_specific_responses(operation)),
+                )
+
+
+def _section_tag(path: str, operation: dict[str, Any]) -> str:
+    for prefix, tag in TAG_OVERRIDES.items():
+        if path.startswith(prefix):
+            return tag
+    return operation["tags"][0]
+
+
+def _common_parameters(routes: Iterable[Route]) -> dict[Parameter, str]:
+    """Map each parameter that many routes take to the heading under which it is described."""
+    uses = defaultdict(list)
+    for route in routes:
+        for parameter in route.parameters:
+            uses[parameter].append(route.section)
+    frequent = {
+        parameter: sections for parameter, sections in uses.items() if len(sections) >= MIN_COMMON_USES
+    }
+    return {
+        parameter: sections[0] if len(set(sections)) == 1 else COMMON_PARAMETERS
+        for parameter, sections in sorted(frequent.items())
+        if not any(map(parameter.extends, frequent))
+    }
+
+
+def _errors_of_all(routes: list[Route]) -> list[Response]:
+    shared = set.intersection(*(set(route.responses) for route in routes))
+    return sorted(response for response in shared if response.status.startswith(("4", "5")))
+
+
+def _parameter_table(parameters: Iterable[Parameter]) -> str:
+    rows = ((f"`{name}`", *cells) for name, *cells in parameters)
+    return table(("Parameter", "In", "Type", "Description"), rows)
+
+
+def _response_list(responses: Iterable[Response]) -> str:
+    return "\n".join(f"- **{status}**: {description}" for status, description in responses)
+
+
+def _parameter(parameter: dict[str, Any]) -> Parameter:
+    location = parameter["in"]
+    if parameter["required"] and location != "path":
+        location += " (required)"
+    schema = parameter["schema"]
+    # A flag's schema lists the boolean type first, and then the equivalent strings.
+    value_type = _describe_type(schema.get("anyOf", [schema])[0], {})
+    if "default" in schema:
+        default = json.dumps(schema["default"]).strip('"')
+        value_type += f" (default `{default}`)"
+    return Parameter(parameter["name"], location, value_type, parameter["description"])
+
+
+def _specific_responses(operation: dict[str, Any]) -> Iterator[Response]:
+    """Yield the responses of an operation, without the errors that the top of the page lists."""
+    for status, response in sorted(operation["responses"].items()):
+        description = response["description"].removesuffix(KEY_CONFLICTS).strip()
+        if status.startswith("2") and "content" in response:
+            description += f" Body: {_media_types(response)}."
+        if description and description != GENERIC_ERRORS.get(int(status)):
+            yield Response(status, description)
+
+
+def _current_fields(schema: dict[str, Any]) -> dict[str, Any]:
+    """Return the properties of an object schema, without the deprecated ones."""
+    properties = schema.get("properties", {})
+    return {name: field for name, field in properties.items() if not field.get("deprecated")}
+
+
+def _field_rows(schema: dict[str, Any], schemas: dict[str, Any]) -> Iterator[tuple[str, str, str]]:
+    for name, field in _current_fields(schema).items():
+        default = field.get("default")
+        if name in schema.get("required", ()):
+            default_text = "required"
+        elif default is None or isinstance(default, dict):
+            default_text = ""
+        else:
+            default_text = f"`{json.dumps(default)}`"
+        yield f"`{name}`", _describe_type(field, schemas), default_text
+
+
+def _describe_type(schema: dict[str, Any], schemas: dict[str, Any]) -> str:
+    """Summarize a JSON Schema for a table cell. An object is shown as the list of its fields."""
+    if target := _resolve(schema, schemas):
+        if "enum" in target:
+            return _describe_type(target, schemas)
+        return "{" + ", ".join(f"`{name}`" for name in _current_fields(target)) + "}"
+    if choices := schema.get("anyOf"):
+        return " or ".join(_describe_type(item, schemas) for item in choices if item.get("type") != "null")
+    if schema.get("type") == "array":
+        item_type = _describe_type(schema["items"], schemas)
+        return f"list of {item_type}s" if item_type.isalpha() else f"list of {item_type}"
+    values = schema.get("enum")
+    if values and len(values) <= MAX_ENUM_VALUES:
+        deprecated = schema.get("x-deprecated-values", ())
+        return ", ".join(f"`{value}`" for value in values if value not in deprecated)
+    return schema.get("contentEncoding") or str(schema.get("type", "any"))
+
+
+def _reference_name(schema: dict[str, Any] | None) -> str:
+    """Return the name of the component that a schema refers to, or "" if it is not a `$ref`."""
+    return (schema or {}).get("$ref", "").rpartition("/")[2]
+
+
+def _resolve(schema: dict[str, Any] | None, schemas: dict[str, Any]) -> dict[str, Any] | None:
+    """Return the component that a schema refers to, or None if it is not a `$ref`."""
+    return schemas.get(_reference_name(schema))
+
+
+def _media_types(body: dict[str, Any]) -> str:
+    """List the media types of a request or response body, each with the name of its schema."""
+    items = []
+    for media_type, content in body["content"].items():
+        name = _reference_name(content.get("schema"))
+        label = "JSON" if media_type == "application/json" else f"`{media_type}`"
+        items.append(f"{label} (`{name}`)" if name else label)
+    return " or ".join(items)
