@@ -1,10 +1,12 @@
 """Browser tests of health-checked addresses: "Fail over" in the record editor, and the page of a check."""
 
+import re
+
 import pytest
 from playwright.sync_api import Page, expect
 
 from tests.support.cli.listeners import listening
-from tests.support.e2e.browser import api, button, cells, link, look, rows, shows, token, visit, zone
+from tests.support.e2e.browser import WIDE, api, button, cells, link, look, rows, shows, token, visit, zone
 from tests.support.e2e.clients import texts
 from tests.support.e2e.cluster import running
 from tests.support.waiting import wait_until
@@ -55,7 +57,8 @@ def records(node, zone_name: str) -> dict[str, list[str]]:
 
 
 def test_record_fails_over_until_the_check_ends(page, ui_node, servers, width):
-    name = f"story{width}.example"
+    """The wide screenshot `check-status` is in the manual."""
+    name = "example.com" if width == WIDE else "example.org"
     zone(ui_node, name, ("www", "A", FIRST), ("www", "A", SECOND))
     open_form(page, name, FIRST, servers.port)
     page.get_by_label("Backup addresses").fill(BACKUP)
@@ -74,8 +77,11 @@ def test_record_fails_over_until_the_check_ends(page, ui_node, servers, width):
         ["passing", "yes"],
         ["passing", "no, on standby"],
     ]
-    look(page, "check-status")
     wait_until(lambda: texts(ui_node.dig(f"www.{name}.", "A"), "A") == [SECOND], "the name has failed over")
+    page.reload()  # The header reads the services only every ten seconds.
+    expect(page.locator(".pulse")).to_contain_text(re.compile("failing|down"))  # Other tests share the node.
+    shows(page, "serving primary addresses")
+    look(page, "check-status")
 
     button(page, "End check").click()
     shows(page, f"www.{name} will keep the addresses that are in DNS now")

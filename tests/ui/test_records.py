@@ -95,7 +95,9 @@ def save(page: Page, changes: str) -> None:
     shows(page, f"Saved {changes}.")
 
 
-def test_edits_are_reviewed_and_saved_atomically(page, shop):
+def test_edits_are_reviewed_and_saved_atomically(page, ui_node):
+    """The wide screenshot `edit` is in the manual. Two ordinary records push the odd ones out of it."""
+    shop = Shop(ui_node, "cart A 192.0.2.30\ncart AAAA 2001:db8::30\n")
     visit(page, shop.place)
     assert {SCRIPT, "k" * 255 + "e" * 200, "\\# 3 00ff0a"} <= {row[2] for row in cells(page, "Records of")}
     button(page, "Add record").click()
