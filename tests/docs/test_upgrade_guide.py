@@ -45,7 +45,7 @@ class Site:
         self._variables = {"PYTHON": SYSTEM_PYTHON, "PIP_ARGS": pip_arguments}
 
     def run(self, script: str, **variables: str) -> str:
-        return self.machine.block(script, ASPEN_ADMIN_TOKEN=ADMIN_TOKEN, **self._variables, **variables)
+        return self.machine.block(script, **self._variables, **variables)
 
     def reinstall(self, script: str, **variables: str) -> None:
         """Run the steps for one node, and repeat the last until the node is ready, as the guide says."""
@@ -124,7 +124,7 @@ def test_upgrade_and_both_ways_back(request, site):
     site.run("aspen record set www.example.org TXT during")
     site.run(f"cp -a {PROGRAM} /srv/new-program")  # A copy is much faster than another installation.
 
-    site.reinstall(fill_placeholders(roll_back, old_source_directory=OLD_SOURCE))
+    site.reinstall(fill_placeholders(roll_back, old_source_directory=OLD_SOURCE), **UNCOMPILED)
     site.wait_for_voters(old=3)
     site.wait_served("during")
 
@@ -174,7 +174,7 @@ def test_switch_to_the_debian_package_and_back(request, site):
     remove, reinstall = fill_placeholders(switch_back, old_source_directory=OLD_SOURCE).split("\n", 1)
     site.run(remove)
     assert site.machine.run("pgrep", "--uid", "aspen").returncode == 1
-    site.run(f"{reinstall.rstrip()} {OTHERS}")
+    site.run(f"{reinstall.rstrip()} {OTHERS}", **UNCOMPILED)
     site.wait_for_voters(old=3)
     site.wait_served("during")
 
