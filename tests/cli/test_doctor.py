@@ -245,7 +245,7 @@ def test_node_problems_are_reported(doctor, fake_node):
         "warning clock: its reason": node_report(clock="degraded"),
         "problem disk: its reason": node_report(disk="unhealthy"),
         "warning leader: its reason": node_report(leader="degraded"),
-        "problem membership: .*was removed from its cluster.* → .*aspen cluster join": removed,
+        "problem membership: .*was removed from its cluster.* → to undo.*aspen cluster join": removed,
     }.items():
         assert_only(report, says)
 
@@ -268,6 +268,8 @@ def test_rejections_that_have_ended_are_no_problem(doctor, fake_node):
         ("members", "node 2 has not caught up with the cluster", "stop no other voter"),
         ("members", "nodes 2, 3 are unreachable: no quorum", "start those members"),
         ("members", "fewer voters than `auto_cluster`", "start a node"),
+        ("map", "the store's LMDB map is 81 % full", "restart the node"),
+        ("certificate", "the last order failed", ".*the leader's log"),
     ],
 )
 def test_advice_fits_the_cause(doctor, fake_node, name, reason, hint):
@@ -276,10 +278,21 @@ def test_advice_fits_the_cause(doctor, fake_node, name, reason, hint):
     assert re.search(f"{reason} → {hint}", doctor(None, "--addr", fake_node.url))
 
 
-def test_passed_checks_say_what_was_checked(doctor, fake_node):
+def documented_checks() -> list[str]:
     manual = (Path(__file__).parents[2] / "docs/reference/health.md").read_text()
     table = manual.partition("| Check | `degraded`")[2].partition("\n\n")[0]
-    describe(fake_node, **dict.fromkeys(re.findall(r"^\| `(\w+)`", table, re.M), "healthy"))
+    return re.findall(r"^\| `(\w+)`", table, re.M)
+
+
+def test_every_check_has_its_own_advice(doctor, fake_node):
+    names = [*documented_checks(), "from_a_newer_node"]
+    describe(fake_node, **dict.fromkeys(names, "degraded"))
+    hints = re.findall("its reason → (.+)", doctor(None, "--addr", fake_node.url))
+    assert len(set(hints)) == len(names) > 1
+
+
+def test_passed_checks_say_what_was_checked(doctor, fake_node):
+    describe(fake_node, **dict.fromkeys(documented_checks(), "healthy"))
     screen = on_terminal("doctor", "--addr", fake_node.url)
     assert "no secondary zone is failing to refresh" in screen
     assert "is healthy" not in screen

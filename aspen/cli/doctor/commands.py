@@ -302,18 +302,31 @@ _HEALTH_HINTS: Final = {
     "front_end": "search the node's log for `put_worker`; then reduce http_workers or add memory",
     "workers": "check the node's log; then reduce dns_server.workers or add memory",
     "membership": "add the node with `aspen cluster add-learner`, or bootstrap a cluster with "
-    "`aspen cluster init`; if it was removed, delete its data directory and add it as a new member",
+    "`aspen cluster init`; if it was removed, add it again and restart it",
     "leader": "make sure that a majority of the voters are running and connected (`aspen peers` on each)",
     "members": "restart the member, or remove it from the cluster and add a replacement",
-    "replica": "wait; if the node keeps lagging, check its connection to the leader (`aspen peers`)",
+    "replica": "wait; if it keeps lagging, check its disk and its connection to the leader (`aspen peers`)",
+    "state": "compare the members with `aspen cluster check`; docs/how-to/troubleshoot.md has the repair",
     "disk": "free some space, because a full disk blocks writes; `aspen node compact` shrinks the store",
-    "map": "store less data, or move the data directory to a file system that allows larger files",
+    "map": "restart the node soon, which reserves a larger map; a full map blocks even deletions",
+    "memory": "raise the limit (systemd: LimitMEMLOCK=), or add memory",
     "files": "raise the limit (systemd: LimitNOFILE=), or find the clients that open so many connections",
     "internal_errors": "report a bug, with the tracebacks in the log and the output of `aspen version`",
-    "certificate": "check the node's log for the renewal error; see docs/how-to/encrypted-dns.md",
+    "certificate": "renew the certificate; with ACME, check the leader's log for the error, and compare the "
+    "members' TLS settings; see docs/how-to/encrypted-dns.md",
+    "signatures": "import a presigned zone with new signatures; for other zones, check the leader's log",
+    "followed": "`aspen zone show ZONE` shows why the zone can't be refreshed",
+    "aliases": "`aspen zone check ZONE` shows the reason for each name",
+    "catalogs": "`aspen zone show CATALOG` shows what is wrong with the catalog or its members",
+    "address_checks": "`aspen service list SERVICE --consistency stale` shows why; give abstaining voters a "
+    "route to the address, or set check_local; if none abstain, check the voters' network and disks",
+    "tasks": "fix the cause, or look for a slow disk if none is named; the leader retries by itself",
     "resolvers": "check the resolver and the firewall; see docs/how-to/forwarding.md",
-    "clock": "enable NTP (timedatectl set-ntp true)",
-    "chains": "unless another provider still serves a zone, give its parent the record from `aspen zone ds`",
+    "forward_rules": "check that the server answers this node's queries for the rule's domain",
+    "dht": "check that the DHT is reachable, or raise dht_publish_per_sec",
+    "clock": "enable NTP on all nodes (timedatectl set-ntp true)",
+    "chains": "unless another provider still serves a zone, give its parent the record from `aspen zone ds`; "
+    "then run `aspen zone dnssec ZONE --check-parent`",
 }
 _MEMBER_CHECKS: Final = frozenset({"membership", "members", "leader", "replica"})
 """Health checks that only a cluster member can pass."""
@@ -380,7 +393,8 @@ def node_findings(
             "membership",
             f"node {status['node_id']} was removed from its cluster: the members reject it, and its data is "
             "no longer updated",
-            "to reuse this machine, stop the node and delete its data directory, including identity.key; "
+            "to undo that, run `aspen cluster add-learner` on a member and restart this node. "
+            "To join as a new node, stop it and delete its data directory, including identity.key; "
             "then run `aspen cluster ticket --signed` on a member and `aspen cluster join` here",
         )
         local_checks = [check for check in health.get("checks", ()) if check["name"] not in _MEMBER_CHECKS]
