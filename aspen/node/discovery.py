@@ -149,7 +149,8 @@ class Discovery(Part):
             return
         if own_cluster not in (NO_CLUSTER, ticket.cluster_id):
             clusters = f"cluster {ticket.cluster_id.hex()}, but this node belongs to {own_cluster.hex()}"
-            raise JoinError("foreign", f"ticket: it is for {clusters}")
+            advice = "omit the ticket to stay there, or join with an empty data directory"
+            raise JoinError("foreign", f"ticket: it is for {clusters}: {advice}")
         for node in ticket.nodes:
             for address in node.addresses:
                 self._address_book.add(node.endpoint_id, address, "ticket")

@@ -292,7 +292,11 @@ def _choose_node_id(roster: Roster, endpoint_id: bytes, requested_id: int) -> in
             )
         if requested_id in (0, member.node_id):
             return member.node_id
-        return join.Declined("node_id_taken", f"this key already belongs to node {member.node_id}")
+        return join.Declined(
+            "node_id_taken",
+            f"this key already belongs to node {member.node_id}: omit the node ID to return as that node, or "
+            "join with a new identity key",
+        )
     if roster.has_removed(endpoint_id):
         return join.Declined(
             "removed",

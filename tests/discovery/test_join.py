@@ -154,7 +154,7 @@ async def test_wiped_learner_rejoins_with_the_same_command(nodes, member, assert
         nodes.copy_key(name, next_name)
         shutil.rmtree(tmp_path / name)
     assert member.consensus.driver.raw.term == term  # The leader that tracked its progress still leads.
-    await assert_join_fails("node_id_taken", "already belongs to node 2", "c", node_id=9)
+    await assert_join_fails("node_id_taken", "already belongs to node 2: omit the node ID", "c", node_id=9)
 
 
 async def test_join_can_be_retried_after_an_unknown_outcome(nodes, member, monkeypatch):
@@ -228,7 +228,9 @@ async def test_rejection_states_the_reason(nodes, member, assert_join_fails):
     await assert_join_fails("wrong_cookie", None, ticket=tampered.encode(), cookie=OTHER_COOKIE)
 
     await (await nodes.bootstrap("other")).shutdown()  # A member of one cluster can't join another.
-    with pytest.raises(JoinError, match="but this node belongs to") as caught:
+    with pytest.raises(
+        JoinError, match=r"but this node belongs to .*: omit the ticket.* empty data directory"
+    ) as caught:
         await nodes.start("other", ticket=signed(member), node_id=1, cookie=COOKIE)
     assert caught.value.code == "foreign"
 
