@@ -33,7 +33,8 @@ from aspen.migrate.remote import Credentials, RemoteServer, parse_address
 _UNKNOWN_SETTINGS: Final = Finding(
     Consequence.UNCHECKED,
     "a zone transfer doesn't reveal access rules or secondaries. Unless you set them, everyone may query a "
-    "new zone, and nobody may transfer or update it",
+    "new zone, and nobody may update it. Only the secondaries of this cluster's catalog, if it has one, may "
+    "transfer it",
 )
 
 

@@ -210,6 +210,14 @@ async def test_members_that_are_moved_by_transfer_get_their_allow_query(client, 
     assert [zone.settings["query_acl"] for zone in report.zones] == [["!127.0.0.5/32", "127.0.0.4/30"], []]
 
 
+async def test_report_says_who_may_transfer_a_zone_that_is_moved_by_transfer(node, client, bind):
+    await NodeZones(client).create_catalog("own.test", {"transfer_acl": [HOST]})
+    report = await migrate(client, await read_axfr(f"{HOST}:{bind.port}", zones=["open.test"]))
+    assert "the secondaries of this cluster's catalog" in messages(report, "unchecked")
+    transferred = await read_axfr(f"{HOST}:{node.dns.address[1]}", zones=["open.test"])
+    assert transferred.zones[0].records
+
+
 # --- comments -----------------------------------------------------------------------------------
 
 
