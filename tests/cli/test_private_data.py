@@ -171,6 +171,17 @@ def test_zone_that_the_catalog_withholds_is_reported():
     sh("zone configure acl.lan --query-acl 10.0.0.0/8 --query-acl 192.0.2.53")
     assert "0 warnings" in sh("zone check acl.lan")
 
+    for_view = "in --key or --secondary of `aspen view set internal`"
+    for_acl = "in --query-acl of `aspen zone configure both.lan.`"
+    create = f"zone create both.lan {NS} --query-acl 10.0.0.0/8"
+    assert f"include it {for_acl}" in warnings(f"{create} --dry-run")
+    assert f"include it {for_view} and {for_acl}" in warnings(f"{create} --view internal")
+    sh("view set internal --secondary 192.0.2.53")
+    assert "withholds" not in sh("zone check office.lan")
+    assert "withholds" in sh("zone check both.lan")
+    sh("zone configure both.lan. --query-acl 10.0.0.0/8 --query-acl 192.0.2.53")
+    assert "withholds" not in sh("zone check both.lan")
+
 
 def test_python_api_returns_the_findings(running):
     zones = ZoneClient(running.node)

@@ -162,12 +162,22 @@ def check_catalog(subject: Subject) -> Iterator[ZoneFinding | None]:
         ):
             continue
         if left_out := _left_out(subject.audiences, catalog.settings, settings):
+            name = name_to_text(member)
             summary = (
-                f"{name_to_text(member)} is private, so the catalog withholds it from "
-                f"{left_out.description}: if that secondary should have the zone, add it to the audience"
+                f"{name} is private, so the catalog withholds it from {left_out.description}. If that "
+                "secondary should have the zone, the zone's views and query ACL must admit it"
             )
-            yield subject.warning("not-in-catalog", summary)
+            yield subject.warning("not-in-catalog", summary, _advice_to_admit(name, settings))
         yield None
+
+
+def _advice_to_admit(name: str, settings: ZoneSettings) -> str:
+    lists = []
+    if settings.views:
+        lists.append(f"--key or --secondary of `aspen view set {settings.views[0]}`")
+    if settings.query_acl:
+        lists.append(f"--query-acl of `aspen zone configure {name}`")
+    return f": include it in {' and in '.join(lists)}"
 
 
 def _left_out(audiences: Audiences, catalog: ZoneSettings, member: ZoneSettings) -> Peer | None:
