@@ -96,7 +96,8 @@ async def _apply_steps(before: RecordChange, steps: Sequence[RecordChange]) -> R
         ((key, record),) = _records(step).items()
         if step.op == "delete":
             records.pop(key, None)
-        elif key not in records:
+        elif key not in records or records[key].disabled != record.disabled:
+            records.pop(key, None)
             if records and step.ttl != ttl:
                 raise InputError(f"{label}: EXTEND must have the TTL of the other records, which is {ttl}")
             records[key] = record

@@ -44,6 +44,8 @@ def shown(api, zone=ZONE) -> set[str]:
         ([step("PRUNE", "01", ttl=5)], "2 kept"),
         ([step("PRUNE", 1), step("PRUNE", 2)], ""),
         ([step("PRUNE", 1), step("EXTEND", 1, disabled=True)], "-1 2 kept"),
+        ([step("EXTEND", 1, disabled=True)], "-1 2 kept"),
+        ([step("PRUNE", 9, write_unchanged=True)], "1 2 kept"),
         ([step("DELETE"), step("EXTEND", 3, ttl=5)], "3"),
         ([step("EXTEND", 3), step("DELETE")], ""),
         ([step("EXTEND", 3), step("REPLACE", 4, 5), step("PRUNE", 4)], "5 kept"),
@@ -59,11 +61,24 @@ def test_steps_apply_in_order(api, steps, expected):
     assert shown(api) == set(expected.split())
 
 
+def test_steps_find_and_keep_disabled_records(api):
+    api.ok("PATCH", ZONE, {"rrsets": [step("REPLACE", 1, 2, disabled=True)]})
+    api.ok("PATCH", ZONE, {"rrsets": [step("EXTEND", 3), step("PRUNE", 2, ttl=None)]})
+    assert shown(api) == {"-1", "3", "kept"}
+
+
+def test_extend_enables_a_disabled_record(api):
+    api.ok("PATCH", ZONE, {"rrsets": [step("REPLACE", 1, 2, disabled=True)]})
+    api.ok("PATCH", ZONE, {"rrsets": [step("EXTEND", 1)]})
+    assert shown(api) == {"1", "-2", "kept"}
+
+
 def test_redundant_and_refused_steps_change_nothing(api):
     before = api.ok("GET", ZONE).json()
-    api.ok("PATCH", ZONE, {"rrsets": [step("EXTEND", 1, disabled=True, ttl=5), step("PRUNE", 9)]})
+    api.ok("PATCH", ZONE, {"rrsets": [step("EXTEND", 1, ttl=5), step("PRUNE", 9)]})
     for refused, reason in (
         (step("EXTEND", 4, ttl=5), "TTL of the other records"),
+        (step("EXTEND", 1, disabled=True, ttl=5), "TTL of the other records"),
         (step("EXTEND", 4, ttl=None), "`ttl` is missing"),
         (step("EXTEND", 4, 5), "exactly one record"),
         (step("PRUNE"), "exactly one record"),
