@@ -265,7 +265,7 @@ QUERY_LOG_PER_S: Final = 10_000
 QUERY_LOG_ZONES: Final = 1_000
 # The same for views, including those that have been deleted since the node started.
 QUERY_LOG_VIEWS: Final = 256
-# The maximum number of replies per second that each UDP worker samples for the log.
+# The maximum number of replies per second that each UDP worker samples for the log. The rest are omitted.
 QUERY_SAMPLES_PER_S = 5_000
 
 # --- Query statistics and watches ---

@@ -59,6 +59,10 @@ class QueryLog:
             self._timer.cancel()
             self._flush()
 
+    def note_omitted(self, count: int) -> None:
+        """Count samples that a sampler has dropped. Their zones and views are unknown."""
+        self._omitted += count
+
     def record(self, sample: Sample, scope: Scope) -> None:
         views = scope.views
         subnet = sample.subnet

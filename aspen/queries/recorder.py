@@ -171,6 +171,7 @@ class QueryRecorder:
     def _record(self, report: Report, sources: Sources) -> None:
         for sample in report.logged:
             self._log.record(sample, sources.for_log(sample))
+        self._log.note_omitted(report.unlogged)
         queries = []
         for sample in report.counted:
             scope, _ = sources.of_sample(sample)

@@ -96,7 +96,7 @@ async def test_every_nth_query_is_sampled(start, file, every, taken):
     assert all((line["client"], line["transport"]) == ("127.0.0.1", "udp") for line in lines)
 
 
-async def test_invalid_and_excess_queries_are_not_sampled(start):
+async def test_invalid_and_excess_queries_are_not_sampled(start, file):
     client = await start(QUERY_SAMPLES_PER_S=5)
     query = query_for("example.com", use_edns=0)
     without_question = query[:4] + bytes(7) + b"\1" + query[-11:]
@@ -107,6 +107,9 @@ async def test_invalid_and_excess_queries_are_not_sampled(start):
     await client.advance(1)
     await client.ask_batch(query)
     assert await client.zones() == {"example.com.": 5}
+    await client.ask_batch(query)
+    await client.advance(1)
+    assert [line.get("omitted", 0) for line in lines_of(file.read_text())] == [0, 0, 0, 0, 5, 0]
 
 
 @pytest.mark.source  # only asyncio's own loop exposes its selector

@@ -231,6 +231,22 @@ def test_worker_reports_what_it_has_dropped_for_a_stalled_node():
     assert 50 < losses.index(True) == len(losses) - 1 < 100
 
 
+def test_log_samples_that_a_stalled_node_has_missed_are_counted():
+    samples = [Sample("udp", b"", None, b"", False, bytes(255), 1, 0, 0, 1)] * 64
+    logged = 0
+    unlogged = 0
+    with closing(SampleChannel()) as channel:
+        worker = WorkerChannel(channel.worker_end)
+        for burst in (200, 2):
+            for _ in range(burst):
+                worker.send(Report(logged=samples, unlogged=1))
+            while (received := channel.receive()) is not None:
+                logged += len(received.logged)
+                unlogged += received.unlogged
+                worker.send_backlog()
+    assert logged < unlogged == 202 * 65 - logged
+
+
 async def test_addresses_answers_and_watches_are_limited(tmp_path):
     async with forwarder(tmp_path, query_client_ipv4_bits=24) as site:
         await site.create_zone("many.", "".join(f"@ A 192.0.2.{number}\n" for number in range(9)))

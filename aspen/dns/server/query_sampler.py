@@ -230,6 +230,7 @@ class QuerySampler:
         self._needs_client = False
         self._needs_views = False
         self._logged: list[Sample] = []
+        self._unlogged = 0
         self._counted: list[Sample] = []
         self._matches: list[Match] = []
         self._next_report_s = now_s
@@ -293,7 +294,9 @@ class QuerySampler:
             # A countdown of 0 means that the last slot is due, -1 the slot before it, and so on.
             slot = count - 1 + self._datagrams_until_log
             self._datagrams_until_log += self._log_every
-            if self._log_budget > 0 and (reply := datagrams.reply(slot)):
+            if self._log_budget <= 0:
+                self._unlogged += 1
+            elif reply := datagrams.reply(slot):
                 self._log_budget -= 1
                 if name_end := _name_end(reply):
                     self._logged.append(
@@ -395,9 +398,12 @@ class QuerySampler:
                 matcher.thinner.skipped = 0
         has_uncounted = self._thinner.skipped > 0
         self._thinner.skipped = 0
-        if self._logged or self._counted or self._matches or has_uncounted or skipped:
-            report = Report(self._logged, self._counted, self._matches, has_uncounted, skipped)
+        if self._logged or self._counted or self._matches or has_uncounted or skipped or self._unlogged:
+            report = Report(
+                self._logged, self._counted, self._matches, has_uncounted, skipped, self._unlogged
+            )
             self._logged = []
+            self._unlogged = 0
             self._counted = []
             self._matches = []
             self._send(report)

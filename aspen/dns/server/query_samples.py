@@ -56,6 +56,8 @@ class Report(msgspec.Struct, array_like=True):
     """Whether some queries aren't in `counted`."""
     skipped: dict[int, int] = {}
     """For each watch, the number of queries that have passed its filter but aren't in `matches`."""
+    unlogged: int = 0
+    """The number of datagrams that were due for the log, but aren't in `logged`."""
     follows_loss: bool = False
     """Whether earlier reports have been lost."""
 
@@ -117,15 +119,21 @@ class WorkerChannel:
         self._socket = worker_end
         self._backlog: deque[bytes] = deque()
         self._backlog_bytes = 0
+        self._unlogged = 0
+        """The log's share of the dropped reports, which the next report takes over."""
 
     def read_filters(self) -> list[QueryFilter]:
         return _FILTERS_DECODER.decode(self._socket.recv(QUERY_MESSAGE_BYTES, socket.MSG_PEEK))
 
     def send(self, report: Report) -> None:
         if self._backlog_bytes < QUERY_BACKLOG_BYTES:
+            report.unlogged += self._unlogged
+            self._unlogged = 0
             self._enqueue(msgspec.msgpack.encode(report))
-        elif self._backlog[-1] is not _LOSS:
-            self._enqueue(_LOSS)
+        else:
+            self._unlogged += len(report.logged) + report.unlogged
+            if self._backlog[-1] is not _LOSS:
+                self._enqueue(_LOSS)
         self.send_backlog()
 
     def send_backlog(self) -> None:
