@@ -130,6 +130,7 @@ nav:
       - General:
           - Limits: reference/limits.md
           - Compatibility: reference/compatibility.md
+          - Feature levels: reference/feature-levels.md
           - Glossary: reference/glossary.md
   - Explanation:
       - Consistency: explanation/consistency.md

@@ -85,10 +85,13 @@ def test_guides_have_prerequisites_a_check_and_likely_failures():
             assert [line for line in text.splitlines() if line in headings] == headings, page.name
 
 
-def test_only_the_upgrade_guide_names_versions_and_feature_levels():
+def test_only_the_pages_about_upgrades_name_versions_and_feature_levels():
     names = "|".join(re.escape(release.name) for release in RELEASES)
     mention = re.compile(rf"(?<![\d.])(?:{names})(?!\.?\d)|\blevels?\s\d")
-    assert [page.name for page, text in DOCS.items() if mention.search(text)] == ["upgrade.md"]
+    assert {page.name for page, text in DOCS.items() if mention.search(text)} == {
+        "upgrade.md",
+        "feature-levels.md",
+    }
 
 
 def test_references_from_other_files_resolve():

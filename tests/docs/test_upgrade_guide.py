@@ -1,4 +1,4 @@
-"""Follows docs/how-to/upgrade.md on a machine with systemd, and compares the guide's tables with the code.
+"""Follows docs/how-to/upgrade.md on a machine with systemd, and checks the tables of feature levels.
 
 The guide's commands act on `aspen.service`. Two instances of `aspen@.service` stand in for the other
 machines. tests/released/test_upgrade.py tests the upgrades from all releases, under load.
@@ -27,6 +27,7 @@ from tests.support.waiting import wait_until
 
 PAGE = "how-to/upgrade.md"
 TEXT = (ROOT / "docs" / PAGE).read_text("utf-8")
+LEVELS_PAGE = (ROOT / "docs/reference/feature-levels.md").read_text("utf-8")
 (PREVIOUS,) = (release for release in RELEASES if f"upgrades a cluster from {release.name} to" in TEXT)
 OLD_SOURCE = "/srv/old"
 OLD_VERSION = f"{PREVIOUS.name}+unknown"
@@ -180,15 +181,15 @@ def test_switch_to_the_debian_package_and_back(request, site):
 
 
 def test_table_of_versions_matches_the_releases():
-    rows = re.findall(r"^\| (\d+\.\d+\.\d+) \| (\d+) \| (\d+) \|", TEXT, re.MULTILINE)
+    rows = re.findall(r"^\| (\d+\.\d+\.\d+) \| (\d+) \| (\d+) \|", LEVELS_PAGE, re.MULTILINE)
     documented = {(name, int(level), int(schema)) for name, level, schema in rows}
     assert documented >= {(each.name, each.level, each.schema) for each in RELEASES if "." in each.name}
     assert max(level for _, level, _ in documented) == LEVEL
-    assert f"`{PREVIOUS.commit[:7]}`" in TEXT
+    assert f"`{PREVIOUS.commit[:7]}`" in LEVELS_PAGE
 
 
 def test_table_of_features_has_every_level_and_zone_setting():
-    rows = re.findall(r"^\| (\d+) \| ([^|]+) \|", TEXT, re.MULTILINE)
+    rows = re.findall(r"^\| (\d+) \| ([^|]+) \|", LEVELS_PAGE, re.MULTILINE)
     assert {int(level) for level, _ in rows} == set(range(FIRST_LEVEL + 1, LEVEL + 1))
     for setting, needed in SETTING_LEVELS.items():
         assert [int(level) for level, features in rows if f"`{setting}`" in features] == [needed]
