@@ -693,6 +693,8 @@ class ClientOutcomeUnknown(ClientError):
     """A write was sent, but it is unknown whether it was applied.
 
     `idempotency_key` is set if the block of `idempotent_writes` can safely be run again with that key.
+    `is_resumable` is set if the operation needs no key, because a repeat does only what is still missing.
     """
 
     idempotency_key: str | None = None
+    is_resumable: bool = False

@@ -4,8 +4,8 @@
         await export(client, Path("dns"))
         report = await apply(client, Path("dns"), dry_run=True)
 
-`directory` and `cluster` each read a description, `core.plan` derives the steps between two of them, and
-`steps` makes one step.
+`directory` and `cluster` each read a description, `core.plan` derives the steps between two of them,
+`rehearsal` tries them in memory, and `steps` makes one step.
 """
 
 from aspen.apply.applying import apply

@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from aspen.apply.cluster import Cluster
-from aspen.apply.core.alias_chains import AliasChains
 from aspen.apply.core.description import Progress, Step, layer_name
 from aspen.apply.core.hidden_records import HiddenRecords
 from aspen.apply.core.plan import Goal, plan, unprotected_zones
@@ -23,6 +22,7 @@ from aspen.apply.core.review import (
 from aspen.apply.core.toml_text import format_value
 from aspen.apply.directory import Directory
 from aspen.apply.kinds import KINDS
+from aspen.apply.rehearsal import Rehearsal
 from aspen.apply.secret_values import Secrets
 from aspen.apply.steps import make_step, require_permission
 from aspen.client import NodeClient
@@ -30,7 +30,7 @@ from aspen.client.services import Services
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.export_marker import Destination
 from aspen.dns.zones.variant_name import ZoneName, split_view
-from aspen.errors import ClientError, ClientNotFound, HttpError, ZoneRuleError
+from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown, HttpError, ZoneRuleError
 from aspen.http.permissions import ALL_ZONES, zone_resource
 
 
@@ -42,6 +42,7 @@ async def apply(
     prune: bool = False,
     force: bool = False,
     publish: bool = False,
+    drift_only: bool = False,
     environment: Mapping[str, str] | None = None,
     on_plan: Callable[[ApplyReport], None] | None = None,
     progress: Progress | None = None,
@@ -49,11 +50,14 @@ async def apply(
     """Make the cluster match a directory, as `aspen apply` does.
 
     `environment` has the secrets, and defaults to that of the process. `on_plan` is called before any change.
+    `drift_only` is a dry run in which a difference that would need confirmation is a step like any other.
 
     Raises `ConfigError` for mistakes in the files. Raises `ClientError` if a request fails, with the code
     `needs_force` for a large deletion, or `changed_since` if a step would overwrite a later change.
     """
     progress = progress or (lambda *_: None)
+    if drift_only:
+        dry_run = force = publish = True
     files = Directory(directory)
     files.read_zone_files(progress)
     files.raise_mistakes()
@@ -63,17 +67,18 @@ async def apply(
     await secrets.compare(client, current)
     goal = Goal(current, files.description, prune=prune)
     _check_unreadable(files, goal, dry_run=dry_run)
-    _check_signing(files, goal)
+    if not drift_only:
+        _check_signing(files, goal)
     if not publish:
         _check_markers(files, goal)
         _check_publishing(files, goal)
     await _check_forwards(files, cluster, goal)
-    await _check_aliases(files, cluster, goal)
     for problem in (*find_problems(goal), *await _ask_node(cluster, goal)):
         files.report(problem)
     files.raise_mistakes()
 
     steps = plan(goal, secrets.changed, cluster.own_grants)
+    await _rehearse(files, Rehearsal(cluster, goal, steps), progress)
     _check_unnamed_zones(files, goal)
     await _check_hidden_records(files, cluster, goal, steps, publish=publish)
     files.raise_mistakes()
@@ -104,6 +109,8 @@ async def _run(
             warnings = await make_step(cluster, step, secrets)
         except ClientError as error:
             error.args = (f"stopped at step {done + 1} of {len(steps)}, `{report.steps[done]}`: {error}",)
+            if isinstance(error, ClientOutcomeUnknown):
+                error.is_resumable = True
             raise
         report.warnings += [text if step.name in text else f"{step.name}: {text}" for text in warnings]
     progress("making changes", len(steps), len(steps))
@@ -199,18 +206,10 @@ async def _check_hidden_records(
                 files.report(problem._replace(reason=f"{problem.reason}: {advice}"))
 
 
-async def _check_aliases(files: Directory, cluster: Cluster, goal: Goal) -> None:
-    chains = AliasChains(goal)
-    while True:
-        problems = list(chains.find_loops())
-        warnings = list(chains.find_private_targets())
-        if not chains.unread:
-            break
-        for name in sorted(chains.unread):
-            zone = await cluster.zone(name, records=True)
-            chains.add(name, zone.layers if zone else {})
-    files.warnings += warnings
-    for problem in problems:
+async def _rehearse(files: Directory, rehearsal: Rehearsal, progress: Progress) -> None:
+    await rehearsal.run(progress)
+    files.warnings += rehearsal.warnings
+    for problem in rehearsal.problems:
         files.report(problem)
 
 

@@ -45,7 +45,7 @@ from aspen.dns.zones.update_rules import normalize_rule
 from aspen.dns.zones.variant_name import ZoneName, check_view_name
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import AspenError, ConfigError, InputError
-from aspen.state.zones.commands import ZoneConfigure
+from aspen.state.zones.commands import ZoneConfigure, ZoneSetPrimaries
 from aspen.state.zones.validation import validate_zone_command
 from aspen.zones.secondary.admin import check_primaries
 from aspen.zones.signing.denial import parse_nsec3param
@@ -355,6 +355,7 @@ def _normalize_config(config: ZoneConfig) -> ZoneConfig:
     validate_zone_command(ZoneConfigure(ROOT, settings))
     if config.primaries:
         check_primaries(config.primaries)
+        validate_zone_command(ZoneSetPrimaries(ROOT, config.primaries))
     if config.member_query_acl:
         validate_zone_command(
             ZoneConfigure(ROOT, validate_zone_settings(ZoneSettings(query_acl=config.member_query_acl)))

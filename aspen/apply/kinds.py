@@ -6,6 +6,7 @@ Validation uses the node's own functions, so a value that passes is in the form 
 from __future__ import annotations
 
 import base64
+import time
 from abc import ABC, abstractmethod
 from datetime import UTC, datetime
 from typing import Any, ClassVar, Final, Generic, TypeVar
@@ -25,7 +26,7 @@ from aspen.dns.zones.views import ViewDefinition, normalize_view
 from aspen.errors import ClientNotFound, InputError
 from aspen.http.grants import GrantedAccess, check_subject, validate_access
 from aspen.http.permissions import ALL_ZONES, check_self_contained, validate_permissions
-from aspen.http.tokens import check_token_name
+from aspen.http.tokens import check_expiry, check_token_name
 from aspen.limits import TSIG_SECRET_MIN_BYTES
 from aspen.operations.checks import CheckConfig
 from aspen.operations.registry import check_label
@@ -175,7 +176,9 @@ class _Tokens(KindWithSecret[Token]):
         expires = value.expires
         if expires is not None and (expires.tzinfo is None or expires.timestamp() < 1):
             raise InputError("expires needs a time after 1970 with its offset, such as 2030-01-31T00:00:00Z")
-        expires = expires and expires.replace(microsecond=0)
+        if expires is not None:
+            expires = expires.replace(microsecond=0)
+            check_expiry(int(expires.timestamp()), int(time.time()))
         return name, Token(rights.read, tuple(sorted(rights.edit + rights.write)), rights.only, expires)
 
     def parse_secret(self, name: str, text: str) -> str:

@@ -89,9 +89,9 @@ def apply(
             directory,
             dry_run=dry_run,
             prune=prune,
-            # A difference that needs one of these options is drift like any other.
-            force=force or exit_code,
-            publish=publish or exit_code,
+            force=force,
+            publish=publish,
+            drift_only=exit_code,
             on_plan=show_plan,
             progress=_Progress(nodes),
         )

@@ -161,6 +161,10 @@ def _hint(error: AspenError) -> str:
             return "Pass the node's admin token in --token or ASPEN_ADMIN_TOKEN."
         case ClientCompareFailed():
             return _describe_current(error.current)
+        case ClientOutcomeUnknown(is_resumable=True):
+            return (
+                "This step may have been applied. Run the command again: it does only what is still missing."
+            )
         case ClientOutcomeUnknown(idempotency_key=str(key)):
             import shlex
 

@@ -330,13 +330,17 @@ def _secret_in_use(holder: str) -> HttpError:
     return HttpError(409, "secret_in_use", reason, details={"field": "secret"})
 
 
+def check_expiry(expires_s: int, now_s: int) -> None:
+    if expires_s > now_s + TOKEN_MAX_LIFETIME_S:
+        raise FieldError("expires_s", f"a token must expire within {TOKEN_MAX_LIFETIME_S} seconds, or never")
+
+
 def _expiry(body: NewToken | TokenChange, now_s: int) -> int:
     if not body.expires_s:
         return now_s + body.expires_in_s if body.expires_in_s else 0
     if body.expires_in_s:
         raise FieldError("expires_s", "expires_s and expires_in_s exclude each other")
-    if body.expires_s > now_s + TOKEN_MAX_LIFETIME_S:
-        raise FieldError("expires_s", f"a token must expire within {TOKEN_MAX_LIFETIME_S} seconds, or never")
+    check_expiry(body.expires_s, now_s)
     return body.expires_s
 
 

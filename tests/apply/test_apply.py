@@ -251,7 +251,10 @@ async def test_mistakes_that_depend_on_the_cluster_are_found_before_any_change(s
     with pytest.raises(ConfigError) as raised:
         await site.apply()
     places = sorted(Path(problem.partition(":")[0]).name for problem in raised.value.problems)
-    assert places == ["a.zone, line 4", "a.zone, line 5", *(f"dns.toml, line {n}" for n in (11, 3, 6, 7))]
+    assert places == ["a.zone, line 5", *(f"dns.toml, line {n}" for n in (11, 3, 6, 7))]
+    site.write(VIEW + ZONE)
+    with pytest.raises(ConfigError, match=r"a\.zone, line 4: .* itself"):
+        await site.apply(publish=True)
     assert await site.zones.views() == []
 
 
@@ -282,8 +285,11 @@ async def test_a_large_edit_fits_between_writes_to_ignored_names(site: Site, mon
             edit_node.reset_mock()
             await site.set(f"pc{len(prepared)}.dhcp", "A", "192.0.2.9")
 
-    monkeypatch.setattr(source, "_edit_node", edit_node)
-    monkeypatch.setattr(source, "_edit_zone", overtake)
+    async def observe() -> None:
+        monkeypatch.setattr(source, "_edit_node", edit_node)
+        monkeypatch.setattr(source, "_edit_zone", overtake)
+
+    after_the_plan(monkeypatch, observe)
     site.write(a=HEAD + "$GENERATE 1-2000 h$ A 192.0.2.1\n")
     assert await site.converge() == ["change records a.test."]
     assert prepared == [2000, 0]
@@ -299,9 +305,9 @@ async def test_alias_loops_across_zones_are_found_before_any_change(site: Site) 
     both = VIEW + ZONE + VARIANT + '[zones."b.test"]\nfile = "b.zone"\n'
     there, back = "x ALIAS Y.b.test.\n", "y ALIAS x.a.test.\n"
     site.write(both, a=HEAD + there, b=HEAD + back, inside="")
-    assert await places() == ["a.zone, line 4", "b.zone, line 4"]
+    assert await places() == ["b.zone, line 4"]
     site.write(both + 'variants.inside = "v.zone"', a=HEAD, b=HEAD, inside=there, v=back)
-    assert await places() == ["inside.zone, line 1", "v.zone, line 1"]
+    assert await places() == ["v.zone, line 1"]
     assert await site.zones.views() == []
 
     # The public ALIAS doesn't see the variant, so this is no loop.

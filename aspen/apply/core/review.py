@@ -1,4 +1,4 @@
-"""Finds what the cluster would refuse halfway through a plan, and what needs `--force`."""
+"""Finds the objects of a goal that don't fit together, and what needs `--force`."""
 
 from __future__ import annotations
 
@@ -8,12 +8,9 @@ from typing import Final, NamedTuple
 from aspen import limits
 from aspen.apply.core import narrowing, records
 from aspen.apply.core.description import Kind, Layer, Zone, ZoneConfig, layer_name
-from aspen.apply.core.plan import Goal, lineage, senders_that_move
-from aspen.apply.core.zone_text import by_name
-from aspen.dns.wire.name import name_from_text
+from aspen.apply.core.plan import Goal, senders_that_move
+from aspen.checks.core.config import ServiceCheck, validate_load
 from aspen.dns.zones.audience import audience
-from aspen.dns.zones.rules import ZoneRecord, check_delegation, check_target
-from aspen.dns.zones.source import RRsetKey, RRsets, check_source_node, to_node
 from aspen.dns.zones.tsig_keys import keys_named_by
 from aspen.dns.zones.variant_name import split_view
 from aspen.dns.zones.views import ViewDefinition, check_conflicts, check_totals
@@ -43,6 +40,7 @@ def find_problems(goal: Goal) -> Iterator[Problem]:
             yield Problem(
                 kind, goal.changes(kind)[-1][0], (), f"the cluster would have more than {limit} of these"
             )
+    yield from _total_problems(goal)
     catalogs = [name for name, zone in final_zones(goal).items() if zone.config.is_own_catalog]
     for name in catalogs[1:]:
         yield Problem(
@@ -51,17 +49,37 @@ def find_problems(goal: Goal) -> Iterator[Problem]:
     for name, zone in goal.wanted.zones.items():
         if reason := _role_problem(goal, name, zone):
             yield Problem("zone", name, (), reason)
-        if name not in goal.current.zones:
+        if name not in goal.current.zones or not goal.current.zones[name].config.primaries:
             for key in _undefined_keys(goal, (text.partition("#")[2] for text in zone.config.primaries)):
                 yield Problem("zone", name, ("primaries",), f"the TSIG key {key} is not defined")
-        existing = goal.current.zones[name].layers if name in goal.current.zones else {}
-        for view, (old, new) in goal.layers[name].items():
-            if old is not None and new is not None:
-                problems = list(_edit_problems(name, view, existing[view], old, new))
-                if not view:
-                    problems += _redirection_problems(goal, existing[view], old, new)
-                for rrset, reason in problems:
-                    yield Problem("records", layer_name(name, view), rrset, reason)
+
+
+def _total_problems(goal: Goal) -> Iterator[Problem]:
+    """Find the limits that several objects exceed together."""
+    if changed := [name for name, _, config in goal.changes("check") if config is not None]:
+        try:
+            validate_load(ServiceCheck(*item) for item in goal.objects["check"].items())
+        except InputError as error:
+            yield Problem("check", changed[-1], (), str(error))
+    zones = final_zones(goal)
+    consumed = [name for name, zone in zones.items() if zone.config.catalog and zone.config.primaries]
+    for names, limit, noun in (
+        (list(zones), limits.ZONES, "zones"),
+        (consumed, limits.CATALOGS_CONSUMED, "consumed catalogs"),
+    ):
+        if len(names) > limit:
+            yield Problem("zone", names[-1], (), f"the cluster would have more than {limit} {noun}")
+    aliases = [
+        (layer_name(name, view), key)
+        for name in sorted(zones, key=lambda name: bool(goal.layers.get(name)))
+        for view, layer in zones[name].layers.items()
+        for key, rrset in layer.rrsets.items()
+        if rrset.type == "ALIAS" and rrset.data
+    ]
+    if len(aliases) > limits.ALIASES:
+        yield Problem(
+            "records", *aliases[-1], f"the cluster would have more than {limits.ALIASES} ALIAS records"
+        )
 
 
 def _undefined_keys(goal: Goal, names: Iterable[str]) -> list[str]:
@@ -140,46 +158,6 @@ def _role_problem(goal: Goal, name: str, zone: Zone) -> str:
 def _is_unfinished_catalog(name: str, zone: Zone) -> bool:
     rrsets = zone.layers.get("", Layer({})).rrsets
     return len(rrsets) == _EMPTY_CATALOG_RRSETS and (f"version.{name}", "TXT") in rrsets
-
-
-def _edit_problems(
-    zone: str, view: str, current: Layer, old: RRsets, new: RRsets
-) -> Iterator[tuple[RRsetKey, str]]:
-    """An edit has stricter rules than an import, and must fit in with the records of others."""
-    apex = name_from_text(zone)
-    of_others = by_name(rrset for key, rrset in current.rrsets.items() if key not in old)
-    wanted = by_name(new.values())
-    for key in sorted(records.changed_keys(old, new) & new.keys()):
-        rrset = new[key]
-        owner = name_from_text(rrset.name)
-        node = to_node([*wanted[rrset.name], *of_others.get(rrset.name, ())])
-        try:
-            check_source_node(owner, node, apex, is_variant=bool(view))
-            if rrset.data and not view:
-                check_delegation(owner, node, apex)
-                for rdata in node[rrset.rrtype].rdatas:
-                    check_target(ZoneRecord(owner, rrset.rrtype, rrset.ttl, rdata), apex)
-        except InputError as error:
-            yield key, f"{error}; the name has ignored records" if rrset.name in of_others else str(error)
-
-
-def _redirection_problems(
-    goal: Goal, current: Layer, old: RRsets, new: RRsets
-) -> Iterator[tuple[RRsetKey, str]]:
-    """A new CNAME or DNAME must leave room for the records that no file lists."""
-    added = {
-        key for key, rrset in new.items() if rrset.type in ("CNAME", "DNAME") and rrset.data
-    } - old.keys()
-    if not added:
-        return
-    children = {name for name, rrtype in current.maintained if rrtype == "NS" and _keeps_config(goal, name)}
-    for name, rrtype in sorted(added):
-        if name in children:
-            yield (name, rrtype), f"{name} is delegated to a zone of the cluster, so it can't have a {rrtype}"
-    ignored = {rrset.name for key, rrset in current.rrsets.items() if key not in old and rrset.data}
-    below = {(above, "DNAME"): name for name in sorted(children | ignored) for above in lineage(name)[1:]}
-    for key in sorted(added & below.keys()):
-        yield key, f"a DNAME can't have names below it, but the cluster has {below[key]}"
 
 
 def large_deletions(goal: Goal) -> Iterator[str]:

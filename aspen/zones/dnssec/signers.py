@@ -209,7 +209,8 @@ class OfflineSigner(Signer):
     async def change(self, change: KeyRingUpdate) -> bool:
         return await self._changes.signing.renew_signatures(self.apex, change=change)
 
-    async def sign(self, policy: PolicyChange, change: KeyRingUpdate) -> None:
+    async def prepare(self, policy: PolicyChange) -> None:
+        """Delegate the zone's children, and check that its name and records allow signing."""
         apex = self.apex
         zones = self._zones
         with zones.existing(apex) as zone:
@@ -223,6 +224,11 @@ class OfflineSigner(Signer):
             raise ZoneError.RuleBroken(reason, rule=rejection.rule)
         with zones.existing(apex) as zone:
             await self._check_children_delegated(zone)
+
+    async def sign(self, policy: PolicyChange, change: KeyRingUpdate) -> None:
+        apex = self.apex
+        zones = self._zones
+        await self.prepare(policy)
         if policy.algorithm is not None and self.is_shared():
             raise ZoneError.RuleBroken(
                 "another provider also signs the zone, and all must use one algorithm (RFC 8901 §5): remove "

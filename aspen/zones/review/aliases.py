@@ -11,6 +11,7 @@ from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.state.zones.aliases import Alias
+from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone, first_variant
 from aspen.zones.aliases.reader import TYPE
 from aspen.zones.lookup.audiences import Addresses, AudienceLookup, Clients, Group, stored_zones
@@ -79,28 +80,36 @@ def _describe_difference(alias: Alias, group: Group | None, answer: Addresses) -
     )
 
 
+def private_source(lookup: AudienceLookup, target: bytes) -> tuple[bytes, LmdbZone] | None:
+    """Return the first name on the way to a target's addresses that fewer clients may see, and its zone."""
+    for name, zone in lookup.possible_zones(target):
+        is_service = is_service_name(name, zone.apex) and not zone.node(name)
+        if lookup.is_private(zone) and (not is_service or zone.settings.include_generated):
+            return name, zone
+    return None
+
+
 def _check_privacy(subject: Subject, alias: Alias, lookup: AudienceLookup) -> ZoneFinding | None:
     target = alias.canonical_target
-    for name, zone in lookup._replace(redirects=subject.redirects).possible_zones(target):
-        is_service = is_service_name(name, zone.apex) and not zone.node(name)
-        if not lookup.is_private(zone) or (is_service and not zone.settings.include_generated):
-            continue
-        is_hidden = lookup.is_hidden(zone)
-        if is_hidden and not subject.reader.may_read(ZoneName(zone.apex)):
-            return None
-        source = f"{name_to_text(zone.apex)}, which fewer clients may see"
-        if name_to_text(zone.apex) in alias.approved:
-            rule = "alias-publishes"
-            reason = f"the ALIAS publishes addresses from {source}"
-            if is_hidden:
-                reason += ", whenever the other clients find nothing at its target"
-        else:
-            rule = "alias-private"
-            reason = f"the ALIAS gets no addresses from {source}: somebody who may read it must set the ALIAS"
-            if name not in dict(lookup.possible_zones(target)):  # Another server's CNAME can't be approved.
-                reason = (
-                    f"the target leads into {source}, so the ALIAS gets at most the resolver's routable "
-                    f"addresses: somebody who may read that zone must set the ALIAS to {name_to_text(name)}"
-                )
-        return ZoneFinding("warning", name_to_text(alias.owner), TYPE, rule, reason)
-    return None
+    found = private_source(lookup._replace(redirects=subject.redirects), target)
+    if found is None:
+        return None
+    name, zone = found
+    is_hidden = lookup.is_hidden(zone)
+    if is_hidden and not subject.reader.may_read(ZoneName(zone.apex)):
+        return None
+    source = f"{name_to_text(zone.apex)}, which fewer clients may see"
+    if name_to_text(zone.apex) in alias.approved:
+        rule = "alias-publishes"
+        reason = f"the ALIAS publishes addresses from {source}"
+        if is_hidden:
+            reason += ", whenever the other clients find nothing at its target"
+    else:
+        rule = "alias-private"
+        reason = f"the ALIAS gets no addresses from {source}: somebody who may read it must set the ALIAS"
+        if name not in dict(lookup.possible_zones(target)):  # Another server's CNAME can't be approved.
+            reason = (
+                f"the target leads into {source}, so the ALIAS gets at most the resolver's routable "
+                f"addresses: somebody who may read that zone must set the ALIAS to {name_to_text(name)}"
+            )
+    return ZoneFinding("warning", name_to_text(alias.owner), TYPE, rule, reason)

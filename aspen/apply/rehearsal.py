@@ -1,0 +1,291 @@
+"""Makes the steps of a plan in a scratch cluster, to learn which ones the real cluster would refuse.
+
+A node's dry run can't tell that, because a step depends on those before it, and a plan's token may not write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from aspen import limits
+from aspen.apply.cluster import Cluster
+from aspen.apply.core.description import Progress, Step, Zone, layer_name
+from aspen.apply.core.plan import Goal, lineage
+from aspen.apply.core.review import Problem, known_views
+from aspen.apply.scratch import ScratchCluster, aliases_of
+from aspen.dns.wire.name import name_to_text
+from aspen.dns.zones.record_input import zone_name_from_text
+from aspen.dns.zones.source import RRsetKey, RRsets, by_key
+from aspen.dns.zones.views import ViewDefinition
+from aspen.errors import AspenError
+from aspen.zones.lookup.audiences import Clients
+from aspen.zones.review.aliases import private_source
+
+
+class Rehearsal:
+    def __init__(self, cluster: Cluster, goal: Goal, steps: Sequence[Step]) -> None:
+        self._cluster = cluster
+        self._goal = goal
+        self._steps = steps
+        self._scratch = ScratchCluster()
+        self._copied: dict[str, Zone] = {}
+        self.problems: list[Problem] = []
+        self.warnings: list[str] = []
+
+    async def run(self, progress: Progress) -> None:
+        await self._read_changed_zones()
+        await self._read_alias_targets()
+        try:
+            await self._copy_cluster()
+        except AspenError as error:  # The run may be the very one that repairs such records.
+            self.warnings.append(
+                "mistakes may show only at their step, and no ALIAS was checked for a private target, "
+                f"because the cluster's zones can't be copied: {error}"
+            )
+            return
+        failed: set[str] = set()
+        for done, step in enumerate(self._steps):
+            progress("checking the plan", done, len(self._steps))
+            zone = _zone_of(step)
+            if zone in failed:  # Its later steps would only fail as a consequence.
+                continue
+            known = len(self.problems)
+            try:
+                await self._make(step)
+            except AspenError as error:
+                self.problems.append(_problem_in_table(step, error))
+            if zone and len(self.problems) > known:
+                failed.add(zone)
+        self.warnings += self._private_targets()
+
+    def _private_targets(self) -> Iterator[str]:
+        """Describe each ALIAS that the run allows to publish. One that keeps its target gains no approval."""
+        clients = Clients(self._scratch.zones)
+        for zone, layers in self._goal.layers.items():
+            for view, (old, new) in layers.items():
+                layer = layer_name(zone, view)
+                targets = {alias.owner: alias.canonical_target for alias in aliases_of(layer, old or {})}
+                for alias in aliases_of(layer, new or {}):
+                    if targets.get(alias.owner) == alias.canonical_target:
+                        continue
+                    if found := private_source(clients.lookup_for(alias), alias.canonical_target):
+                        _, source = found
+                        yield (
+                            f"{layer}: the ALIAS at {name_to_text(alias.owner)} will publish addresses "
+                            f"from {name_to_text(source.apex)}, which fewer clients may see"
+                        )
+
+    # --- the zones that matter ----------------------------------------------------------------
+
+    async def _read(self, name: str) -> None:
+        zone = self._goal.current.zones.get(name)
+        if zone is None or name in self._copied:
+            return
+        if complete := zone if zone.layers else await self._cluster.zone(name, records=True):
+            self._copied[name] = complete
+
+    async def _read_changed_zones(self) -> None:
+        """Also read the zones that delegate them, and those that they delegate."""
+        current = self._goal.current.zones
+        changed = set(filter(None, map(_zone_of, self._steps)))
+        delegating = {name for name, zone in current.items() if _has_delegations(zone)}
+        delegating |= {step.name for step in self._steps if step.kind == "signing"}
+        parents = delegating & changed
+        names = changed | {name for name in current if not parents.isdisjoint(lineage(name))}
+        for step in self._steps:
+            if step.kind == "zone" and not delegating.isdisjoint(lineage(step.name)):
+                names.update(lineage(step.name))
+        for name in sorted(names):
+            await self._read(name)
+
+    async def _read_alias_targets(self) -> None:
+        """Read every zone to which a new ALIAS could lead. Only the lookup knows where it does lead."""
+        written = (_written(step) for step in self._steps)
+        pending = _enclosing_names(written, ("ALIAS",))
+        seen: set[str] = set()
+        while pending:
+            name = pending.pop()
+            seen.add(name)
+            await self._read(name)
+            for zone in filter(None, (self._copied.get(name), self._goal.wanted.zones.get(name))):
+                layers = (layer.rrsets for layer in zone.layers.values())
+                pending |= _enclosing_names(layers, ("ALIAS", "CNAME", "DNAME")) - seen
+                # A DNAME can also lead into a zone below its target.
+                if below := _targets((layer.rrsets for layer in zone.layers.values()), ("DNAME",)):
+                    others = {*self._goal.current.zones, *self._goal.wanted.zones} - seen
+                    pending |= {other for other in others if not below.isdisjoint(lineage(other))}
+
+    async def _copy_cluster(self) -> None:
+        current = self._goal.current
+        scratch = self._scratch
+        # A restored variant may have outlived its view.
+        views = {view: ViewDefinition() for zone in self._copied.values() for view in zone.layers if view}
+        for name, definition in (views | current.objects.get("view", known_views(self._goal))).items():
+            await scratch.set_view(name, definition)
+        for name, forward in current.of("forward").items():
+            await scratch.set_forward(name, forward)
+        reach = _Reach(self._goal, self._steps)
+        later: dict[str, RRsets] = {}
+        for name, zone in self._copied.items():
+            for view, layer in zone.layers.items():
+                rrsets = layer.rrsets if view else reach.select(name, layer.rrsets)
+                hidden = later[layer_name(name, view)] = self._below_rules(zone, rrsets)
+                if not layer.is_automatic:
+                    first = {key: rrsets[key] for key in rrsets if key not in hidden}
+                    await scratch.load(layer_name(name, view), zone.config, first)
+        for name, zone in self._copied.items():
+            if _has_delegations(zone):
+                await scratch.delegate_children(name)
+            if _is_signed_here(zone):
+                await scratch.sign(name)
+        for name, rrsets in later.items():
+            if rrsets:
+                await scratch.edit(name, {}, rrsets)
+        for name, zone in self._copied.items():
+            for view, layer in zone.layers.items():
+                scratch.approve(layer_name(name, view), layer.rrsets)
+
+    def _below_rules(self, zone: Zone, rrsets: RRsets) -> RRsets:
+        """Return the records that would have prevented a rule's delegation, had they been there first."""
+        cuts = _delegated_names(zone) - self._goal.current.zones.keys()
+        return {key: rrsets[key] for key in rrsets if cuts and not cuts.isdisjoint(lineage(key[0]))}
+
+    # --- steps --------------------------------------------------------------------------------
+
+    async def _make(self, step: Step) -> None:
+        scratch = self._scratch
+        match step.kind:
+            case "view":
+                await scratch.set_view(step.name, step.after or ViewDefinition())
+            case "forward":
+                await scratch.set_forward(step.name, step.after)
+            case "signing" if step.after is not None:
+                await scratch.check_signing(step.name, step.after)
+            case "zone" | "records" if step.after is None:
+                if step.before is not None:
+                    await scratch.delete(step.name)
+            case "records":
+                await self._edit(step.name, step.before or {}, step.after)
+            case "zone" if step.before is None:
+                await self._create(step)
+            case "zone" if step.after.primaries and not step.before.primaries:
+                await scratch.delete(step.name)
+                await self._create(step)
+            case "zone":
+                await scratch.configure(step.name, step.after)
+
+    async def _create(self, step: Step) -> None:
+        """An import would only skip an invalid ALIAS, so an edit adds them."""
+        rrsets = _written(step).values()
+        await self._scratch.load(
+            step.name, step.after, by_key(each for each in rrsets if each.type != "ALIAS")
+        )
+        if aliases := by_key(each for each in rrsets if each.type == "ALIAS"):
+            await self._edit(step.name, {}, aliases)
+
+    async def _edit(self, name: str, before: RRsets, after: RRsets) -> None:
+        """A refusal needn't name a record. To find it, delete the old ones, and add the new ones in parts."""
+        try:
+            await self._scratch.edit(name, before, after)
+        except AspenError:
+            known = len(self.problems)
+            required = {key: before[key] for key in ((name, "SOA"), (name, "NS")) if key in before}
+            await self._scratch.edit(name, {key: before[key] for key in before if key not in required}, {})
+            await self._bisect(name, required, after, list(after))
+            if len(self.problems) == known:  # Only the edit as a whole is at fault.
+                raise
+
+    async def _bisect(self, name: str, before: RRsets, after: RRsets, keys: list[RRsetKey]) -> None:
+        if not keys or len(self.problems) >= limits.ZONE_FILE_ERRORS:
+            return
+        old, new = ({key: rrsets[key] for key in keys if key in rrsets} for rrsets in (before, after))
+        try:
+            await self._scratch.edit(name, old, new)
+        except AspenError as error:
+            if middle := len(keys) // 2:
+                await self._bisect(name, before, after, keys[:middle])
+                await self._bisect(name, before, after, keys[middle:])
+            else:
+                reason = error.message.summary + self._unlisted_records(name, keys[0])
+                self.problems.append(Problem("records", name, keys[0], reason))
+
+    def _unlisted_records(self, name: str, key: RRsetKey) -> str:
+        """Mention what else is at a name, if its file doesn't show that."""
+        apex, view = zone_name_from_text(name)
+        zone = name_to_text(apex)
+        owner, _ = key
+        if owner != zone and (owner in self._goal.current.zones or owner in self._goal.wanted.zones):
+            return "; the name is delegated to a zone of the cluster"
+        old, _ = self._goal.layers[zone][view]
+        ignored = () if old is None else self._copied[zone].layers[view].rrsets.keys() - old.keys()
+        return "; the name has ignored records" if any(other == owner for other, _ in ignored) else ""
+
+
+class _Reach:
+    """The records that can affect a plan. A small edit must not cost a copy and a signing of a large zone."""
+
+    def __init__(self, goal: Goal, steps: Sequence[Step]) -> None:
+        written = {key for step in steps for key in _written(step)}
+        removed = {key for step in steps if step.kind == "records" for key in step.before or ()}
+        self._names = {owner for owner, _ in written | removed} | _targets(map(_written, steps), ("NS",))
+        self._looks_up_names = any(rrtype == "ALIAS" for _, rrtype in written)
+        self._dnames = {owner for owner, rrtype in written if rrtype == "DNAME"}
+        rules = (*goal.current.of("forward"), *goal.wanted.of("forward"))
+        suffixes = (name_to_text(zone_name_from_text(rule).apex) for rule in rules)
+        self._cuts = {*goal.current.zones, *goal.wanted.zones, *suffixes}
+
+    def select(self, zone: str, rrsets: RRsets) -> RRsets:
+        if self._looks_up_names:
+            return rrsets
+        names = {owner for owner, rrtype in rrsets if rrtype in ("NS", "DNAME", "ALIAS")}
+        names |= _targets([rrsets], ("NS",))
+        # Comparing text may select a few more names, which does no harm.
+        subtrees = (*self._dnames, *(cut for cut in self._cuts if cut != zone and cut.endswith(zone)))
+        return by_key(
+            rrset
+            for rrset in rrsets.values()
+            if rrset.name in names or rrset.name in self._names or rrset.name.endswith(subtrees)
+        )
+
+
+def _zone_of(step: Step) -> str:
+    is_for_zone = step.kind in ("zone", "records", "signing")
+    return name_to_text(zone_name_from_text(step.name).apex) if is_for_zone else ""
+
+
+def _problem_in_table(step: Step, error: AspenError) -> Problem:
+    reason = error.message.summary
+    if step.kind == "signing":
+        return Problem("zone", step.name, ("dnssec",), reason)
+    if step.kind == "records":
+        view = zone_name_from_text(step.name).view
+        return Problem("zone", _zone_of(step), ("variants", view) if view else ("file",), reason)
+    return Problem(step.kind, step.name, (), reason)
+
+
+def _written(step: Step) -> RRsets:
+    if step.kind == "records":
+        return step.after or {}
+    return step.layers[""].rrsets if step.layers and step.before is None else {}
+
+
+def _targets(layers: Iterable[RRsets], types: Sequence[str]) -> set[str]:
+    rrsets = (rrset for layer in layers for rrset in layer.values() if rrset.type in types)
+    return {target.lower() for rrset in rrsets for target in rrset.data}
+
+
+def _enclosing_names(layers: Iterable[RRsets], types: Sequence[str]) -> set[str]:
+    return {name for target in _targets(layers, types) for name in lineage(target)}
+
+
+def _is_signed_here(zone: Zone) -> bool:
+    return zone.config.has_source and (zone.has_signatures or zone.signing is not None)
+
+
+def _has_delegations(zone: Zone) -> bool:
+    """The cluster's delegations outlast the signatures."""
+    return _is_signed_here(zone) or bool(_delegated_names(zone))
+
+
+def _delegated_names(zone: Zone) -> set[str]:
+    return {owner for layer in zone.layers.values() for owner, rrtype in layer.maintained if rrtype == "NS"}

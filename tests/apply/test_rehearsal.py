@@ -1,0 +1,154 @@
+"""What a node would refuse in mid-run is reported with its line, before anything is changed."""
+
+from __future__ import annotations
+
+import random
+from itertools import count
+from typing import Any
+from unittest.mock import AsyncMock, patch
+
+import pytest
+
+from aspen.apply import applying
+from aspen.errors import ClientError, ConfigError, InputError
+from tests.apply.test_apply import HEAD, VARIANT, VIEW, ZONE, Site, other, site
+from tests.support.tiers import seeds
+
+__all__ = ["other", "site"]
+
+SIGNED = 'dnssec.parents = ["127.0.0.1:5399"]\n'
+PRIVATE = 'views = ["inside"]\n'
+CHILD = '[zones."x.sub.a.test"]\nfile = "b.zone"\n'
+SECOND = '[zones."b.test"]\nfile = "b.zone"\n'
+RULE = '[forwards."{}"]\nservers = ["127.0.0.1:5399"]\n'
+LONG_NAME = ".".join(["x" * 60] * 4)
+LOOP = {"a": HEAD + "x ALIAS y.b.test."}
+
+
+async def mistakes(site: Site) -> list[str]:
+    with pytest.raises(ConfigError) as raised:
+        await site.apply(dry_run=True, force=True, publish=True)
+    return [problem.removeprefix(f"{site.path}/") for problem in raised.value.problems]
+
+
+async def refusal_by_node(site: Site) -> str:
+    with patch.object(applying, "_rehearse", AsyncMock()):
+        try:
+            report = await site.apply(force=True, publish=True)
+        except ClientError as error:
+            return str(error)
+    return next((warning for warning in report.warnings if "was skipped" in warning), "")
+
+
+@pytest.mark.parametrize(
+    ("toml", "added", "files", "place"),
+    [
+        (SIGNED + CHILD, "", {"inside": "a TXT a\nx.sub CNAME a\nz TXT z"}, "inside.zone, line 2"),
+        (SIGNED + CHILD + PRIVATE, "", {"inside": "x.sub CNAME a"}, "inside.zone, line 1"),
+        (SIGNED + CHILD, "", {"inside": "x.sub TYPE65411 \\# 0"}, "inside.zone, line 1"),
+        (SIGNED + CHILD, "", {"inside": f"x.sub DS 1 13 2 {'ab' * 32}"}, "inside.zone, line 1"),
+        (SIGNED + RULE.format("ad.a.test..inside"), "", {"inside": "ad CNAME a"}, "inside.zone, line 1"),
+        (SIGNED, CHILD, {"a": HEAD + "sub DNAME example.net."}, "a.zone, line 4"),
+        ("", SIGNED + CHILD, {"a": HEAD + "x.sub CNAME example.net."}, "dns.toml, line 6"),
+        (
+            "",
+            f'[zones."{LONG_NAME}"]\nfile = "b.zone"\n{SIGNED}dnssec.denial = "nsec3"',
+            {},
+            "dns.toml, line 8",
+        ),
+        ("", "", {"a": HEAD + "@ MX 1 192.0.2.1."}, "a.zone, line 4"),
+        ("", "", {"a": HEAD + ".".join(["\\000" * 60] * 3) + " ALIAS x"}, "a.zone, line 4"),
+        (SECOND + RULE.format("b.test"), "", LOOP, "a.zone, line 4"),
+        (SECOND + 'query_acl = ["10.0.0.0/8"]', "", LOOP, "a.zone, line 4"),
+        (SECOND + PRIVATE, "", LOOP, "a.zone, line 4"),
+        (SECOND + PRIVATE, "", {"inside": "x ALIAS y.b.test."}, "inside.zone, line 1"),
+    ],
+    ids=count(),
+)
+async def test_a_refusal_is_found_first(site: Site, toml: str, added: str, files: Any, place: str) -> None:
+    toml = VIEW + ZONE + VARIANT + toml
+    site.write(toml, a=HEAD, b=HEAD.replace("hostmaster", "h.") + "y ALIAS x.a.test.", inside="")
+    await site.apply()
+    site.write(toml + added, **files)
+    assert [text.partition(":")[0] for text in await mistakes(site)] == [place]
+    assert "stopped at step" in await refusal_by_node(site)
+
+
+@pytest.mark.parametrize("seed", seeds(2, nightly=60))
+async def test_the_rehearsal_agrees_with_the_node(site: Site, seed: int) -> None:
+    generator = random.Random(seed)
+    zones = ["a.test", "x.a.test", "y.x.a.test", "b.test"]
+
+    def records(*more: str) -> str:
+        lines = []
+        for name in generator.sample(["x", "y", "*"], generator.randrange(3)):
+            target = f"{generator.choice('xy')}.{generator.choice(zones)}."
+            types = ["ALIAS", "ALIAS", "CNAME", "TXT", *(() if name == "*" else ("DNAME", "NS"))]
+            lines.append(f"{name} {generator.choice([*(f'{each} {target}' for each in types), *more])}\n")
+        return "".join(lines)
+
+    signed = generator.sample(zones, 2)
+    for _ in range(6):
+        toml = VIEW + RULE.format(f"y.{generator.choice(zones)}..inside")
+        for zone in generator.sample(zones, 3):
+            toml += f'[zones."{zone}"]\nfile = "{zone}.zone"\nvariants.inside = "v.{zone}.zone"\n'
+            toml += generator.choice(["", "", PRIVATE]) + (SIGNED if zone in signed else "")
+            site.write(toml, **{zone: HEAD + records(), f"v.{zone}": records("TYPE65411 \\# 0")})
+        problems = ""
+        try:
+            await site.apply(dry_run=True, force=True, publish=True)
+        except ConfigError as error:
+            problems = str(error)
+        refusal = await refusal_by_node(site)
+        assert bool(refusal) == bool(problems), refusal or problems
+
+
+@pytest.mark.source
+async def test_limits_that_several_objects_exceed(site: Site, monkeypatch: Any) -> None:
+    for limit in ("CHECK_ADDRESSES", "CATALOGS_CONSUMED", "ALIASES"):
+        monkeypatch.setattr(f"aspen.limits.{limit}", 1)
+    for table, reason in (
+        ('[checks.c{0}]\ncheck = "tcp:5399"\naddresses = ["192.0.2.{0}"]\n', "would check 2 addresses"),
+        ('[zones.c{}]\ncatalog = true\nprimaries = ["127.0.0.1:5399"]\n', "consumed catalogs"),
+        ('[zones.z{}]\nfile = "a.zone"\n', "ALIAS records"),
+    ):
+        site.write(table.format(1) + table.format(2), a=HEAD + "x ALIAS y")
+        (mistake,) = await mistakes(site)
+        assert ", line 4: " in mistake
+        assert reason in mistake
+
+
+async def test_zones_that_cannot_be_copied_cause_a_warning(site: Site, monkeypatch: Any) -> None:
+    site.write(ZONE, a=HEAD)
+    await site.apply()
+    site.write(a=HEAD + "x TXT x")
+    monkeypatch.setattr("aspen.apply.scratch.ScratchCluster.load", AsyncMock(side_effect=InputError("why")))
+    (warning,) = (await site.apply()).warnings
+    assert warning.endswith("can't be copied: why")
+    assert await site.data("x", "TXT") == ['"x"']
+
+
+async def test_values_that_a_node_refuses(site: Site) -> None:
+    site.write(ZONE, a=HEAD)
+    await site.apply()
+    for toml in (
+        '[tokens.ci]\nexpires = 9999-01-01T00:00:00Z\nread = ["zone:*"]\nsecret_env = "TOKEN_CI"',
+        f'[zones."b.test"]\nprimaries = {[f"127.0.0.1:{5000 + port}" for port in range(500)]}',
+        '[zones."a.test"]\nprimaries = ["127.0.0.1:5399#undefined"]',
+    ):
+        site.write(toml)
+        (mistake,) = await mistakes(site)
+        assert mistake.startswith("dns.toml, line 2: ")
+
+
+async def test_a_private_target_is_found_behind_a_secondary_zone(site: Site, other: Site) -> None:
+    other.write(
+        '[zones."c.test"]\nfile = "c.zone"\ntransfer_acl = ["127.0.0.1"]', c=HEAD + "x CNAME y.b.test."
+    )
+    await other.apply()
+    secondary = '[zones."c.test"]\nprimaries = ["{}:{}"]\n'.format(*other.node.dns.address)
+    site.write(VIEW + secondary + SECOND + PRIVATE, b=HEAD + "y A 10.0.0.1")
+    await site.apply()
+    site.write(ZONE, a=HEAD + "x ALIAS x.c.test.")
+    (warning,) = (await site.apply(dry_run=True)).warnings
+    assert "x.a.test. will publish addresses from b.test." in warning
