@@ -73,11 +73,7 @@ def judge(
     answered = [answer for answer in outside if not answer.failure]
     for answer in (*answered, *local):
         if (usable := _usable_ds(answer)) and not trusted_tags(apex, dnskeys, answer):
-            tag = int.from_bytes(min(usable)[:_ALGORITHM_OFFSET], "big")
-            reason = (
-                f"{answer.server} has the DS of another key ({tag}), and none of a key that signs the zone"
-            )
-            return ChainStatus("bogus", reason)
+            return ChainStatus("bogus", f"{answer.server} has {_describe_wrong_ds(usable, dnskeys)}")
     deciding = answered if parents.has_outside else local
     if not deciding:
         if outside:
@@ -105,6 +101,14 @@ def _usable_ds(answer: ServerAnswer) -> list[bytes]:
     known = [ds for ds in answer.rdatas if ds[_ALGORITHM_OFFSET] in _VALIDATED_ALGORITHMS]
     strong = [ds for ds in known if ds[_DIGEST_TYPE_OFFSET] in _STRONG_DIGESTS]
     return strong or [ds for ds in known if ds[_DIGEST_TYPE_OFFSET] == _SHA1]
+
+
+def _describe_wrong_ds(records: Collection[bytes], dnskeys: Collection[bytes]) -> str:
+    """A record that has the right key tag but doesn't match was most likely mistyped at the registrar."""
+    tags = {int.from_bytes(ds[:_ALGORITHM_OFFSET], "big") for ds in records}
+    if own_tags := tags & {key_tag(key) for key in dnskeys}:
+        return f"a DS record for key {min(own_tags)} with a wrong algorithm or digest"
+    return f"the DS of another key ({min(tags)}), and none of a key that signs the zone"
 
 
 def describe_bogus(apex: bytes, status: ChainStatus) -> Message:

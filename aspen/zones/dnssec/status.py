@@ -296,7 +296,10 @@ def _describe_chain_of_trust(signers: Signers, apex: bytes, ring: KeyRing) -> st
     if (parent := _parent_to_sign(signers, apex, ring)) is not None:
         return f"Validators trust the zone once you run `aspen zone secure {name_to_text(parent)}`."
     rollover = ring.rollover_at(Stage.LEAVE, Stage.SETTLE, Stage.JOIN)
-    return "" if rollover is None else _describe_rollover(name_to_text(apex), rollover, ring.may_have_ds)
+    if rollover is None:
+        return ""
+    has_ds = ChainStatuses(signers.changes.zones).of(apex).state == "secure"
+    return _describe_rollover(name_to_text(apex), rollover, has_ds or ring.may_have_ds)
 
 
 def _describe_key_rollover(zone: ZoneReader, ring: KeyRing, rollover: Rollover, now_s: int) -> str:

@@ -179,3 +179,20 @@ async def test_wrong_ds_is_reported_everywhere(zone_node, parent):
     parent.rcode = SERVFAIL
     assert (await aspen("dnssec", ZONE, "--check-parent"))[2].startswith("chain: unknown since ")
     assert (await aspen("check", ZONE))[0] == 0
+
+
+async def test_mistyped_ds_is_not_blamed_on_another_key(zone_node, parent):
+    await aspen("secure", ZONE, "--parent", parent.address)
+    tag, algorithm, digest_type, digest = json.loads((await aspen("ds", ZONE, "--json"))[1])["ds"].split()
+    for mistyped in (f"{tag} {algorithm} {digest_type} {digest[::-1]}", f"{tag} 8 {digest_type} {digest}"):
+        parent.records[f"{ZONE}.", "DS"] = [mistyped]
+        _, stdout, _ = await aspen("dnssec", ZONE, "--check-parent")
+        assert f"has a DS record for key {tag} with a wrong algorithm or digest" in stdout
+
+
+async def test_ds_that_was_submitted_early_may_stay(zone_node, parent):
+    await aspen("secure", ZONE, "--parent", parent.address)
+    parent.records[f"{ZONE}.", "DS"] = [json.loads((await aspen("ds", ZONE, "--json"))[1])["ds"]]
+    _, stdout, stderr = await aspen("dnssec", ZONE, "--check-parent")
+    assert stderr.startswith("chain: secure")
+    assert "already, leave it there" in stdout
