@@ -89,6 +89,7 @@ def test_dynamic_update_commands(request, machines):
     challenge = "_acme-challenge.example.com 60 TXT proof"
     laptop = f"laptop.hosts.example.com 60 A {CLIENT}"
     assert may_add("certbot.key", challenge)
+    assert may_add("certbot.key", "_acme-challenge.www.example.com 60 TXT proof")
     assert not may_add("certbot.key", laptop)
     assert may_add("laptop.key", laptop)
     assert not may_add("laptop.key", challenge)
