@@ -7,7 +7,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from aspen.apply.cluster import Cluster
-from aspen.apply.core.description import Progress, Step, layer_name
+from aspen.apply.core.description import Layer, Progress, Step, layer_name
+from aspen.apply.core.dormant_aliases import DormantAliases
 from aspen.apply.core.hidden_records import HiddenRecords
 from aspen.apply.core.plan import Goal, plan, unprotected_zones
 from aspen.apply.core.report import ApplyReport, describe_step
@@ -65,7 +66,7 @@ async def apply(
     current = await cluster.describe(files.description, progress, everything=prune)
     secrets = Secrets(files, os.environ if environment is None else environment)
     await secrets.compare(client, current)
-    goal = Goal(current, files.description, prune=prune)
+    goal = Goal(current, files.description, prune=prune, publish=publish)
     _check_unreadable(files, goal, dry_run=dry_run)
     if not drift_only:
         _check_signing(files, goal)
@@ -80,6 +81,7 @@ async def apply(
     steps = plan(goal, secrets.changed, cluster.own_grants)
     await _rehearse(files, Rehearsal(cluster, goal, steps), progress)
     _check_unnamed_zones(files, goal)
+    await _check_dormant_aliases(files, cluster, goal, steps)
     await _check_hidden_records(files, cluster, goal, steps, publish=publish)
     files.raise_mistakes()
     report = ApplyReport(list(map(describe_step, steps)), [*files.warnings, *find_warnings(goal)], dry_run)
@@ -190,15 +192,29 @@ def _check_unnamed_zones(files: Directory, goal: Goal) -> None:
         files.report(Problem("zone", name, (), reason))
 
 
+async def _stored_layers(cluster: Cluster, goal: Goal, name: str) -> dict[str, Layer]:
+    zone = goal.current.zones.get(name)
+    if zone is not None and not zone.layers:
+        zone = await cluster.zone(name, records=True)
+    return zone.layers if zone else {}
+
+
+async def _check_dormant_aliases(files: Directory, cluster: Cluster, goal: Goal, steps: list[Step]) -> None:
+    aliases = DormantAliases(goal, steps)
+    for name in aliases.zones():
+        for problem, is_at_risk in aliases.find_unmarked(name, await _stored_layers(cluster, goal, name)):
+            if is_at_risk:
+                files.report(problem)
+            else:
+                files.warnings.append(f"{problem.name}: {problem.reason}")
+
+
 async def _check_hidden_records(
     files: Directory, cluster: Cluster, goal: Goal, steps: list[Step], *, publish: bool
 ) -> None:
     hidden = HiddenRecords(goal.current, steps)
     for name in hidden.parents():
-        zone = goal.current.zones.get(name)
-        if zone is not None and not zone.layers:
-            zone = await cluster.zone(name, records=True)
-        for problem in dict.fromkeys(hidden.find_revealed(name, zone.layers if zone else {})):
+        for problem in dict.fromkeys(hidden.find_revealed(name, await _stored_layers(cluster, goal, name))):
             if publish:
                 files.warnings.append(f"{problem.name}: {problem.reason}")
             else:

@@ -152,7 +152,8 @@ class _Files:
             or wanted.config.views != zone.config.views
         ):
             return False  # The file may rely on the default TTL, or need a marker now.
-        return not records.changed_keys(*records.current_and_wanted(name, view, zone.layers[view], wanted))
+        old, new = records.current_and_wanted(name, view, zone.layers[view], wanted)
+        return not (records.differ(old, new) or records.unmarked_aliases(old, new))
 
     def _new_file(self, name: str) -> str:
         """Percent-encoding keeps names distinct. It never leaves an `@`, which stands for the root."""

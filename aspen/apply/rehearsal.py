@@ -11,6 +11,7 @@ from aspen import limits
 from aspen.apply.cluster import Cluster
 from aspen.apply.core.description import Progress, Step, Zone, layer_name
 from aspen.apply.core.plan import Goal, lineage
+from aspen.apply.core.records import new_aliases, unmarked_aliases
 from aspen.apply.core.review import Problem, known_views
 from aspen.apply.scratch import ScratchCluster, aliases_of
 from aspen.dns.wire.name import name_to_text
@@ -59,20 +60,20 @@ class Rehearsal:
         self.warnings += self._private_targets()
 
     def _private_targets(self) -> Iterator[str]:
-        """Describe each ALIAS that the run allows to publish. One that keeps its target gains no approval."""
+        """Describe each ALIAS that the run allows to publish."""
         clients = Clients(self._scratch.zones)
         for zone, layers in self._goal.layers.items():
-            for view, (old, new) in layers.items():
+            for view, change in layers.items():
                 layer = layer_name(zone, view)
-                targets = {alias.owner: alias.canonical_target for alias in aliases_of(layer, old or {})}
-                for alias in aliases_of(layer, new or {}):
-                    if targets.get(alias.owner) == alias.canonical_target:
-                        continue
-                    if found := private_source(clients.lookup_for(alias), alias.canonical_target):
-                        _, source = found
+                old, new = (rrsets or {} for rrsets in change)
+                added = list(new_aliases(old, new))
+                added += (new[each.key] for each in unmarked_aliases(old, new) if self._goal.publish)
+                for rrset, alias in zip(added, aliases_of(layer, by_key(added)), strict=True):
+                    found = private_source(clients.lookup_for(alias), alias.canonical_target)
+                    if found and (source := name_to_text(found[1].apex)) not in rrset.dormant:
                         yield (
-                            f"{layer}: the ALIAS at {name_to_text(alias.owner)} will publish addresses "
-                            f"from {name_to_text(source.apex)}, which fewer clients may see"
+                            f"{layer}: the ALIAS at {rrset.name} will publish addresses "
+                            f"from {source}, which fewer clients may see"
                         )
 
     # --- the zones that matter ----------------------------------------------------------------
@@ -141,9 +142,6 @@ class Rehearsal:
         for name, rrsets in later.items():
             if rrsets:
                 await scratch.edit(name, {}, rrsets)
-        for name, zone in self._copied.items():
-            for view, layer in zone.layers.items():
-                scratch.approve(layer_name(name, view), layer.rrsets)
 
     def _below_rules(self, zone: Zone, rrsets: RRsets) -> RRsets:
         """Return the records that would have prevented a rule's delegation, had they been there first."""

@@ -10,8 +10,6 @@ import time
 from collections.abc import Iterator
 from typing import Final
 
-from msgspec.structs import replace
-
 from aspen import limits
 from aspen.apply.core.description import Forward, ZoneConfig
 from aspen.apply.core.zone_text import by_name
@@ -37,13 +35,11 @@ from aspen.state.zones.commands import Author, ChangeChannel, VariantAction, Zon
 from aspen.state.zones.forward_rules import FORWARD_RULES, ForwardRule, rule_key
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
-from aspen.zones.aliases.resolution import approvals
 from aspen.zones.dnssec.signers import OfflineSigner, Signers
 from aspen.zones.draft.draft import VariantPlan, ZoneDraft
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.source import source_edit
-from aspen.zones.lookup.audiences import Clients
 
 _AUTHOR: Final = Author("rehearsal", ChangeChannel.PYTHON)
 
@@ -128,12 +124,6 @@ class ScratchCluster:
             self._proposer.apply(alias.put())
         await self._editor.commit(layer, build)
 
-    def approve(self, name: str, rrsets: RRsets) -> None:
-        """Let loaded ALIAS records follow their private targets. Those must be loaded too."""
-        clients = Clients(self.zones)
-        for alias in aliases_of(name, rrsets):
-            self._proposer.apply(replace(alias, approved=approvals(clients, alias, None)).put())
-
     async def configure(self, name: str, config: ZoneConfig) -> None:
         async def build(draft: ZoneDraft) -> None:
             settings = ZoneSettings(**config.settings)
@@ -166,7 +156,7 @@ def aliases_of(name: str, rrsets: RRsets) -> Iterator[Alias]:
     apex, view = zone_name_from_text(name)
     for rrset in rrsets.values():
         if rrset.type == "ALIAS" and rrset.data:
-            yield Alias(apex, name_from_text(rrset.name), rrset.data[0], rrset.ttl, view)
+            yield Alias(apex, name_from_text(rrset.name), rrset.data[0], rrset.ttl, view, rrset.approved)
 
 
 def _stored_nodes(layer: ZoneName, rrsets: RRsets) -> Iterator[tuple[bytes, Node]]:

@@ -13,7 +13,7 @@ import dns.xfr
 
 from aspen.dns.wire.name import name_from_text
 from aspen.operations.views import QUERY_AS
-from tests.apply.random_cluster import CONSUMED_CATALOG, KEYS, LABELS, OWN_CATALOG, ZONES
+from tests.apply.random_cluster import CONSUMED_CATALOG, KEYS, LABELS, OWN_CATALOG, UNAPPROVED_LABEL, ZONES
 from tests.support.real_node import HOST
 from tests.support.state.zone_helpers import follow_aliases, update_catalog
 from tests.zones.interruptions.site import OUTSIDER, Site
@@ -24,7 +24,7 @@ CLIENTS = (OUTSIDER, "127.4.0.7", "127.4.1.7", "127.4.1.77", "127.5.0.7", *KEYS)
 _NAMES = [f"{label}.{zone}".removeprefix("@.") for zone in ZONES for label in LABELS]
 _QUESTIONS = [
     *((name, rrtype) for name in _NAMES for rrtype in ("A", "TXT")),
-    *((f"ns.{zone}", "A") for zone in ZONES),
+    *((f"{label}.{zone}", "A") for zone in ZONES for label in ("ns", UNAPPROVED_LABEL)),
     *((zone, "NS") for zone in (*ZONES, "ad.shop.example.", OWN_CATALOG, CONSUMED_CATALOG)),
     *((f"dc1.{zone}", "A") for zone in (ZONES[-1], "member.example.")),
 ]

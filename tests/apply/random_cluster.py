@@ -16,6 +16,7 @@ HIDDEN_NAME = "db.lan.shop.example."
 OWN_CATALOG = "own.catalog."
 CONSUMED_CATALOG = "their.catalog."
 LABELS = ("@", "www", "db", "*.apps")
+UNAPPROVED_LABEL = "guest"
 VIEWS = ("office", "lab", "guests")
 NETWORKS = ("127.4.0.0/16", "127.4.1.0/24", "127.4.1.0/28", "127.5.0.0/16")
 KEYS = {name: base64.b64encode(name.encode() * 8).decode() for name in ("one", "two")}
@@ -53,6 +54,8 @@ class Builder:
         for layer in self._some(each for each in self._layers if each.startswith(ZONES[0])):
             hidden = {"op": "set", "name": HIDDEN_NAME, "type": "TXT", "data": [self._address()]}
             await self._try(f"{layer}/records", {"changes": [hidden]})
+        for layer in self._some(self._layers):
+            await self._add_unapproved_alias(layer)
 
     async def _send(self, method: str, path: str, body: Any) -> Any:
         return (await self._site.require(Request(method, f"/v1/{path}", body))).json
@@ -128,6 +131,16 @@ class Builder:
         if not before["records"]:
             target = f"{self._random.choice(('www', 'ns'))}.{zone}"
             await self._try(f"{layer}/records", {"changes": [alias | {"op": "set", "data": [target]}]})
+
+    async def _add_unapproved_alias(self, layer: str) -> None:
+        """Its author can't read other zones, so it is dormant if its target is private."""
+        zone = self._random.choice([each for each in self._layers if each in ZONES])
+        token = (await self._send("PUT", "tokens/author", {"write": [f"zone:{layer}"]}))["token"]
+        alias = {"op": "set", "name": UNAPPROVED_LABEL, "type": "ALIAS", "data": [f"ns.{zone}"]}
+        request = Request("POST", f"/v1/zones/{layer}/records", {"changes": [alias]})
+        answer = await self._site.send(request, Authorization=f"Bearer {token}")
+        assert answer.status < 300 or answer.json["error"] in ("rule_broken", "bad_request"), answer.json
+        await self._site.require(Request("DELETE", "/v1/tokens/author", None))
 
     def _edit(self) -> dict[str, Any]:
         changes: list[dict[str, Any]] = [

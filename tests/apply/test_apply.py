@@ -432,6 +432,10 @@ async def test_records_that_a_child_hides_stay_hidden(site: Site) -> None:
     await assert_refused()
     assert any("would show" in text for text in (await site.apply(publish=True)).warnings)
     site.write(ZONE + child, a=hidden)
+    assert await site.converge() == ["change zone sub.a.test.", "change records a.test."]
+    site.write(VIEW + ZONE + child + 'views = ["inside"]', a=HEAD)
+    await site.converge(publish=True)
+    site.write(ZONE + child + "views = []", a=hidden)
     await assert_refused()
     site.write(a=hidden + "\nsub NS x.sub")
     await site.converge()

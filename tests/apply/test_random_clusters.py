@@ -23,8 +23,6 @@ MAX_RUNS = 150
 SHOWN_LINES = 10
 INTRICATE_SEEDS = (317, 330, 334)
 """Two zones with an ALIAS into each other, a delegation in a nested view, and a key that joins a view."""
-UNPROTECTED = ("ad.shop.example. NS",)
-"""A new forwarding rule is delegated early, so its name is shown to the old secondaries of its view."""
 
 
 class Exported(NamedTuple):
@@ -202,7 +200,7 @@ async def test_no_step_reveals_a_record(exported, site, seed):
 
     plans = []
     await (run_step_by_step if seed % 2 else run)(site, exported, look, on_plan=plans.append)
-    unprotected = UNPROTECTED
+    unprotected: tuple[str, ...] = ()
     warnings = (text for plan in plans for text in plan.warnings)
     if any(f"{HIDDEN_NAME} TXT would show" in text for text in warnings):  # Such a plan needs --publish.
         unprotected += (f'{HIDDEN_NAME} TXT "10.',)

@@ -116,10 +116,18 @@ def within_acl(zone: ZoneConfig, acl: Texts) -> ZoneConfig:
     return replace(zone, query_acl=_common_query_acl(zone.query_acl, acl))
 
 
-def without_transfers(zone: ZoneConfig, senders: ViewDefinition) -> ZoneConfig:
+def without_transfers(zone: ZoneConfig, senders: ViewDefinition, catalog: ZoneConfig) -> ZoneConfig:
     """Refuse all transfers if the zone may allow them to some of these keys and secondaries."""
-    as_updates = ZoneConfig(update_acl=zone.transfer_acl, update_keys=zone.transfer_keys)
+    rules = zone if zone.transfer_acl or zone.transfer_keys else catalog
+    as_updates = ZoneConfig(update_acl=rules.transfer_acl, update_keys=rules.transfer_keys)
     return replace(zone, transfer_acl=_NOBODY, transfer_keys=()) if may_update(as_updates, senders) else zone
+
+
+def with_acls_of(zone: ZoneConfig, other: ZoneConfig) -> ZoneConfig:
+    """Admit the queries and transfers that `other` admits."""
+    return replace(
+        zone, query_acl=other.query_acl, transfer_acl=other.transfer_acl, transfer_keys=other.transfer_keys
+    )
 
 
 def closed(zone: ZoneConfig) -> ZoneConfig:

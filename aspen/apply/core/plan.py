@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from msgspec.structs import asdict, replace
 
+from aspen import limits
 from aspen.apply.core import narrowing, records
 from aspen.apply.core.description import (
     Description,
@@ -37,6 +38,7 @@ _NO_CLIENTS: Final = ViewDefinition()
 
 class _Phase(IntEnum):
     REVOKE = auto()
+    DELETE_DELEGATED_FORWARDS = auto()
     DELETE_ALIASES = auto()
     """Those that would publish other addresses before the edit of their zone."""
     NARROW_ZONES = auto()
@@ -64,11 +66,14 @@ class _Phase(IntEnum):
     SET_ALIASES = auto()
     """An ALIAS may follow only the private zones that exist when it is set."""
     WIDEN_VIEWS = auto()
+    CREATE_DELEGATED_FORWARDS = auto()
     DELETE_UNUSED_VARIANTS = auto()
     DELETE_VIEWS = auto()
     SIGN = auto()
     OPEN = auto()
     """The catalog's settings, which apply to all zones, and the requests that were suspended."""
+    SET_DORMANT_ALIASES = auto()
+    """Earlier, all remaining clients of an ALIAS may see its target. It would copy addresses for good."""
     GRANT = auto()
     REVOKE_OWN = auto()
 
@@ -98,10 +103,13 @@ def senders_that_move(
 class Goal:
     """The state that a run must reach, given that unnamed objects stay unless they are pruned."""
 
-    def __init__(self, current: Description, wanted: Description, *, prune: bool) -> None:
+    def __init__(
+        self, current: Description, wanted: Description, *, prune: bool, publish: bool = False
+    ) -> None:
         self.current = current
         self.wanted = wanted
         self.prune = prune
+        self.publish = publish
         self.objects = {
             kind: wanted.of(kind) if prune else objects | wanted.of(kind)
             for kind, objects in current.objects.items()
@@ -112,6 +120,8 @@ class Goal:
             for name, zone in current.zones.items()
             if prune and name not in wanted.zones and not self.stays_member(zone)
         }
+        self.fresh_aliases: dict[tuple[str, str], set[str]] = {}
+        """By zone and view, the names whose ALIAS must start without its earlier addresses and approvals."""
         self.layers = {name: self._layers(name, zone) for name, zone in wanted.zones.items()}
         """By zone and view, the old and new records of each layer that changes. None means no such layer."""
 
@@ -121,18 +131,33 @@ class Goal:
             return catalog.config.catalog
         return bool(zone.member_of) and not (self.prune and zone.member_of in self.current.zones)
 
+    def changes_audience(self, name: str, view: str) -> bool:
+        """Return True if an existing layer may lose clients during the run, or gain some."""
+        old = self.current.zones[name]
+        new = self.wanted.zones.get(name, old).config
+        if (old.config.views, old.config.query_acl) != (new.views, new.query_acl):
+            return True
+        return bool(view or new.views or new.query_acl) and self.views != self.current.views
+
+    def _fresh_aliases(self, name: str, view: str, old: RRsets, new: RRsets) -> set[str]:
+        """See `dormant_aliases` for why a change of the audience matters."""
+        rrsets = new.values() if old and self.changes_audience(name, view) else records.new_aliases(old, new)
+        approved = records.unmarked_aliases(old, new) if self.publish else ()
+        return {each.name for each in chain(rrsets, approved) if each.dormant}
+
     def _layers(self, name: str, zone: Zone) -> dict[str, tuple[RRsets | None, RRsets | None]]:
         existing = self.current.zones[name].layers if name in self.current.zones else {}
         changes: dict[str, tuple[RRsets | None, RRsets | None]] = {}
         for view in sorted({*zone.layers, *(filter(None, existing) if self.prune else ())}):
             layer = existing.get(view, Layer({}))
             old, new = records.current_and_wanted(name, view, layer, zone)
+            self.fresh_aliases[name, view] = self._fresh_aliases(name, view, old, new)
             has_records_of_others = len(old) < len(layer.rrsets)
             if view not in existing:
                 changes[view] = (None, new)
             elif view not in zone.layers and not (has_records_of_others or layer.is_automatic):
                 changes[view] = (old, None)
-            elif records.changed_keys(old, new):
+            elif records.changed_keys(old, new) or self.fresh_aliases[name, view]:
                 changes[view] = (old, new)
         return changes
 
@@ -175,6 +200,7 @@ class _Planner:
         self._phases: dict[_Phase, list[Step]] = {phase: [] for phase in _Phase}
         self._moving = senders_that_move(goal.current.views, goal.views)
         self._changed_views = len(goal.changes("view"))
+        self._changes_forwards = bool(goal.changes("forward"))
         self._narrow_views = goal.views | {
             name: self._narrow_view(name, old, new) for name, old, new in goal.changes("view") if old
         }
@@ -194,18 +220,18 @@ class _Planner:
             for view in views
             if self._obsolete_aliases(name, view)
         }
-        zones = goal.current.zones.values()
-        self._has_catalog = not goal.current.has_all_zones or any(
-            zone.config.is_own_catalog for zone in zones
-        )
+        configs = (zone.config for zone in goal.current.zones.values())
+        self._catalog = next((config for config in configs if config.is_own_catalog), ZoneConfig())
+        self._has_catalog = self._catalog.is_own_catalog or not goal.current.has_all_zones
 
     def steps(self) -> list[Step]:
         for name in sorted(self._wanted.zones, key=name_order):
             self._plan_zone(name, self._wanted.zones[name])
         # A child must be there before its parent, whose records it may hide.
-        self._phases[_Phase.CREATE_ZONES].sort(key=self._count_new_parents, reverse=True)
+        for phase in (_Phase.CREATE_ZONES, _Phase.CREATE_BLOCKED_ZONES, _Phase.WIDEN_ZONES):
+            self._phases[phase].sort(key=self._count_parents, reverse=True)
         self._plan_deleted_zones()
-        self._plan_simple("forward", _Phase.SET_FORWARDS, _Phase.DELETE_FORWARDS)
+        self._plan_forwards()
         self._plan_simple("check", _Phase.SET_CHECKS, _Phase.DELETE_CHECKS)
         self._plan_views()
         self._plan_unused_variants()
@@ -235,6 +261,27 @@ class _Planner:
     def _plan_simple(self, kind: Kind, setting: _Phase, deleting: _Phase) -> None:
         for name, old, new in self._changes(kind):
             self._move(kind, name, old, (deleting if new is None else setting, new))
+
+    def _plan_forwards(self) -> None:
+        """Rules come early and go late, so that their names always have an answer.
+
+        But a signed parent delegates a rule, and so shows its name. If the parent's audience changes, only
+        the old one may learn of an old rule, and only the new one of a new rule.
+        """
+        zones = self._current.zones
+        for name, old, new in self._goal.changes("forward"):
+            above = lineage(split_view(name)[0])[1:]
+            parents = [each for each in above if each in zones and zones[each].has_signatures]
+            is_exposed = any(self._changed_views or self._is_reconfigured(each) for each in parents)
+            if new is None:
+                phase = _Phase.DELETE_DELEGATED_FORWARDS if is_exposed else _Phase.DELETE_FORWARDS
+            else:
+                phase = _Phase.CREATE_DELEGATED_FORWARDS if is_exposed and not old else _Phase.SET_FORWARDS
+            self._move("forward", name, old, (phase, new))
+
+    def _is_reconfigured(self, name: str) -> bool:
+        old = self._current.zones[name]
+        return name in self._goal.deleted_zones or self._wanted.zones.get(name, old).config != old.config
 
     def _plan_access(self, kind: Kind, narrow: Callable[[Any, Any], Any], changes_data: bool) -> None:
         for name, old, new in self._changes(kind):
@@ -270,6 +317,8 @@ class _Planner:
         old = self._current.zones.get(name)
         if old is None:
             self._plan_creation(name, zone)
+        elif self._is_half_created(name):
+            self._finish_creation(name, old.config, zone.config)
         else:
             self._plan_change(name, old, zone)
         signing = zone.signing
@@ -295,10 +344,13 @@ class _Planner:
         old = {*versions[0].variants, *filter(None, versions[0].layers)}
         new = set(filter(None, versions[-1].layers))
         new |= old - self._goal.layers.get(name, {}).keys()
+        is_new = name not in self._current.zones or self._is_half_created(name)
+        if is_new:
+            old, versions = new, versions[-1:]
         is_public = not any(zone.config.views or zone.config.query_acl for zone in versions)
         if (old or new) and not is_public:
-            config = narrowing.without_transfers(config, self._moving)
-        clients = self._clients_of_old_zones if name in self._current.zones else self._clients_of_new_zones
+            config = narrowing.without_transfers(config, self._moving, self._catalog)
+        clients = self._clients_of_new_zones if is_new else self._clients_of_old_zones
         return narrowing.within_acl(config, clients.query_acl(old, new, is_public=is_public))
 
     def _plan_creation(self, name: str, zone: Zone) -> None:
@@ -306,7 +358,7 @@ class _Planner:
         if config.is_own_catalog:
             self._move("zone", name, None, (_Phase.OPEN, config))
             return
-        phase = _Phase.CREATE_BLOCKED_ZONES if _is_redirected(self._current, name) else _Phase.CREATE_ZONES
+        phase = self._creation_phase(name)
         if config.primaries:
             secondary = replace(config, catalog=False, member_query_acl=())
             self._move("zone", name, None, (phase, secondary), (_Phase.OPEN, config))
@@ -321,9 +373,29 @@ class _Planner:
             self._phases[phase] += records.edit_steps(layer_name(name, view), None, rrsets)
         self._move("zone", name, first, (phase, self._suspended(name, config)), (_Phase.OPEN, config))
 
-    def _count_new_parents(self, step: Step) -> int:
-        above = lineage(split_view(step.name)[0])[1:]
-        return sum(name in self._wanted.zones and name not in self._current.zones for name in above)
+    def _count_parents(self, step: Step) -> int:
+        return sum(name in self._wanted.zones for name in lineage(split_view(step.name)[0])[1:])
+
+    def _creation_phase(self, name: str) -> _Phase:
+        return _Phase.CREATE_BLOCKED_ZONES if _is_redirected(self._current, name) else _Phase.CREATE_ZONES
+
+    def _is_half_created(self, name: str) -> bool:
+        """Return True if the run enables a zone that copies no changing data, which makes it a new one."""
+        old, new = self._current.zones.get(name), self._wanted.zones.get(name)
+        if old is None or new is None or old.config.enabled or not new.config.enabled:
+            return False
+        return (
+            old.config.has_source
+            and new.config.has_source
+            and not old.has_signatures
+            and not any(self._publishing(name, layer.rrsets) for layer in old.layers.values())
+        )
+
+    def _finish_creation(self, name: str, old: ZoneConfig, new: ZoneConfig) -> None:
+        """Keep the order of the interrupted run, in which the zone was there before its parent's edit."""
+        phase = self._creation_phase(name)
+        self._plan_edits(name, phase, keeps_old=False)
+        self._move("zone", name, old, (phase, self._suspended(name, new)), (_Phase.OPEN, new))
 
     def _plan_change(self, name: str, old: Zone, zone: Zone) -> None:
         new = zone.config
@@ -336,7 +408,7 @@ class _Planner:
             narrow = replace(narrow, primaries=new.primaries)
             stages.append((_Phase.SET_PRIMARIES, narrow))
         self._move("zone", name, old.config, *stages)
-        self._plan_edits(name, keeps_old=narrow.settings == new.settings)
+        self._plan_edits(name, _Phase.EDIT, keeps_old=narrow.settings == new.settings)
         if new.primaries and not narrow.primaries:
             secondary = replace(narrow, primaries=new.primaries, presigned=False)
             lost: dict[str, Layer] = {view: layer for view, layer in old.layers.items() if not view}
@@ -345,6 +417,8 @@ class _Planner:
         phase = _Phase.ENABLE_ORIGINS if new.include_generated and not narrow.enabled else _Phase.WIDEN_ZONES
         wide = replace(narrow, **new.settings)
         during = narrow if new.is_own_catalog else self._suspended(name, wide)
+        if self._changed_views or self._changes_forwards:  # An interrupted run may have suspended requests.
+            during = narrowing.with_acls_of(during, narrow)
         self._move("zone", name, narrow, (phase, during), (_Phase.OPEN, wide), (_Phase.OPEN, new))
 
     def _while_data_changes(self, name: str, old: ZoneConfig, new: ZoneConfig) -> ZoneConfig:
@@ -360,6 +434,7 @@ class _Planner:
             or len(self._changed_zones) > 1
             or self._changed_views
             or self._changed_services
+            or self._changes_forwards
             or old.primaries != new.primaries
         )
         if is_only_change or is_only_narrowed:
@@ -407,14 +482,13 @@ class _Planner:
 
     # --- records ------------------------------------------------------------------------------
 
-    def _plan_edits(self, name: str, *, keeps_old: bool) -> None:
+    def _plan_edits(self, name: str, phase: _Phase, *, keeps_old: bool) -> None:
         """Variants first hide more, then the zone changes, and then they hide less."""
         changes = self._goal.layers[name]
         first: list[Step] = []
         last: list[Step] = []
         base: list[Step] = []
         names: set[str] = set()
-        phase = _Phase.EDIT
         for view in sorted(changes, key=self._view_size):
             old, final = changes[view]
             layer = layer_name(name, view)
@@ -435,8 +509,11 @@ class _Planner:
         self._phases[phase] += first + base + last
 
     def _obsolete_aliases(self, name: str, view: str) -> set[tuple[str, str]]:
-        old, new = self._goal.layers[name][view]
-        return self._publishing(name, old or {}) - self._publishing(name, new or {})
+        old, new = (rrsets or {} for rrsets in self._goal.layers[name][view])
+        keys = ((owner, "ALIAS") for owner in self._goal.fresh_aliases[name, view])
+        replaced = (old[key] for key in keys if key in old)
+        obsolete = self._publishing(name, old) - self._publishing(name, new)
+        return obsolete | {(each.name, target.lower()) for each in replaced for target in each.data}
 
     def _delete_aliases_first(self, name: str, view: str) -> RRsets:
         """Plan the deletions that can't wait for a layer's edit, and return the records that remain.
@@ -464,13 +541,19 @@ class _Planner:
         old, new = (rrsets or {} for rrsets in self._goal.layers[name][view])
         published = self._publishing(name, old)
         waiting = {owner for owner, _ in self._publishing(name, new) - published}
+        added = records.new_aliases(old, new)
+        fresh = self._goal.fresh_aliases[name, view]
+        waiting |= fresh | {each.name for each in added if self._leaves_by_redirection(name, each.data[0])}
         if not waiting:
             return new
         early = records.without_aliases(new, waiting, is_variant=bool(view))
         if keeps_old:  # The name has an answer in the meantime.
-            answered = waiting & {owner for owner, _ in old}
+            answered = (waiting - fresh) & {owner for owner, _ in old}
             early = records.with_names_from(early, old, answered - {owner for owner, _ in published})
-        self._phases[_Phase.SET_ALIASES] += records.edit_steps(layer_name(name, view), early, new)
+        layer = layer_name(name, view)
+        active = records.with_names_from(new, early, fresh)
+        self._phases[_Phase.SET_ALIASES] += records.edit_steps(layer, early, active)
+        self._phases[_Phase.SET_DORMANT_ALIASES] += records.edit_steps(layer, active, new)
         return early
 
     def _publishing(self, zone: str, rrsets: RRsets) -> set[tuple[str, str]]:
@@ -481,9 +564,49 @@ class _Planner:
         return {(owner, target.lower()) for owner, target in aliases if self._is_changing(target, zone)}
 
     def _is_changing(self, target: str, alias_zone: str) -> bool:
-        if target.lower().partition(".service.")[0] in self._changed_services:
+        names = {target.lower(), *_redirections(self._current, target), *_redirections(self._wanted, target)}
+        if any(name.partition(".service.")[0] in self._changed_services for name in names):
             return True
-        return any(name in self._changed_zones and name != alias_zone for name in lineage(target))
+        return any(
+            zone in self._changed_zones and zone != alias_zone for name in names for zone in lineage(name)
+        )
+
+    def _leaves_by_redirection(self, zone: str, target: str) -> bool:
+        """An ALIAS is approved for another zone only if the records that lead there are already stored."""
+        names = _redirections(self._wanted, target) - _redirections(self._current, target)
+        return any(each in self._current.zones and each != zone for name in names for each in lineage(name))
+
+
+def _redirections(description: Description, target: str) -> set[str]:
+    """Return the names to which CNAME and DNAME records may lead from a target, in any view."""
+    found: set[str] = set()
+    names = {target.lower()}
+    for _ in range(limits.DNS_CNAME_CHAIN):
+        names = {each for name in names for each in _next_names(description, name)} - found
+        found |= names
+        if len(found) > limits.DNS_CNAME_CHAIN * limits.VIEWS:  # No view follows a longer chain.
+            break
+    return found
+
+
+def _next_names(description: Description, name: str) -> Iterator[str]:
+    """Only the closest record of each layer counts. For a DNAME, the name's suffix is replaced."""
+    names = lineage(name)
+    keys = [
+        (name, "CNAME"),
+        *(key for each in names[1:] for key in ((each, "DNAME"), (f"*.{each}", "CNAME"))),
+    ]
+    zones = (description.zones[each] for each in names if each in description.zones)
+    for rrsets in (layer.rrsets for zone in zones for layer in zone.layers.values()):
+        if rrset := next((rrsets[key] for key in keys if key in rrsets and rrsets[key].data), None):
+            prefix = (
+                name_from_text(name).removesuffix(name_from_text(rrset.name))
+                if rrset.type == "DNAME"
+                else b""
+            )
+            wire = prefix + name_from_text(rrset.data[0]).lower()
+            if len(wire) <= limits.DNS_NAME_BYTES:
+                yield name_to_text(wire)
 
 
 def _mark_temporary(steps: list[Step]) -> list[Step]:

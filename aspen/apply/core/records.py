@@ -36,6 +36,26 @@ def changed_keys(old: RRsets, new: RRsets) -> set[RRsetKey]:
     return {key for key in old.keys() | new.keys() if not is_same(old.get(key), new.get(key))}
 
 
+def new_aliases(old: RRsets, new: RRsets) -> Iterator[SourceRRset]:
+    """Yield the ALIAS records that are new, get another target, or must lose an approval."""
+    for key, alias in new.items():
+        if alias.type == "ALIAS" and alias.data:
+            keeps_target = key in old and alias.data[0].lower() in map(str.lower, old[key].data)
+            if not keeps_target or not set(alias.dormant).isdisjoint(old[key].approved):
+                yield alias
+
+
+def differ(old: RRsets, new: RRsets) -> bool:
+    return bool(changed_keys(old, new)) or any(new_aliases(old, new))
+
+
+def unmarked_aliases(old: RRsets, new: RRsets) -> list[SourceRRset]:
+    """Return the ALIAS records that stay dormant, although `new` doesn't say so."""
+    replaced = by_key(new_aliases(old, new))
+    kept = (each for key, each in old.items() if each.dormant and key in new and key not in replaced)
+    return [each for each in kept if new[each.key].data and set(each.dormant) - set(new[each.key].dormant)]
+
+
 def current_and_wanted(name: str, view: str, current: Layer, wanted: Zone) -> tuple[RRsets, RRsets]:
     """Return the records of a layer that the directory is responsible for, as they are and should be."""
     old = without_ignored(current.rrsets, wanted.ignore)

@@ -96,5 +96,6 @@ def _lines(rrset: SourceRRset) -> Iterator[str]:
             yield f"hidden: {rrset.name}" + ("" if rrtype == WHOLE_NAME else f" {type_name(rrtype)}")
     else:
         yield from (f"{start} {data}" for data in rrset.data)
+    yield from (f"dormant: {rrset.name} ALIAS gets nothing from {zone}" for zone in rrset.dormant)
     yield from (f"disabled: {start} {data}" for data in rrset.disabled)
     yield from (f"{rrset.name} {rrset.type} {comment_to_text(each.comment)}" for each in rrset.comments)

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import chain
+from typing import Final
+
+from msgspec.structs import replace
 
 from aspen import limits
 from aspen.dns.formats.zone_reader import ZoneFileReader
@@ -15,7 +18,7 @@ from aspen.dns.zones.annotation import ANNOTATION, Annotation, StoredComment, is
 from aspen.dns.zones.entry_checks import check_placement
 from aspen.dns.zones.export_marker import MARKER_PREFIX
 from aspen.dns.zones.import_checks import ImportValidator
-from aspen.dns.zones.record_input import RecordChange, owner_from_text, read_alias
+from aspen.dns.zones.record_input import RecordChange, apex_from_text, owner_from_text, read_alias
 from aspen.dns.zones.rules import ZoneRecord, below_dname_error, check_record
 from aspen.dns.zones.source import (
     RRsetKey,
@@ -30,8 +33,17 @@ from aspen.dns.zones.source import (
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import dname_above, hidden_types, with_marks
 from aspen.dns.zones.zone import canonical_order, make_rrset
-from aspen.dns.zones.zone_file import ALIAS_PREFIX, ZoneFileAnnotation, ZoneFileRecord, write_zone_file
+from aspen.dns.zones.zone_file import (
+    ALIAS_PREFIX,
+    ZoneFileAnnotation,
+    ZoneFileRecord,
+    owner_text,
+    write_zone_file,
+)
 from aspen.errors import InputError, MasterFileError, ZoneError
+
+DORMANT_MARKER: Final = ";aspen-dormant"
+"""Starts a line that lists the zones from which the ALIAS on the next line may publish nothing."""
 
 
 class ParsedZoneFile:
@@ -44,8 +56,10 @@ class ParsedZoneFile:
         self.mistakes: list[tuple[int, str]] = []
         self.markers: list[tuple[int, str]] = []
         """The lines that mark the file as private."""
+        self._dormant_lines: dict[int, list[str]] = {}
         self._served: dict[tuple[bytes, int], list[ZoneRecord]] = {}
         self._annotations: dict[tuple[bytes, int], Annotation] = {}
+        self._alias_lines: dict[int, RRsetKey] = {}
         self._last_lines: dict[bytes, int] = {}
         self._validator = ImportValidator(name.apex)
         self._validator.is_variant = bool(name.view)
@@ -58,6 +72,7 @@ class ParsedZoneFile:
             self.mistakes += [(remark.line, remark.summary) for remark in error.mistakes]
         else:
             self._assemble()
+            self._mark_dormant()
         self.warnings = [(remark.line, remark.summary) for remark in self._validator.warnings()]
 
     def _read(self, data: bytes, default_ttl_s: int) -> None:
@@ -72,6 +87,8 @@ class ParsedZoneFile:
         for number, line in enumerate(lines, 1):  # The reader doesn't tell the line of an ALIAS.
             if line.startswith(MARKER_PREFIX.encode()):
                 self.markers.append((number, line.decode(errors="replace")))
+            if line.lstrip().startswith(DORMANT_MARKER.encode()):
+                self._dormant_lines[number] = line.decode(errors="replace").split()[1:]
             entries = chain(reader.feed(line + b"\n"), reader.finish() if number == len(lines) else ())
             accepted = [
                 each for each in map(self._validator.correct, entries) if self._validator.accepts(each)
@@ -95,6 +112,7 @@ class ParsedZoneFile:
             self._add_record(line, record)
         for alias in aliases:
             (record,) = read_alias(alias, self._name.apex).records
+            self._alias_lines[number] = (name_to_text(record.owner), "ALIAS")
             self._add_record(number, record._replace(ttl=limits.ALIAS_TTL_S) if alias.ttl is None else record)
         for annotation in annotations:
             if annotation.kind != "served":
@@ -154,6 +172,20 @@ class ParsedZoneFile:
                     from_node(owner, with_marks(node, hidden_types(node)) if view else node)
                 )
 
+    def _mark_dormant(self) -> None:
+        for line, words in self._dormant_lines.items():
+            try:
+                if not words or line + 1 not in self._alias_lines:
+                    raise InputError(
+                        f"{DORMANT_MARKER} needs the name of a zone, and an ALIAS on the next line"
+                    )
+                zones = {name_to_text(apex_from_text(word)) for word in words}
+            except (InputError, ZoneError) as error:
+                self.mistakes.append((line, str(error)))
+                continue
+            if alias := self.rrsets.get(self._alias_lines[line + 1]):
+                self.rrsets[alias.key] = replace(alias, dormant=tuple(sorted(zones)))
+
 
 def by_name(rrsets: Iterable[SourceRRset]) -> dict[str, list[SourceRRset]]:
     grouped: dict[str, list[SourceRRset]] = {}
@@ -169,6 +201,11 @@ def name_order(name: str) -> tuple[bytes, ...]:
 def zone_file_lines(apex: bytes, rrsets: RRsets, marker: str = "") -> Iterator[str]:
     grouped = by_name(rrsets.values())
     nodes = ((name_from_text(name), to_node(grouped[name])) for name in sorted(grouped, key=name_order))
+    dormant = {
+        owner_text(name_from_text(each.name), apex): each.dormant for each in rrsets.values() if each.dormant
+    }
     for line in write_zone_file(apex, nodes, marker=marker):
         is_alias = not line.startswith(";") and line.split("\t")[2:4] == ["IN", "ALIAS"]
+        if is_alias and (zones := dormant.get(line.partition("\t")[0])):
+            yield f"{DORMANT_MARKER} {' '.join(zones)}\n"
         yield ALIAS_PREFIX + line if is_alias else line

@@ -55,6 +55,10 @@ class SourceRRset(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     data: tuple[str, ...] = ()
     disabled: tuple[str, ...] = ()
     comments: tuple[SourceComment, ...] = ()
+    dormant: tuple[str, ...] = ()
+    """For an ALIAS, the private zones on the way to its target whose addresses it may not publish."""
+    approved: tuple[str, ...] = ()
+    """For an ALIAS, the other zones whose addresses it may publish. Only the cluster sets this."""
 
     @property
     def key(self) -> RRsetKey:
@@ -73,7 +77,7 @@ def by_key(rrsets: Iterable[SourceRRset]) -> dict[RRsetKey, SourceRRset]:
 
 
 def is_same(first: SourceRRset | None, second: SourceRRset | None) -> bool:
-    """Compare two RRsets, apart from the SOA serial, the order of records, and the places of comments."""
+    """Compare two RRsets, apart from the SOA serial, approvals, and the places of records and comments."""
     if first == second or first is None or second is None:
         return first == second
     return _comparable(first) == _comparable(second)

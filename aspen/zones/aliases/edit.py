@@ -61,7 +61,15 @@ class AliasEdit:
         self._in_other_zones: dict[Alias, Alias | None] = {}
         """The results of `_find`, which are kept because many aliases of an import share a target."""
 
-    def set(self, owner: bytes, target: bytes, ttl: int, *, renews_approvals: bool = True) -> None:
+    def set(
+        self,
+        owner: bytes,
+        target: bytes,
+        ttl: int,
+        *,
+        renews_approvals: bool = True,
+        dormant: tuple[str, ...] = (),
+    ) -> None:
         """Add or replace an ALIAS. Raises `InputError` if it would form a loop, or its name is too long."""
         if len(alias_setting(self._apex, owner, self._view).encode()) > limits.SETTING_NAME_BYTES:
             raise InputError("the name is too long for an ALIAS")
@@ -72,7 +80,7 @@ class AliasEdit:
         approved = approvals(self._clients, alias, old)
         if not renews_approvals and old and (old.view, old.canonical_target) == (self._view, target.lower()):
             approved = old.approved
-        alias = replace(alias, approved=approved)
+        alias = replace(alias, approved=tuple(zone for zone in approved if zone not in dormant))
         check_no_loop(owner, alias, lambda link: self.after.get(link.canonical_target) or self._find(link))
         self.after[owner] = alias
 
@@ -117,7 +125,13 @@ class AliasEdit:
             elif entry.target is None:
                 self.after.pop(entry.owner, None)
             else:
-                self.set(entry.owner, entry.target, entry.ttl, renews_approvals=entry.renews_approvals)
+                self.set(
+                    entry.owner,
+                    entry.target,
+                    entry.ttl,
+                    renews_approvals=entry.renews_approvals,
+                    dormant=entry.dormant,
+                )
 
     def new_owners(self) -> list[bytes]:
         """Return the names that had no ALIAS before the edit, and have one after it."""

@@ -91,6 +91,11 @@ def approvals(clients: Clients, alias: Alias, old: Alias | None) -> tuple[str, .
     return tuple(sorted(approved))
 
 
+def missing_approvals(clients: Clients, alias: Alias) -> tuple[str, ...]:
+    """Return the private zones that an ALIAS would start to follow if the current actor set it again."""
+    return tuple(zone for zone in approvals(clients, alias, old=alias) if zone not in alias.approved)
+
+
 def _origin_of_checked_service(settings: LmdbSettings, name: bytes) -> bytes | None:
     """Return the origin in `<service>.service.<origin>`, if that service has a health check."""
     match label_offsets(name):

@@ -63,6 +63,8 @@ class AliasEntry(NamedTuple):
     ttl: int = UNSPECIFIED_TTL
     renews_approvals: bool = True
     """If False, an ALIAS that keeps its target may follow no more private zones than before."""
+    dormant: tuple[str, ...] = ()
+    """The zones for which the ALIAS gets no approval."""
 
 
 DraftEntry = RecordEntry | AliasEntry

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import ALIAS, CNAME, SOA, TXT
-from aspen.dns.wire.name import name_from_text, relative_to
+from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import Annotation, annotated_type, is_annotation, merge_nodes
 from aspen.dns.zones.entry_checks import ZONEMD, check_entry
@@ -32,18 +32,23 @@ from aspen.dns.zones.source import (
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import ABSENT, hidden_types, with_marks
 from aspen.dns.zones.zone import Node, canonical_order, make_rrset
-from aspen.errors import HttpError
+from aspen.errors import HttpError, InputError
+from aspen.http.permissions import zone_resource
+from aspen.state.audit.actor import actor_may_read
 from aspen.state.settings import LmdbSettings
+from aspen.state.zones.aliases import Alias
 from aspen.state.zones.commands import AnnotationChanges, ChangeKind, RecordUpdate, VariantAction
 from aspen.state.zones.forward_rules import FORWARD_RULES
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import VariantsOfView, VariantZone, without_view
 from aspen.tls.acme import published_challenges
 from aspen.zones.aliases.edit import AliasEdit
+from aspen.zones.aliases.resolution import missing_approvals
 from aspen.zones.annotations.stage import annotation_record, require_annotations
 from aspen.zones.draft.draft import AliasEntry, Build, VariantPlan, ZoneDraft
 from aspen.zones.draft.proposing import check_editable
 from aspen.zones.edit.delegation_plan import Plan, read_child
+from aspen.zones.lookup.audiences import Clients
 from aspen.zones.signing.delegation import group_records
 from aspen.zones.signing.placement import Placement
 from aspen.zones.variants.delegation_rules import apply_delegation_rules
@@ -62,10 +67,13 @@ class Source:
             for owner, alias in self.stored.aliases().items()
         }
 
-    def rrsets(self) -> Iterator[SourceRRset]:
+    def rrsets(self, clients: Clients) -> Iterator[SourceRRset]:
+        stored = self.stored.aliases()
         aliases = sorted(self._aliases.items(), key=lambda item: canonical_order(item[0]))
         for owner, node in merge_nodes(self.stored.walk_annotated(), aliases):
-            yield from self.written(owner, node).values()
+            for rrset in self.written(owner, node).values():
+                is_alias = rrset.type == "ALIAS" and owner in stored
+                yield _with_approvals(rrset, stored[owner], clients) if is_alias else rrset
 
     def node(self, owner: bytes) -> Node:
         """Return everything that is stored for a name."""
@@ -75,6 +83,12 @@ class Source:
         """Return the part of a node that isn't the cluster's."""
         rrsets = by_key(from_node(owner, without_alias_effects(node)))
         return without_records(rrsets, by_key(from_node(owner, self.maintained.get(owner, {}))))
+
+
+def _with_approvals(rrset: SourceRRset, alias: Alias, clients: Clients) -> SourceRRset:
+    """A zone is mentioned only to those who may read it."""
+    approved = (zone for zone in alias.approved if actor_may_read(zone_resource(name_from_text(zone))))
+    return replace(rrset, approved=tuple(approved), dormant=missing_approvals(clients, alias))
 
 
 async def read_source(zones: LmdbZones, zone: LmdbZone) -> Source:
@@ -115,6 +129,7 @@ class _NodeEdit(NamedTuple):
     stored: Node
     changed: Mapping[int, RRset | None]
     """The new RRsets and annotations. None deletes one."""
+    dormant: tuple[str, ...]
 
 
 async def source_edit(apex: bytes, before: Sequence[SourceRRset], after: Sequence[SourceRRset]) -> Build:
@@ -190,7 +205,12 @@ def _edit_node(
     changed = {
         rrtype: node.get(rrtype) for rrtype in sorted(rrtypes) if node.get(rrtype) != stored.get(rrtype)
     }
-    return _NodeEdit(owner, stored, changed)
+    dormant = tuple(name_to_text(name_from_text(text).lower()) for rrset in after for text in rrset.dormant)
+    if dormant:
+        if any(rrset.dormant and not (rrset.rrtype == ALIAS and rrset.data) for rrset in after):
+            raise InputError("only an ALIAS can be dormant")
+        changed[ALIAS] = node[ALIAS]
+    return _NodeEdit(owner, stored, changed, dormant)
 
 
 def _check_records(owner: bytes, node: Node, zone: LmdbZone) -> None:
@@ -210,11 +230,11 @@ def _check_records(owner: bytes, node: Node, zone: LmdbZone) -> None:
 
 def _alias_entries(edits: Sequence[_NodeEdit]) -> Iterator[AliasEntry]:
     """Delete first, so that the old targets can't form a loop with the new ones."""
-    changes = [(edit.owner, edit.changed[ALIAS]) for edit in edits if ALIAS in edit.changed]
-    yield from (AliasEntry(owner) for owner, _ in changes)
+    changes = [(edit, edit.changed[ALIAS]) for edit in edits if ALIAS in edit.changed]
+    yield from (AliasEntry(edit.owner) for edit, _ in changes)
     yield from (
-        AliasEntry(owner, rrset.rdatas[0], rrset.ttl, renews_approvals=False)
-        for owner, rrset in changes
+        AliasEntry(edit.owner, rrset.rdatas[0], rrset.ttl, renews_approvals=False, dormant=edit.dormant)
+        for edit, rrset in changes
         if rrset
     )
 
@@ -223,7 +243,7 @@ async def _edit_zone(draft: ZoneDraft, zone: LmdbZone, edits: Sequence[_NodeEdit
     annotations = []
     additions = []
     async for batch in Pace().batches(edits, limits.ZONE_SLICE):
-        for owner, stored, changed in batch:
+        for owner, stored, changed, _ in batch:
             for rrtype, rrset in changed.items():
                 ttl, rdatas = rrset or RRset(0, ())
                 if is_annotation(rrtype):
@@ -248,7 +268,7 @@ async def _edit_variant(draft: ZoneDraft, zone: VariantZone, edits: Sequence[_No
     # Only an import creates a variant without records.
     plan = VariantPlan(VariantAction.EDIT if zone.exists else VariantAction.IMPORT, aliases=aliases.changes())
     async for batch in Pace().batches(edits, limits.ZONE_SLICE):
-        for owner, stored, changed in (edit for edit in batch if edit.changed):
+        for owner, stored, changed, _ in (edit for edit in batch if edit.changed):
             node = {kind: rrset for kind, rrset in {**stored, **changed}.items() if rrset and kind != ALIAS}
             plan.nodes[owner] = with_marks(node, hidden_types(node))
             if CNAME in node:  # It may collide with a delegation.

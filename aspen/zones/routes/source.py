@@ -27,6 +27,7 @@ from aspen.state.zones.variant_reader import in_view
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.edit.source import read_source, source_edit
+from aspen.zones.lookup.audiences import Clients
 from aspen.zones.review.change import Review
 from aspen.zones.routes.callers import user_for
 from aspen.zones.routes.routes import send_zone
@@ -88,7 +89,7 @@ class SourceRoutes:
                 source = await read_source(self._zones, in_view(zone, name.view))
                 async for (item,) in Pace().batches(source.maintained.items(), 1):
                     document.maintained += from_node(*item)
-                rrsets = source.rrsets()
+                rrsets = source.rrsets(Clients(self._zones))
             return await send_zone(call, name.apex, "application/json", _json_chunks(document, rrsets))
 
     def _policy(self, zone: LmdbZone) -> PolicyChange | None:

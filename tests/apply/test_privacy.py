@@ -1,0 +1,188 @@
+"""What a run must keep private: the targets of dormant aliases, the names of rules, and hidden records."""
+
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from aspen.apply import ApplyReport, apply, export
+from aspen.client import NodeClient
+from aspen.errors import ConfigError
+from tests.apply.observation import settle, sights
+from tests.apply.test_random_clusters import Interrupted, SteppingClient, primary, site
+from tests.zones.interruptions.site import OUTSIDER, Request, Site
+
+__all__ = ["primary", "site"]
+
+HEAD = "$TTL 300\n@ SOA ns.example.net. hostmaster 7 7200 900 1209600 300\n@ NS ns.example.net.\n"
+SHOP = '[zones."shop.example"]\nfile = "shop.zone"\n'
+CHILD = '[zones."lan.shop.example"]\nfile = "empty.zone"\n'
+PRIVATE = '[zones."other.example"]\nfile = "other.zone"\nquery_acl = ["127.9.0.0/16"]\n'
+SECRET = "10.9.9.9"
+MARK = ";aspen-dormant other.example.\n"
+ALIAS = "www ALIAS db.other.example.\n"
+
+
+def views(first: str, second: str, field: str = "networks") -> str:
+    return f'[views.office]\n{field} = ["{first}"]\n[views.lab]\n{field} = ["{second}"]\n'
+
+
+class Operator:
+    def __init__(self, site: Site, path: Path) -> None:
+        self.site = site
+        self.path = path
+        self.seen: set[tuple[str, str]] = set()
+        """What the clients got after any step of the last call of `converge`."""
+        path.mkdir()
+        self.write("", shop=HEAD, empty=HEAD, other=f"{HEAD}db A {SECRET}")
+
+    def write(self, toml: str, **zone_files: str) -> None:
+        (self.path / "dns.toml").write_text(toml)
+        for name, text in zone_files.items():
+            (self.path / f"{name}.zone").write_text(text)
+
+    async def apply(self, after_step=None, **options) -> ApplyReport:
+        async with SteppingClient(self.site.handle.url) as client:
+            client.after_step = after_step
+            return await apply(client, self.path, force=True, **options)
+
+    async def converge(self, *, interrupted: bool = False, **options) -> None:
+        async def look(_: str) -> None:
+            await settle(self.site)
+            self.seen |= await sights(self.site)
+            if interrupted:
+                raise Interrupted
+
+        self.seen = set()
+        for _ in range(20 if interrupted else 2):
+            with suppress(Interrupted):
+                if not (await self.apply(look, **options)).steps:
+                    return
+        pytest.fail("the plan doesn't become empty")
+
+    def who_saw(self, text: str) -> set[str]:
+        return {client for client, record in self.seen if text in record}
+
+
+@pytest.fixture
+def operator(site, tmp_path) -> Operator:
+    return Operator(site, tmp_path / "dns")
+
+
+async def test_an_export_marks_a_dormant_alias(operator, site):
+    for toml in (SHOP, SHOP + PRIVATE):
+        operator.write(toml, shop=HEAD + ALIAS)
+        await operator.apply()
+    assert any("stays dormant" in text for text in (await operator.apply()).warnings)
+    async with NodeClient(site.handle.url) as client:
+        assert (await export(client, operator.path, force=True)).written == ["shop.zone"]
+        assert f"{MARK};aspen www" in (operator.path / "shop.zone").read_text()
+        assert (await export(client, operator.path)).written == []
+    assert await operator.apply() == ApplyReport([], [], dry_run=False)
+    token = await site.require(Request("PUT", "/v1/tokens/shop", {"read": ["zone:shop.example"]}))
+    request = Request("GET", "/v1/zones/shop.example/source", None)
+    assert b"dormant" not in (await site.require(request, Authorization=f"Bearer {token.json['token']}")).body
+
+
+async def test_a_mark_withholds_or_revokes_the_approval(operator):
+    operator.write(SHOP + PRIVATE, shop=HEAD + MARK + ALIAS)
+    assert (await operator.apply(dry_run=True)).warnings == []
+    await operator.converge()
+    assert not operator.who_saw(SECRET)
+    # The copy of an active ALIAS is active too, even if it needs a CNAME that is just as new.
+    redirection = HEAD + "via CNAME db.other.example.\n"
+    operator.write(SHOP + PRIVATE, shop=redirection + "www ALIAS via")
+    await operator.converge()
+    assert OUTSIDER in operator.who_saw(SECRET)
+    operator.write(SHOP + PRIVATE, shop=redirection + MARK + "www ALIAS via")
+    await operator.converge()
+    assert operator.seen
+    assert not operator.who_saw(SECRET)
+    operator.write(SHOP + PRIVATE, shop=redirection + "www ALIAS via")
+    assert (await operator.apply()).steps == []
+    await operator.converge(publish=True)
+    assert OUTSIDER in operator.who_saw(SECRET)
+
+
+@pytest.mark.parametrize(
+    "text", [MARK, f"{MARK}www A 192.0.2.1", f";aspen-dormant\n{ALIAS}", f";aspen-dormant a..b\n{ALIAS}"]
+)
+async def test_a_misplaced_mark_is_a_mistake(operator, text):
+    operator.write(SHOP, shop=HEAD + text)
+    with pytest.raises(ConfigError, match=r"shop\.zone, line 4: "):
+        await operator.apply()
+
+
+async def test_an_alias_stays_dormant_while_its_view_is_empty(operator):
+    zones = SHOP + 'views = ["office"]\n' + PRIVATE
+    operator.write(views("127.4.0.0/16", "127.5.0.0/16") + zones, shop=HEAD + MARK + ALIAS)
+    await operator.apply()
+    swapped = views("127.5.0.0/16", "127.4.0.0/16")
+    for toml, advice in ((swapped, "add the zone"), (swapped + zones, MARK.strip())):
+        operator.write(toml, shop=HEAD + ALIAS)
+        with pytest.raises(ConfigError, match=advice):
+            await operator.apply()
+    operator.write(swapped + zones, shop=HEAD + MARK + ALIAS)
+    await operator.converge(interrupted=True)
+    assert not operator.who_saw(SECRET)
+
+
+async def test_a_rule_is_delegated_only_for_the_secondaries_of_its_time(operator):
+    view = '[views.office]\nnetworks = ["127.1.0.0/16"]\nsecondaries = ["127.4.0.7", "127.5.0.7"]\n'
+    rule = '[forwards."ad.shop.example..office"]\nservers = ["127.0.0.1:5399"]\n'
+    parent = SHOP + 'dnssec.parents = ["127.0.0.1:5399"]\ntransfer_acl = ["{}"]\n'
+    for toml, secondaries in (
+        (rule + parent.format("127.4.0.7"), {"127.4.0.7"}),
+        (parent.format("127.5.0.7"), set()),
+        (rule, set()),
+    ):
+        operator.write(view + toml)
+        await operator.converge(prune=True)
+        assert operator.who_saw("ad.shop.example. NS") == secondaries
+
+
+async def test_records_that_a_rule_hides_stay_hidden(operator):
+    rule = '[forwards."lan.shop.example..{}"]\nservers = ["127.0.0.1:5399"]\n'
+    rest = rule.format("office") + rule.format("lab") + SHOP + 'query_acl = ["127.1.0.0/23"]'
+    operator.write(views("127.1.0.0/24", "127.1.1.0/24") + rest, shop=f"{HEAD}db.lan A {SECRET}")
+    await operator.apply()
+    operator.write(views("127.1.1.0/24", "127.1.0.0/24") + rest)
+    with pytest.raises(ConfigError, match=r"A would show .* forwarding rule for lan\.shop\.example"):
+        await operator.apply()
+
+
+async def test_transfers_that_the_catalog_allows_count_too(operator):
+    rest = '[zones."own.catalog"]\ncatalog = true\ntransfer_acl = ["127.4.0.7"]\n' + CHILD + SHOP
+    rest += 'variants = {office = "variant.zone", lab = "variant.zone"}\n'
+    before, after = (
+        views("127.4.0.7", "127.5.0.7", "secondaries"),
+        views("127.5.0.7", "127.4.0.7", "secondaries"),
+    )
+    operator.write(before + rest, shop=f"{HEAD}db.lan A {SECRET}", variant="db.lan A 192.0.2.1")
+    await operator.apply()
+    operator.write(after + rest)
+    with pytest.raises(ConfigError, match="A would show"):
+        await operator.apply()
+    # A private zone refuses transfers in the meantime.
+    operator.write(after + rest + 'query_acl = ["127.4.0.7"]')
+    await operator.converge()
+    assert operator.who_saw("192.0.2.1") == {"127.4.0.7"}
+    assert not operator.who_saw(SECRET)
+
+
+async def test_a_new_secondary_parent_may_have_any_record(operator, primary):
+    child = views("127.4.0.0/16", "127.5.0.0/16") + CHILD
+    parent = f'[zones."shop.example"]\nprimaries = ["{primary}"]\n'
+    operator.write(child + 'views = ["office"]\n')
+    await operator.apply()
+    operator.write(child + "views = []\n" + parent)
+    with pytest.raises(ConfigError, match=r"any record that the primaries have in lan\.shop\.example"):
+        await operator.apply()
+    operator.write(child + 'views = ["office"]\n' + parent)
+    await operator.converge()
+
+
+async def test_a_resumed_run_finishes_the_child_first(operator):
+    operator.write(SHOP + CHILD + "default_ttl_s = 61", shop=f"{HEAD}db.lan A {SECRET}")
+    await operator.converge(interrupted=True)
+    assert not operator.who_saw(SECRET)
