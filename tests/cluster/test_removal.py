@@ -10,7 +10,7 @@ from tests.support.cli.runner import Exit, aspen
 from tests.support.discovery.whole_nodes import voters
 from tests.support.e2e.cluster import Cluster, NodeProcess, running, started, wait_settled
 from tests.support.real_node import COOKIE, url_of
-from tests.support.releases import RELEASES
+from tests.support.releases import last_release_below
 from tests.support.waiting import eventually, wait_until
 
 pytestmark = pytest.mark.slow
@@ -79,10 +79,11 @@ def test_one_member_without_a_leader_is_enough(tmp_path):
 
 
 def test_released_members_report_the_removal_once_they_have_a_leader(tmp_path):
+    """Later releases report it without a leader, as the current code does."""
     cluster = Cluster(tmp_path, 3, workers=0)
     *members, removed = cluster
     for node in members:
-        node.tree = RELEASES[-1].tree()
+        node.tree = last_release_below(9).tree()
     with started(cluster):
         wait_settled(*cluster)
         remove_and_cut_power(cluster, removed)

@@ -18,11 +18,19 @@ import dns.rrset
 
 from aspen.dns.zones.zone import SETTING_LEVELS
 from aspen.state.audit.commands import Audited
-from aspen.state.level import CLUSTER_SETTING, FIRST_LEVEL, FORWARD_RULES_LEVEL, LEVELS
+from aspen.state.idempotency.commands import Idempotent
+from aspen.state.level import (
+    CLUSTER_SETTING,
+    DELEGATION_LEVEL,
+    FIRST_LEVEL,
+    FORWARD_RULES_LEVEL,
+    LEVELS,
+    SUPPLIED_SECRETS_LEVEL,
+)
 from aspen.state.store.schema import SCHEMA_WITH_LOG
 from aspen.state.zones.commands import ZoneAttributed, ZoneLayers, ZoneNsec3Chunk, ZoneSign
 from tests.support.cli.runner import aspen
-from tests.support.e2e.clients import HOST, Published, texts
+from tests.support.e2e.clients import HOST, Answer, Published, texts
 from tests.support.e2e.cluster import Cluster, NodeProcess, started, wait_settled
 from tests.support.e2e.load import in_background, publish, repeated
 from tests.support.releases import Release
@@ -38,6 +46,11 @@ DELETED = "deleted.example"
 HASHED = "nsec3.example"
 PRIVATE = "private.example"
 FORWARDED = "forwarded.example"
+PARENT = "parent.example"
+CHILD = f"child.{PARENT}"
+CONFIGURED = "configured.example"
+"""Changes only in one request, which has an idempotency key and a condition."""
+SUPPLIED_SECRET = "Zk3v9QxT1mB7cW5nR8yLd2Hs6JpA4uGe0oVi"
 VIEW = "inside"
 VIEW_CLIENT = "127.0.0.77"
 
@@ -88,6 +101,15 @@ def audit_log(node: NodeProcess) -> list[dict[str, Any]]:
     return call(node, "GET", f"audit?zone={EDITED}&limit=100")["entries"]
 
 
+def delegation_entries(node: NodeProcess) -> list[dict[str, Any]]:
+    changes = call(node, "GET", f"zones/{PARENT}/history?delegations=true")["changes"]
+    return [change for change in changes if change["source"] == "delegation"]
+
+
+def fingerprint(node: NodeProcess) -> str:
+    return call(node, "GET", f"fingerprint?kind=zone&name={CONFIGURED}")["fingerprint"]
+
+
 def level_of(node: NodeProcess) -> int:
     return int(node.tables()["settings"].get(CLUSTER_SETTING.encode(), FIRST_LEVEL))
 
@@ -106,6 +128,9 @@ class OldCluster(Cluster):
         self.has_nsec3 = release.level >= LEVELS[ZoneNsec3Chunk]
         self.has_private_zones = release.level >= SETTING_LEVELS["views"]
         self.has_forward_rules = release.level >= FORWARD_RULES_LEVEL
+        self.has_delegation_entries = release.level >= DELEGATION_LEVEL
+        self.has_supplied_secrets = release.level >= SUPPLIED_SECRETS_LEVEL
+        self.has_idempotent_requests = release.level >= LEVELS[Idempotent]
         for node in self:
             node.tree = release.tree()
             make_admin(node)
@@ -164,6 +189,17 @@ class OldCluster(Cluster):
         if self.has_forward_rules:
             servers = [f"{HOST}:{self.primary.dns_port}"]
             call(node, "POST", "forwards", {"suffix": FORWARDED, "servers": servers})
+        if self.has_delegation_entries:
+            self._create_zone(node, PARENT)
+            call(node, "POST", "zones", {"name": CHILD, "nameservers": ["ns.example."]})
+            self._delegation_entries = wait_until(lambda: delegation_entries(node), f"{CHILD} is delegated")
+        if self.has_supplied_secrets:
+            call(node, "PUT", "tokens/supplied", {"read": ["queries", "zone:*"], "secret": SUPPLIED_SECRET})
+        if self.has_idempotent_requests:
+            call(node, "POST", "zones", {"name": CONFIGURED, "nameservers": ["ns.example."]})
+            self._fingerprint_before = fingerprint(node)
+            self._first_response = self._configure(node).body
+            self._fingerprint_after = fingerprint(node)
         self._history = history(node) if self.has_history else []
         self._audit_log = audit_log(node) if self.has_audit_log else []
         self._wait_all_served()
@@ -175,6 +211,13 @@ class OldCluster(Cluster):
             call(node, "POST", f"zones/{zone}/dnssec", signing)
             answer = wait_until(lambda: signed_reply(node, "@", zone, "DNSKEY").answer, f"{zone} has keys")
             self._dnskeys[zone] = answer[0]
+
+    def _configure(self, node: NodeProcess) -> Answer:
+        path = f"/v1/zones/{CONFIGURED}?if_unchanged={self._fingerprint_before}"
+        change = {"settings": {"include_generated": True}}
+        answer = node.request("PATCH", path, change, {"Idempotency-Key": "configure"}, timeout_s=60)
+        assert answer.status == 200, (node, answer)
+        return answer
 
     def _set_text(self, node: NodeProcess, zone: str, text: str, token: str | None = None) -> None:
         set_text(node, zone, text, token)
@@ -336,6 +379,16 @@ class OldCluster(Cluster):
             if self.has_forward_rules:
                 rules = call(node, "GET", "forwards")["rules"]
                 assert [rule["suffix"] for rule in rules] == [f"{FORWARDED}."]
+            if self.has_delegation_entries:
+                for now, then in zip(delegation_entries(node), self._delegation_entries, strict=True):
+                    assert now.items() >= then.items()
+            if self.has_supplied_secrets:
+                call(node, "GET", "queries/top", token=f"supplied.{SUPPLIED_SECRET}")
+            if self.has_idempotent_requests:
+                assert call(node, "GET", f"zones/{CONFIGURED}")["settings"]["include_generated"]
+                assert fingerprint(node) == self._fingerprint_after != self._fingerprint_before
+                # The condition no longer holds, so only the stored response can be a success.
+                assert self._configure(node).body == self._first_response
 
     def _check_entries(self, entries: list[dict[str, Any]], before: list[dict[str, Any]]) -> None:
         """Check for an entry per edit, followed by the release's entries, which may have gained fields."""

@@ -116,9 +116,17 @@ SCRIPT = """
     zone delete imported.$name.test
     token create $name --read keys:a
     token list
+    token set $name --read keys:b
     token revoke $name
     service list
     service remove $name a
+    search mail.$name.test |
+    export $name-dns
+    apply $name-dns --dry-run --exit-code
+    queries top ~
+    pkarr list |
+    pkarr deny add o4dksfbqk85ogzdb5osziw6befigbuxmuxkuxq8434q89uj56uyy
+    pkarr deny list |
     health ~
     peers ~
     cluster status ~

@@ -20,7 +20,10 @@ from itertools import chain, count
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 import aspen
+from aspen.apply import directory
 from aspen.cli.main import app
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig, HttpsConfig, expected, setting_types
 from aspen.config.sources import variable_of
@@ -33,6 +36,7 @@ FILES = [FOLDER / f"{release.name}.txt" for release in RELEASES]
 MISSING = FOLDER / "missing.txt"
 INTERFACES = {
     "aspen.api": ".",
+    "aspen.apply": ".",
     "aspen.client": ".",
     "aspen.errors": "(Client|ControlPlane|KeyValueStore|Zone)[A-Za-z]*Error",
 }
@@ -77,7 +81,7 @@ def present() -> Names:
     names: Names = defaultdict(set)
     command = app if hasattr(app, "params") else import_module("typer").main.get_command(app)
     found = of_command("aspen", command), in_source(), metrics(), settings(), interfaces(), routes()
-    for name, parts in chain(*found, imports()):
+    for name, parts in chain(*found, imports(), directory_keys()):
         names[name].update(parts)
     return names
 
@@ -148,6 +152,25 @@ def settings() -> Found:
         for name in path.split("."):
             value = getattr(value, name)
         yield f"setting {path}", [variable_of(path), expected(kind), f"={value}"]
+
+
+def directory_keys() -> Found:
+    """Yield the tables of `dns.toml`, with the keys of the structs that `Directory` reads them into."""
+    tables = [
+        (directory.ZONES, directory.ZoneConfig),
+        (directory.ZONES, directory.ZoneOptions),
+        (f"{directory.ZONES}.dnssec", directory.PolicyChange),
+    ]
+    for kind in directory.KINDS.values():
+        tables.append((kind.section, type(kind.example)))
+        if isinstance(kind, directory.KindWithSecret):
+            tables.append((kind.section, directory.SecretPlace))
+    for table, struct in tables:
+        fields = msgspec.structs.fields(struct)
+        keys = [
+            f"*{each.name}" if each.required else f"{each.name}={simple(each.default)}" for each in fields
+        ]
+        yield f"{directory.FILE_NAME} {table}", keys
 
 
 def interfaces() -> Found:

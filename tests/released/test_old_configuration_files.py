@@ -5,6 +5,7 @@ import textwrap
 
 import pytest
 
+from aspen.apply.directory import Directory
 from aspen.config.sources import load_config
 from aspen.errors import ConfigError
 from tests.support.releases import RELEASES
@@ -15,6 +16,17 @@ SECRET_FILE = re.compile(r'^(\w+_file) = "/[^"]*"', re.M)
 """A setting that names a file, which must exist."""
 OF_OAUTH2_PROXY = "oidc_issuer_url"
 """A setting of the only other program whose TOML file the manual shows."""
+OF_DNS_DIRECTORY = re.compile(r"^\[(zones|views|forwards|checks|tsig_keys|tokens|grants)\.", re.M)
+"""A table of `dns.toml`, which `aspen apply` reads."""
+
+
+def load(text, folder):
+    if OF_DNS_DIRECTORY.search(text):
+        (folder / "dns.toml").write_text(text)
+        Directory(folder).raise_mistakes()
+    else:
+        (folder / "aspen.toml").write_text(text)
+        load_config(config_file=folder / "aspen.toml", environment={}, flags={})
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=str)
@@ -30,9 +42,8 @@ def test_documented_files_load(release, tmp_path):
     secret.write_text("a-secret-that-is-long-enough-for-any-setting")
     errors = []
     for source, text in texts:
-        (file := tmp_path / "aspen.toml").write_text(SECRET_FILE.sub(rf'\1 = "{secret}"', text))
         try:
-            load_config(config_file=file, environment={}, flags={})
+            load(SECRET_FILE.sub(rf'\1 = "{secret}"', text), tmp_path)
         except ConfigError as error:
             errors.append(f"{source.relative_to(tree)}: {error}")
     assert not errors, "\n".join(errors)

@@ -6,7 +6,7 @@ import pytest
 
 from aspen.state.level import CLUSTER_SETTING, FIRST_LEVEL, LEVEL
 from aspen.state.store.environment import Store
-from tests.released.old_cluster import DELETED, EDITED, OldCluster, call, history, level_of
+from tests.released.old_cluster import CHILD, DELETED, EDITED, PARENT, OldCluster, call, history, level_of
 from tests.support.cli.runner import aspen
 from tests.support.e2e.clients import HOST, sign
 from tests.support.e2e.cluster import running
@@ -92,6 +92,11 @@ def check_raised_level(cluster):
         assert len(history(node)) == len(cluster.nodes), "only the edits since the level rose are recorded"
     call(node, "POST", f"zones/{EDITED}/undo", {})
     cluster.wait_served(EDITED, cluster.edits[-2])
+    if cluster.has_delegation_entries:
+        delegation = f"zones/{PARENT}/records?name={CHILD}.&consistency=consistent"
+        assert call(node, "GET", delegation)["records"]
+        call(node, "DELETE", f"zones/{CHILD}")
+        assert not call(node, "GET", delegation)["records"]
     cluster.wait_same_state()
 
 

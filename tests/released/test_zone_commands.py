@@ -1,7 +1,7 @@
 """For the same changes to zones and settings, a node proposes and responds as the releases do.
 
 `zone_transcript.py` drops new fields and sorts what has no order. `zone_corrections.py` has the intended
-differences from 714f7384.
+differences from older releases.
 """
 
 import os
@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import aspen
-from tests.support.releases import RELEASES, releases_with
+from tests.support.releases import RELEASES, Release, releases_with
 from tests.support.tiers import scaled, seeded
 
 pytestmark = pytest.mark.slow
@@ -21,14 +21,20 @@ pytestmark = pytest.mark.slow
 CURRENT = Path(aspen.__file__).parents[1]
 
 
-def transcript(subject: str, tree: Path, folder: Path, *numbers: int, **variables: str) -> list[str]:
+def transcripts(subject: str, release: Release, folder: Path, *numbers: int) -> Iterator[list[str]]:
+    """Yield the lines of the release's transcript, and then those of the current code's."""
     script = Path(__file__).with_name(f"{subject}_transcript.py")
-    environment = os.environ | {"PYTHONPATH": f"{tree}:{script.parent}", "PYTHONHASHSEED": "0"} | variables
-    environment["CURRENT_TREE"] = str(CURRENT)
-    command = [sys.executable, script, folder, *map(str, numbers)]
-    source, *lines = subprocess.check_output(command, env=environment, text=True).splitlines()
-    assert source == str(tree)
-    return lines
+    for name, tree in {"released": release.tree(), "current": CURRENT}.items():
+        environment = os.environ | {
+            "PYTHONPATH": f"{tree}:{script.parent}",
+            "PYTHONHASHSEED": "0",
+            "CURRENT_TREE": str(CURRENT),
+            "RELEASES": " ".join(each.name for each in RELEASES[RELEASES.index(release) :]),
+        }
+        command = [sys.executable, script, folder / name, *map(str, numbers)]
+        source, *lines = subprocess.check_output(command, env=environment, text=True).splitlines()
+        assert source == str(tree)
+        yield lines
 
 
 def differences(released: list[str], current: list[str]) -> Iterator[tuple[str, str, str]]:
@@ -54,8 +60,7 @@ def differences(released: list[str], current: list[str]) -> Iterator[tuple[str, 
 def test_zone_operations_propose_the_released_commands(level, seed, steps, tmp_path):
     """With other seeds, 714f7384 may give different warnings, or order ALIAS changes differently."""
     steps = scaled(steps, nightly=5 * steps)
-    released = transcript("zone", releases_with(level=7)[0].tree(), tmp_path / "released", level, seed, steps)
-    current = transcript("zone", CURRENT, tmp_path / "current", level, seed, steps, WITHOUT_CORRECTIONS="1")
+    released, current = transcripts("zone", releases_with(level=7)[0], tmp_path, level, seed, steps)
     assert sum(line.startswith("proposed") for line in released) > steps // 4
     for operation, expected, line in differences(released, current):
         is_invalid = expected.startswith(("response 400", "response 422"))
@@ -64,20 +69,17 @@ def test_zone_operations_propose_the_released_commands(level, seed, steps, tmp_p
         assert line == expected, f"after {operation}"
 
 
-def test_zone_operations_match_the_latest_release(tmp_path):
+@pytest.mark.parametrize("release", releases_with(level=8), ids=str)
+def test_zone_operations_match_a_release_at_its_own_level(release, tmp_path):
     """Unlike the comparison with 714f7384, this one must hold for every `--seed`."""
-    release = RELEASES[-1]
     steps = scaled(150, nightly=2_000)
-    numbers = (release.level, seeded(2), steps)
-    released = transcript("zone", release.tree(), tmp_path / "released", *numbers, REPAIRS_DELEGATIONS="1")
-    current = transcript("zone", CURRENT, tmp_path / "current", *numbers, REPAIRS_DELEGATIONS="1")
+    released, current = transcripts("zone", release, tmp_path, release.level, seeded(2), steps)
     assert sum(line.startswith("proposed") for line in released) > steps // 4
     for operation, expected, line in differences(released, current):
         assert line == expected, f"after {operation}"
 
 
 def test_setting_changes_propose_the_released_commands_and_audit_entries(tmp_path):
-    released = transcript("setting", releases_with(level=7)[0].tree(), tmp_path / "released")
-    current = transcript("setting", CURRENT, tmp_path / "current", WITHOUT_CORRECTIONS="1")
+    released, current = transcripts("setting", releases_with(level=7)[0], tmp_path)
     assert sum(line.startswith("proposed") for line in released) > 30
     assert current == released

@@ -92,7 +92,7 @@ def _revert_displaced_in_variant() -> None:
 
 
 def omit_new_warnings() -> None:
-    """No release has the finding `alias-differs`."""
+    """The finding `alias-differs` was added after 0.3.0."""
     patch("aspen.zones.review.aliases._check_agreement", lambda *_: ()).start()
 
 

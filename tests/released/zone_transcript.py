@@ -4,7 +4,9 @@
 
 It runs with the code of a release as well as the current code, so it imports nothing from `tests`. The clock,
 the keys and the stage IDs are fixed. Set PYTHONHASHSEED too, because some commands list the items of a set.
-To compare the current code with 714f7384, set WITHOUT_CORRECTIONS.
+
+RELEASES names the release that is compared, followed by all later ones. Each allowance for an intended
+difference names the last release that needs it, so the comparison with a new release starts without any.
 """
 
 import asyncio
@@ -41,17 +43,26 @@ from aspen.state.settings import SettingPut
 NOW_MS = 1_800_000_000_000
 FIRST_INDEX = 40
 """Revisions are log indexes, so the operations must start at the same one."""
-NEW_FIELDS = {"steps": ("chain", "is_paused"), "query_acl": ("include_generated",)}
-"""The fields that the latest release doesn't send, by a field that identifies the objects that have them."""
-FIELDS_SINCE_714F7384 = {
-    "secondaries": ("private_zones",),
-    "query_acl": ("views",),
-    "reason": ("summary", "data", "target"),
-    "waits_for": ("parent_problem", "parent_server"),
-    "steps": ("needs_signed_parent", "warning_summaries", "denial", "nsec3param", "had_nsec3"),
+RELEASES = os.environ["RELEASES"].split()
+IS_CURRENT = str(Path(aspen.__file__).parents[1]) == os.environ["CURRENT_TREE"]
+FIELDS_ADDED_AFTER = {
+    "714f7384": {
+        "secondaries": ("private_zones",),
+        "query_acl": ("views",),
+        "reason": ("summary", "data", "target"),
+        "waits_for": ("parent_problem", "parent_server"),
+        "steps": ("needs_signed_parent", "warning_summaries", "denial", "nsec3param", "had_nsec3"),
+    },
+    "0.3.0": {"steps": ("chain", "is_paused"), "query_acl": ("include_generated",)},
 }
-"""The released fields that 714f7384 doesn't send, in the same form."""
+"""By the last release that doesn't send them, and by a field that identifies the objects that have them."""
+REPAIRS_DELEGATIONS = RELEASES[0] == "0.3.0"
 TOKEN = "the admin token of this transcript"
+
+
+def imitates(release: str) -> bool:
+    """Return whether this is the current code, and is compared with `release` or an earlier one."""
+    return IS_CURRENT and release in RELEASES
 
 
 def fix_environment(level: int, seed: int) -> None:
@@ -78,11 +89,11 @@ def fix_environment(level: int, seed: int) -> None:
     limits.WORK_OVERDUE_MS = limits.WORK_PATIENCE_MS = 86_400_000
     limits.ALIAS_CONCURRENT_ZONES = 1
     aspen.node.zones.Aliases.report_failures = AsyncMock()
-    if os.environ.get("WITHOUT_CORRECTIONS"):
+    if imitates("714f7384"):
         importlib.import_module("zone_corrections").switch_off()
-    if str(Path(aspen.__file__).parents[1]) == os.environ.get("CURRENT_TREE"):
+    if imitates("0.3.0"):
         importlib.import_module("zone_corrections").omit_new_warnings()
-        # The releases stage signatures in smaller chunks.
+        # These releases stage signatures in smaller chunks.
         patch("aspen.zones.signing.job._CHUNK_RECORDS", limits.ZONE_STAGE_RECORDS // 8).start()
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
 
@@ -126,10 +137,9 @@ async def alias_task(node):
 def delegation_task():
     """Return a function that runs the leader's repair of delegations.
 
-    The latest release leaves some edits to that repair, which a request now makes itself. They must be the
-    same commands.
+    0.3.0 leaves some edits to that repair, which a request now makes itself. They must be the same commands.
     """
-    if not os.environ.get("REPAIRS_DELEGATIONS"):
+    if not REPAIRS_DELEGATIONS:
         return AsyncMock()
     (rollovers,) = (each for each in gc.get_objects() if type(each).__name__ == "KeyRollovers")
     return lambda: rollovers._repair_delegations([signer.apex for signer in rollovers._signers.signed()])
@@ -165,9 +175,11 @@ def sorted_output():
 
 def without_new_fields(text: str) -> str:
     """Drop the fields that the release doesn't send from a JSON response, and keep every other byte."""
-    added = list(NEW_FIELDS.items())
-    if os.environ.get("WITHOUT_CORRECTIONS"):
-        added += FIELDS_SINCE_714F7384.items()
+    added = [
+        each
+        for release in filter(imitates, FIELDS_ADDED_AFTER)
+        for each in FIELDS_ADDED_AFTER[release].items()
+    ]
 
     def drop(fields: dict) -> dict:
         new = {name for marker, names in added if marker in fields for name in names}
@@ -181,10 +193,8 @@ def without_new_fields(text: str) -> str:
 
 
 def released_preview(path: str):
-    """The release's dry run of an import counts a delegation as removed, although the cluster restores it."""
-    if os.environ.get("REPAIRS_DELEGATIONS") and re.match(
-        r"/v1/dry-run/zones/signed\.test/(import|undo)", path
-    ):
+    """In 0.3.0, a dry run of an import counts a delegation as removed, although the cluster restores it."""
+    if REPAIRS_DELEGATIONS and re.match(r"/v1/dry-run/zones/signed\.test/(import|undo)", path):
         return patch("aspen.zones.edit.delegations.Delegations.repair", AsyncMock())
     return nullcontext()
 

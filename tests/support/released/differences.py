@@ -13,7 +13,7 @@ OF_THE_RUN = """
     .*_(ms|us|s_ago|at|index|revision|serial|bytes) (last|created|expires|modified)(_.*)?
 """
 """Fields with times, counters and random values, which differ between any two nodes."""
-COUNTED = "stacks", "parts", "cpu", "refusals"
+COUNTED = "stacks", "parts", "cpu", "refusals", "rcodes"
 """Objects whose keys are data: they count whatever a node has happened to see."""
 LEASE_SKEW_S = 10
 """How much the remaining times of a lease may differ, because the two nodes are asked one after the other."""
