@@ -114,11 +114,19 @@ class IncludeExpander:
                 before = complete_lines[position : match.start()]
                 file_line += before.count("\n")
                 yield self._emit(before)
-                yield from self._include(file, file_line, match[1], depth)
+                if self._is_table():
+                    yield self._emit(match[0])
+                else:
+                    yield from self._include(file, file_line, match[1], depth)
                 self._start_segment(file, file_line)
                 position = match.end()
             file_line += complete_lines.count("\n", position)
             yield self._emit(complete_lines[position:])
+
+    def _is_table(self) -> bool:
+        from aspen.dns.formats.detection import starts_like_table  # It is slow to load.
+
+        return starts_like_table(self._head.decode(errors="replace"))
 
     def _include(self, file: Path, line: int, arguments: str, depth: int) -> Iterator[str]:
         if depth == ZONE_FILE_INCLUDE_DEPTH:

@@ -323,3 +323,19 @@ def test_damaged_files_give_valid_records_or_errors(seed):
         if recognize(bytes(data)) is not None:
             result = read(bytes(data), rng.choice(["example.com", "example.com", "2.0.192.in-addr.arpa"]))
             assert result.records or result.annotations or result.errors, data
+
+
+@pytest.mark.parametrize("directive", ["$INCLUDE other", "$ORIGIN x.", "$ttl 5"])
+@pytest.mark.parametrize(
+    ("start", "is_table"),
+    [
+        ('name,type,value,notes\nwww,A,192.0.2.1,"it was in\n', True),
+        ("My records\nname;type;value\n", True),
+        ("name\ttype\tvalue\n", True),
+        (";name;type;value\n", False),
+        ("name\tTXT\tvalue\n", False),
+        ("www TXT (\nname,type,value\n)\n", False),
+    ],
+)
+def test_a_table_has_no_directives(start, is_table, directive):
+    assert (recognize(f"{start}{directive}\n".encode()) is not None) == is_table

@@ -12,9 +12,11 @@ from typing import Final
 
 from aspen.dns.formats import hosts, route53_json, table, tinydns
 from aspen.dns.formats.rows import Format, Item
+from aspen.dns.formats.zone_reader import ZoneFileReader
+from aspen.dns.wire.name import ROOT
 from aspen.dns.zones.encoding import ZoneFileDecoder
 from aspen.errors import InputError, MasterFileError, Message
-from aspen.limits import FORMAT_DETECTION_BYTES
+from aspen.limits import FORMAT_DETECTION_BYTES, ZONE_TTL_DEFAULT_S
 
 _ZONE_FILE_START: Final = re.compile(rb"(?:\s*+;.*+)*+\s*+(?:\$[A-Z]|[\w@.-]++[ \t][\w \t]*\bSOA\s)")
 _DIRECTIVE: Final = re.compile(r"^\$(?:ORIGIN|TTL|GENERATE|INCLUDE)", re.IGNORECASE | re.MULTILINE)
@@ -72,14 +74,30 @@ def starts_like_zone_file(data_untrusted: bytes) -> bool:
     return _ZONE_FILE_START.match(data_untrusted, 0, FORMAT_DETECTION_BYTES) is not None
 
 
+def starts_like_table(text: str) -> bool:
+    """Return True if a header that no zone file could have precedes all directives, which are then cells."""
+    start = _DIRECTIVE.split(text, maxsplit=1)[0]
+    header = table.find_header(start)
+    if header is None:
+        return False
+    errors: list[MasterFileError] = []
+    reader = ZoneFileReader(ROOT, ZONE_TTL_DEFAULT_S, errors.append)
+    reader.aliases = []
+    lines = start.encode(errors="replace").splitlines(keepends=True)[: header.line]
+    has_records = bool(list(reader.feed(b"".join(lines))))
+    return not has_records and any(error.line == header.line for error in errors)
+
+
 def recognize(data_untrusted: bytes) -> Format | None:
     """Return the format that the start of a file resembles. If it is unsupported, its reader says so."""
     try:
         text = ZoneFileDecoder().decode(data_untrusted[:FORMAT_DETECTION_BYTES])
     except InputError:
         return None  # The zone file parser reports this.
-    if starts_like_zone_file(data_untrusted) or _DIRECTIVE.search(text):
+    if starts_like_zone_file(data_untrusted):
         return None
+    if _DIRECTIVE.search(text):
+        return _recognize_table(text) if starts_like_table(text) else None
     stripped = [line.strip() for line in text.split("\n")]
     lines = [line for line in stripped if line and not line.startswith(_COMMENT_STARTS)]
     if not lines:  # With semicolons and an empty first column, a table looks like comments.
