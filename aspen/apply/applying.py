@@ -67,7 +67,7 @@ async def apply(
     secrets = Secrets(files, os.environ if environment is None else environment)
     await secrets.compare(client, current)
     goal = Goal(current, files.description, prune=prune, publish=publish)
-    _check_unreadable(files, goal, dry_run=dry_run)
+    skipped = _check_unreadable(files, goal, dry_run=dry_run)
     if not drift_only:
         _check_signing(files, goal)
     if not publish:
@@ -85,6 +85,7 @@ async def apply(
     await _check_hidden_records(files, cluster, goal, steps, publish=publish)
     files.raise_mistakes()
     report = ApplyReport(list(map(describe_step, steps)), [*files.warnings, *find_warnings(goal)], dry_run)
+    report.skipped = skipped
     if on_plan is not None:
         on_plan(report)
     if not force and (deletions := list(large_deletions(goal))):
@@ -118,14 +119,16 @@ async def _run(
     progress("making changes", len(steps), len(steps))
 
 
-def _check_unreadable(files: Directory, goal: Goal, *, dry_run: bool) -> None:
+def _check_unreadable(files: Directory, goal: Goal, *, dry_run: bool) -> list[str]:
+    """Return the sections of the file that the plan must leave out."""
     unreadable = [kind for kind in KINDS if kind not in goal.objects]
     named = ", ".join(KINDS[kind].section for kind in unreadable if goal.wanted.of(kind))
     if named and not dry_run:
         raise ClientError(403, "no_right", f"nothing was changed, because this token may not manage {named}")
-    skipped = ", ".join(KINDS[kind].section for kind in unreadable) if goal.prune else named
+    skipped = [KINDS[kind].section for kind in unreadable if goal.prune or goal.wanted.of(kind)]
     if skipped:
-        files.warnings.append(f"the plan leaves out what this token may not read: {skipped}")
+        files.warnings.append(f"the plan leaves out what this token may not read: {', '.join(skipped)}")
+    return skipped
 
 
 def _check_signing(files: Directory, goal: Goal) -> None:

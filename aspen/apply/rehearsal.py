@@ -130,7 +130,7 @@ class Rehearsal:
         for name, zone in self._copied.items():
             for view, layer in zone.layers.items():
                 rrsets = layer.rrsets if view else reach.select(name, layer.rrsets)
-                hidden = later[layer_name(name, view)] = self._below_rules(zone, rrsets)
+                hidden = later[layer_name(name, view)] = self._after_delegations(zone, view, rrsets)
                 if not layer.is_automatic:
                     first = {key: rrsets[key] for key in rrsets if key not in hidden}
                     await scratch.load(layer_name(name, view), zone.config, first)
@@ -143,10 +143,12 @@ class Rehearsal:
             if rrsets:
                 await scratch.edit(name, {}, rrsets)
 
-    def _below_rules(self, zone: Zone, rrsets: RRsets) -> RRsets:
-        """Return the records that would have prevented a rule's delegation, had they been there first."""
-        cuts = _delegated_names(zone) - self._goal.current.zones.keys()
-        return {key: rrsets[key] for key in rrsets if cuts and not cuts.isdisjoint(lineage(key[0]))}
+    def _after_delegations(self, zone: Zone, view: str, rrsets: RRsets) -> RRsets:
+        """Return the records that would have prevented a delegation, had they been there first."""
+        rules = _delegated_names(zone) - self._goal.current.zones.keys()
+        keys = {key for key in rrsets if rules and not rules.isdisjoint(lineage(key[0]))}
+        keys |= {(owner, rrtype) for owner, rrtype in zone.layers[view].maintained if rrtype == "NS"}
+        return {key: rrset for key, rrset in rrsets.items() if key in keys}
 
     # --- steps --------------------------------------------------------------------------------
 

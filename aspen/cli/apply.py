@@ -99,7 +99,11 @@ def apply(
     _warn(nodes, report.warnings[shown_warnings:])
     steps = _count(len(report.steps), "step")
     outcome = f"Dry run: {steps} planned, nothing was changed." if dry_run else f"Applied {steps}."
-    nodes.show(msgspec.to_builtins(report), outcome if report.steps else "Nothing to change.")
+    if not report.steps:
+        outcome = "Nothing to change."
+    if report.skipped:  # A pipeline may publish the plan without the warnings.
+        outcome += f" Not compared, for lack of permission: {', '.join(report.skipped)}."
+    nodes.show(msgspec.to_builtins(report), outcome)
     if exit_code and report.steps:
         raise SystemExit(Exit.COMPARE_FAILED)
 

@@ -44,6 +44,8 @@ class ApplyReport(msgspec.Struct):
     steps: list[StepReport]
     warnings: list[str]
     dry_run: bool
+    skipped: list[str] = []
+    """The sections of `dns.toml` that weren't compared, because the token may not read them."""
 
 
 def describe_step(step: Step) -> StepReport:
