@@ -81,7 +81,7 @@ Expect = Annotated[
     option(
         "--expect DATA",
         "Change nothing and exit 6, unless NAME and TYPE have exactly these served records. Repeat it for "
-        "each record, or pass '' to expect none.",
+        "each record, or pass '' to expect none. With '', an ALIAS and addresses count as the same type.",
     ),
 ]
 
@@ -469,7 +469,7 @@ async def _expected_rrset(
     from aspen.dns.zones.record_input import data_key, zone_name_from_text
 
     if expect == [""]:
-        return {"data": []}
+        return {"data": [], "exclusive": True}
     if "" in expect:
         raise ConfigError("--expect '' means that there are no records, so it can't be repeated")
     apex = zone_name_from_text(zone).apex
@@ -493,7 +493,10 @@ def _send_change(
     from aspen.cli.failures import Exit, ExitCodeError
 
     rrsets = nodes.call_zones(lambda zones: zones.records(zone, change["name"], change["type"]))
-    current = ", ".join(text for rrset in rrsets for text in rrset["data"]) or "no records"
+    current = ", ".join(text for rrset in rrsets for text in rrset["data"])
+    if not current and (expected := change["expected"]) and expected.get("exclusive"):
+        current = "addresses" if (change["type"] or "").upper() == "ALIAS" else "an ALIAS"
+    current = current or "no records"
     reason = f"{_describe_target(change['name'], change['type'])} is not as expected: it has {current}"
     raise ExitCodeError(Exit.COMPARE_FAILED, reason, code="changed_since")
 

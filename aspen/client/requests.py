@@ -56,6 +56,7 @@ class ExpectedRRset(TypedDict):
     ttl: NotRequired[int]
     comments: NotRequired[Sequence[Comment] | None]
     disabled: NotRequired[Sequence[str] | None]
+    exclusive: NotRequired[bool]
 
 
 class Change(TypedDict):

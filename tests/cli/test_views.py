@@ -335,3 +335,17 @@ def test_expect_makes_a_change_conditional(variant, view):
     for rrtype, data in (("MX", "'10 Mail'"), ("TXT", "'v=spf1 -all'"), ("ALIAS", "old")):
         sh(f"record set new.example.com{view} {rrtype} {data} --ttl 77 --expect ''")
         sh(f"record delete new.example.com{view} {rrtype} --expect {data.lower()}")
+    sh(f"record set {www} ALIAS old --expect ''", 6, "it has addresses")
+    sh("record set flat.example.com ALIAS nowhere")
+    for record in ("A 192.0.2.9", "AAAA 2001:db8::9", "CNAME www"):
+        sh(f"record set flat.example.com{view} {record} --expect ''", 6, "it has an ALIAS")
+    sh(f"record set flat.example.com{view} TXT text --expect ''")
+
+
+def test_a_table_includes_no_file(variant, tmp_path):
+    (tmp_path / "other").write_text("included A 192.0.2.2")
+    (tmp_path / "table").write_text('name,type,value,notes\nwww,A,192.0.2.1,"was in\n$INCLUDE other\nonce"\n')
+    sh(f"zone import table.test {tmp_path}/table")
+    exported = sh("zone export table.test")
+    assert "$INCLUDE other" in exported
+    assert "192.0.2.2" not in exported

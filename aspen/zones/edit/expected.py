@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import islice
-from typing import Annotated
+from typing import Annotated, Final
 
 import msgspec
 
@@ -20,6 +20,9 @@ from aspen.state.zones.history import ZoneHistory
 from aspen.zones.draft.draft import ZoneDraft
 from aspen.zones.user_zone import UserRRset, UserZone, read_user_type
 
+_RIVALS: Final = {"A": ("ALIAS",), "AAAA": ("ALIAS",), "CNAME": ("ALIAS",), "ALIAS": ("A", "AAAA")}
+"""The types that a write of each type would replace, or be replaced by."""
+
 
 class ExpectedRRset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """An RRset as `GET …/records` returns it. Empty `data` means that the RRset doesn't exist."""
@@ -30,6 +33,8 @@ class ExpectedRRset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """If omitted, the comments aren't compared."""
     disabled: tuple[str, ...] | None = None
     """If omitted, the disabled records aren't compared."""
+    exclusive: bool = False
+    """If true, an ALIAS at the name is a conflict for A, AAAA and CNAME, and an address is one for ALIAS."""
 
 
 class Change(RecordChange, frozen=True):
@@ -59,14 +64,18 @@ async def check_expected(draft: ZoneDraft, changes: Sequence[Change]) -> None:
         async for [(name, type_text, expected)] in Pace().batches(conditions, 1):
             owner = owner_from_text(name, apex)
             type_text = type_name(read_user_type(type_text))
-            rrsets = zone.rrsets(owner)
+            rrsets = list(zone.rrsets(owner))
             absent = UserRRset(name_to_text(owner), type_text, ttl=0, data=())
             current = next((rrset for rrset in rrsets if rrset.type == type_text), absent)
+            rivals = _RIVALS.get(type_text, ()) if expected.exclusive else ()
+            unexpected = [rrset for rrset in rrsets if rrset.type in rivals and rrset.data]
             if not _is_expected(current, expected):
-                conflicts[owner, type_text] = {
-                    "name": current.name,
-                    "type": type_text,
-                    "now": _content(current),
+                unexpected.append(current)
+            for rrset in unexpected:
+                conflicts[owner, rrset.type] = {
+                    "name": rrset.name,
+                    "type": rrset.type,
+                    "now": _content(rrset),
                 }
     if not conflicts:
         return
