@@ -127,6 +127,19 @@ async def test_an_alias_stays_dormant_while_its_view_is_empty(operator):
     assert not operator.who_saw(SECRET)
 
 
+@pytest.mark.parametrize("is_pruned", [False, True])
+async def test_a_dormant_alias_goes_before_its_clients(operator, is_pruned):
+    view = '[views.office]\nnetworks = ["{}"]\n'
+    shop = SHOP + 'views = ["office"]\n'
+    private = PRIVATE.replace("127.9", "127.4")
+    operator.write(view.format("127.4.0.0/15") + private + shop, shop=HEAD + MARK + ALIAS)
+    await operator.apply()
+    operator.write(view.format("127.4.0.0/16") + private + ("" if is_pruned else shop), shop=HEAD)
+    await operator.converge(prune=True)
+    assert operator.who_saw(SECRET)
+    assert not operator.who_saw(f"www.shop.example. A {SECRET}")
+
+
 async def test_a_rule_is_delegated_only_for_the_secondaries_of_its_time(operator):
     view = '[views.office]\nnetworks = ["127.1.0.0/16"]\nsecondaries = ["127.4.0.7", "127.5.0.7"]\n'
     rule = '[forwards."ad.shop.example..office"]\nservers = ["127.0.0.1:5399"]\n'

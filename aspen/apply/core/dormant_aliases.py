@@ -30,7 +30,8 @@ class DormantAliases:
     def zones(self) -> Iterator[str]:
         """Yield the zones to search."""
         for name, zone in self._goal.current.zones.items():
-            if not zone.config.has_source or name in self._goal.deleted_zones:
+            final = self._goal.wanted.zones.get(name, zone)
+            if not (zone.config.has_source and final.config.has_source) or name in self._goal.deleted_zones:
                 continue
             if zone.layers or any(self._loses_clients(name, view) for view in ("", *zone.variants)):
                 yield name
@@ -50,7 +51,7 @@ class DormantAliases:
                 mark = " ".join((DORMANT_MARKER, *alias.dormant))
                 advice = f"write `{mark}` above it, or add --publish to approve it"
                 if alias.key not in listed:
-                    advice = "add the zone, with that record"
+                    advice = "list it in a zone file" if wanted else "add the zone"
                 state = "could publish its private target during the run" if is_at_risk else "stays dormant"
                 reason = f"the ALIAS at {alias.name} {state}: {advice}"
                 yield Problem("records", layer_name(name, view), alias.key, reason), is_at_risk

@@ -411,7 +411,7 @@ class _Planner:
         self._plan_edits(name, _Phase.EDIT, keeps_old=narrow.settings == new.settings)
         if new.primaries and not narrow.primaries:
             secondary = replace(narrow, primaries=new.primaries, presigned=False)
-            lost: dict[str, Layer] = {view: layer for view, layer in old.layers.items() if not view}
+            lost: dict[str, Layer] = {"": self._delete_dormant_first(name, "")} if old.layers else {}
             self._phases[_Phase.EDIT].append(Step("zone", name, narrow, secondary, lost))
             narrow = secondary
         phase = _Phase.ENABLE_ORIGINS if new.include_generated and not narrow.enabled else _Phase.WIDEN_ZONES
@@ -458,7 +458,8 @@ class _Planner:
             publishes = any(self._publishing(name, layer.rrsets) for layer in zone.layers.values())
             if publishes or _is_redirected(self._wanted, name):
                 phase = min(phase, _Phase.DELETE_ZONES_EARLY)
-            self._phases[phase].append(Step("zone", name, config, None, zone.layers))
+            layers = {view: self._delete_dormant_first(name, view) for view in zone.layers}
+            self._phases[phase].append(Step("zone", name, config, None, layers))
 
     def _plan_unused_variants(self) -> None:
         """A variant can outlast the delegations for which the cluster has kept or restored it."""
@@ -508,9 +509,30 @@ class _Planner:
                 base += records.edit_steps(layer, old, new)
         self._phases[phase] += first + base + last
 
+    def _waking_aliases(self, name: str, view: str) -> set[str]:
+        """Return the names whose ALIAS must go before the layer loses clients (see `dormant_aliases`)."""
+        old, new = (rrsets or {} for rrsets in self._goal.layers[name][view])
+        owners = self._goal.fresh_aliases[name, view]
+        if old and self._goal.changes_audience(name, view):
+            dormant = {each.name for each in old.values() if each.dormant}
+            return owners | (dormant - {each.name for each in records.unmarked_aliases(old, new)})
+        return owners
+
+    def _delete_dormant_first(self, name: str, view: str) -> Layer:
+        """Plan the deletion of dormant aliases in a layer that goes later, and return what remains of it."""
+        layer = self._current.zones[name].layers[view]
+        owners = {each.name for each in layer.rrsets.values() if each.dormant}
+        if not (owners and self._goal.changes_audience(name, view)):
+            return layer
+        remaining = records.without_aliases(layer.rrsets, owners, is_variant=bool(view))
+        self._phases[_Phase.DELETE_ALIASES] += records.edit_steps(
+            layer_name(name, view), layer.rrsets, remaining
+        )
+        return layer._replace(rrsets=remaining)
+
     def _obsolete_aliases(self, name: str, view: str) -> set[tuple[str, str]]:
         old, new = (rrsets or {} for rrsets in self._goal.layers[name][view])
-        keys = ((owner, "ALIAS") for owner in self._goal.fresh_aliases[name, view])
+        keys = ((owner, "ALIAS") for owner in self._waking_aliases(name, view))
         replaced = (old[key] for key in keys if key in old)
         obsolete = self._publishing(name, old) - self._publishing(name, new)
         return obsolete | {(each.name, target.lower()) for each in replaced for target in each.data}
@@ -522,10 +544,13 @@ class _Planner:
         """
         old = self._goal.layers[name][view][0] or {}
         changes_views = self._current.zones[name].config.views != self._wanted.zones[name].config.views
+        waking = self._waking_aliases(name, view)
         owners = {
             owner
             for owner, target in self._obsolete_aliases(name, view)
-            if changes_views or not self._edited_early.isdisjoint(set(lineage(target)) - {name})
+            if changes_views
+            or owner in waking
+            or not self._edited_early.isdisjoint(set(lineage(target)) - {name})
         }
         remaining = records.without_aliases(old, owners, is_variant=bool(view))
         self._phases[_Phase.DELETE_ALIASES] += records.edit_steps(layer_name(name, view), old, remaining)
