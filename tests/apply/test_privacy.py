@@ -140,6 +140,15 @@ async def test_a_dormant_alias_goes_before_its_clients(operator, is_pruned):
     assert not operator.who_saw(f"www.shop.example. A {SECRET}")
 
 
+async def test_a_new_alias_keeps_no_address_for_a_new_audience(operator):
+    operator.write(SHOP + 'query_acl = ["127.9.0.0/16"]', shop=f"{HEAD}www A {SECRET}")
+    await operator.apply()
+    operator.write(SHOP + "query_acl = []", shop=HEAD + "www ALIAS nowhere")
+    await operator.converge()
+    assert operator.seen
+    assert not operator.who_saw(SECRET)
+
+
 async def test_a_rule_is_delegated_only_for_the_secondaries_of_its_time(operator):
     view = '[views.office]\nnetworks = ["127.1.0.0/16"]\nsecondaries = ["127.4.0.7", "127.5.0.7"]\n'
     rule = '[forwards."ad.shop.example..office"]\nservers = ["127.0.0.1:5399"]\n'

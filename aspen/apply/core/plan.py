@@ -140,10 +140,19 @@ class Goal:
         return bool(view or new.views or new.query_acl) and self.views != self.current.views
 
     def _fresh_aliases(self, name: str, view: str, old: RRsets, new: RRsets) -> set[str]:
-        """See `dormant_aliases` for why a change of the audience matters."""
-        rrsets = new.values() if old and self.changes_audience(name, view) else records.new_aliases(old, new)
-        approved = records.unmarked_aliases(old, new) if self.publish else ()
-        return {each.name for each in chain(rrsets, approved) if each.dormant}
+        """An ALIAS that finds no addresses keeps those that its name had, which a new audience must not get.
+
+        See `dormant_aliases` for the other reason why a change of the audience matters.
+        """
+        added = list(records.new_aliases(old, new))
+        fresh = [each for each in added if each.dormant]
+        if self.publish:
+            fresh += records.unmarked_aliases(old, new)
+        if old and self.changes_audience(name, view):
+            answered = {owner for owner, rrtype in old if rrtype in ("A", "AAAA", "ALIAS")}
+            fresh += [each for each in added if each.name in answered]
+            fresh += [each for each in new.values() if each.dormant]
+        return {each.name for each in fresh}
 
     def _layers(self, name: str, zone: Zone) -> dict[str, tuple[RRsets | None, RRsets | None]]:
         existing = self.current.zones[name].layers if name in self.current.zones else {}
