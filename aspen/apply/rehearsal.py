@@ -17,6 +17,7 @@ from aspen.apply.scratch import ScratchCluster, aliases_of
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.dns.zones.source import RRsetKey, RRsets, by_key
+from aspen.dns.zones.variants import ABSENT
 from aspen.dns.zones.views import ViewDefinition
 from aspen.errors import AspenError
 from aspen.zones.lookup.audiences import Clients
@@ -148,6 +149,12 @@ class Rehearsal:
         rules = _delegated_names(zone) - self._goal.current.zones.keys()
         keys = {key for key in rrsets if rules and not rules.isdisjoint(lineage(key[0]))}
         keys |= {(owner, rrtype) for owner, rrtype in zone.layers[view].maintained if rrtype == "NS"}
+        if view:  # A delegation gives way to a variant's DNAME only at the leader's next repair.
+            maintained = zone.layers[view].maintained
+            yielded = {rrset.name for rrset in maintained.values() if rrset.rrtype == ABSENT}
+            cuts = {owner for owner, rrtype in zone.layers[""].maintained if rrtype == "NS"} - yielded
+            cuts |= {owner for owner, rrtype in maintained if rrtype == "NS"}
+            keys |= {(name, "DNAME") for cut in cuts for name in lineage(cut)}
         return {key: rrset for key, rrset in rrsets.items() if key in keys}
 
     # --- steps --------------------------------------------------------------------------------

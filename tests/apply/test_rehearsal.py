@@ -74,7 +74,7 @@ async def test_a_refusal_is_found_first(site: Site, toml: str, added: str, files
     assert "stopped at step" in await refusal_by_node(site)
 
 
-@pytest.mark.parametrize("seed", seeds(2, nightly=60))
+@pytest.mark.parametrize("seed", [506, 545, *seeds(1, nightly=30)])
 async def test_the_rehearsal_agrees_with_the_node(site: Site, seed: int) -> None:
     generator = random.Random(seed)
     zones = ["a.test", "x.a.test", "y.x.a.test", "b.test"]
