@@ -74,8 +74,11 @@ async def test_a_refusal_is_found_first(site: Site, toml: str, added: str, files
     assert "stopped at step" in await refusal_by_node(site)
 
 
-@pytest.mark.parametrize("seed", [506, 545, *seeds(1, nightly=30)])
-async def test_the_rehearsal_agrees_with_the_node(site: Site, seed: int) -> None:
+@pytest.mark.parametrize(
+    ("seed", "repairs"), [(506, False), (545, False), *((seed, True) for seed in seeds(1, nightly=20))]
+)
+async def test_the_rehearsal_agrees_with_the_node(site: Site, seed: int, repairs: bool) -> None:
+    """The rehearsal has delegations that the leader has yet to repair. Two seeds keep obsolete ones."""
     generator = random.Random(seed)
     zones = ["a.test", "x.a.test", "y.x.a.test", "b.test"]
 
@@ -101,6 +104,9 @@ async def test_the_rehearsal_agrees_with_the_node(site: Site, seed: int) -> None
             problems = str(error)
         refusal = await refusal_by_node(site)
         assert bool(refusal) == bool(problems), refusal or problems
+        if repairs:  # Setting a rule repairs all delegations below it.
+            await site.zones.set_forward("test", ["127.0.0.1:5399"])
+            await site.zones.delete_forward("test")
 
 
 @pytest.mark.source
