@@ -60,6 +60,7 @@ TABLES: Final = {
     },
     "dns": {
         "dns_million_qps": "Queries per second, a million pkarr names",
+        "dns_million_cpu_us": "CPU time for each of them (µs)",
         "dns_zone_qps": "Queries per second, zone with 100,000 names",
         "dns_signed_zone_qps": "Queries per second, signed zone",
         "dns_signed_zone_nxdomain_qps": "Denials per second with NSEC",
@@ -70,6 +71,25 @@ TABLES: Final = {
         "signing_50000_with_nsec_s": "Time to sign 50,000 records with NSEC (s)",
         "signing_50000_with_nsec3_s": "The same with NSEC3 (s)",
         "signing_50000_with_nsec3_mib": "Peak memory meanwhile (MiB)",
+    },
+    "queries": {
+        "queries_on_hot_qps": "Queries per second",
+        "queries_on_hot_cpu_us": "CPU time for each of them (µs)",
+        "queries_on_flood_qps": "Queries per second for random names that don't exist",
+        "queries_watch_hot_qps": "Queries per second during a watch of all queries",
+        "queries_on_memory_mib": "Memory (MiB)",
+    },
+    "large_zones": {
+        "large_zone_100000_import_s": "Importing a zone file (s)",
+        "large_zone_100000_transfer_in_s": "Transferring it in, as a secondary (s)",
+        "large_zone_100000_transfer_out_s": "Transferring it out, to `kdig` (s)",
+        "large_zone_100000_export_s": "Exporting it, beside `knotc zone-flush` (s)",
+        "large_zone_100000_sign_s": "Signing it with NSEC, beside `kzonesign` (s)",
+    },
+    "apply": {
+        "apply_create_s": "Creating all zones with `aspen apply` (s)",
+        "apply_export_s": "Exporting them (s)",
+        "apply_empty_plan_s": "Finding that nothing differs (s)",
     },
     "aliases": {
         "aliases_500_in_500_3node_unsigned_failover_s": "Failover of 500 aliases in 500 zones (s)",
@@ -92,6 +112,14 @@ TABLES: Final = {
         "backup_1m_s": "Making a backup (s)",
         "backup_1m_restore_s": "Restoring it (s)",
         "backup_1m_mb": "Size of the backup (MB)",
+    },
+    "leader_changes": {
+        "leader_transfer_failed": "Failed writes in 20 leadership transfers",
+        "leader_rolling_restart_failed": "Failed writes in 5 rolling restarts",
+        "leader_kill_failed": "Failed writes in 10 crashes of the leader",
+        "leader_transfer_longest_ms": "Longest wait during a transfer (ms)",
+        "leader_rolling_restart_longest_ms": "Longest wait during a rolling restart (ms)",
+        "leader_kill_longest_ms": "Longest wait after a crash (ms)",
     },
     "learners": {
         "learners_0_leader_idle_cpu_percent": "Idle, without learners (% of a core)",
@@ -124,8 +152,8 @@ BARS: Final = {
 }
 """The results in the chart."""
 
-DISPLAY_NAMES: Final = {"knot": "Knot"}
-LOWER_IS_BETTER: Final = ("_ms", "_s", "_mib", "_kib", "_bytes", "_failed_percent")
+DISPLAY_NAMES: Final = {"knot": "Knot", "without statistics": "Without statistics"}
+LOWER_IS_BETTER: Final = ("_us", "_ms", "_s", "_mib", "_kib", "_bytes", "_failed", "_failed_percent")
 WIDTH: Final = 800
 ROW: Final = 26
 LEFT: Final = 350

@@ -89,6 +89,7 @@ def test_page_needs_one_whole_run(report):
         ("a_rps aspen=3000 peer=1500 (etcd) ratio=2", "| A | 3,000 | 1,500 | 2.00 |"),
         ("a_s aspen=4.25 peer=2.125 (knot) ratio=2", "| A | 4.25 | 2.12 | 0.50 |"),
         ("a_failed_percent aspen=0 peer=80 (knot) ratio=-", "| A | 0 | 80 |  |"),
+        ("a_failed aspen=2 peer=8 (etcd) ratio=0.25", "| A | 2 | 8 | 4.00 |"),
         ("a_s aspen=9.50", "| A | 9.5 |"),
     ],
 )
