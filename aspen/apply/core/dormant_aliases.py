@@ -13,7 +13,7 @@ from aspen.apply.core.description import Layer, Step, layer_name
 from aspen.apply.core.plan import Goal
 from aspen.apply.core.records import unmarked_aliases
 from aspen.apply.core.review import Problem
-from aspen.apply.core.zone_text import DORMANT_MARKER
+from aspen.dns.zones.dormant_marks import DORMANT_MARKER
 
 
 class DormantAliases:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -15,10 +14,11 @@ from aspen.dns.wire.message import ALIAS, CNAME, SOA
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import ANNOTATION, Annotation, StoredComment, is_annotation, record_id
+from aspen.dns.zones.dormant_marks import DORMANT_MARKER, DormantMark
 from aspen.dns.zones.entry_checks import check_placement
 from aspen.dns.zones.export_marker import MARKER_PREFIX
 from aspen.dns.zones.import_checks import ImportValidator
-from aspen.dns.zones.record_input import RecordChange, apex_from_text, owner_from_text, read_alias
+from aspen.dns.zones.record_input import RecordChange, owner_from_text, read_alias
 from aspen.dns.zones.rules import ZoneRecord, below_dname_error, check_record
 from aspen.dns.zones.source import (
     RRsetKey,
@@ -42,9 +42,6 @@ from aspen.dns.zones.zone_file import (
 )
 from aspen.errors import InputError, MasterFileError, ZoneError
 
-DORMANT_MARKER: Final = ";aspen-dormant"
-"""Starts a line that lists the zones from which the ALIAS on the next line may publish nothing."""
-
 
 class ParsedZoneFile:
     """A file's RRsets, and its mistakes and warnings, each with its line. Line 0 is the whole file."""
@@ -56,10 +53,9 @@ class ParsedZoneFile:
         self.mistakes: list[tuple[int, str]] = []
         self.markers: list[tuple[int, str]] = []
         """The lines that mark the file as private."""
-        self._dormant_lines: dict[int, list[str]] = {}
+        self._dormant: dict[bytes, DormantMark] = {}
         self._served: dict[tuple[bytes, int], list[ZoneRecord]] = {}
         self._annotations: dict[tuple[bytes, int], Annotation] = {}
-        self._alias_lines: dict[int, RRsetKey] = {}
         self._last_lines: dict[bytes, int] = {}
         self._validator = ImportValidator(name.apex)
         self._validator.is_variant = bool(name.view)
@@ -87,8 +83,6 @@ class ParsedZoneFile:
         for number, line in enumerate(lines, 1):  # The reader doesn't tell the line of an ALIAS.
             if line.startswith(MARKER_PREFIX.encode()):
                 self.markers.append((number, line.decode(errors="replace")))
-            if line.lstrip().startswith(DORMANT_MARKER.encode()):
-                self._dormant_lines[number] = line.decode(errors="replace").split()[1:]
             entries = chain(reader.feed(line + b"\n"), reader.finish() if number == len(lines) else ())
             accepted = [
                 each for each in map(self._validator.correct, entries) if self._validator.accepts(each)
@@ -99,6 +93,7 @@ class ParsedZoneFile:
                 self._validator.add_parse_error(MasterFileError(number, error.message))
             aliases.clear()
             annotations.clear()
+        self._dormant = reader.dormant.by_owner
 
     def _add_line(
         self,
@@ -112,7 +107,6 @@ class ParsedZoneFile:
             self._add_record(line, record)
         for alias in aliases:
             (record,) = read_alias(alias, self._name.apex).records
-            self._alias_lines[number] = (name_to_text(record.owner), "ALIAS")
             self._add_record(number, record._replace(ttl=limits.ALIAS_TTL_S) if alias.ttl is None else record)
         for annotation in annotations:
             if annotation.kind != "served":
@@ -173,18 +167,9 @@ class ParsedZoneFile:
                 )
 
     def _mark_dormant(self) -> None:
-        for line, words in self._dormant_lines.items():
-            try:
-                if not words or line + 1 not in self._alias_lines:
-                    raise InputError(
-                        f"{DORMANT_MARKER} needs the name of a zone, and an ALIAS on the next line"
-                    )
-                zones = {name_to_text(apex_from_text(word)) for word in words}
-            except (InputError, ZoneError) as error:
-                self.mistakes.append((line, str(error)))
-                continue
-            if alias := self.rrsets.get(self._alias_lines[line + 1]):
-                self.rrsets[alias.key] = replace(alias, dormant=tuple(sorted(zones)))
+        for owner, mark in self._dormant.items():
+            if alias := self.rrsets.get((name_to_text(owner), "ALIAS")):
+                self.rrsets[alias.key] = replace(alias, dormant=mark.zones)
 
 
 def by_name(rrsets: Iterable[SourceRRset]) -> dict[str, list[SourceRRset]]:

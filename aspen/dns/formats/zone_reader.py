@@ -32,6 +32,7 @@ from aspen.dns.text.tokens import parse_name, parse_ttl, split_words, strip_orig
 from aspen.dns.wire.message import ALIAS, NS, PTR, SOA, A
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.annotation import Comment
+from aspen.dns.zones.dormant_marks import DORMANT_MARKER, DormantMarks
 from aspen.dns.zones.encoding import ZoneFileDecoder, has_invalid_utf8, read_as_windows_1252
 from aspen.dns.zones.export_marker import MARKER_PREFIX, Destination
 from aspen.dns.zones.record_input import RecordChange
@@ -100,6 +101,8 @@ class ZoneFileReader:
         """The pending entries from a `$GENERATE` directive."""
         self.aliases: list[RecordChange] | None = None
         """Set this to a list to collect ALIAS records. While it is None, they are reported as errors."""
+        self.dormant = DormantMarks(on_error)
+        """The marks of the collected ALIAS records."""
         self.annotations: list[ZoneFileAnnotation] | None = None
         """Set this to a list to collect comments and disabled records. While it is None, they are skipped."""
         self.on_warning: Callable[[int, str], None] | None = None
@@ -122,6 +125,7 @@ class ZoneFileReader:
         yield from self._parse_text(self._decode(b"", final=True) + "\n")
         if self._open_parentheses:
             self._on_error(MasterFileError(self._entry_line, "a parenthesis is not closed"))
+        self.dormant.report_unused()
 
     def _decode(self, data_untrusted: bytes, final: bool = False) -> str:
         try:
@@ -156,6 +160,8 @@ class ZoneFileReader:
             self._dialects.note_comment(line)
             if line.startswith(MARKER_PREFIX) and self.destination is not None:
                 self._check_marker(self.destination, line)
+            if DORMANT_MARKER in line and self.aliases is not None:
+                self.dormant.note_line(self._line_number, line)
             if line.startswith(ALIAS_PREFIX) and self.aliases is not None:
                 return self._parse_line(line.removeprefix(ALIAS_PREFIX))
             if self.annotations is not None and ";" in line and (match := _ANNOTATION_LINE.match(line)):
@@ -282,6 +288,7 @@ class ZoneFileReader:
             target = name_to_text(record.rdata)
             ttl = record.ttl if has_ttl else None
             self.aliases.append(RecordChange("set", name_to_text(record.owner), "ALIAS", (target,), ttl))
+            self.dormant.note_alias(line, record.owner)
             return None
         except InputError as error:
             if words[2:4] == ["ANY", "TSIG"]:

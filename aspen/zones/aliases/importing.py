@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import CNAME
 from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.dns.zones.dormant_marks import DormantMark
 from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.record_input import RecordChange, read_alias
 from aspen.dns.zones.rules import ZoneRecord
@@ -24,7 +25,12 @@ from aspen.zones.draft.staging import Upload
 
 
 async def imported_aliases(
-    zones: LmdbZones, apex: bytes, stage_id: bytes, aliases: Sequence[RecordChange], exact: bool
+    zones: LmdbZones,
+    apex: bytes,
+    stage_id: bytes,
+    aliases: Sequence[RecordChange],
+    marks: Mapping[bytes, DormantMark],
+    exact: bool,
 ) -> tuple[AliasEdit, list[ImportRemark]]:
     """Return the effect of an imported file on the zone's aliases, and any warnings.
 
@@ -56,15 +62,28 @@ async def imported_aliases(
             if first_targets.setdefault(owner, target).lower() != target.lower():
                 raise InputError(f"the name already has an ALIAS, so it can't follow {target} too")
             (record,) = read_alias(alias, apex).records
-            edit.set(record.owner, record.rdata, UNSPECIFIED_TTL if alias.ttl is None else alias.ttl)
+            ttl = UNSPECIFIED_TTL if alias.ttl is None else alias.ttl
+            edit.set(owner, record.rdata, ttl, dormant=marks[owner].zones if owner in marks else ())
         except InputError as error:
             if exact:
                 raise
             warnings.append(ImportRemark(0, f"the ALIAS at {alias.name} was skipped: {error}"))
     edit.inherit_unchanged()
+    warnings += _already_approved(edit, marks)
     if aliases and not exact:
         warnings += _skip_excess(zones, edit)
     return edit, warnings
+
+
+def _already_approved(edit: AliasEdit, marks: Mapping[bytes, DormantMark]) -> Iterator[ImportRemark]:
+    """An import leaves an unchanged ALIAS alone, and keeps the addresses of a changed one."""
+    for owner, mark in marks.items():
+        if owner in edit.before and not set(mark.zones).isdisjoint(edit.before[owner].approved):
+            yield ImportRemark(
+                mark.line,
+                f"the ALIAS at {name_to_text(owner)} is already active, so it may still publish private "
+                "addresses: delete it, and import the file again",
+            )
 
 
 def _skip_excess(zones: LmdbZones, edit: AliasEdit) -> list[ImportRemark]:

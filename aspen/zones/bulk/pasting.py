@@ -172,6 +172,9 @@ class _PasteParser:
                 self._add_record(entry)
         except MasterFileError as error:  # The rest of the text can't be parsed.
             self._add_parse_error(error)
+        for mark in reader.dormant.by_owner.values():
+            reason = "a pasted ALIAS can't be dormant: import the file, or remove this line to let it publish"
+            self._add_parse_error(MasterFileError(mark.line, reason))
         if reader.marker_warning:
             self._warn(_WHOLE_TEXT, reader.marker_warning)
 

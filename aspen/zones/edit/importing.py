@@ -202,7 +202,12 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         upload = self.record_upload
         zones, scope, warnings = find_import_scope(changes.zones, name, upload)
         aliases, alias_warnings = await imported_aliases(
-            zones, name.apex, upload.staged.stage_id, self.aliases, exact_aliases
+            zones,
+            name.apex,
+            upload.staged.stage_id,
+            self.aliases,
+            self._reader.dormant.by_owner,
+            exact_aliases,
         )
         warnings += alias_warnings
         if self._reader.marker_warning:
