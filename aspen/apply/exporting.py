@@ -10,6 +10,7 @@ from typing import Any, Final
 from urllib.parse import quote
 
 import msgspec
+from msgspec.structs import replace
 
 from aspen.apply.cluster import Cluster
 from aspen.apply.core import records
@@ -38,6 +39,7 @@ from aspen.apply.kinds import KINDS, KindWithSecret
 from aspen.client import NodeClient
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.export_marker import export_marker
+from aspen.dns.zones.source import RRsets
 from aspen.errors import ClientError
 from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Caller
@@ -123,7 +125,9 @@ class _Files:
         files = {}
         for view, layer in sorted(zone.layers.items()) if zone.config.has_source else ():
             file = options.files.get(view, "")
-            rrsets = without_ignored(layer.rrsets, options.ignore)
+            rrsets = without_ignored(
+                layer.rrsets if view else self._with_ds(name, layer.rrsets), options.ignore
+            )
             if not file and (layer.is_automatic or (view and layer.rrsets and not rrsets)):
                 continue
             marker = export_marker(zone.config, view)
@@ -137,6 +141,13 @@ class _Files:
             if not self._caller.may_read(zone_resource(name_from_text(name), view)):
                 files[view] = file  # Otherwise, the next run with --prune would delete the variant.
         return files
+
+    def _with_ds(self, name: str, rrsets: RRsets) -> RRsets:
+        merged = dict(rrsets)
+        for key, ds in records.operators_ds(self._current, name).items():
+            written = rrsets.get(key, replace(ds, data=()))  # It may have comments.
+            merged[key] = replace(written, data=written.data + ds.data)
+        return merged
 
     def _uses(self, file: str) -> int:
         return self._previous.uses[real_path(path_within(self._previous.path, file))]
@@ -152,6 +163,8 @@ class _Files:
             or wanted.config.views != zone.config.views
         ):
             return False  # The file may rely on the default TTL, or need a marker now.
+        if not view and records.unlisted_ds(self._current, name, wanted):
+            return False
         old, new = records.current_and_wanted(name, view, zone.layers[view], wanted)
         return not (records.differ(old, new) or records.unmarked_aliases(old, new))
 

@@ -31,10 +31,14 @@ class Rehearsal:
         self._steps = steps
         self._scratch = ScratchCluster()
         self._copied: dict[str, Zone] = {}
+        self._looked_up: set[str] = set()
+        """The names of the zones to which a new ALIAS could lead. Any of their records may matter."""
         self.problems: list[Problem] = []
         self.warnings: list[str] = []
 
     async def run(self, progress: Progress) -> None:
+        if not any(map(_zone_of, self._steps)):
+            return
         await self._read_changed_zones()
         await self._read_alias_targets()
         try:
@@ -104,7 +108,7 @@ class Rehearsal:
         """Read every zone to which a new ALIAS could lead. Only the lookup knows where it does lead."""
         written = (_written(step) for step in self._steps)
         pending = _enclosing_names(written, ("ALIAS",))
-        seen: set[str] = set()
+        seen = self._looked_up
         while pending:
             name = pending.pop()
             seen.add(name)
@@ -130,7 +134,7 @@ class Rehearsal:
         later: dict[str, RRsets] = {}
         for name, zone in self._copied.items():
             for view, layer in zone.layers.items():
-                rrsets = layer.rrsets if view else reach.select(name, layer.rrsets)
+                rrsets = layer.rrsets if view or name in self._looked_up else reach.select(name, layer.rrsets)
                 hidden = later[layer_name(name, view)] = self._after_delegations(zone, view, rrsets)
                 if not layer.is_automatic:
                     first = {key: rrsets[key] for key in rrsets if key not in hidden}
@@ -235,15 +239,12 @@ class _Reach:
         written = {key for step in steps for key in _written(step)}
         removed = {key for step in steps if step.kind == "records" for key in step.before or ()}
         self._names = {owner for owner, _ in written | removed} | _targets(map(_written, steps), ("NS",))
-        self._looks_up_names = any(rrtype == "ALIAS" for _, rrtype in written)
         self._dnames = {owner for owner, rrtype in written if rrtype == "DNAME"}
         rules = (*goal.current.of("forward"), *goal.wanted.of("forward"))
         suffixes = (name_to_text(zone_name_from_text(rule).apex) for rule in rules)
         self._cuts = {*goal.current.zones, *goal.wanted.zones, *suffixes}
 
     def select(self, zone: str, rrsets: RRsets) -> RRsets:
-        if self._looks_up_names:
-            return rrsets
         names = {owner for owner, rrtype in rrsets if rrtype in ("NS", "DNAME", "ALIAS")}
         names |= _targets([rrsets], ("NS",))
         # Comparing text may select a few more names, which does no harm.

@@ -34,12 +34,13 @@ from aspen.state.zones.aliases import Alias
 from aspen.state.zones.commands import Author, ChangeChannel, VariantAction, ZoneReconfigure
 from aspen.state.zones.forward_rules import FORWARD_RULES, ForwardRule, rule_key
 from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.variant_reader import in_view
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.zones.dnssec.signers import OfflineSigner, Signers
 from aspen.zones.draft.draft import VariantPlan, ZoneDraft
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
-from aspen.zones.edit.source import source_edit
+from aspen.zones.edit.source import read_source, source_edit
 
 _AUTHOR: Final = Author("rehearsal", ChangeChannel.PYTHON)
 
@@ -132,8 +133,14 @@ class ScratchCluster:
         await self._editor.commit(zone_name_from_text(name), build)
 
     async def edit(self, name: str, before: RRsets, after: RRsets) -> None:
+        """Only the keys of `before` count, because an RRset may have another TTL here: its delegation's."""
         layer = zone_name_from_text(name)
-        await self._editor.commit(layer, await source_edit(layer.apex, [*before.values()], [*after.values()]))
+        with self.zones.existing(layer.apex) as zone:
+            source = await read_source(self.zones, in_view(zone, layer.view))
+            owners = {name_from_text(owner) for owner, _ in before}
+            found = (each for owner in owners for each in source.written(owner, source.node(owner)).values())
+            replaced = [rrset for rrset in found if rrset.key in before]
+        await self._editor.commit(layer, await source_edit(layer.apex, replaced, [*after.values()]))
         cuts = {name_from_text(owner) for owner, rrtype in before if rrtype == "NS"}
         await self._delegations.repair(cuts - {layer.apex})
 

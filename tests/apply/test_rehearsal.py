@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from aspen.apply import applying
+from aspen.apply import applying, export
 from aspen.errors import ClientError, ConfigError, InputError
 from tests.apply.test_apply import HEAD, VARIANT, VIEW, ZONE, Site, other, site
 from tests.support.tiers import seeds
@@ -132,6 +132,40 @@ async def test_zones_that_cannot_be_copied_cause_a_warning(site: Site, monkeypat
     (warning,) = (await site.apply()).warnings
     assert warning.endswith("can't be copied: why")
     assert await site.data("x", "TXT") == ['"x"']
+
+
+async def test_a_delegation_may_be_older_than_the_records_of_its_zone(site: Site) -> None:
+    site.write(ZONE + SIGNED + CHILD, a=HEAD + ";aspen-disabled x.sub NS old.example.", b=HEAD)
+    await site.apply()
+    site.write(b=HEAD.replace("$TTL 300", "$TTL 60"))
+    await site.apply()
+    site.write(a=HEAD)
+    assert await site.converge() == ["change records a.test."]
+
+
+async def test_the_ds_of_a_secondary_child_is_exported(site: Site, other: Site) -> None:
+    other.write(CHILD + 'transfer_acl = ["127.0.0.1"]', b=HEAD)
+    await other.apply()
+    secondary = '[zones."x.sub.a.test"]\nprimaries = ["{}:{}"]\n'.format(*other.node.dns.address)
+    ds = f"1 13 2 {'AB' * 32}"
+    site.write(ZONE + SIGNED + secondary, a=f"{HEAD}x.sub DS {ds}")
+    await site.converge()
+    site.write(a=HEAD)
+    (warning,) = (await site.apply()).warnings
+    assert f"aspen record delete --zone a.test. x.sub.a.test. DS '{ds}'" in warning
+    assert (await export(site.client, site.path, force=True)).written == ["a.zone"]
+    assert ds in (site.path / "a.zone").read_text()
+    report = await site.apply()
+    assert (report.steps, report.warnings) == ([], [])
+
+
+@pytest.mark.parametrize("before", ["", ZONE, ZONE + SIGNED], ids=["new", "unsigned", "signed"])
+async def test_a_signed_zone_lists_no_cds(site: Site, before: str) -> None:
+    site.write(before, a=HEAD)
+    await site.apply()
+    site.write(ZONE + SIGNED, a=f"{HEAD}@ CDS 1 13 2 {'ab' * 32}")
+    (mistake,) = await mistakes(site)
+    assert mistake.startswith("a.zone, line 4: Aspen generates the CDS")
 
 
 async def test_values_that_a_node_refuses(site: Site) -> None:

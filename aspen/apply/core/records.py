@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from aspen import limits
-from aspen.apply.core.description import Layer, Step, Zone, without_ignored
+from aspen.apply.core.description import Description, Layer, Step, Zone, without_ignored
 from aspen.apply.core.zone_text import by_name, name_order
 from aspen.dns.dnssec.signer import with_safe_expire
 from aspen.dns.wire.message import ALIAS, CNAME, SOA
@@ -64,6 +64,25 @@ def current_and_wanted(name: str, view: str, current: Layer, wanted: Zone) -> tu
     if wanted.signing and soa and soa.data and not is_same(old.get(soa.key), soa):
         new[soa.key] = _as_signed(soa)
     return old, new
+
+
+def operators_ds(current: Description, name: str) -> RRsets:
+    """Return a zone's DS records for the children that Aspen delegates, but another server signs.
+
+    They move and end with their delegation, so the cluster counts them as its own. But it can't derive them.
+    """
+    layers = current.zones[name].layers if name in current.zones else {}
+    found = []
+    for rrset in layers.get("", Layer({})).maintained.values():
+        child = current.zones.get(rrset.name)
+        if rrset.type == "DS" and child and (child.config.primaries or child.config.presigned):
+            found.append(rrset)
+    return by_key(found)
+
+
+def unlisted_ds(current: Description, name: str, wanted: Zone) -> RRsets:
+    stored = without_ignored(operators_ds(current, name), wanted.ignore)
+    return without_records(stored, wanted.layers.get("", Layer({})).rrsets)
 
 
 def _as_signed(soa: SourceRRset) -> SourceRRset:

@@ -47,11 +47,29 @@ def find_problems(goal: Goal) -> Iterator[Problem]:
             "zone", name, ("catalog",), f"the cluster's catalog is {catalogs[0]}, and it can have only one"
         )
     for name, zone in goal.wanted.zones.items():
+        yield from _key_records(goal, name, zone)
         if reason := _role_problem(goal, name, zone):
             yield Problem("zone", name, (), reason)
         if name not in goal.current.zones or not goal.current.zones[name].config.primaries:
             for key in _undefined_keys(goal, (text.partition("#")[2] for text in zone.config.primaries)):
                 yield Problem("zone", name, ("primaries",), f"the TSIG key {key} is not defined")
+
+
+def _key_records(goal: Goal, name: str, zone: Zone) -> Iterator[Problem]:
+    """These records prevent signing. A signed zone accepts them, but keeps them where no plan sees them."""
+    if zone.signing is None:
+        return
+    old = goal.current.zones.get(name)
+    # Only a pkarr origin can be signed and have them among its ordinary records.
+    kept = old.layers[""].rrsets if old and old.signing and old.layers else {}
+    listed = zone.layers.get("", Layer({})).rrsets
+    for rrtype in ("CDS", "CDNSKEY"):
+        key = (name, rrtype)
+        if key in listed and listed[key].data and not (key in kept and kept[key].data):
+            reason = (
+                f"Aspen generates the {rrtype} records of a zone that it signs: remove them from the file"
+            )
+            yield Problem("records", name, key, reason)
 
 
 def _total_problems(goal: Goal) -> Iterator[Problem]:
@@ -207,11 +225,15 @@ def known_views(goal: Goal) -> dict[str, ViewDefinition]:
 
 
 def find_warnings(goal: Goal) -> Iterator[str]:
-    """Describe the missing keys, and the zones that more clients will see."""
+    """Describe the missing keys, the DS records that stay, and the zones that more clients will see."""
     for name, zone in goal.wanted.zones.items():
         of_primaries = (text.partition("#")[2] for text in zone.config.primaries)
         for key in _undefined_keys(goal, (*keys_named_by(zone.config), *of_primaries)):
             yield f"{name} refers to an undefined TSIG key, {key}"
+        for rrset in records.unlisted_ds(goal.current, name, zone).values():
+            for data in () if rrset.name in goal.deleted_zones else rrset.data:
+                command = f"aspen record delete --zone {name} {rrset.name} DS '{data}'"
+                yield f"a DS record stays with its delegation: add it to the file, or run `{command}`"
     for name, zone in goal.deleted_zones.items():
         if zone.config.include_generated and not audience({}, zone.config).is_public:
             yield f"without the zone {name}, everybody will see the names that Aspen generates there"
