@@ -96,6 +96,9 @@ ALIAS_LOOP_LINKS: Final = 100
 # Address updates for the aliases of a zone are batched into commands of about this many changes.
 ALIAS_CHANGES: Final = 1_000
 
+# After this many conflicts, an address update no longer requires the rest of its zone to be unchanged.
+ALIAS_VERSION_TRIES: Final = 3
+
 # An ALIAS copies at most this many addresses of each type from a service. By default, a BIND secondary
 # rejects a whole zone that has a larger RRset.
 ALIAS_SERVICE_ADDRESSES: Final = 100

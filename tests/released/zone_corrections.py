@@ -96,6 +96,12 @@ def omit_new_warnings() -> None:
     patch("aspen.zones.review.aliases._check_agreement", lambda *_: ()).start()
 
 
+def allow_alias_races() -> None:
+    """Up to 0.3.0, the leader's writes for an ALIAS and the edits that delete it ignore each other."""
+    patch("aspen.zones.aliases.updater.require_unchanged", lambda *_: None).start()
+    patch("aspen.zones.aliases.stage.late_placeholder_removals", lambda *_: ()).start()
+
+
 def _delay_delegations() -> None:
     """714f7384 looks for a missing delegation only for a new zone, and leaves the rest to the leader."""
     prepare = Delegations.prepare

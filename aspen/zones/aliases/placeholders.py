@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
+from aspen import limits
 from aspen.dns.wire.message import CNAME
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.placeholder import (
@@ -92,6 +93,16 @@ def placeholder_updates(
             if has_alias and may_add and needs_placeholder(apex, owner, node_after(node, own_updates)):
                 found.additions.append(add_placeholder(owner))
     return found
+
+
+def late_placeholder_removals(draft: ZoneDraft, deleted: Iterable[bytes]) -> list[RecordUpdate]:
+    """Remove the placeholders that the leader may add just before an edit deletes the ALIAS at these names.
+
+    A bulk edit goes without them, because they could push it over the limit for one command.
+    """
+    if len(draft.entries) > limits.ALIAS_CHANGES:
+        return []
+    return [remove_placeholder(owner) for owner in deleted if owner != draft.apex]
 
 
 def node_after(node: Node, updates: Iterable[RecordUpdate]) -> Node:

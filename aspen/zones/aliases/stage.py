@@ -20,7 +20,7 @@ from aspen.state.zones.history import Entry
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.aliases.displaced import displaced_by_edit
 from aspen.zones.aliases.edit import AliasEdit, current_aliases, deletes_alias
-from aspen.zones.aliases.placeholders import node_after, placeholder_updates
+from aspen.zones.aliases.placeholders import late_placeholder_removals, node_after, placeholder_updates
 from aspen.zones.draft.downgrade import require_atomic_changes
 from aspen.zones.draft.draft import AliasEntry, DraftEntry, RecordEntry, ZoneDraft
 from aspen.zones.draft.proposing import check_editable
@@ -42,6 +42,7 @@ async def derive_alias_changes(draft: ZoneDraft) -> None:
             draft.check_permissions(draft.apex, ((owner, "ALIAS") for owner in deleted), draft.name.view)
         for owner in deleted:
             cleanup += [RecordUpdate(ChangeKind.DELETE_RRSET, owner, rrtype) for rrtype in ADDRESS_TYPES]
+        cleanup += late_placeholder_removals(draft, deleted)
         placeholders = placeholder_updates(draft, aliases.after)
     else:
         placeholders = placeholder_updates(draft)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import islice, takewhile
+from itertools import count, islice, takewhile
 from typing import Final
 
 import structlog
@@ -12,10 +12,13 @@ from aspen import limits
 from aspen.base.backlog import Backlog
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import ZoneError
+from aspen.state.zones.commands import ZoneResult
+from aspen.zones.aliases.conditions import require_unchanged
 from aspen.zones.aliases.graph import TrackedAlias
 from aspen.zones.aliases.placeholders import may_write_placeholders
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.aliases.watch import AliasWatch
+from aspen.zones.draft.conflicts import CONFLICT, retry_conflicts
 from aspen.zones.draft.draft import Commit, ZoneDraft
 
 log = structlog.get_logger("aspen.dns.aliases")
@@ -87,16 +90,8 @@ class AliasUpdater:
 
     async def _write(self, zone: ZoneName, aliases: Sequence[TrackedAlias]) -> None:
         """Update aliases in one command. If it is rejected, bisect to find those that are at fault."""
-
-        async def build(draft: ZoneDraft) -> None:
-            # The ALIAS stage adds or removes the placeholder of a name whose addresses change.
-            for tracked in aliases:
-                if self._aliases.has(tracked.alias):  # It may have been changed or deleted meanwhile.
-                    draft.add_updates(tracked.difference.updates)
-            draft.is_cancelled = not draft.entries
-
         try:
-            await self._commit(zone, build)
+            await self._commit_updates(zone, aliases)
         except ZoneError as error:
             if len(aliases) > 1:
                 middle = len(aliases) // 2
@@ -107,6 +102,26 @@ class AliasUpdater:
         else:
             for tracked in aliases:
                 self._watch.on_written(tracked)
+
+    async def _commit_updates(self, name: ZoneName, aliases: Sequence[TrackedAlias]) -> None:
+        conflicts = count()
+
+        async def build(draft: ZoneDraft) -> None:
+            # The ALIAS stage adds or removes the placeholder of a name whose addresses change.
+            with draft.read() as zone:
+                for tracked in aliases:
+                    if self._aliases.has(tracked.alias):  # It may have been changed or deleted meanwhile.
+                        draft.add_updates(tracked.difference.updates)
+                require_unchanged(draft, zone, next(conflicts))
+            draft.is_cancelled = not draft.entries
+
+        async def attempt() -> ZoneResult:
+            try:
+                return await self._commit(name, build)
+            except ZoneError.PrerequisiteFailed:
+                return CONFLICT
+
+        await retry_conflicts(attempt)
 
 
 def _batches(aliases: Sequence[TrackedAlias]) -> Iterator[list[TrackedAlias]]:
