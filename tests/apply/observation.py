@@ -12,6 +12,7 @@ import dns.tsig
 import dns.xfr
 
 from aspen.dns.wire.name import name_from_text
+from aspen.limits import DNS_NEGATIVE_TTL_S
 from aspen.operations.views import QUERY_AS
 from tests.apply.random_cluster import CONSUMED_CATALOG, KEYS, LABELS, OWN_CATALOG, UNAPPROVED_LABEL, ZONES
 from tests.support.real_node import HOST
@@ -46,9 +47,19 @@ async def settle(site: Site) -> None:
     await consumer.run(site.node.clock.wall_ms(), 0)
     await consumer._transfers.wait()
     await update_catalog(site.handle)
+    await _follow_chains(site, at_s=0)
+
+
+async def outlast_grace_periods(site: Site) -> None:
+    """If its target is empty, each ALIAS of a chain keeps its name's addresses for the negative TTL."""
+    for links in range(1, len(LABELS) + 1):
+        await _follow_chains(site, at_s=links * DNS_NEGATIVE_TTL_S)
+
+
+async def _follow_chains(site: Site, at_s: int) -> None:
     for _ in LABELS:  # An ALIAS may follow another.
         index = site.handle.applied_index
-        await follow_aliases(site.handle)
+        await follow_aliases(site.handle, at_s)
         if site.handle.applied_index == index:
             break
 

@@ -204,6 +204,7 @@ async def test_no_step_reveals_a_record(exported, site, seed):
     warnings = (text for plan in plans for text in plan.warnings)
     if any(f"{HIDDEN_NAME} TXT would show" in text for text in warnings):  # Such a plan needs --publish.
         unprotected += (f'{HIDDEN_NAME} TXT "10.',)
+    await observation.outlast_grace_periods(site)
     allowed = before | await sights(site)
     # Any client could ask from outside, so it learns nothing from what the outsider gets.
     leaks = {
