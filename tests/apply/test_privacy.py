@@ -163,6 +163,37 @@ async def test_a_rule_is_delegated_only_for_the_secondaries_of_its_time(operator
         assert operator.who_saw("ad.shop.example. NS") == secondaries
 
 
+@pytest.mark.parametrize("interrupted", [False, True])
+async def test_a_child_is_delegated_only_for_the_secondaries_of_its_time(operator, interrupted):
+    view = '[views.office]\nnetworks = ["127.1.0.0/16"]\nsecondaries = ["127.4.0.7", "127.5.0.7"]\n'
+    child = CHILD + 'views = ["office"]\n'
+    parent = SHOP + 'dnssec.parents = ["127.0.0.1:5399"]\ntransfer_acl = ["{}"]\n'
+    seen = []
+    for toml in (
+        parent.format("127.5.0.7"),
+        child + parent.format("127.4.0.7"),
+        parent.format("127.5.0.7"),
+        child,
+    ):
+        operator.write(view + toml)
+        await operator.converge(prune=True, interrupted=interrupted)
+        seen.append(operator.who_saw("lan.shop.example. NS"))
+    assert seen == [set(), {"127.4.0.7"}, set(), set()]
+
+
+async def test_a_narrowed_parent_transfers_no_private_glue(operator):
+    child = CHILD.replace("empty", "child") + 'query_acl = ["127.9.0.0/16"]\n'
+    toml = child + SHOP + 'dnssec.parents = ["127.0.0.1:5399"]\ntransfer_acl = ["127.4.0.7"]\n'
+    operator.write(
+        toml + 'query_acl = ["127.4.0.0/16", "127.9.0.0/16"]', child=f"{HEAD}@ NS ns\nns A {SECRET}"
+    )
+    await operator.apply()
+    operator.write(toml + 'query_acl = ["127.5.0.0/16", "127.9.0.0/16"]', shop=HEAD + "www A 192.0.2.1")
+    await operator.converge(interrupted=True)
+    assert operator.who_saw("lan.shop.example. NS") == {"127.4.0.7"}
+    assert not operator.who_saw(SECRET)
+
+
 async def test_records_that_a_rule_hides_stay_hidden(operator):
     rule = '[forwards."lan.shop.example..{}"]\nservers = ["127.0.0.1:5399"]\n'
     rest = rule.format("office") + rule.format("lab") + SHOP + 'query_acl = ["127.1.0.0/23"]'

@@ -123,6 +123,11 @@ def without_transfers(zone: ZoneConfig, senders: ViewDefinition, catalog: ZoneCo
     return replace(zone, transfer_acl=_NOBODY, transfer_keys=()) if may_update(as_updates, senders) else zone
 
 
+def without_any_transfers(zone: ZoneConfig, *, has_catalog: bool) -> ZoneConfig:
+    may_allow_some = has_catalog or zone.transfer_acl or zone.transfer_keys
+    return replace(zone, transfer_acl=_NOBODY, transfer_keys=()) if may_allow_some else zone
+
+
 def with_acls_of(zone: ZoneConfig, other: ZoneConfig) -> ZoneConfig:
     """Admit the queries and transfers that `other` admits."""
     return replace(

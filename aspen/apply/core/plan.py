@@ -60,6 +60,8 @@ class _Phase(IntEnum):
     ENABLE_ORIGINS = auto()
     """The zones that will restrict the names of checked services."""
     SET_CHECKS = auto()
+    DELETE_DELEGATED_ZONES = auto()
+    """Their signed parent is about to gain clients, who must not learn of them."""
     WIDEN_ZONES = auto()
     DELETE_ZONES = auto()
     DELETE_FORWARDS = auto()
@@ -229,6 +231,10 @@ class _Planner:
             for view in views
             if self._obsolete_aliases(name, view)
         }
+        self._restricted_children: dict[str, list[ZoneConfig]] = {}
+        for name, zone in chain(goal.current.zones.items(), goal.wanted.zones.items()):
+            for parent in lineage(name)[1:] if zone.config.query_acl else ():
+                self._restricted_children.setdefault(parent, []).append(zone.config)
         configs = (zone.config for zone in goal.current.zones.values())
         self._catalog = next((config for config in configs if config.is_own_catalog), ZoneConfig())
         self._has_catalog = self._catalog.is_own_catalog or not goal.current.has_all_zones
@@ -344,7 +350,24 @@ class _Planner:
         """Keep out the requests that would reach the wrong variant until the views are final."""
         if narrowing.may_update(config, self._moving):
             config = narrowing.without_updates(config)
-        return self.without_moving_clients(name, config)
+        config = self.without_moving_clients(name, config)
+        if self._may_gain_private_glue(name, config):
+            return narrowing.without_any_transfers(config, has_catalog=self._has_catalog)
+        return config
+
+    def _may_gain_private_glue(self, name: str, during: ZoneConfig) -> bool:
+        """A signed zone has a child's private glue while the child's query ACL admits all of its clients.
+
+        That may be so only in the middle of a run, and its secondaries would get the glue too.
+        """
+        old = self._current.zones.get(name)
+        children = self._restricted_children.get(name)
+        if old is None or not old.has_signatures or not children:
+            return False
+        final = self._wanted.zones.get(name, old).config
+        if (during.views, during.query_acl) != (final.views, final.query_acl):
+            return True
+        return bool(self._changed_views) and any(config.views for config in (final, *children))
 
     def without_moving_clients(self, name: str, config: ZoneConfig) -> ZoneConfig:
         if name not in self._changed_zones and self._changed_views <= 1:
@@ -455,20 +478,42 @@ class _Planner:
     def _plan_deleted_zones(self) -> None:
         """Children go before their parents, and a catalog before its members, which it would restore."""
         zones = self._goal.deleted_zones
+        widened = self._signed_zones_in(_Phase.WIDEN_ZONES)
+        enabled = self._signed_zones_in(_Phase.ENABLE_ORIGINS)
+        delegating = self._parents_of_changing_children()
         for name in sorted(zones, key=name_order, reverse=True):
             zone = zones[name]
             config = zone.config
-            phase = _Phase.DELETE_ZONES
+            parents = set(lineage(name)[1:])
+            phase = _Phase.DELETE_DELEGATED_ZONES if parents & widened else _Phase.DELETE_ZONES
             if config.catalog:
                 phase = _Phase.REVOKE
             else:
                 config = self._suspended(name, config)
+                if zone.has_signatures and name in delegating:
+                    config = narrowing.without_any_transfers(config, has_catalog=self._has_catalog)
                 self._move("zone", name, zone.config, (_Phase.NARROW_ZONES, config))
             publishes = any(self._publishing(name, layer.rrsets) for layer in zone.layers.values())
-            if publishes or _is_redirected(self._wanted, name):
+            if publishes or parents & enabled or _is_redirected(self._wanted, name):
                 phase = min(phase, _Phase.DELETE_ZONES_EARLY)
             layers = {view: self._delete_dormant_first(name, view) for view in zone.layers}
             self._phases[phase].append(Step("zone", name, config, None, layers))
+
+    def _signed_zones_in(self, phase: _Phase) -> set[str]:
+        return {step.name for step in self._phases[phase] if self._current.zones[step.name].has_signatures}
+
+    def _parents_of_changing_children(self) -> set[str]:
+        """Return the names above the private zones that are new or may gain clients.
+
+        A deleted parent answers until they are ready, but its secondaries must not get their delegations.
+        """
+        return {
+            parent
+            for name, zone in self._wanted.zones.items()
+            if zone.config.views or zone.config.query_acl
+            if name not in self._current.zones or self._is_reconfigured(name)
+            for parent in lineage(name)[1:]
+        }
 
     def _plan_unused_variants(self) -> None:
         """A variant can outlast the delegations for which the cluster has kept or restored it."""
