@@ -16,6 +16,8 @@ from aspen.state.level import CLUSTER_SETTING, MEMBER_LEVELS
 from aspen.state.settings import SettingPut
 from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.history import ZoneHistory
+from aspen.state.zones.variant_reader import read_in_view
+from aspen.zones.aliases.stage import derive_alias_changes
 from aspen.zones.draft.draft import ZoneDraft
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.expected import check_expected
@@ -86,6 +88,22 @@ def change_after_comparison(handle: NodeHandle, monkeypatch: Any, *changes: dict
         return result
 
     monkeypatch.setattr("aspen.zones.admin.check_expected", overtaken)
+
+
+def hook_submissions(handle: NodeHandle, monkeypatch: Any, hook: Any) -> None:
+    """Await `hook` whenever a change has read its aliases, and before it takes the zone's lock."""
+
+    async def overtaken(draft: ZoneDraft) -> None:
+        await derive_alias_changes(draft)
+        if draft.proposer is handle.node.zone_changes.proposer:  # A dry run has its own.
+            await hook()
+
+    monkeypatch.setattr("aspen.zones.edit.commit.derive_alias_changes", overtaken)
+
+
+def rdatas_in_view(handle: NodeHandle, apex: bytes, view: str, owner: bytes) -> dict[int, tuple[bytes, ...]]:
+    with read_in_view(handle.node.store, apex, view) as zone:
+        return {rrtype: rrset.rdatas for rrtype, rrset in (zone.node(owner) or {}).items()}
 
 
 async def create_zone(handle: NodeHandle, name: str = "example.com", **more: Any) -> Answer:

@@ -7,11 +7,17 @@ import pytest
 from aspen import limits
 from aspen.dns.wire.message import CNAME, A
 from aspen.dns.wire.name import name_from_text
-from aspen.state.zones.variant_reader import read_in_view
-from aspen.zones.edit import commit
 from tests.support.node_handle import quiet_node
 from tests.support.real_node import set_limit
-from tests.support.state.zone_helpers import ZONE, change_records, create_zone, follow_aliases, op
+from tests.support.state.zone_helpers import (
+    ZONE,
+    change_records,
+    create_zone,
+    follow_aliases,
+    hook_submissions,
+    op,
+    rdatas_in_view,
+)
 
 APEX = name_from_text("example.com")
 TARGET = "web.hosting.test."
@@ -54,21 +60,16 @@ class Layer:
         await follow_aliases(self.node)
 
     def records(self, name):
-        with read_in_view(self.node.node.store, APEX, self.view) as zone:
-            node = zone.node(name_from_text(f"{name}.example.com")) or {}
-        return {rrtype: rrset.rdatas for rrtype, rrset in node.items()}
+        return rdatas_in_view(self.node, APEX, self.view, name_from_text(f"{name}.example.com"))
+
+    async def overtake(self):
+        overtaking, self.overtaking = self.overtaking, None
+        if overtaking is not None:
+            await overtaking()
 
 
 @pytest.fixture(params=["zone", "variant", "signed zone", "signed variant"])
 async def layer(request, tmp_path, monkeypatch):
-    derive = commit.derive_alias_changes
-
-    async def overtaken(draft):
-        await derive(draft)
-        if layer.overtaking and draft.proposer is node.node.zone_changes.proposer:  # This is no dry run.
-            overtaking, layer.overtaking = layer.overtaking, None
-            await overtaking()
-
     set_limit(monkeypatch, "ALIAS_GRACE_MAX_MS", 0)
     async with quiet_node(tmp_path, dns={"origins": ["aspen.test"]}) as node:
         await create_zone(node)
@@ -77,7 +78,7 @@ async def layer(request, tmp_path, monkeypatch):
         if "signed" in request.param:
             assert (await node.send("POST", f"{ZONE}/dnssec", {})).status < 300
         layer = Layer(node, "inside" if "variant" in request.param else "")
-        monkeypatch.setattr(commit, "derive_alias_changes", overtaken)
+        hook_submissions(node, monkeypatch, layer.overtake)
         yield layer
 
 
