@@ -3,12 +3,15 @@
 After one intended difference, nothing that follows in a transcript could be compared.
 """
 
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 from aspen.dns.zones.placeholder import is_placeholder
+from aspen.state.zones.commands import ZoneDelete
 from aspen.zones.aliases import stage as alias_stage
 from aspen.zones.edit import importing
+from aspen.zones.edit.delegation_plan import Plan
 from aspen.zones.edit.delegations import Delegations
+from aspen.zones.signing.delegation import delegation_records
 from aspen.zones.variants.stage import VariantStage
 
 CORRECTIONS = (
@@ -100,6 +103,30 @@ def allow_alias_races() -> None:
     """Up to 0.3.0, the leader's writes for an ALIAS and the edits that delete it ignore each other."""
     patch("aspen.zones.aliases.updater.require_unchanged", lambda *_: None).start()
     patch("aspen.zones.aliases.stage.late_placeholder_removals", lambda *_: ()).start()
+
+
+def activate_unchanged_imports() -> None:
+    """Up to 0.3.0, an import replaces the zone and raises its serial even if it changes no records."""
+    patch.object(importing, "drop_needless_activation", AsyncMock(return_value=None)).start()
+
+
+def delete_whole_delegations() -> None:
+    """Up to 0.3.0, deleting a zone also removes the parent's NS records and glue that the zone lacks."""
+    prepare = Delegations.prepare
+    adopt = Plan._adopt
+
+    def adopt_all(self, layer):
+        claim = adopt(self, layer)
+        if not claim.records:  # The delegation leads to other servers, so the releases leave it too.
+            return claim
+        stored = delegation_records(self.name, self._placement.stored(layer).node)
+        return claim._replace(records=(*claim.records, *stored))
+
+    async def prepare_deletion(self, draft):
+        with patch.object(Plan, "_adopt", adopt_all if isinstance(draft.command, ZoneDelete) else adopt):
+            return await prepare(self, draft)
+
+    Delegations.prepare = prepare_deletion
 
 
 def _delay_delegations() -> None:

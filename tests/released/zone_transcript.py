@@ -92,8 +92,11 @@ def fix_environment(level: int, seed: int) -> None:
     if imitates("714f7384"):
         importlib.import_module("zone_corrections").switch_off()
     if imitates("0.3.0"):
-        importlib.import_module("zone_corrections").omit_new_warnings()
-        importlib.import_module("zone_corrections").allow_alias_races()
+        corrections = importlib.import_module("zone_corrections")
+        corrections.omit_new_warnings()
+        corrections.allow_alias_races()
+        corrections.activate_unchanged_imports()
+        corrections.delete_whole_delegations()
         # These releases stage signatures in smaller chunks.
         patch("aspen.zones.signing.job._CHUNK_RECORDS", limits.ZONE_STAGE_RECORDS // 8).start()
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
