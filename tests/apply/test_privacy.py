@@ -194,6 +194,21 @@ async def test_a_narrowed_parent_transfers_no_private_glue(operator):
     assert not operator.who_saw(SECRET)
 
 
+@pytest.mark.parametrize("secondary", ["127.4.0.7", "127.5.0.7"])
+async def test_a_parent_that_is_not_in_the_file_transfers_no_private_glue(operator, secondary):
+    """Midway, the child admits all networks of the view. But a view's secondaries are its clients too."""
+    child = CHILD.replace("empty", "child") + 'query_acl = ["127.9.0.0/16"]\n'
+    parent = SHOP + 'views = ["office"]\ndnssec.parents = ["127.0.0.1:5399"]\ntransfer_acl = ["127.4.0.7"]\n'
+    office = '[views.office]\nnetworks = ["{}", "127.9.0.0/16"]\nsecondaries = ["{}"]\n'
+    before, after = office.format("127.1.0.0/16", secondary), office.format("127.5.0.0/16", "127.4.0.7")
+    operator.write(before + child + parent, child=f"{HEAD}@ NS ns\nns A {SECRET}")
+    await operator.apply()
+    operator.write(after + child + PRIVATE)
+    await operator.converge(interrupted=True)
+    assert "127.4.0.7" in operator.who_saw("lan.shop.example. NS")
+    assert not operator.who_saw(SECRET)
+
+
 async def test_records_that_a_rule_hides_stay_hidden(operator):
     rule = '[forwards."lan.shop.example..{}"]\nservers = ["127.0.0.1:5399"]\n'
     rest = rule.format("office") + rule.format("lab") + SHOP + 'query_acl = ["127.1.0.0/23"]'
