@@ -94,6 +94,8 @@ class ParsedZoneFile:
             aliases.clear()
             annotations.clear()
         self._dormant = reader.dormant.by_owner
+        for mistake in reader.dormant.mistakes:
+            self._validator.add_parse_error(mistake)
 
     def _add_line(
         self,

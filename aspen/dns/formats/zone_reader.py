@@ -101,7 +101,7 @@ class ZoneFileReader:
         """The pending entries from a `$GENERATE` directive."""
         self.aliases: list[RecordChange] | None = None
         """Set this to a list to collect ALIAS records. While it is None, they are reported as errors."""
-        self.dormant = DormantMarks(on_error)
+        self.dormant = DormantMarks()
         """The marks of the collected ALIAS records."""
         self.annotations: list[ZoneFileAnnotation] | None = None
         """Set this to a list to collect comments and disabled records. While it is None, they are skipped."""
@@ -244,6 +244,10 @@ class ZoneFileReader:
     def _tokenize(self, line: str) -> None:
         for word in tokenize(line):
             if word.startswith(";"):
+                if self._entry and word.startswith(DORMANT_MARKER):
+                    self.dormant.report(
+                        self._line_number, f"{DORMANT_MARKER} belongs on the line above an ALIAS"
+                    )
                 is_wanted = bool(self._entry) and self.annotations is not None
                 if is_wanted and (comment := self._parse_comment(word)) is not None:
                     self._entry_comments.append(comment)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from aspen import limits
 from aspen.dns.wire.name import name_to_text
+from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.record_input import apex_from_text
 from aspen.errors import InputError, MasterFileError, ZoneError
 
@@ -19,12 +20,16 @@ class DormantMark(NamedTuple):
 
 
 class DormantMarks:
-    """Pairs each mark with its ALIAS. A mark without one is an error, because it would protect nothing."""
+    """Pairs each mark with its ALIAS, and collects the marks that protect nothing.
 
-    def __init__(self, on_error: Callable[[MasterFileError], None]) -> None:
-        self._on_error = on_error
+    Such a mark is still a valid comment, so the caller chooses between `mistakes` and `warnings`.
+    """
+
+    def __init__(self) -> None:
         self._pending: DormantMark | None = None
         self.by_owner: dict[bytes, DormantMark] = {}
+        self.mistakes: list[MasterFileError] = []
+        self._omitted_mistakes = 0
 
     def note_line(self, line: int, text_untrusted: str) -> None:
         if not text_untrusted.lstrip().startswith(DORMANT_MARKER):
@@ -35,7 +40,7 @@ class DormantMarks:
             if not zones:
                 raise InputError(_USAGE)
         except (InputError, ZoneError) as error:
-            self._on_error(MasterFileError(line, str(error)))
+            self.report(line, str(error))
         else:
             self._pending = DormantMark(line, tuple(sorted(zones)))
 
@@ -46,5 +51,24 @@ class DormantMarks:
 
     def report_unused(self) -> None:
         if self._pending is not None:
-            self._on_error(MasterFileError(self._pending.line, _USAGE))
+            self.report(self._pending.line, _USAGE)
             self._pending = None
+
+    def report(self, line: int, reason: str) -> None:
+        if len(self.mistakes) < limits.ZONE_FILE_WARNINGS:
+            self.mistakes.append(MasterFileError(line, reason))
+        else:
+            self._omitted_mistakes += 1
+
+    def warnings(self) -> list[ImportRemark]:
+        """These have a limit of their own, so that a file's other warnings can't crowd them out."""
+        effect = "so an ALIAS may publish private addresses"
+        warnings = [
+            ImportRemark(mistake.line, f"the dormant mark is ignored, {effect}: {mistake.reason}")
+            for mistake in self.mistakes
+        ]
+        if self._omitted_mistakes:
+            warnings.append(
+                ImportRemark(0, f"{self._omitted_mistakes} more dormant marks are ignored, {effect}")
+            )
+        return warnings

@@ -173,10 +173,10 @@ class _PasteParser:
         except MasterFileError as error:  # The rest of the text can't be parsed.
             self._add_parse_error(error)
         for mark in reader.dormant.by_owner.values():
-            reason = "a pasted ALIAS can't be dormant: import the file, or remove this line to let it publish"
-            self._add_parse_error(MasterFileError(mark.line, reason))
+            reader.dormant.report(mark.line, "a pasted ALIAS can't be dormant, but an imported one can")
         if reader.marker_warning:
             self._warn(_WHOLE_TEXT, reader.marker_warning)
+        self.warnings += reader.dormant.warnings()
 
     def _exists(self, name: str) -> bool:
         if name.lower() in self._pasted_names:

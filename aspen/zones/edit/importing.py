@@ -210,6 +210,7 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
             exact_aliases,
         )
         warnings += alias_warnings
+        warnings += self._reader.dormant.warnings()
         if self._reader.marker_warning:
             warnings.append(ImportRemark(0, self._reader.marker_warning, "wider-audience"))
         alias_records: list[ZoneRecord] = []
