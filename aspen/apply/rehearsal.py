@@ -15,8 +15,9 @@ from aspen.apply.core.records import new_aliases, unmarked_aliases
 from aspen.apply.core.review import Problem, known_views
 from aspen.apply.scratch import ScratchCluster, aliases_of
 from aspen.dns.wire.name import name_to_text
+from aspen.dns.zones.placeholder import ADDRESS_TYPES
 from aspen.dns.zones.record_input import zone_name_from_text
-from aspen.dns.zones.source import RRsetKey, RRsets, by_key
+from aspen.dns.zones.source import RRsetKey, RRsets, SourceRRset, by_key
 from aspen.dns.zones.variants import ABSENT
 from aspen.dns.zones.views import ViewDefinition
 from aspen.errors import AspenError
@@ -142,15 +143,30 @@ class Rehearsal:
         for name, zone in self._copied.items():
             if _has_delegations(zone):
                 await scratch.delegate_children(name)
+                await self._copy_glue(name, zone)
             if _is_signed_here(zone):
                 await scratch.sign(name)
         for name, rrsets in later.items():
             if rrsets:
                 await scratch.edit(name, {}, rrsets)
 
+    async def _copy_glue(self, name: str, zone: Zone) -> None:
+        """Glue is written only once. Since then, it may have been deleted, or the child may have changed."""
+        for view, layer in zone.layers.items():
+            glue: dict[str, list[SourceRRset]] = {
+                owner: [] for owner, rrtype in layer.maintained if rrtype == "NS"
+            }
+            for rrset in layer.maintained.values():
+                if rrset.rrtype in ADDRESS_TYPES:
+                    for child in glue.keys() & lineage(rrset.name):
+                        glue[child].append(rrset)
+            for child, rrsets in glue.items():
+                await self._scratch.set_glue(layer_name(name, view), child, by_key(rrsets))
+
     def _after_delegations(self, zone: Zone, view: str, rrsets: RRsets) -> RRsets:
         """Return the records that would have prevented a delegation, had they been there first."""
-        rules = _delegated_names(zone) - self._goal.current.zones.keys()
+        delegated = _delegated_names(zone)
+        rules = delegated - self._goal.current.zones.keys()
         keys = {key for key in rrsets if rules and not rules.isdisjoint(lineage(key[0]))}
         keys |= {(owner, rrtype) for owner, rrtype in zone.layers[view].maintained if rrtype == "NS"}
         if view:  # A delegation gives way to a variant's DNAME only at the leader's next repair.
@@ -159,6 +175,9 @@ class Rehearsal:
             cuts = {owner for owner, rrtype in zone.layers[""].maintained if rrtype == "NS"} - yielded
             cuts |= {owner for owner, rrtype in maintained if rrtype == "NS"}
             keys |= {(name, "DNAME") for cut in cuts for name in lineage(cut)}
+        else:  # A CNAME may have taken the place of glue.
+            cnames = (owner for owner, rrtype in rrsets if rrtype == "CNAME")
+            keys |= {(owner, "CNAME") for owner in cnames if not delegated.isdisjoint(lineage(owner)[1:])}
         return {key: rrset for key, rrset in rrsets.items() if key in keys}
 
     # --- steps --------------------------------------------------------------------------------

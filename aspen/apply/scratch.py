@@ -17,8 +17,9 @@ from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.placeholder import HINFO, PLACEHOLDER, needs_placeholder
+from aspen.dns.zones.placeholder import ADDRESS_TYPES, HINFO, PLACEHOLDER, needs_placeholder
 from aspen.dns.zones.record_input import zone_name_from_text
+from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.source import RRsets, SourceRRset, by_key, to_node
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.views import ViewDefinition
@@ -31,7 +32,15 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.store.memory import MemoryStore
 from aspen.state.zone_cost import check_zone_cost
 from aspen.state.zones.aliases import Alias
-from aspen.state.zones.commands import Author, ChangeChannel, VariantAction, ZoneReconfigure
+from aspen.state.zones.commands import (
+    Author,
+    ChangeChannel,
+    ChangeKind,
+    RecordUpdate,
+    VariantAction,
+    ZoneEdit,
+    ZoneReconfigure,
+)
 from aspen.state.zones.forward_rules import FORWARD_RULES, ForwardRule, rule_key
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import in_view
@@ -39,6 +48,7 @@ from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.zones.dnssec.signers import OfflineSigner, Signers
 from aspen.zones.draft.draft import VariantPlan, ZoneDraft
 from aspen.zones.edit.commit import ZoneCommitter
+from aspen.zones.edit.delegation_notes import make_note, read_note, write_notes
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.source import read_source, source_edit
 
@@ -155,6 +165,30 @@ class ScratchCluster:
     async def delegate_children(self, name: str) -> None:
         await self._delegations.prepare_signing(name_from_text(name))
 
+    async def set_glue(self, name: str, child: str, glue: RRsets) -> None:
+        """Replace the glue that the cluster maintains for `child`, if the layer `name` delegates it."""
+        layer = zone_name_from_text(name)
+        cut = name_from_text(child)
+        settings = LmdbSettings(self.zones.store)
+        note = read_note(settings, cut)
+        claims = dict(note.claims or ()) if note else {}
+        if layer not in claims:
+            return
+        claimed = set(claims[layer].records)
+        old = {record for record in claimed if record.rrtype in ADDRESS_TYPES}
+        new = set(_stored_records(layer, glue))
+        if old == new:
+            return
+
+        async def build(draft: ZoneDraft) -> None:
+            removals = (RecordUpdate(ChangeKind.DELETE_RECORD, *record) for record in old)
+            additions = (RecordUpdate(ChangeKind.ADD, *record) for record in new)
+            draft.command = ZoneEdit(layer.apex, (*removals, *additions))
+
+        await self._editor.commit(layer, build)
+        claims[layer] = claims[layer]._replace(records=(*(claimed - old), *new))
+        await write_notes(self._proposer, settings, {cut: make_note(cut, claims)})
+
     async def sign(self, name: str) -> None:
         await self._changes.signing.sign(name_from_text(name), PolicyChange())
 
@@ -173,6 +207,12 @@ def _stored_nodes(layer: ZoneName, rrsets: RRsets) -> Iterator[tuple[bytes, Node
         if node.pop(ALIAS, None) and needs_placeholder(layer.apex, owner, node):
             node[HINFO] = RRset(limits.ALIAS_TTL_S, (PLACEHOLDER,))
         yield owner, node
+
+
+def _stored_records(layer: ZoneName, rrsets: RRsets) -> Iterator[ZoneRecord]:
+    for owner, node in _stored_nodes(layer, rrsets):
+        for rrtype, (ttl, rdatas) in node.items():
+            yield from (ZoneRecord(owner, rrtype, ttl, rdata) for rdata in rdatas)
 
 
 def _unknown_records(name: str) -> RRsets:

@@ -22,6 +22,10 @@ CHILD = '[zones."x.sub.a.test"]\nfile = "b.zone"\n'
 SECOND = '[zones."b.test"]\nfile = "b.zone"\n'
 RULE = '[forwards."{}"]\nservers = ["127.0.0.1:5399"]\n'
 LONG_NAME = ".".join(["x" * 60] * 4)
+WITH_GLUE = HEAD + "@ NS glue\nglue A 192.0.2.1\n"
+IN_EACH_LAYER = pytest.mark.parametrize(
+    ("views", "file", "head"), [("", "a", HEAD), (PRIVATE, "inside", "")], ids=["zone", "variant"]
+)
 LOOP = {"a": HEAD + "x ALIAS y.b.test."}
 
 
@@ -141,6 +145,53 @@ async def test_a_delegation_may_be_older_than_the_records_of_its_zone(site: Site
     await site.apply()
     site.write(a=HEAD)
     assert await site.converge() == ["change records a.test."]
+
+
+@IN_EACH_LAYER
+@pytest.mark.parametrize("had_glue", [True, False], ids=["deleted", "never added"])
+async def test_missing_glue_leaves_room(site: Site, views: str, file: str, head: str, had_glue: bool) -> None:
+    toml = VIEW + ZONE + VARIANT + SIGNED + CHILD + views
+    site.write(toml, a=HEAD, inside="", b=WITH_GLUE if had_glue else HEAD)
+    await site.apply()
+    if had_glue:
+        layer = "a.test..inside" if views else "a.test"
+        await site.zones.change(layer, [{"op": "delete", "name": "glue.x.sub", "type": "A"}])
+    else:
+        site.write(b=WITH_GLUE)
+        await site.apply()
+    for record in ("CNAME one", "CNAME two", "ALIAS one", "CNAME one"):
+        site.write(**{file: f"{head}glue.x.sub {record}"})
+        report = await site.apply(force=True)
+        assert report.steps
+        assert not any("can't be copied" in warning for warning in report.warnings)
+
+
+@IN_EACH_LAYER
+async def test_outdated_glue_is_in_the_way(site: Site, views: str, file: str, head: str) -> None:
+    site.write(VIEW + ZONE + VARIANT + SIGNED + CHILD + views, a=HEAD, inside="", b=WITH_GLUE)
+    await site.apply()
+    site.write(b=HEAD)
+    await site.apply(force=True)
+    site.write(**{file: head + "glue.x.sub CNAME one"})
+    (mistake,) = await mistakes(site)
+    assert mistake.startswith(f"{file}.zone, line ")
+    assert "stopped at step" in await refusal_by_node(site)
+
+
+@IN_EACH_LAYER
+async def test_a_disabled_record_has_the_ttl_of_its_delegation(
+    site: Site, views: str, file: str, head: str
+) -> None:
+    parent = VIEW + ZONE + VARIANT + SIGNED
+    disabled = ";aspen-disabled x.sub 77 NS old{0}.example.\n;aspen-disabled glue.x.sub 77 A 192.0.2.{0}\n"
+    site.write(parent + CHILD + views, a=HEAD, inside="", b=WITH_GLUE)
+    for number in (2, 3):
+        site.write(**{file: head + disabled.format(number)})
+        assert await site.converge()
+    assert (await export(site.client, site.path)).written == []
+    site.write(parent)
+    await site.apply(prune=True, force=True)
+    assert len(await site.converge()) == 1  # Without the delegation, the TTL in the file counts.
 
 
 async def test_the_ds_of_a_secondary_child_is_exported(site: Site, other: Site) -> None:

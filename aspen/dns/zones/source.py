@@ -95,13 +95,16 @@ def with_serial(soa: str, serial: int) -> str:
 
 
 def without_records(rrsets: RRsets, others: RRsets) -> dict[RRsetKey, SourceRRset]:
-    """Return `rrsets` without the served records of `others`."""
+    """Return `rrsets` without the served records of `others`.
+
+    Disabled records have the TTL of the served ones, so if only they remain, it is that of `others`.
+    """
     remaining = dict(rrsets)
     for key in rrsets.keys() & others.keys():
         rrset = remaining.pop(key)
         data = tuple(text for text in rrset.data if text not in others[key].data)
         if data or rrset.disabled or rrset.comments:
-            remaining[key] = replace(rrset, data=data)
+            remaining[key] = replace(rrset, data=data, ttl=rrset.ttl if data else others[key].ttl)
     return remaining
 
 
