@@ -167,12 +167,13 @@ def test_international_zone_shows_both_forms(page, ui_node):
 
 
 def test_spreadsheet_becomes_a_zone(page, ui_node):
+    name = f"sheet{page.viewport_size['width']}.example"
     visit(page, "zones/new/file")
     table = "Name;IP address;TTL;Rack\r\nbücher;192.0.2.7;60;7\r\n".encode("cp1252")
-    file = {"name": "sheet.example.csv", "mimeType": "text/csv", "buffer": table}
+    file = {"name": f"{name}.csv", "mimeType": "text/csv", "buffer": table}
     page.get_by_label("Zone file").set_input_files(file)
     shows(page, "columns were ignored: Rack")
     look(page, "spreadsheet")
-    button(page, "Create sheet.example").click()
-    shows(page, "Created sheet.example")
-    assert listed(ui_node, "sheet.example", "xn--bcher-kva") == [(60, ["192.0.2.7"])]
+    button(page, f"Create {name}").click()
+    shows(page, f"Created {name}")
+    assert listed(ui_node, name, "xn--bcher-kva") == [(60, ["192.0.2.7"])]
