@@ -32,7 +32,7 @@ RUNS = {
     "every command on few keys": (
         f"--seconds {scaled(20, nightly=60)} --seed {seeded(1)} --workload keys --faults kill,stop,partition"
     ),
-    "stale reads": "--seconds 4 --faults stop --reads stale",
+    "stale reads": "--seconds 12 --faults stop --reads stale",
 }
 
 
