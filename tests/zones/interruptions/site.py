@@ -115,6 +115,8 @@ class Site:
         """Describe what the operator sees, in lines that are the same for every complete run."""
         await self._update_catalog()
         entries = (await KvClient(self.node).scan("")).entries
+        # A voter writes and deletes its ballot in the background, at times that differ between runs.
+        entries = [entry for entry in entries if not entry.key.startswith(b"aspen/checks/ballots/")]
         lines = {f"the key {entry.key} is {entry.value}" for entry in entries}
         lines.add(f"the address is drained: {LmdbKv(self.node.store).get(_DRAIN_MARKER) is not None}")
         for path in ("/v1/views", "/v1/forwards"):
