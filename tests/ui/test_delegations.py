@@ -9,7 +9,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_previews_and_the_history_show_delegations(page, ui_node):
-    name = "delegating.example"
+    name = f"delegating{page.viewport_size['width']}.example"
     child = f"corp.{name}"
     zone(ui_node, name)
     api(ui_node, "POST", f"/v1/zones/{name}/dnssec", {})
