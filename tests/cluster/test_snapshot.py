@@ -2,13 +2,19 @@
 
 import base64
 import itertools
+import os
 import random
+import signal
+import threading
 import time
+from functools import partial
 
 import pytest
 
 from aspen.identity import Identity
 from aspen.limits import RAFT_INFLIGHT_BYTES
+from aspen.raft.node import writer
+from aspen.raft.node.snapshots import SnapshotReceiver
 from tests.support.e2e.clients import sign, texts
 from tests.support.e2e.cluster import running, wait_settled
 from tests.support.e2e.forked import with_limits
@@ -120,5 +126,40 @@ def test_snapshot_install_is_atomic_under_crashes(short_log_cluster):
         if lag.after.payload in stored:
             break
         assert lag.before.payload in stored
+    lag.start()
+    lag.check_caught_up()
+
+
+def terminate_after(step):
+    """Send SIGTERM after a step of the install, and hold the writer until the shutdown has reached it."""
+    perform = getattr(writer, step)
+    close = SnapshotReceiver.close
+    closed = threading.Event()
+
+    def perform_and_terminate(*arguments):
+        perform(*arguments)
+        os.kill(os.getpid(), signal.SIGTERM)
+        closed.wait(60)
+
+    async def close_and_resume(receiver):
+        await close(receiver)
+        closed.set()
+
+    setattr(writer, step, perform_and_terminate)
+    SnapshotReceiver.close = close_and_resume
+
+
+@pytest.mark.parametrize("step", ["move_log", "make_current"])
+def test_stopping_node_finishes_a_snapshot_install(short_log_cluster, monkeypatch, step):
+    lag = LaggingFollower(short_log_cluster)
+    assert lag.node.stop() == 0
+    lag.miss()
+    with monkeypatch.context() as patch:
+        patch.setattr(lag.node, "enter", partial(terminate_after, step))
+        lag.start()
+    assert lag.node.process.wait(90) == 0
+    lag.wait_logged("snapshot_installed")
+    assert "node_halted" not in lag.node.log()
+    assert lag.after.payload in lag.node.tables()["packets"][CANARY.endpoint_id]
     lag.start()
     lag.check_caught_up()

@@ -235,6 +235,7 @@ class NodeShell:
                 metadata.index, metadata.term, job.hard_state or HardState(), incoming.reference.roster
             )
             job.install = SnapshotInstall(incoming.environment, incoming.tables, incoming.folder, local_state)
+            incoming.is_installing = True
         self.writer.submit(job)
 
     def _call_on_loop(self, function: Callable[..., None], *arguments: Any) -> None:

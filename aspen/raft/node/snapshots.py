@@ -299,6 +299,8 @@ class IncomingSnapshot:
     """The latest stream."""
     write_lock: threading.Lock = field(default_factory=threading.Lock)
     """Held while a thread writes a chunk, because cancelling the task doesn't stop the thread."""
+    is_installing: bool = False
+    """True once the writer thread owns the environment, and may make it the node's state at any moment."""
 
     def progress(self) -> tuple[Position, int]:
         """Return a value that changes while data arrives. On a slow link, one chunk takes many seconds."""
@@ -354,10 +356,13 @@ class SnapshotReceiver:
             self._record_if_disk_full(error)
 
     def discard(self) -> None:
-        """Discard the received snapshot and its files."""
+        """Discard the received snapshot and its files, unless it is being installed.
+
+        If that installation fails, the store deletes the files when it is next opened.
+        """
         incoming = self.incoming
         self.incoming = None
-        if incoming is not None:
+        if incoming is not None and not incoming.is_installing:
             with incoming.write_lock:
                 incoming.environment.close()
             shutil.rmtree(self._store.data_dir / incoming.folder, ignore_errors=True)

@@ -24,6 +24,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from contextvars import copy_context
 from dataclasses import dataclass
 from functools import partial
@@ -229,8 +230,8 @@ class StoreWriter:
                     job = self._pending_install
                     self._pending_install = None
                     if job.install is not None:
-                        self._retry_while_full(partial(self._make_current, job.install))
-                        job.install.environment.close()
+                        with closing(job.install.environment):
+                            self._retry_while_full(partial(self._make_current, job.install))
                         switched = threading.Event()
                         self._on_installed(job.install, switched)
                         switched.wait()
