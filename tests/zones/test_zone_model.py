@@ -122,6 +122,27 @@ async def test_view_does_not_list_the_placeholder_of_an_alias_that_it_overrides(
     assert "HINFO" not in await node.zones.export_zone(VARIANT)
 
 
+@pytest.mark.parametrize("override", [op("delete", "www", "A"), op("set", "www", "A", "10.0.0.1")])
+@pytest.mark.parametrize("added", ["", "www TXT text\n"])
+async def test_import_of_an_export_hides_nothing_because_of_a_placeholder(node, override, added):
+    await change(node, ZONE, op("set", "www", "A", "192.0.2.1"))
+    await change(node, VARIANT, override)
+    await change(node, ZONE, op("delete", "www"), ALIAS)
+    file = await node.zones.export_zone(VARIANT) + added
+    await node.zones.import_zone(VARIANT, file.encode())
+    await change(node, ZONE, op("set", "www", "HINFO", "cpu os"), op("set", "www", "MX", "10 ns1"))
+    assert {"HINFO", "MX"} <= set(await types_at(node, VARIANT))
+
+
+@pytest.mark.parametrize(("added", "types"), [("", []), ("www CNAME ns1\n", ["CNAME"])])
+async def test_import_replaces_a_whole_name_despite_a_placeholder(node, added, types):
+    await change(node, VARIANT, op("set", "www", "A", "10.0.0.1"))
+    await change(node, ZONE, ALIAS)
+    await node.zones.import_zone(VARIANT, (HEAD.format(1) + added).encode())
+    await change(node, ZONE, op("set", "www", "TXT", "later"))
+    assert await types_at(node, VARIANT) == types
+
+
 async def test_import_deletes_the_comment_of_an_alias_that_it_deletes(node):
     await change(node, ZONE, ALIAS | {"comments": [{"content": "the shop"}]})
     await node.zones.import_zone(ZONE, f"{HEAD.format(1)}www CNAME ns1\n".encode())

@@ -12,13 +12,19 @@ from typing import Final
 from aspen import limits
 from aspen.dns.dnssec.records import KEY_TYPES
 from aspen.dns.text.presentation import type_name
-from aspen.dns.wire.message import ALIAS, NS, SOA, Rcode
+from aspen.dns.wire.message import ALIAS, CNAME, NS, SOA, Rcode
 from aspen.dns.wire.name import ancestor_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import fingerprint, is_annotation
 from aspen.dns.zones.diff import is_same_soa
 from aspen.dns.zones.entry_checks import ZONEMD
-from aspen.dns.zones.placeholder import ADDRESS_TYPES, HINFO, has_placeholder, without_derived_records
+from aspen.dns.zones.placeholder import (
+    ADDRESS_TYPES,
+    HINFO,
+    has_placeholder,
+    without_derived_records,
+    without_placeholder,
+)
 from aspen.dns.zones.variants import (
     ABSENT,
     WHOLE_NAME,
@@ -244,6 +250,7 @@ def _compare_view(
 ) -> Iterator[tuple[bytes, Node]]:
     apex = zone.apex
     inherited_aliases = {owner for owner, alias in zone.aliases().items() if not alias.view} - aliases.changed
+    zone_aliases = zone.base.aliases()
     dname: bytes | None = None
     for owner, base, wanted in pair_walks(zone.base.walk_annotated(), staged.walk_annotated()):
         if dname is not None and relative_to(owner, dname) is not None:
@@ -255,8 +262,23 @@ def _compare_view(
             wanted = {**without_derived_records(wanted), **derived}
         own = old.get(owner, {})
         hidden = aliases.hidden_types(owner)
+        if own and not hidden and owner in zone_aliases:
+            wanted = _keeping_placeholder(combine(base, own, is_apex=owner == apex), wanted)
         if own or hidden or wanted != base:
             yield owner, _differences(apex, owner, base, own, wanted, hidden, hides_name=True)
+
+
+def _keeping_placeholder(shown: Node, wanted: Node) -> Node:
+    """Add the zone's placeholder to a file's node, if the view serves it and the file leaves room for it.
+
+    A view may serve the placeholder of an ALIAS that it overrides. Exports omit that record, so a file that
+    lacks it doesn't ask to hide anything.
+    """
+    listed = records_of(without_placeholder(shown))
+    deletes_name = bool(listed) and not records_of(wanted)
+    if not has_placeholder(shown) or HINFO in listed or deletes_name or CNAME in wanted:
+        return wanted
+    return {HINFO: shown[HINFO], **wanted}
 
 
 def _read_differences(staged: LmdbZone, aliases: AliasOwners) -> Iterator[tuple[bytes, Node]]:
