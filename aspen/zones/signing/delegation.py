@@ -90,6 +90,8 @@ async def find_undelegated(zones: LmdbZones, origins: Collection[bytes], zone: Z
             return False  # It gets its delegation once both zones are enabled.
         if info is not None and not placement.exists_throughout(info.settings, zone.settings):
             return False
+        if info is not None and not placement.exist_together(info.settings, zone.settings):
+            return False  # The zone's views are empty. It gets the delegation once a client needs that.
         return not any(layer.apex == apex and layer.view for layer in placement.of(child).layers)
 
     names: list[str] = []

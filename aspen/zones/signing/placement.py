@@ -91,6 +91,10 @@ class Placement:
     def settings(self, apex: bytes) -> ZoneSettings:
         return self._future_settings.get(apex) or self.zones.existing(apex).settings
 
+    def exist_together(self, child: ZoneSettings, parent: ZoneSettings) -> bool:
+        """Return True if a client can be in views for which both zones exist."""
+        return any(child.exists_in(views) and parent.exists_in(views) for views in self._clients)
+
     def exists_throughout(self, child: ZoneSettings, parent: ZoneSettings, view: str = "") -> bool:
         """Return True if a child exists for all clients of its parent, or of the parent's variant."""
         return self.answers_throughout(
