@@ -91,6 +91,8 @@ class VariantPlan:
     """The names whose whole content the change states, so that it must not uncover an ALIAS of the zone."""
     moves_delegation: bool = False
     """True for the cluster's own change to the delegation of a child zone."""
+    edits_source: bool = False
+    """True if the author has written the nodes themselves, and expects to read them back."""
 
 
 @dataclass(slots=True, eq=False)

@@ -266,7 +266,8 @@ async def _edit_variant(draft: ZoneDraft, zone: VariantZone, edits: Sequence[_No
     aliases = AliasEdit(VariantsOfView(draft.zones, zone.view), zone.apex)
     await aliases.apply(_alias_entries(edits))
     # Only an import creates a variant without records.
-    plan = VariantPlan(VariantAction.EDIT if zone.exists else VariantAction.IMPORT, aliases=aliases.changes())
+    action = VariantAction.EDIT if zone.exists else VariantAction.IMPORT
+    plan = VariantPlan(action, aliases=aliases.changes(), edits_source=True)
     async for batch in Pace().batches(edits, limits.ZONE_SLICE):
         for owner, stored, changed, _ in (edit for edit in batch if edit.changed):
             node = {kind: rrset for kind, rrset in {**stored, **changed}.items() if rrset and kind != ALIAS}

@@ -60,8 +60,9 @@ def _require_ns(zone: VariantZone, child: bytes, own: Node) -> None:
 
 def _inherit(zone: VariantZone, plan: VariantPlan, child: bytes, *, is_edit: bool) -> None:
     base = zone.base.annotated_node(child)
-    own = plan.nodes.get(child, zone.own.annotated_node(child))
-    if is_edit:
+    stored = zone.own.annotated_node(child)
+    own = plan.nodes.get(child, stored)
+    if is_edit or plan.edits_source:
         _require_ns(zone, child, own)
         ds = combine(base, own, is_apex=False).get(DS)
         if ds not in (base.get(DS), (zone.node(child) or {}).get(DS)):
@@ -72,7 +73,11 @@ def _inherit(zone: VariantZone, plan: VariantPlan, child: bytes, *, is_edit: boo
             raise refusal("signed", reason)
     elif CNAME not in own and NS not in combine(base, own, is_apex=False):
         own = reset_type(base, own, NS)
-    _store(zone, plan, child, with_inherited_ds(base, own))
+    # An edit of the source may go on hiding what was hidden, because the next one expects to find its marks.
+    keeps_override = not inherits(base, stored, DS, is_apex=False) and own.get(DS) == stored.get(DS)
+    if not (plan.edits_source and keeps_override):
+        own = with_inherited_ds(base, own)
+    _store(zone, plan, child, own)
 
 
 def _keep(zone: VariantZone, plan: VariantPlan, child: bytes) -> None:
