@@ -1,7 +1,8 @@
 """The recovery phase of a run: the faults end step by step, and the cluster must recover.
 
 1. A minority of the voters is down. The others must serve requests.
-2. All nodes are up. They must converge in bounded time, serve requests, and have lost nothing.
+2. All nodes that can restart are up. They must remove the others, converge in bounded time, serve requests,
+   and have lost nothing.
 3. One link, or every link of one node, fails in one direction. The other nodes must keep serving
    (Cloudflare, 2020).
 4. The links are healed. All nodes must converge again, and then pass the steady-state checks in `rest`.
@@ -191,8 +192,16 @@ class Ending:
                     raise Violation("no acknowledged write is lost", repr(operation))
 
     def _converged(self) -> bool:
+        return self._served_everywhere() and self._membership_is_settled() and self._world.is_caught_up()
+
+    def _membership_is_settled(self) -> bool:
+        """Return True if the cluster has left any joint configuration and removed its dead members.
+
+        A dead voter still counts towards the size of a quorum, so one more fault could leave no majority.
+        """
         world = self._world
-        return self._served_everywhere() and not world.conf_state().voters_outgoing and world.is_caught_up()
+        has_dead_member = any(world.nodes[node_id].unusable for node_id in world.members())
+        return not has_dead_member and not world.conf_state().voters_outgoing
 
     def _describe(self) -> str:
         nodes = "; ".join(
