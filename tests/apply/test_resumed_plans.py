@@ -3,6 +3,8 @@
 import random
 from dataclasses import replace
 
+import pytest
+
 from aspen.apply.core.description import Description, Forward, Layer, Step, Zone, ZoneConfig, layer_name
 from aspen.apply.core.hidden_records import HiddenRecords
 from aspen.apply.core.plan import Goal, plan
@@ -91,3 +93,16 @@ def check(seed: int) -> bool:
 def test_a_resumed_run_is_never_refused() -> None:
     accepted = list(map(check, seeds(100, nightly=3_000)))
     assert len(accepted) / 2 < sum(accepted) < len(accepted)
+
+
+@pytest.mark.parametrize(("growing", "shrinking"), [VIEWS, VIEWS[::-1]])
+def test_views_that_swap_networks_resume_with_the_same_steps(growing: str, shrinking: str) -> None:
+    """The views in the middle of a run decide whom a zone refuses, and so which records stay hidden."""
+    wide, narrow = ViewDefinition(("10.0.0.0/8",)), ViewDefinition(("10.1.0.0/16",))
+    current = Description(objects={"view": {growing: narrow, shrinking: wide}})
+    wanted = Description(objects={"view": {growing: wide, shrinking: narrow}})
+    steps, _ = review(current, wanted)
+    for done, step in enumerate(steps, 1):
+        current = after(current, step)
+        assert review(current, wanted) == (steps[done:], [])
+    assert current.views == wanted.views

@@ -212,9 +212,7 @@ class _Planner:
         self._moving = senders_that_move(goal.current.views, goal.views)
         self._changed_views = len(goal.changes("view"))
         self._changes_forwards = bool(goal.changes("forward"))
-        self._narrow_views = goal.views | {
-            name: self._narrow_view(name, old, new) for name, old, new in goal.changes("view") if old
-        }
+        self._narrow_views = _narrow_views(goal)
         self._clients_of_old_zones = MovingClients(goal.current.views, self._narrow_views, goal.views)
         self._clients_of_new_zones = MovingClients(self._narrow_views, goal.views)
         self._changed_services = {name for name, _, _ in goal.changes("check")}
@@ -320,11 +318,6 @@ class _Planner:
                 continue
             last = _Phase.DELETE_VIEWS if new is None else _Phase.WIDEN_VIEWS
             self._move("view", name, old, (_Phase.NARROW_VIEWS, self._narrow_views[name]), (last, new))
-
-    def _narrow_view(self, name: str, old: ViewDefinition, new: ViewDefinition | None) -> ViewDefinition:
-        views = chain(self._current.views.items(), self._goal.views.items())
-        taken = {network for other, view in views if other != name for network in view.networks}
-        return narrowing.narrow_view(old, new or _NO_CLIENTS, taken)
 
     # --- zones --------------------------------------------------------------------------------
 
@@ -654,6 +647,21 @@ class _Planner:
         """An ALIAS is approved for another zone only if the records that lead there are already stored."""
         names = _redirections(self._wanted, target) - _redirections(self._current, target)
         return any(each in self._current.zones and each != zone for name in names for each in lineage(name))
+
+
+def _narrow_views(goal: Goal) -> dict[str, ViewDefinition]:
+    """Return the views in the middle of the run.
+
+    A view may take a network that an earlier step has freed. A run that resumes after that step can't tell
+    that the network was ever taken, and must keep the same clients in the view.
+    """
+    views = dict(goal.current.views)
+    for name, old, new in goal.changes("view"):
+        if old is not None:
+            listed = chain(views.items(), goal.views.items())
+            taken = {network for other, view in listed if other != name for network in view.networks}
+            views[name] = narrowing.narrow_view(old, new or _NO_CLIENTS, taken)
+    return goal.views | views
 
 
 def _redirections(description: Description, target: str) -> set[str]:
