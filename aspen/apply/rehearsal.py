@@ -11,10 +11,11 @@ from aspen import limits
 from aspen.apply.cluster import Cluster
 from aspen.apply.core.description import Progress, Step, Zone, layer_name
 from aspen.apply.core.plan import Goal, lineage
-from aspen.apply.core.records import new_aliases, unmarked_aliases
+from aspen.apply.core.records import kept_aliases, new_aliases
 from aspen.apply.core.review import Problem, known_views
 from aspen.apply.scratch import ScratchCluster, aliases_of
 from aspen.dns.wire.name import name_to_text
+from aspen.dns.zones.dormant_marks import DORMANT_MARKER
 from aspen.dns.zones.placeholder import ADDRESS_TYPES
 from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.dns.zones.source import RRsetKey, RRsets, SourceRRset, by_key
@@ -64,6 +65,34 @@ class Rehearsal:
             if zone and len(self.problems) > known:
                 failed.add(zone)
         self.warnings += self._private_targets()
+        if not self._goal.publish:
+            self.problems += self._unrequested_approvals()
+
+    def _gained_approvals(self, zone: str, view: str) -> Iterator[tuple[SourceRRset, set[str]]]:
+        """Yield each ALIAS that gains approvals because the run deletes and restores it, with their zones."""
+        clients = Clients(self._scratch.zones)
+        old, new = (rrsets or {} for rrsets in self._goal.layers[zone][view])
+        restored = [
+            each for each in kept_aliases(old, new) if each.name in self._goal.fresh_aliases[zone, view]
+        ]
+        for rrset, alias in zip(restored, aliases_of(layer_name(zone, view), by_key(restored)), strict=True):
+            way = clients.lookup_for(alias).possible_zones(alias.canonical_target)
+            sources = {name_to_text(source.apex) for _, source in way}
+            if gained := sources - {zone, *old[rrset.key].approved, *rrset.dormant}:
+                yield rrset, gained
+
+    def _unrequested_approvals(self) -> Iterator[Problem]:
+        for zone, layers in self._goal.layers.items():
+            for view in layers:
+                for rrset, gained in self._gained_approvals(zone, view):
+                    if rrset.dormant:  # The file already says what it may not publish.
+                        continue
+                    mark = " ".join((DORMANT_MARKER, *sorted(gained)))
+                    reason = (
+                        f"the ALIAS at {rrset.name} must be set again, because its clients and addresses "
+                        f"change: write `{mark}` above it, or add --publish to approve it"
+                    )
+                    yield Problem("records", layer_name(zone, view), rrset.key, reason)
 
     def _private_targets(self) -> Iterator[str]:
         """Describe each ALIAS that the run allows to publish."""
@@ -73,7 +102,7 @@ class Rehearsal:
                 layer = layer_name(zone, view)
                 old, new = (rrsets or {} for rrsets in change)
                 added = list(new_aliases(old, new))
-                added += (new[each.key] for each in unmarked_aliases(old, new) if self._goal.publish)
+                added += (each for each, _ in self._gained_approvals(zone, view))
                 for rrset, alias in zip(added, aliases_of(layer, by_key(added)), strict=True):
                     found = private_source(clients.lookup_for(alias), alias.canonical_target)
                     if found and (source := name_to_text(found[1].apex)) not in rrset.dormant:

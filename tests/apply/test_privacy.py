@@ -149,6 +149,43 @@ async def test_a_new_alias_keeps_no_address_for_a_new_audience(operator):
     assert not operator.who_saw(SECRET)
 
 
+@pytest.mark.parametrize("target", ["db.other.example.", "via"])
+async def test_an_unchanged_alias_keeps_no_address_for_a_new_audience(operator, target):
+    shop = f"{HEAD}via ALIAS db.other.example.\nwww ALIAS {target}"
+    operator.write(PRIVATE + SHOP + 'query_acl = ["127.4.0.7"]', shop=shop)
+    await operator.converge()
+    assert operator.who_saw(f"www.shop.example. A {SECRET}") == {"127.4.0.7"}
+    operator.write(PRIVATE + SHOP + "query_acl = []", other=HEAD)
+    await operator.converge()
+    assert operator.who_saw(SECRET) <= {"127.4.0.7"}
+
+
+@pytest.mark.parametrize("publish", [False, True])
+async def test_an_alias_that_turns_dormant_keeps_no_address_for_a_new_audience(operator, publish):
+    shared = PRIVATE.replace("127.9", "127.4")
+    operator.write(shared + SHOP + 'query_acl = ["127.4.0.7"]', shop=HEAD + MARK + ALIAS)
+    await operator.converge()
+    assert operator.who_saw(f"www.shop.example. A {SECRET}") == {"127.4.0.7"}
+    toml = PRIVATE + SHOP + "query_acl = []"
+    operator.write(toml, shop=HEAD + ALIAS, other=HEAD + "db A 192.0.2.1")
+    if not publish:
+        with pytest.raises(ConfigError, match=MARK.strip()):
+            await operator.apply()
+        operator.write(toml, shop=HEAD + MARK + ALIAS)
+    await operator.converge(publish=publish)
+    assert OUTSIDER not in operator.who_saw(SECRET)
+    assert (OUTSIDER in operator.who_saw("192.0.2.1")) == publish
+
+
+async def test_a_resumed_run_adds_an_alias_whose_target_changes(operator):
+    toml = views("127.4.0.0/16", "127.5.0.0/16") + SHOP + 'variants.lab = "lab.zone"\n'
+    operator.write(toml + 'query_acl = ["127.4.0.7"]', shop=f"{HEAD}db A {SECRET}", lab="@ 60 TXT lab")
+    await operator.apply()
+    operator.write(toml + "query_acl = []", shop=HEAD + "db A 192.0.2.1", lab="www 60 ALIAS db")
+    await operator.converge(interrupted=True)
+    assert operator.who_saw("www.shop.example. A 192.0.2.1") == {"127.5.0.7"}
+
+
 async def test_a_rule_is_delegated_only_for_the_secondaries_of_its_time(operator):
     view = '[views.office]\nnetworks = ["127.1.0.0/16"]\nsecondaries = ["127.4.0.7", "127.5.0.7"]\n'
     rule = '[forwards."ad.shop.example..office"]\nservers = ["127.0.0.1:5399"]\n'

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 from enum import IntEnum, auto
+from functools import cached_property
 from itertools import chain
 from typing import Any, Final
 
@@ -29,11 +30,12 @@ from aspen.apply.core.moving_clients import MovingClients
 from aspen.apply.core.zone_text import name_order
 from aspen.base.networks import networks
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
-from aspen.dns.zones.source import RRsets
+from aspen.dns.zones.source import RRsetKey, RRsets
 from aspen.dns.zones.variant_name import split_view
 from aspen.dns.zones.views import ViewDefinition
 
 _NO_CLIENTS: Final = ViewDefinition()
+_ADDRESS_SOURCES: Final = ("A", "AAAA", "ALIAS", "CNAME")
 
 
 class _Phase(IntEnum):
@@ -154,7 +156,31 @@ class Goal:
             answered = {owner for owner, rrtype in old if rrtype in ("A", "AAAA", "ALIAS")}
             fresh += [each for each in added if each.name in answered]
             fresh += [each for each in new.values() if each.dormant]
+            aliases = (each for each in new.values() if each.type == "ALIAS" and each.data)
+            fresh += [each for each in aliases if self._may_lose_addresses(each.data[0])]
         return {each.name for each in fresh}
+
+    def _may_lose_addresses(self, target: str) -> bool:
+        """Return True if the run replaces or deletes a record from which a target may get its addresses."""
+        for name in {target.lower(), *_redirections(self.current, target, types=("CNAME", "ALIAS"))}:
+            if not self._outdated_keys.isdisjoint(_answering_keys(name, _ADDRESS_SOURCES)):
+                return True
+        return False
+
+    @cached_property
+    def _outdated_keys(self) -> set[RRsetKey]:
+        keys: set[RRsetKey] = set()
+        for name, zone in self.current.zones.items():
+            wanted = self.wanted.zones.get(name)
+            for view, layer in zone.layers.items():
+                if name in self.deleted_zones:
+                    keys.update(layer.rrsets)
+                elif wanted is not None and (self.prune or view in ("", *wanted.layers)):
+                    old, new = records.current_and_wanted(name, view, layer, wanted)
+                    keys.update(
+                        key for key in old if key not in new or set(old[key].data) - set(new[key].data)
+                    )
+        return keys
 
     def _layers(self, name: str, zone: Zone) -> dict[str, tuple[RRsets | None, RRsets | None]]:
         existing = self.current.zones[name].layers if name in self.current.zones else {}
@@ -664,25 +690,31 @@ def _narrow_views(goal: Goal) -> dict[str, ViewDefinition]:
     return goal.views | views
 
 
-def _redirections(description: Description, target: str) -> set[str]:
-    """Return the names to which CNAME and DNAME records may lead from a target, in any view."""
+def _redirections(description: Description, target: str, types: Collection[str] = ("CNAME",)) -> set[str]:
+    """Return the names to which DNAME records and those of `types` may lead from a target, in any view."""
     found: set[str] = set()
     names = {target.lower()}
     for _ in range(limits.DNS_CNAME_CHAIN):
-        names = {each for name in names for each in _next_names(description, name)} - found
+        names = {each for name in names for each in _next_names(description, name, types)} - found
         found |= names
         if len(found) > limits.DNS_CNAME_CHAIN * limits.VIEWS:  # No view follows a longer chain.
             break
     return found
 
 
-def _next_names(description: Description, name: str) -> Iterator[str]:
+def _answering_keys(name: str, types: Collection[str]) -> list[RRsetKey]:
+    """Return the keys of the records that may answer for a name, the closest first."""
+    keys = [(name, rrtype) for rrtype in types]
+    for ancestor in lineage(name)[1:]:
+        keys.append((ancestor, "DNAME"))
+        keys += [(f"*.{ancestor}", rrtype) for rrtype in types]
+    return keys
+
+
+def _next_names(description: Description, name: str, types: Collection[str]) -> Iterator[str]:
     """Only the closest record of each layer counts. For a DNAME, the name's suffix is replaced."""
     names = lineage(name)
-    keys = [
-        (name, "CNAME"),
-        *(key for each in names[1:] for key in ((each, "DNAME"), (f"*.{each}", "CNAME"))),
-    ]
+    keys = _answering_keys(name, types)
     zones = (description.zones[each] for each in names if each in description.zones)
     for rrsets in (layer.rrsets for zone in zones for layer in zone.layers.values()):
         if rrset := next((rrsets[key] for key in keys if key in rrsets and rrsets[key].data), None):

@@ -45,6 +45,12 @@ def new_aliases(old: RRsets, new: RRsets) -> Iterator[SourceRRset]:
                 yield alias
 
 
+def kept_aliases(old: RRsets, new: RRsets) -> list[SourceRRset]:
+    """Return the ALIAS records of `new` that keep their target and their approvals."""
+    replaced = by_key(new_aliases(old, new))
+    return [each for key, each in new.items() if each.type == "ALIAS" and each.data and key not in replaced]
+
+
 def differ(old: RRsets, new: RRsets) -> bool:
     return bool(changed_keys(old, new)) or any(new_aliases(old, new))
 
