@@ -291,3 +291,27 @@ async def test_a_resumed_run_finishes_the_child_first(operator):
     operator.write(SHOP + CHILD + "default_ttl_s = 61", shop=f"{HEAD}db.lan A {SECRET}")
     await operator.converge(interrupted=True)
     assert not operator.who_saw(SECRET)
+
+
+@pytest.mark.parametrize("interrupted", [False, True])
+async def test_a_new_catalog_waits_for_the_transfer_rules_of_its_members(operator, interrupted):
+    operator.write(views("127.1.0.0/16", "127.2.0.0/16") + SHOP, shop=f"{HEAD}unlisted A {SECRET}")
+    await operator.apply()
+    member = SHOP + 'transfer_acl = ["127.9.0.7"]\n'
+    catalog = '[zones."own.catalog"]\ncatalog = true\ntransfer_acl = ["127.4.0.7"]\n'
+    operator.write(views("127.1.0.0/16", "127.3.0.0/16") + member + catalog)
+    await operator.converge(interrupted=interrupted)
+    assert operator.who_saw("own.catalog. NS") == {"127.4.0.7"}
+    assert not operator.who_saw(SECRET)
+
+
+@pytest.mark.parametrize("interrupted", [False, True])
+async def test_a_new_alias_in_a_variant_waits_for_the_edit_of_its_target(operator, interrupted):
+    toml = views("127.4.0.0/16", "127.5.0.0/16") + SHOP
+    operator.write(toml, shop=f"{HEAD}db A {SECRET}")
+    await operator.apply()
+    toml += 'variants.lab = "lab.zone"'
+    operator.write(toml, shop=f"{HEAD}db A 192.0.2.1", lab="www 300 ALIAS db")
+    await operator.converge(interrupted=interrupted)
+    assert operator.who_saw("www.shop.example. A 192.0.2.1") == {"127.5.0.7"}
+    assert not operator.who_saw(f"www.shop.example. A {SECRET}")

@@ -75,7 +75,9 @@ class _Phase(IntEnum):
     DELETE_VIEWS = auto()
     SIGN = auto()
     OPEN = auto()
-    """The catalog's settings, which apply to all zones, and the requests that were suspended."""
+    """The requests that were suspended."""
+    OPEN_CATALOG = auto()
+    """Its transfer rules apply to every zone that doesn't have its own yet."""
     SET_DORMANT_ALIASES = auto()
     """Earlier, all remaining clients of an ALIAS may see its target. It would copy addresses for good."""
     GRANT = auto()
@@ -152,8 +154,11 @@ class Goal:
         fresh = [each for each in added if each.dormant]
         if self.publish:
             fresh += records.unmarked_aliases(old, new)
+        answered = {owner for owner, rrtype in old if rrtype in ("A", "AAAA", "ALIAS")}
+        if view:  # A variant is edited before its zone, whose old addresses the ALIAS would copy.
+            at_new_names = (each for each in added if each.name not in answered)
+            fresh += [each for each in at_new_names if self._may_lose_addresses(each.data[0])]
         if old and self.changes_audience(name, view):
-            answered = {owner for owner, rrtype in old if rrtype in ("A", "AAAA", "ALIAS")}
             fresh += [each for each in added if each.name in answered]
             fresh += [each for each in new.values() if each.dormant]
             aliases = (each for each in new.values() if each.type == "ALIAS" and each.data)
@@ -407,7 +412,7 @@ class _Planner:
     def _plan_creation(self, name: str, zone: Zone) -> None:
         config = zone.config
         if config.is_own_catalog:
-            self._move("zone", name, None, (_Phase.OPEN, config))
+            self._move("zone", name, None, (_Phase.OPEN_CATALOG, config))
             return
         phase = self._creation_phase(name)
         if config.primaries:
@@ -470,7 +475,8 @@ class _Planner:
         during = narrow if new.is_own_catalog else self._suspended(name, wide)
         if self._changed_views or self._changes_forwards:  # An interrupted run may have suspended requests.
             during = narrowing.with_acls_of(during, narrow)
-        self._move("zone", name, narrow, (phase, during), (_Phase.OPEN, wide), (_Phase.OPEN, new))
+        last = _Phase.OPEN_CATALOG if new.is_own_catalog else _Phase.OPEN
+        self._move("zone", name, narrow, (phase, during), (last, wide), (last, new))
 
     def _while_data_changes(self, name: str, old: ZoneConfig, new: ZoneConfig) -> ZoneConfig:
         if old == new:
