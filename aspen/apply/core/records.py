@@ -57,9 +57,8 @@ def differ(old: RRsets, new: RRsets) -> bool:
 
 def unmarked_aliases(old: RRsets, new: RRsets) -> list[SourceRRset]:
     """Return the ALIAS records that stay dormant, although `new` doesn't say so."""
-    replaced = by_key(new_aliases(old, new))
-    kept = (each for key, each in old.items() if each.dormant and key in new and key not in replaced)
-    return [each for each in kept if new[each.key].data and set(each.dormant) - set(new[each.key].dormant)]
+    kept = (old[each.key] for each in kept_aliases(old, new))
+    return [each for each in kept if set(each.dormant) - set(new[each.key].dormant)]
 
 
 def current_and_wanted(name: str, view: str, current: Layer, wanted: Zone) -> tuple[RRsets, RRsets]:
