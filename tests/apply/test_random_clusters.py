@@ -143,6 +143,36 @@ async def run_step_by_step(site: Site, exported: Exported, after_step, **options
     pytest.fail(f"the runs make no progress: {steps[-4:]}")
 
 
+def still_followed(before: set[Sight], allowed: set[Sight]) -> set[Sight]:
+    """Return the records of old aliases that follow their targets to addresses that the client may see there.
+
+    Addresses are unique, so two names that had the same one were an ALIAS and its target.
+    """
+
+    def addresses(seen: set[Sight], client: str) -> list[list[str]]:
+        return [each.record.split(" A ") for each in seen if each.client == client and " A " in each.record]
+
+    followed = set()
+    for client in observation.CLIENTS:
+        old = addresses(before, client)
+        links = {(alias, target) for alias, copy in old for target, address in old if copy == address}
+        for name, address in addresses(allowed, client):
+            followed |= {Sight(client, f"{alias} A {address}") for alias, target in links if target == name}
+    return followed
+
+
+async def is_disabled_but_delegated(site: Site, child: str) -> bool:
+    zones = {zone["name"]: zone for zone in (await site.handle.get_json("/v1/zones"))["zones"]}
+    parent = child.partition(".")[2]
+    if not {child, parent} <= zones.keys() or zones[child]["settings"]["enabled"]:
+        return False
+    for layer in (parent, *(f"{parent}.{view}" for view in zones[parent].get("variants", ()))):
+        records = (await site.handle.get_json(f"/v1/zones/{layer}/records"))["records"]
+        if any((rrset["name"], rrset["type"]) == (child, "NS") for rrset in records):
+            return True
+    return False
+
+
 @pytest.mark.parametrize("seed", seeds(2, nightly=30))
 async def test_export_reproduces_the_cluster(exported, site):
     await run(site, exported)
@@ -206,6 +236,7 @@ async def test_no_step_reveals_a_record(exported, site, seed):
         unprotected += (f'{HIDDEN_NAME} TXT "10.',)
     await observation.outlast_grace_periods(site)
     allowed = before | await sights(site)
+    allowed |= still_followed(before, allowed)
     # Any client could ask from outside, so it learns nothing from what the outsider gets.
     leaks = {
         f"{step}: {client} gets {record}"
@@ -217,8 +248,11 @@ async def test_no_step_reveals_a_record(exported, site, seed):
     assert_same(leaks, set())
     await assert_nothing_to_do(site, exported)
     # A zone that is about to become unsigned still delegates the rules below it.
+    exempt = ["asks ad.shop.example."]
+    if await is_disabled_but_delegated(site, "lan.shop.example."):  # Disabling a zone keeps its delegation.
+        exempt.append("lan.shop.example. IN ")
     differences = await behavior(site, exported.environment) ^ exported.behavior
-    assert_same({line for line in differences if "asks ad.shop.example." not in line}, set())
+    assert_same({line for line in differences if not any(text in line for text in exempt)}, set())
 
 
 @pytest.mark.parametrize("seed", seeds(2, nightly=20, first=400))
