@@ -98,6 +98,7 @@ localhost A 127.0.0.1
 www CNAME @
 * CNAME www
 inbound MX 10 mail
+catalog NS invalid.
 inbound TXT "v=spf1 -all"
 parked MX 0 .
 macro TXT "v=spf1 exists:%{{i}}._spf.%{{d}} include:%{{i}}._ip.spf.example -all exp=why.x.test"

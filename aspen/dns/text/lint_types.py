@@ -27,6 +27,8 @@ _IPV6_LINK_LOCAL: Final = re.compile(rb"\xfe[\x80-\xbf]")
 _URL_PART: Final = re.compile(rb"[:@,]|(?<!\d)/|/(?!\d)")
 """A character of a URL, an email address or a list. A slash is allowed between digits (RFC 2317)."""
 _LOCALHOST: Final = b"\x09localhost\0"
+_INVALID: Final = b"\x07invalid\0"
+"""The name server of a catalog zone (RFC 9432 §4)."""
 _MAX_NEGATIVE_TTL_S: Final = 86_400
 _TLSA_DIGEST_BYTES: Final = {1: 32, 2: 64}
 _OBSOLETE_DS_DIGESTS: Final = {1: "SHA-1", 3: "GOST"}
@@ -92,7 +94,7 @@ def _lint_dname(owner: bytes, rdata: bytes) -> str:
 def _lint_ns(owner: bytes, rdata: bytes) -> str:
     if rdata == ROOT:
         return "the root is not a name server"
-    return "" if owner == ROOT else _lint_host(rdata)
+    return "" if owner == ROOT or rdata.lower() == _INVALID else _lint_host(rdata)
 
 
 def _lint_mx(_owner: bytes, rdata: bytes) -> str:
