@@ -307,11 +307,26 @@ async def test_a_new_catalog_waits_for_the_transfer_rules_of_its_members(operato
 
 @pytest.mark.parametrize("interrupted", [False, True])
 async def test_a_new_alias_in_a_variant_waits_for_the_edit_of_its_target(operator, interrupted):
-    toml = views("127.4.0.0/16", "127.5.0.0/16") + SHOP
-    operator.write(toml, shop=f"{HEAD}db A {SECRET}")
+    operator.write(views("127.4.0.0/16", "127.6.0.0/16") + SHOP, shop=f"{HEAD}db A {SECRET}")
     await operator.apply()
-    toml += 'variants.lab = "lab.zone"'
+    toml = views("127.4.0.0/16", "127.5.0.0/16") + SHOP + 'variants.lab = "lab.zone"'
     operator.write(toml, shop=f"{HEAD}db A 192.0.2.1", lab="www 300 ALIAS db")
     await operator.converge(interrupted=interrupted)
     assert operator.who_saw("www.shop.example. A 192.0.2.1") == {"127.5.0.7"}
     assert not operator.who_saw(f"www.shop.example. A {SECRET}")
+
+
+@pytest.mark.parametrize("variant", ["", "www 300 CNAME db", "www 300 A 192.0.2.8"])
+async def test_a_new_alias_for_the_same_clients_does_not_hide_its_name(operator, site, variant):
+    toml = views("127.4.0.0/16", "127.5.0.0/16") + SHOP + 'variants.lab = "lab.zone"'
+    operator.write(toml, shop=f"{HEAD}www A 192.0.2.9\ndb A 192.0.2.1", lab=variant)
+    await operator.apply()
+    operator.write(toml, shop=f"{HEAD}www A 192.0.2.9\ndb A 192.0.2.2", lab="www 300 ALIAS db")
+
+    async def look(_: str) -> None:
+        await settle(site)
+        records = [record for client, record in await sights(site) if client == "127.5.0.7"]
+        assert any(record.startswith("www.shop.example. A ") for record in records)
+
+    await operator.apply(look)
+    assert ("127.5.0.7", "www.shop.example. A 192.0.2.2") in await sights(site)

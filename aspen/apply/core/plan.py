@@ -138,7 +138,7 @@ class Goal:
         return bool(zone.member_of) and not (self.prune and zone.member_of in self.current.zones)
 
     def changes_audience(self, name: str, view: str) -> bool:
-        """Return True if an existing layer may lose clients during the run, or gain some."""
+        """Return True if a layer of an existing zone may lose or gain clients during the run."""
         old = self.current.zones[name]
         new = self.wanted.zones.get(name, old).config
         if (old.config.views, old.config.query_acl) != (new.views, new.query_acl):
@@ -155,7 +155,8 @@ class Goal:
         if self.publish:
             fresh += records.unmarked_aliases(old, new)
         answered = {owner for owner, rrtype in old if rrtype in ("A", "AAAA", "ALIAS")}
-        if view:  # A variant is edited before its zone, whose old addresses the ALIAS would copy.
+        if view and (name not in self.current.zones or self.changes_audience(name, view)):
+            # A variant is edited before its zone, whose old addresses the ALIAS would copy.
             at_new_names = (each for each in added if each.name not in answered)
             fresh += [each for each in at_new_names if self._may_lose_addresses(each.data[0])]
         if old and self.changes_audience(name, view):
