@@ -252,9 +252,11 @@ async def test_removal_invalidates_the_node_and_tickets_it_may_have_seen(nodes, 
     key = two.identity.endpoint_id
     assert key in [node.endpoint_id for node in parse_ticket(seen).ticket.nodes]
     assert [peer.endpoint_id for peer in member.discovery.peers().peers] == [two.identity.z32]
+    assert any("membership" in entry.sources for entry in member.address_book.known(key))
     await member.control.remove(2)
     assert not member.discovery.peers().peers
-    assert key not in member.address_book.peers()
+    # A message that was in flight may add an address again, so only those from the membership must be gone.
+    assert not any("membership" in entry.sources for entry in member.address_book.known(key))
     await eventually(
         lambda: "removed" in member.status_source.status().refusals,
         "the removed node's reconnection is rejected",

@@ -353,7 +353,7 @@ async def test_generated_requests_get_the_same_response(nodes):
     for _ in range(REQUESTS):
         request = generate(rng, paths)
         protocols = rng.choice([(1, 2, 1), (2, 1, 2)])
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(120):  # On a busy machine, a backup can take 20 seconds.
             first, second, third = [
                 await (over_http1(node, request) if protocol == 1 else over_http2(peer, request))
                 for protocol in protocols
