@@ -110,6 +110,11 @@ def activate_unchanged_imports() -> None:
     patch.object(importing, "drop_needless_activation", AsyncMock(return_value=None)).start()
 
 
+def hide_omitted_placeholders() -> None:
+    """Up to 0.3.0, an import into a view hides the placeholder of an ALIAS that the view overrides."""
+    patch("aspen.zones.variants.plans._keeping_placeholder", lambda _shown, wanted: wanted).start()
+
+
 def delete_whole_delegations() -> None:
     """Up to 0.3.0, deleting a zone also removes the parent's NS records and glue that the zone lacks."""
     prepare = Delegations.prepare

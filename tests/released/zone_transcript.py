@@ -95,6 +95,7 @@ def fix_environment(level: int, seed: int) -> None:
         corrections = importlib.import_module("zone_corrections")
         corrections.omit_new_warnings()
         corrections.allow_alias_races()
+        corrections.hide_omitted_placeholders()
         corrections.activate_unchanged_imports()
         corrections.delete_whole_delegations()
         # These releases stage signatures in smaller chunks.
