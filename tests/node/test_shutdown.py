@@ -79,12 +79,15 @@ class Updaters:
             "tcp": await asyncio.open_connection(*node.dns_address),
             "tls": await asyncio.open_connection(*dot_address(node), **tls),
         }
-        for _, writer in self.streams.values():
-            stack.callback(writer.transport.abort)
+        stack.callback(self._abort_streams)
         settings = QuicConfiguration(alpn_protocols=["doq"], server_name="localhost", cafile=ca_file(folder))
         self.quic = await stack.enter_async_context(
             connect(*doq_address(node), configuration=settings, create_protocol=Client)
         )
+
+    def _abort_streams(self) -> None:
+        for _, writer in self.streams.values():
+            writer.transport.abort()
 
     def send(self, name: str) -> None:
         self.udp.send(update("udp", name))
