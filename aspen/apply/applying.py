@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
+from itertools import groupby
+from operator import itemgetter
 from pathlib import Path
 
 from aspen.apply.cluster import Cluster
@@ -19,6 +21,8 @@ from aspen.apply.core.review import (
     known_views,
     large_deletions,
     lifted_restrictions,
+    outdated_aliases,
+    widened_layers,
 )
 from aspen.apply.core.toml_text import format_value
 from aspen.apply.directory import Directory
@@ -82,6 +86,7 @@ async def apply(
     await _rehearse(files, Rehearsal(cluster, goal, steps), progress)
     _check_unnamed_zones(files, goal)
     await _check_dormant_aliases(files, cluster, goal, steps)
+    await _check_outdated_aliases(files, cluster, goal)
     await _check_hidden_records(files, cluster, goal, steps, publish=publish)
     files.raise_mistakes()
     report = ApplyReport(list(map(describe_step, steps)), [*files.warnings, *find_warnings(goal)], dry_run)
@@ -210,6 +215,21 @@ async def _check_dormant_aliases(files: Directory, cluster: Cluster, goal: Goal,
                 files.report(problem)
             else:
                 files.warnings.append(f"{problem.name}: {problem.reason}")
+
+
+async def _check_outdated_aliases(files: Directory, cluster: Cluster, goal: Goal) -> None:
+    for name, widened in groupby(widened_layers(goal), key=itemgetter(0)):
+        may_have_any = name in goal.wanted.zones or goal.targets.outdates_any
+        if not (may_have_any and goal.current.zones[name].config.has_source):
+            continue
+        layers = await _stored_layers(cluster, goal, name)
+        for _, view in widened:
+            for problem in outdated_aliases(goal, name, view, layers):
+                if goal.publish:
+                    files.warnings.append(f"{problem.name}: {problem.reason}")
+                else:
+                    advice = "list it in a zone file, add the clients in a later run, or add --publish"
+                    files.report(problem._replace(reason=f"{problem.reason}: {advice}"))
 
 
 async def _check_hidden_records(

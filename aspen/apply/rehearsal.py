@@ -9,8 +9,8 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from aspen import limits
 from aspen.apply.cluster import Cluster
-from aspen.apply.core.description import Progress, Step, Zone, layer_name
-from aspen.apply.core.plan import Goal, lineage
+from aspen.apply.core.description import Progress, Step, Zone, layer_name, lineage
+from aspen.apply.core.plan import Goal
 from aspen.apply.core.records import kept_aliases, new_aliases
 from aspen.apply.core.review import Problem, known_views
 from aspen.apply.scratch import ScratchCluster, aliases_of

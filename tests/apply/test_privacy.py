@@ -160,6 +160,94 @@ async def test_an_unchanged_alias_keeps_no_address_for_a_new_audience(operator, 
     assert operator.who_saw(SECRET) <= {"127.4.0.7"}
 
 
+@pytest.mark.parametrize("interrupted", [False, True])
+@pytest.mark.parametrize(
+    ("settings", "records"),
+    [
+        ('[zones."lan.other.example"]\nfile = "empty.zone"\n', ""),
+        ('primaries = ["{}"]\n', ""),
+        ("enabled = false\n", ""),
+        ("", "lan NS ns.example.net."),
+        ("", "db.lan TXT hides-the-wildcard"),
+    ],
+    ids=["child", "primaries", "disabled", "delegation", "name"],
+)
+async def test_an_alias_keeps_no_address_of_a_hidden_target(
+    operator, primary, settings, records, interrupted
+):
+    other = f"{HEAD}* A {SECRET}\n"
+    shop = HEAD + "www ALIAS db.lan.other.example."
+    operator.write(PRIVATE + SHOP + 'query_acl = ["127.4.0.7"]', shop=shop, other=other)
+    await operator.converge()
+    assert operator.who_saw(f"www.shop.example. A {SECRET}") == {"127.4.0.7"}
+    private = PRIVATE.replace('file = "other.zone"\n', "") if "primaries" in settings else PRIVATE
+    operator.write(private + settings.format(primary) + SHOP + "query_acl = []", other=other + records)
+    # The ALIAS needs an approval for a new zone.
+    await operator.converge(interrupted=interrupted, publish="[zones" in settings)
+    assert OUTSIDER in operator.who_saw("shop.example.")
+    assert operator.who_saw(SECRET) <= {"127.4.0.7"}
+
+
+@pytest.mark.parametrize(
+    ("table", "target"),
+    [
+        ('[checks.web]\ncheck = "tcp:5399"\naddresses = ["127.0.0.1"]\n', "web.service.aspen.internal."),
+        ('[forwards."ad.example"]\nservers = ["127.0.0.1:5399"]\n', "db.ad.example."),
+    ],
+)
+async def test_an_alias_is_absent_while_its_check_or_rule_goes(operator, table, target):
+    operator.write(table + SHOP + 'query_acl = ["127.4.0.7"]', shop=f"{HEAD}www ALIAS {target}")
+    await operator.apply()
+    operator.write(SHOP + "query_acl = []")
+    steps = (await operator.apply(prune=True)).steps
+    assert [step.kind == "records" for step in steps] == [True, False, False, True]
+
+
+async def test_an_alias_takes_no_address_to_another_view(operator):
+    toml = views("127.4.0.0/24", "127.5.0.0/24")
+    toml += '[zones."other.example"]\nfile = "empty.zone"\nvariants.office = "office.zone"\n'
+    operator.write(toml + SHOP + 'views = ["office"]', shop=HEAD + ALIAS, office=f"db 60 A {SECRET}")
+    await operator.converge()
+    assert operator.who_saw(f"www.shop.example. A {SECRET}") == {"127.4.0.7"}
+    operator.write(toml + SHOP + 'views = ["lab"]')
+    await operator.converge(interrupted=True)
+    assert operator.who_saw(SECRET) == {"127.4.0.7"}
+
+
+async def test_a_zone_that_is_not_in_the_file_may_lead_to_a_changed_target(operator):
+    shop = HEAD + "www ALIAS via.other.example.\n"
+    other = HEAD + "via CNAME db.shop.example."
+    operator.write(PRIVATE + SHOP + 'query_acl = ["127.4.0.7"]', shop=f"{shop}db A {SECRET}", other=other)
+    await operator.converge()
+    assert operator.who_saw(f"www.shop.example. A {SECRET}") == {"127.4.0.7"}
+    operator.write(SHOP + "query_acl = []", shop=shop)
+    await operator.converge(interrupted=True)
+    assert operator.who_saw(SECRET) <= {"127.4.0.7"}
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ('views = ["office"]', ""),
+        ('views = ["office"]', SHOP + 'views = ["office"]\nignore = ["www.shop.example"]'),
+        ('variants.office = "office.zone"', SHOP),
+    ],
+    ids=["unnamed zone", "ignored name", "unnamed variant"],
+)
+async def test_an_alias_of_others_stops_a_run_that_would_reveal_its_addresses(operator, before, after):
+    narrow, wide = (f'[views.office]\nnetworks = ["127.4.0.0/{bits}"]\n{PRIVATE}' for bits in (16, 15))
+    operator.write(narrow + SHOP + before, shop=HEAD if "variants" in before else HEAD + ALIAS, office=ALIAS)
+    await operator.apply()
+    # Each change is harmless without the other.
+    for toml, other in ((wide, f"{HEAD}db A {SECRET}"), (narrow, HEAD)):
+        operator.write(toml + after, shop=HEAD, other=other)
+        assert len((await operator.apply(dry_run=True)).steps) == 1
+    operator.write(wide + after)
+    with pytest.raises(ConfigError, match=r"www\.shop\.example\. could show its target's old addresses"):
+        await operator.apply()
+    assert any("old addresses" in text for text in (await operator.apply(publish=True)).warnings)
+
+
 @pytest.mark.parametrize("publish", [False, True])
 async def test_an_alias_that_turns_dormant_keeps_no_address_for_a_new_audience(operator, publish):
     shared = PRIVATE.replace("127.9", "127.4")

@@ -13,7 +13,7 @@ import msgspec
 
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.wire.message import ALIAS, A
-from aspen.dns.wire.name import name_from_text
+from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
 from aspen.dns.zones.source import RRsets, SourceRRset, to_node
 from aspen.dns.zones.update_rules import permits
 from aspen.dns.zones.variant_name import ZoneName
@@ -128,6 +128,12 @@ class Step(NamedTuple):
 
 def layer_name(zone: str, view: str) -> str:
     return str(ZoneName(name_from_text(zone), view))
+
+
+def lineage(name: str) -> list[str]:
+    """Return a name and its ancestors."""
+    wire = name_from_text(name).lower()
+    return [name_to_text(wire[offset:]) for offset in label_offsets(wire)]
 
 
 def changed_fields(before: msgspec.Struct, after: msgspec.Struct) -> list[str]:

@@ -16,8 +16,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import pairwise, product
 from typing import Final, NamedTuple
 
-from aspen.apply.core.description import Description, Layer, Step, ZoneConfig, layer_name
-from aspen.apply.core.plan import lineage
+from aspen.apply.core.description import Description, Layer, Step, ZoneConfig, layer_name, lineage
 from aspen.apply.core.review import Problem
 from aspen.apply.core.zone_text import by_name
 from aspen.base.networks import ALL_NETWORKS, NEGATION, NO_CLIENT, Entry, nested_entries

@@ -9,14 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 from enum import IntEnum, auto
-from functools import cached_property
 from itertools import chain
 from typing import Any, Final
 
 from msgspec.structs import asdict, replace
 
-from aspen import limits
 from aspen.apply.core import narrowing, records
+from aspen.apply.core.alias_targets import AliasTargets, redirections
 from aspen.apply.core.description import (
     Description,
     Kind,
@@ -25,24 +24,23 @@ from aspen.apply.core.description import (
     Zone,
     ZoneConfig,
     layer_name,
+    lineage,
 )
 from aspen.apply.core.moving_clients import MovingClients
 from aspen.apply.core.zone_text import name_order
 from aspen.base.networks import networks
-from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
-from aspen.dns.zones.source import RRsetKey, RRsets
+from aspen.dns.zones.source import RRsets
 from aspen.dns.zones.variant_name import split_view
 from aspen.dns.zones.views import ViewDefinition
 
 _NO_CLIENTS: Final = ViewDefinition()
-_ADDRESS_SOURCES: Final = ("A", "AAAA", "ALIAS", "CNAME")
 
 
 class _Phase(IntEnum):
     REVOKE = auto()
-    DELETE_DELEGATED_FORWARDS = auto()
     DELETE_ALIASES = auto()
     """Those that would publish other addresses before the edit of their zone."""
+    DELETE_DELEGATED_FORWARDS = auto()
     NARROW_ZONES = auto()
     SET_KEYS = auto()
     NARROW_VIEWS = auto()
@@ -84,12 +82,6 @@ class _Phase(IntEnum):
     REVOKE_OWN = auto()
 
 
-def lineage(name: str) -> list[str]:
-    """Return a name and its ancestors."""
-    wire = name_from_text(name).lower()
-    return [name_to_text(wire[offset:]) for offset in label_offsets(wire)]
-
-
 def senders_that_move(
     old: Mapping[str, ViewDefinition], new: Mapping[str, ViewDefinition], *, between_views: bool = False
 ) -> ViewDefinition:
@@ -126,6 +118,14 @@ class Goal:
             for name, zone in current.zones.items()
             if prune and name not in wanted.zones and not self.stays_member(zone)
         }
+        self.targets = AliasTargets(
+            current,
+            wanted,
+            prune=prune,
+            deleted_zones=self.deleted_zones,
+            changed_rules=[name for name, _, _ in self.changes("forward")],
+            changed_services=[name for name, _, _ in self.changes("check")],
+        )
         self.fresh_aliases: dict[tuple[str, str], set[str]] = {}
         """By zone and view, the names whose ALIAS must start without its earlier addresses and approvals."""
         self.layers = {name: self._layers(name, zone) for name, zone in wanted.zones.items()}
@@ -158,35 +158,13 @@ class Goal:
         if view and (name not in self.current.zones or self.changes_audience(name, view)):
             # A variant is edited before its zone, whose old addresses the ALIAS would copy.
             at_new_names = (each for each in added if each.name not in answered)
-            fresh += [each for each in at_new_names if self._may_lose_addresses(each.data[0])]
+            fresh += [each for each in at_new_names if self.targets.may_lose_addresses(each, name)]
         if old and self.changes_audience(name, view):
             fresh += [each for each in added if each.name in answered]
             fresh += [each for each in new.values() if each.dormant]
             aliases = (each for each in new.values() if each.type == "ALIAS" and each.data)
-            fresh += [each for each in aliases if self._may_lose_addresses(each.data[0])]
+            fresh += [each for each in aliases if self.targets.may_lose_addresses(each, name)]
         return {each.name for each in fresh}
-
-    def _may_lose_addresses(self, target: str) -> bool:
-        """Return True if the run replaces or deletes a record from which a target may get its addresses."""
-        for name in {target.lower(), *_redirections(self.current, target, types=("CNAME", "ALIAS"))}:
-            if not self._outdated_keys.isdisjoint(_answering_keys(name, _ADDRESS_SOURCES)):
-                return True
-        return False
-
-    @cached_property
-    def _outdated_keys(self) -> set[RRsetKey]:
-        keys: set[RRsetKey] = set()
-        for name, zone in self.current.zones.items():
-            wanted = self.wanted.zones.get(name)
-            for view, layer in zone.layers.items():
-                if name in self.deleted_zones:
-                    keys.update(layer.rrsets)
-                elif wanted is not None and (self.prune or view in ("", *wanted.layers)):
-                    old, new = records.current_and_wanted(name, view, layer, wanted)
-                    keys.update(
-                        key for key in old if key not in new or set(old[key].data) - set(new[key].data)
-                    )
-        return keys
 
     def _layers(self, name: str, zone: Zone) -> dict[str, tuple[RRsets | None, RRsets | None]]:
         existing = self.current.zones[name].layers if name in self.current.zones else {}
@@ -669,7 +647,7 @@ class _Planner:
         return {(owner, target.lower()) for owner, target in aliases if self._is_changing(target, zone)}
 
     def _is_changing(self, target: str, alias_zone: str) -> bool:
-        names = {target.lower(), *_redirections(self._current, target), *_redirections(self._wanted, target)}
+        names = {target.lower(), *redirections(self._current, target), *redirections(self._wanted, target)}
         if any(name.partition(".service.")[0] in self._changed_services for name in names):
             return True
         return any(
@@ -678,7 +656,7 @@ class _Planner:
 
     def _leaves_by_redirection(self, zone: str, target: str) -> bool:
         """An ALIAS is approved for another zone only if the records that lead there are already stored."""
-        names = _redirections(self._wanted, target) - _redirections(self._current, target)
+        names = redirections(self._wanted, target) - redirections(self._current, target)
         return any(each in self._current.zones and each != zone for name in names for each in lineage(name))
 
 
@@ -695,44 +673,6 @@ def _narrow_views(goal: Goal) -> dict[str, ViewDefinition]:
             taken = {network for other, view in listed if other != name for network in view.networks}
             views[name] = narrowing.narrow_view(old, new or _NO_CLIENTS, taken)
     return goal.views | views
-
-
-def _redirections(description: Description, target: str, types: Collection[str] = ("CNAME",)) -> set[str]:
-    """Return the names to which DNAME records and those of `types` may lead from a target, in any view."""
-    found: set[str] = set()
-    names = {target.lower()}
-    for _ in range(limits.DNS_CNAME_CHAIN):
-        names = {each for name in names for each in _next_names(description, name, types)} - found
-        found |= names
-        if len(found) > limits.DNS_CNAME_CHAIN * limits.VIEWS:  # No view follows a longer chain.
-            break
-    return found
-
-
-def _answering_keys(name: str, types: Collection[str]) -> list[RRsetKey]:
-    """Return the keys of the records that may answer for a name, the closest first."""
-    keys = [(name, rrtype) for rrtype in types]
-    for ancestor in lineage(name)[1:]:
-        keys.append((ancestor, "DNAME"))
-        keys += [(f"*.{ancestor}", rrtype) for rrtype in types]
-    return keys
-
-
-def _next_names(description: Description, name: str, types: Collection[str]) -> Iterator[str]:
-    """Only the closest record of each layer counts. For a DNAME, the name's suffix is replaced."""
-    names = lineage(name)
-    keys = _answering_keys(name, types)
-    zones = (description.zones[each] for each in names if each in description.zones)
-    for rrsets in (layer.rrsets for zone in zones for layer in zone.layers.values()):
-        if rrset := next((rrsets[key] for key in keys if key in rrsets and rrsets[key].data), None):
-            prefix = (
-                name_from_text(name).removesuffix(name_from_text(rrset.name))
-                if rrset.type == "DNAME"
-                else b""
-            )
-            wire = prefix + name_from_text(rrset.data[0]).lower()
-            if len(wire) <= limits.DNS_NAME_BYTES:
-                yield name_to_text(wire)
 
 
 def _mark_temporary(steps: list[Step]) -> list[Step]:

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from aspen import limits
 from aspen.apply.core import narrowing, records
-from aspen.apply.core.description import Kind, Layer, Zone, ZoneConfig, layer_name
+from aspen.apply.core.description import Kind, Layer, Zone, ZoneConfig, layer_name, without_ignored
 from aspen.apply.core.plan import Goal, senders_that_move
 from aspen.checks.core.config import ServiceCheck, validate_load
 from aspen.dns.zones.audience import audience
+from aspen.dns.zones.source import RRsets
 from aspen.dns.zones.tsig_keys import keys_named_by
 from aspen.dns.zones.variant_name import split_view
 from aspen.dns.zones.views import ViewDefinition, check_conflicts, check_totals
@@ -224,6 +225,33 @@ def known_views(goal: Goal) -> dict[str, ViewDefinition]:
     }
 
 
+def widened_layers(goal: Goal) -> Iterator[tuple[str, str]]:
+    """Yield the zone and view of each existing layer that gains clients."""
+    views = known_views(goal)
+    old_views = goal.current.objects.get("view", views)
+    for name, zone in final_zones(goal).items():
+        old = goal.current.zones.get(name)
+        if old is None or not old.config.enabled or (old.config == zone.config and old_views == views):
+            continue
+        for view in sorted({"", *old.layers, *old.variants}):
+            if not audience(old_views, old.config, view).includes(audience(views, zone.config, view)):
+                yield name, view
+
+
+def outdated_aliases(goal: Goal, name: str, view: str, layers: Mapping[str, Layer]) -> Iterator[Problem]:
+    """Find the ALIAS records of a widened layer that would have to be replaced, but are left to others."""
+    wanted = goal.wanted.zones.get(name)
+    rrsets = layers.get(view, Layer({})).rrsets
+    managed: RRsets = {}
+    if wanted and (goal.prune or view in ("", *wanted.layers)):
+        managed = without_ignored(rrsets, wanted.ignore)
+    for key, alias in rrsets.items():
+        is_left = alias.type == "ALIAS" and alias.data and key not in managed
+        if is_left and goal.targets.may_lose_addresses(alias, name, layers):
+            reason = f"the ALIAS at {alias.name} could show its target's old addresses to new clients"
+            yield Problem("records", layer_name(name, view), key, reason)
+
+
 def find_warnings(goal: Goal) -> Iterator[str]:
     """Describe the missing keys, the DS records that stay, and the zones that more clients will see."""
     for name, zone in goal.wanted.zones.items():
@@ -237,12 +265,6 @@ def find_warnings(goal: Goal) -> Iterator[str]:
     for name, zone in goal.deleted_zones.items():
         if zone.config.include_generated and not audience({}, zone.config).is_public:
             yield f"without the zone {name}, everybody will see the names that Aspen generates there"
-    views = known_views(goal)
-    old_views = goal.current.objects.get("view", views)
-    for name, zone in final_zones(goal).items():
-        old = goal.current.zones.get(name)
-        if old is None or not old.config.enabled or (old.config == zone.config and old_views == views):
-            continue
-        for view in ("", *_kept_variants(goal, name)):
-            if not audience(old_views, old.config, view).includes(audience(views, zone.config, view)):
-                yield f"more clients will see {layer_name(name, view)}"
+    for name, view in widened_layers(goal):
+        if not view or view in _kept_variants(goal, name):
+            yield f"more clients will see {layer_name(name, view)}"
