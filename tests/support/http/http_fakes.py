@@ -77,12 +77,12 @@ class Connection:
 
     async def chunks(self) -> bytes:
         """Read a chunked body (RFC 9112 §7.1)."""
-        body = b""
+        body = bytearray()
         while size := int(await self.reader.readline(), 16):
             body += await self.reader.readexactly(size)
             await self.reader.readline()
         await self.reader.readline()
-        return body
+        return bytes(body)
 
     async def wait_closed(self) -> bool:
         """Wait until the server closes the connection, and return True if it sent no more data."""
