@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
-from itertools import groupby
-from operator import itemgetter
 from pathlib import Path
 
 from aspen.apply.cluster import Cluster
@@ -22,7 +20,6 @@ from aspen.apply.core.review import (
     large_deletions,
     lifted_restrictions,
     outdated_aliases,
-    widened_layers,
 )
 from aspen.apply.core.toml_text import format_value
 from aspen.apply.directory import Directory
@@ -218,12 +215,13 @@ async def _check_dormant_aliases(files: Directory, cluster: Cluster, goal: Goal,
 
 
 async def _check_outdated_aliases(files: Directory, cluster: Cluster, goal: Goal) -> None:
-    for name, widened in groupby(widened_layers(goal), key=itemgetter(0)):
-        may_have_any = name in goal.wanted.zones or goal.targets.outdates_any
-        if not (may_have_any and goal.current.zones[name].config.has_source):
+    for name, zone in goal.current.zones.items():
+        widened = [view for view in ("", *zone.variants) if goal.may_gain_clients(name, view)]
+        is_affected = name in goal.wanted.zones or goal.targets.outdates_any
+        if not (widened and is_affected and zone.config.has_source) or name in goal.deleted_zones:
             continue
         layers = await _stored_layers(cluster, goal, name)
-        for _, view in widened:
+        for view in widened:
             for problem in outdated_aliases(goal, name, view, layers):
                 if goal.publish:
                     files.warnings.append(f"{problem.name}: {problem.reason}")

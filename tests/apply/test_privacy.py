@@ -16,6 +16,7 @@ __all__ = ["primary", "site"]
 
 HEAD = "$TTL 300\n@ SOA ns.example.net. hostmaster 7 7200 900 1209600 300\n@ NS ns.example.net.\n"
 SHOP = '[zones."shop.example"]\nfile = "shop.zone"\n'
+OFFICE_SHOP = SHOP + 'views = ["office"]\n'
 CHILD = '[zones."lan.shop.example"]\nfile = "empty.zone"\n'
 PRIVATE = '[zones."other.example"]\nfile = "other.zone"\nquery_acl = ["127.9.0.0/16"]\n'
 SECRET = "10.9.9.9"
@@ -246,6 +247,45 @@ async def test_an_alias_of_others_stops_a_run_that_would_reveal_its_addresses(op
     with pytest.raises(ConfigError, match=r"www\.shop\.example\. could show its target's old addresses"):
         await operator.apply()
     assert any("old addresses" in text for text in (await operator.apply(publish=True)).warnings)
+
+
+async def test_a_new_secondary_of_a_view_is_a_new_client(operator):
+    operator.write(views("127.4.0.7", "127.5.0.7", "secondaries") + PRIVATE + OFFICE_SHOP, shop=HEAD + ALIAS)
+    await operator.apply()
+    operator.write(views("127.6.0.7", "127.5.0.7", "secondaries") + PRIVATE, other=HEAD)
+    with pytest.raises(ConfigError, match="old addresses"):
+        await operator.apply()
+
+
+async def test_new_primaries_may_have_other_addresses(operator, primary):
+    secondary = '[zones."other.example"]\nprimaries = ["{}"]\n'
+    operator.write(secondary.format(primary) + SHOP + 'query_acl = ["127.4.0.7"]', shop=HEAD + ALIAS)
+    await operator.apply()
+    operator.write(secondary.format("127.0.0.1:5399") + SHOP + "query_acl = []")
+    steps = (await operator.apply(dry_run=True)).steps
+    assert [step.kind for step in steps] == ["records", "zone", "zone", "records"]
+
+
+@pytest.mark.parametrize(
+    ("toml", "records"),
+    [
+        (views("127.4.0.0/15", "127.6.0.0/16") + OFFICE_SHOP, "db A 192.0.2.1\nnew TXT beside-a-wildcard"),
+        (views("127.4.0.0/16", "127.7.0.0/16") + OFFICE_SHOP, "db A 192.0.2.2"),
+        (views("127.4.0.0/24", "127.6.0.0/16") + OFFICE_SHOP, "db A 192.0.2.2"),
+        (SHOP + 'views = ["office", "lab"]', "db A 192.0.2.1"),
+        (SHOP + 'views = []\n[forwards.example]\nservers = ["127.0.0.1:5399"]', "db A 192.0.2.1"),
+    ],
+    ids=["other name", "other view", "fewer clients", "same in all views", "rule above"],
+)
+async def test_an_alias_that_reveals_nothing_stays(operator, toml, records):
+    shop = HEAD + "www ALIAS db\n* A 192.0.2.9\n"
+    before = views("127.4.0.0/16", "127.6.0.0/16") + OFFICE_SHOP + 'variants.office = "office.zone"'
+    operator.write(before, shop=shop + "db A 192.0.2.1", office="wiki 60 A 192.0.2.8")
+    await operator.apply()
+    operator.write(toml, shop=shop + records)
+    steps = (await operator.apply()).steps
+    assert steps
+    assert not any("ALIAS" in str(step.diff) for step in steps)
 
 
 @pytest.mark.parametrize("publish", [False, True])

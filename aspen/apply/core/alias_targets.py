@@ -12,7 +12,7 @@ from typing import Final
 
 from aspen import limits
 from aspen.apply.core import records
-from aspen.apply.core.description import Description, Layer, lineage
+from aspen.apply.core.description import Description, Layer, Zone, lineage
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.source import RRsetKey, RRsets, SourceRRset
 from aspen.dns.zones.variant_name import split_view
@@ -40,7 +40,7 @@ class AliasTargets:
             known = Description(known.zones | {zone: replace(known.zones[zone], layers=dict(layers))})
         target = alias.data[0].lower()
         names = {target, *redirections(known, target, types=("CNAME", "ALIAS"))}
-        if any(map(self._is_outdated, names)):
+        if any(self._is_outdated(name, zone) for name in names):
             return True
         if self._changes_views(zone) and any(self._depends_on_view(name, zone) for name in names):
             return True
@@ -50,23 +50,54 @@ class AliasTargets:
     def outdates_any(self) -> bool:
         return bool(self._outdated_keys or self._moved_subtrees or self.changed_services)
 
-    def _is_outdated(self, name: str) -> bool:
+    def _is_outdated(self, name: str, alias_zone: str) -> bool:
         return (
             name.partition(".service.")[0] in self.changed_services
-            or not self._moved_subtrees.isdisjoint(lineage(name))
-            or not self._outdated_keys.isdisjoint(_answering_keys(name, _ADDRESS_SOURCES))
+            or not self._moved_subtrees.isdisjoint(self._reach(name, alias_zone))
+            or not self._outdated_keys.isdisjoint(self._keys_of(name, alias_zone))
         )
+
+    def _reach(self, name: str, alias_zone: str) -> Iterator[str]:
+        """Yield a name and its ancestors, up to a zone that exists for all clients of the ALIAS."""
+        for each in lineage(name):
+            yield each
+            zone = self.current.zones.get(each)
+            if zone and zone.config.enabled and (each == alias_zone or not zone.config.views):
+                return
+
+    def _keys_of(self, name: str, alias_zone: str) -> list[RRsetKey]:
+        """Return the keys that may answer for a name. No wildcard does if it has addresses in every view."""
+        keys = _answering_keys(name, _ADDRESS_SOURCES)
+        zones = [
+            self.current.zones[each] for each in self._reach(name, alias_zone) if each in self.current.zones
+        ]
+        if all(_has_own_addresses(zone, name) for zone in zones):
+            return [(owner, rrtype) for owner, rrtype in keys if owner == name or rrtype == "DNAME"]
+        return keys
 
     def _changes_views(self, zone: str) -> bool:
         old = self.current.zones.get(zone)
         return old is not None and old.config.views != self.wanted.zones.get(zone, old).config.views
 
     def _depends_on_view(self, name: str, alias_zone: str) -> bool:
-        above = lineage(name)
+        above = set(self._reach(name, alias_zone))
         if any(view and suffix in above for suffix, view in map(split_view, self.current.of("forward"))):
             return True
-        zones = ((each, self.current.zones[each]) for each in above if each in self.current.zones)
-        return any(zone.variants or (zone.config.views and each != alias_zone) for each, zone in zones)
+        owners = {owner for owner, _ in _answering_keys(name, _ADDRESS_SOURCES)}
+        for apex in above & self.current.zones.keys():
+            zone = self.current.zones[apex]
+            if (zone.config.views and apex != alias_zone) or (zone.variants and not zone.layers):
+                return True
+            if not owners.isdisjoint(self._names_in_variants[apex]):
+                return True
+        return False
+
+    @cached_property
+    def _names_in_variants(self) -> dict[str, set[str]]:
+        return {
+            name: {owner for view, layer in zone.layers.items() if view for owner, _ in layer.rrsets}
+            for name, zone in self.current.zones.items()
+        }
 
     @cached_property
     def _moved_subtrees(self) -> set[str]:
@@ -113,6 +144,13 @@ class AliasTargets:
             layers = self.current.zones[name].layers
             for view in {*wanted.layers, *(layers if self.prune else ())}:
                 yield name, *records.current_and_wanted(name, view, layers.get(view, Layer({})), wanted)
+
+
+def _has_own_addresses(zone: Zone, name: str) -> bool:
+    if any((name, f"TYPE{ABSENT}") in layer.rrsets for layer in zone.layers.values()):
+        return False
+    rrsets = zone.layers.get("", Layer({})).rrsets
+    return any(rrsets[name, rrtype].data for rrtype in _ADDRESS_SOURCES if (name, rrtype) in rrsets)
 
 
 def _may_lead_anywhere(description: Description, name: str) -> bool:

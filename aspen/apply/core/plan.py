@@ -29,6 +29,7 @@ from aspen.apply.core.description import (
 from aspen.apply.core.moving_clients import MovingClients
 from aspen.apply.core.zone_text import name_order
 from aspen.base.networks import networks
+from aspen.dns.zones.audience import audience
 from aspen.dns.zones.source import RRsets
 from aspen.dns.zones.variant_name import split_view
 from aspen.dns.zones.views import ViewDefinition
@@ -145,6 +146,20 @@ class Goal:
             return True
         return bool(view or new.views or new.query_acl) and self.views != self.current.views
 
+    def may_gain_clients(self, name: str, view: str) -> bool:
+        if not self.changes_audience(name, view):
+            return False
+        zone = self.current.zones[name]
+        old, new = zone.config, self.wanted.zones.get(name, zone).config
+        # An audience doesn't tell keys and secondaries apart, and the caller may be unable to list views.
+        if (old.query_acl and old.query_acl != new.query_acl) or (old.views and old.views != new.views):
+            return True
+        for each in (view, *new.views):
+            before, after = (views.get(each, _NO_CLIENTS) for views in (self.current.views, self.views))
+            if (before.keys, before.secondaries) != (after.keys, after.secondaries):
+                return True
+        return not audience(self.current.views, old, view).includes(audience(self.views, new, view))
+
     def _fresh_aliases(self, name: str, view: str, old: RRsets, new: RRsets) -> set[str]:
         """An ALIAS that finds no addresses keeps those that its name had, which a new audience must not get.
 
@@ -162,6 +177,8 @@ class Goal:
         if old and self.changes_audience(name, view):
             fresh += [each for each in added if each.name in answered]
             fresh += [each for each in new.values() if each.dormant]
+            fresh += [each for each in added if self.targets.may_lose_addresses(each, name)]
+        if old and self.may_gain_clients(name, view):
             aliases = (each for each in new.values() if each.type == "ALIAS" and each.data)
             fresh += [each for each in aliases if self.targets.may_lose_addresses(each, name)]
         return {each.name for each in fresh}

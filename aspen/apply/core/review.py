@@ -225,19 +225,6 @@ def known_views(goal: Goal) -> dict[str, ViewDefinition]:
     }
 
 
-def widened_layers(goal: Goal) -> Iterator[tuple[str, str]]:
-    """Yield the zone and view of each existing layer that gains clients."""
-    views = known_views(goal)
-    old_views = goal.current.objects.get("view", views)
-    for name, zone in final_zones(goal).items():
-        old = goal.current.zones.get(name)
-        if old is None or not old.config.enabled or (old.config == zone.config and old_views == views):
-            continue
-        for view in sorted({"", *old.layers, *old.variants}):
-            if not audience(old_views, old.config, view).includes(audience(views, zone.config, view)):
-                yield name, view
-
-
 def outdated_aliases(goal: Goal, name: str, view: str, layers: Mapping[str, Layer]) -> Iterator[Problem]:
     """Find the ALIAS records of a widened layer that would have to be replaced, but are left to others."""
     wanted = goal.wanted.zones.get(name)
@@ -265,6 +252,12 @@ def find_warnings(goal: Goal) -> Iterator[str]:
     for name, zone in goal.deleted_zones.items():
         if zone.config.include_generated and not audience({}, zone.config).is_public:
             yield f"without the zone {name}, everybody will see the names that Aspen generates there"
-    for name, view in widened_layers(goal):
-        if not view or view in _kept_variants(goal, name):
-            yield f"more clients will see {layer_name(name, view)}"
+    views = known_views(goal)
+    old_views = goal.current.objects.get("view", views)
+    for name, zone in final_zones(goal).items():
+        old = goal.current.zones.get(name)
+        if old is None or not old.config.enabled or (old.config == zone.config and old_views == views):
+            continue
+        for view in ("", *_kept_variants(goal, name)):
+            if not audience(old_views, old.config, view).includes(audience(views, zone.config, view)):
+                yield f"more clients will see {layer_name(name, view)}"
