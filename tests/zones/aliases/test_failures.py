@@ -151,7 +151,9 @@ async def test_audit_finds_a_change_that_was_missed(node, monkeypatch):
         (ZoneResult(ZoneStatus.DONE), "hasn't committed"),
     ],
 )
-async def test_one_zone_fails_alone_and_is_reported(node, outcome, reason):
+async def test_one_zone_fails_alone_and_is_reported(node, outcome, reason, monkeypatch):
+    # A reported failure also becomes overdue by the wall clock, and logging a traceback can take seconds.
+    monkeypatch.setattr(node.node, "now_s", Mock(return_value=node.node.now_s()))
     await move_target(node)
     break_zone(node, AsyncMock(side_effect=[outcome] * 3))
     await follow_aliases(node)
