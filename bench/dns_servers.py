@@ -27,14 +27,14 @@ from aspen.dns.answer.lookup import DnsSettings
 from aspen.dns.answer.packet_zone import build_answer_block
 from aspen.dns.dnssec.keys import StoredKey
 from aspen.dns.dnssec.rollover import UNCHANGED, KeyRing, PolicyChange
-from aspen.dns.server.cookie_secret import COOKIE_SECRETS
-from aspen.dns.server.origin_keys import SIGNED_ORIGINS
-from aspen.dns.server.query_samples import SampleChannel
-from aspen.dns.server.sockets import bind_udp, bind_udp_and_tcp
-from aspen.dns.server.udp import UdpWorkers
 from aspen.dns.wire.cookie_secrets import CookieSecrets
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.limits import ZONE_STAGE_RECORDS
+from aspen.nameserver.cookie_secret import COOKIE_SECRETS
+from aspen.nameserver.origin_keys import SIGNED_ORIGINS
+from aspen.nameserver.query_samples import SampleChannel
+from aspen.nameserver.sockets import bind_udp, bind_udp_and_tcp
+from aspen.nameserver.udp import UdpWorkers
 from aspen.state.commands import Rejected, encode_command
 from aspen.state.machine import Machine
 from aspen.state.packets.table import PacketRecord, encode_record

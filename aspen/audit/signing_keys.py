@@ -15,9 +15,9 @@ from aspen.audit.notes import build_note, property_lines
 from aspen.base.files import DECODE_ERRORS
 from aspen.dns.dnssec.keys import ALGORITHMS, Role, StoredKey, ZoneKey
 from aspen.dns.dnssec.rollover import KeyRing, Rollover, Stage
-from aspen.dns.server.origin_keys import SIGNED_ORIGINS
 from aspen.dns.wire.name import name_from_text
 from aspen.errors import CertificateError
+from aspen.nameserver.origin_keys import SIGNED_ORIGINS
 from aspen.state.audit.commands import DNSSEC, Note
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.state.store.environment import TableStore

@@ -18,9 +18,9 @@ from aspen.config import ClusterBootstrapConfig, ControlBackend
 from aspen.config.joined import read_joined
 from aspen.config.sections import DnsServerConfig
 from aspen.dns.answer.settings import CookiePolicy, DnsSettings, RrlSettings, Staleness
-from aspen.dns.server.sockets import adopt_udp, bind_each, bind_udp_and_tcp, port_53_remedy
-from aspen.dns.server.udp import UdpWorkers
 from aspen.errors import BindError, StorageError
+from aspen.nameserver.sockets import adopt_udp, bind_each, bind_udp_and_tcp, port_53_remedy
+from aspen.nameserver.udp import UdpWorkers
 from aspen.state.level import check_level
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import DataDirectoryLock, Store

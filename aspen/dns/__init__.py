@@ -6,7 +6,8 @@
 - `formats`: readers for zone files and other input to an import.
 - `dnssec`: keys, signing, denial of existence and verification.
 - `answer`: the sans-IO pipeline that turns a query into a reply.
-- `server`: the UDP and TCP servers that run the pipeline.
 - `client`: a small client for querying other DNS servers.
 - `resolvers`: queries recursive resolvers, with failover between them.
+
+`aspen.nameserver` has the UDP and TCP servers that run the pipeline.
 """

@@ -18,7 +18,7 @@ DNS_STRING_BYTES: Final = 255
 DNS_UDP_PLAIN_BYTES: Final = 512
 # The UDP payload size that the server advertises, as recommended by DNS Flag Day 2020.
 DNS_UDP_EDNS_BYTES: Final = 1232
-# Only the answer for a service may exceed that size, up to this one (see `aspen.dns.server.large_replies`).
+# Only the answer for a service may exceed that size, up to this one (see `aspen.nameserver.large_replies`).
 DNS_UDP_LARGE_BYTES: Final = 8_192
 # The largest UDP payload size that resolvers offer by default. A client must offer more to get such a reply.
 DNS_UDP_RESOLVER_BYTES: Final = 4_096

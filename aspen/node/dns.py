@@ -29,25 +29,25 @@ from aspen.dns.answer.cluster_records import MemberRecords, PacketSource, Packet
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.response_stats import LATENCY_BOUNDS_NS, ResponseTally
 from aspen.dns.answer.settings import CookiePolicy, Staleness
-from aspen.dns.server.connection_answers import MessageAnswers, Padding
-from aspen.dns.server.cookie_secret import CookieSecretRotation, cluster_cookies
-from aspen.dns.server.dht_answers import DhtAnswers, with_dht_lookups
-from aspen.dns.server.dht_fallback import FallbackPacketSource
-from aspen.dns.server.forward import Defer
-from aspen.dns.server.members_file import write_nodes
-from aspen.dns.server.origin_keys import OriginKeys
-from aspen.dns.server.registry_reader import RegistryReader
-from aspen.dns.server.sockets import is_wildcard
-from aspen.dns.server.stream import TcpServer
-from aspen.dns.server.udp import InProcessUdp, UdpWorkers, WorkerHeartbeats
-from aspen.dns.server.udp_answers import COUNTER_COUNT, WorkerMetric
-from aspen.dns.server.upstream import UpstreamReply
 from aspen.dns.wire.message import Rcode
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.dns.doh import DohRoutes
 from aspen.http.server.forwarded import ClientAddressResolver
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
+from aspen.nameserver.connection_answers import MessageAnswers, Padding
+from aspen.nameserver.cookie_secret import CookieSecretRotation, cluster_cookies
+from aspen.nameserver.dht_answers import DhtAnswers, with_dht_lookups
+from aspen.nameserver.dht_fallback import FallbackPacketSource
+from aspen.nameserver.forward import Defer
+from aspen.nameserver.members_file import write_nodes
+from aspen.nameserver.origin_keys import OriginKeys
+from aspen.nameserver.registry_reader import RegistryReader
+from aspen.nameserver.sockets import is_wildcard
+from aspen.nameserver.stream import TcpServer
+from aspen.nameserver.udp import InProcessUdp, UdpWorkers, WorkerHeartbeats
+from aspen.nameserver.udp_answers import COUNTER_COUNT, WorkerMetric
+from aspen.nameserver.upstream import UpstreamReply
 from aspen.node.base import NodeBase, Part
 from aspen.node.pkarr import Dht
 from aspen.node.upstream import NodeUpstream

@@ -17,10 +17,6 @@ from aspen.cluster.duties import LeaderTask
 from aspen.cluster.level import member_process
 from aspen.config import CertMode, ClusterBootstrapConfig, HttpsConfig, is_address
 from aspen.dns.answer.lookup import AnswerContext, Upstream, resolve
-from aspen.dns.server.connection_answers import MessageAnswers, Padding
-from aspen.dns.server.dht_fallback import UnknownKey
-from aspen.dns.server.sockets import adopt_udp, bind_each, bind_tcp, bind_udp
-from aspen.dns.server.stream import TcpServer
 from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.record_input import RecordChange
@@ -31,6 +27,10 @@ from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import Https, HttpServer
 from aspen.identity import Identity
 from aspen.identity.key_encryption import KeyEncryptor
+from aspen.nameserver.connection_answers import MessageAnswers, Padding
+from aspen.nameserver.dht_fallback import UnknownKey
+from aspen.nameserver.sockets import adopt_udp, bind_each, bind_tcp, bind_udp
+from aspen.nameserver.stream import TcpServer
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.tcp.clients import Clients

@@ -1,4 +1,4 @@
-"""Assembles DNS forwarding (`aspen.dns.server.upstream`) for a node, and reports its health and metrics."""
+"""Assembles DNS forwarding (`aspen.nameserver.upstream`) for a node, and reports its health and metrics."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from aspen.dns.answer.forward_rules import Rule
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.resolvers import Outcome, Resolver, Resolvers
-from aspen.dns.server.upstream import UpstreamAnswers, UpstreamDatagrams, UpstreamResult
-from aspen.dns.server.upstream_routes import UpstreamRoutes
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.errors import ConfigError
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.permissions import ALL_ZONES
 from aspen.identity import Address
+from aspen.nameserver.upstream import UpstreamAnswers, UpstreamDatagrams, UpstreamResult
+from aspen.nameserver.upstream_routes import UpstreamRoutes
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.forward_rules import FORWARD_RULES, compile_rule
 from aspen.telemetry.metrics import counter, counters, gauge, gauges, histogram

@@ -19,11 +19,11 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from aspen.dns.server.query_samples import Sample
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import RCODE_MASK
 from aspen.dns.wire.name import name_to_text
 from aspen.limits import QUERY_LOG_FLUSH_MS, QUERY_LOG_PER_S, QUERY_LOG_VIEWS, QUERY_LOG_ZONES
+from aspen.nameserver.query_samples import Sample
 from aspen.queries.core.summary import Scope
 from aspen.queries.core.text import rcode_name
 

@@ -17,12 +17,12 @@ from aspen.base.internal_errors import log_internal_error
 from aspen.base.tasks import Pace
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.settings import DnsSettings
-from aspen.dns.server.datagrams import Datagrams
-from aspen.dns.server.query_sampler import QuerySampler
-from aspen.dns.server.query_samples import QueryFilter, Report, SampleChannel
-from aspen.dns.server.udp import InProcessUdp, UdpWorkers
 from aspen.dns.text.presentation import type_name
 from aspen.errors import Overloaded, invariant
+from aspen.nameserver.datagrams import Datagrams
+from aspen.nameserver.query_sampler import QuerySampler
+from aspen.nameserver.query_samples import QueryFilter, Report, SampleChannel
+from aspen.nameserver.udp import InProcessUdp, UdpWorkers
 from aspen.queries.core.statistics import Statistics
 from aspen.queries.core.summary import Selection, Summary, WatchFilter, Window
 from aspen.queries.core.text import ClientPrefixes

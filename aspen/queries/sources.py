@@ -8,9 +8,9 @@ from functools import lru_cache
 
 from aspen.dns.answer.lookup import AnswerContext, PacketLocation, belongs_upstream, locate
 from aspen.dns.answer.views import ViewNames, ViewTable
-from aspen.dns.server.query_sampler import views_of
-from aspen.dns.server.query_samples import Sample
 from aspen.dns.wire.name import name_to_text
+from aspen.nameserver.query_sampler import views_of
+from aspen.nameserver.query_samples import Sample
 from aspen.queries.core.summary import Scope, Source
 from aspen.state.zones.variant_reader import VariantZone
 

@@ -24,13 +24,13 @@ from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.response_stats import EXTENDED_RCODES
 from aspen.dns.answer.views import ViewNames
 from aspen.dns.dnssec.records import RRSIG
-from aspen.dns.server.query_samples import Match, QueryFilter
 from aspen.dns.text.lenient import ascii_name
 from aspen.dns.text.presentation import format_rdata, type_name, type_number
 from aspen.dns.wire.message import AXFR, IXFR, OPT, read_records, uncompressed_rdata
 from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
 from aspen.dns.zones.zone import WILDCARD
 from aspen.errors import DnsWireError, FieldError, InputError
+from aspen.nameserver.query_samples import Match, QueryFilter
 from aspen.queries.core.summary import Batch, Entry, Scope, Selection, WatchFilter
 from aspen.queries.core.text import ClientPrefixes, rcode_name
 from aspen.queries.sources import Sources, reading_sources

@@ -30,11 +30,11 @@ from aspen.base.networks import ProxyPeer, packed_address
 from aspen.base.progress_timer import progress_timeout
 from aspen.base.ratelimit import client_key
 from aspen.base.tasks import poll_until
-from aspen.dns.server.connection_answers import MessageAnswers
-from aspen.dns.server.forward import CONNECTION_CLOSED, STOPPED_READING, Receipt, needs_deferring
-from aspen.dns.server.sockets import reply_source
 from aspen.dns.wire.padding import TCP_KEEPALIVE, option_codes
 from aspen.identity import Address, Identity
+from aspen.nameserver.connection_answers import MessageAnswers
+from aspen.nameserver.forward import CONNECTION_CLOSED, STOPPED_READING, Receipt, needs_deferring
+from aspen.nameserver.sockets import reply_source
 from aspen.net.driver import Ancillary, Connection, Datagram, Driver, State
 from aspen.net.quic_internals import ExtendedQuicConnection, configuration
 from aspen.net.udp import SocketAddress

@@ -3,7 +3,7 @@
 from types import SimpleNamespace as Part
 
 from aspen.cluster.currency import Currency
-from aspen.dns.server.udp import WorkerHeartbeats
+from aspen.nameserver.udp import WorkerHeartbeats
 from aspen.node import clock, dns, health, status, tls
 from aspen.node.zones import check_signatures
 from aspen.raft.core.messages import ConfState

@@ -16,7 +16,7 @@ from tests.support.waiting import wait_until
 BROKEN_LISTING = "aspen.http.server.connection.TCP_NOTSENT_LOWAT"
 BREAK_WORKERS = """
 import ssl
-from aspen.dns.server import udp_answers
+from aspen.nameserver import udp_answers
 del ssl.SSLContext.wrap_bio, udp_answers.answer
 """
 """A `sitecustomize` module. The node process is forked, so only its workers import this."""

@@ -94,7 +94,7 @@ def wait_restarted(node: Machine, before: int) -> None:
 )
 def test_hung_process_triggers_a_restart(running_machine, which, says):
     before = int(running_machine.show(SERVICE, "NRestarts"))
-    worker = running_machine.do("pgrep", "--full", "aspen.dns.server.worker")
+    worker = running_machine.do("pgrep", "--full", "aspen.nameserver.worker")
     running_machine.do(
         "kill", "-STOP", worker if which == "worker" else running_machine.show(SERVICE, "MainPID")
     )

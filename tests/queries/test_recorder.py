@@ -13,8 +13,8 @@ import pytest
 
 from aspen import limits
 from aspen.api import ForwardClient, ViewClient
-from aspen.dns.server.query_samples import Report, Sample, SampleChannel, WorkerChannel
 from aspen.errors import FieldError, Overloaded
+from aspen.nameserver.query_samples import Report, Sample, SampleChannel, WorkerChannel
 from aspen.queries.core.summary import Grant, Selection, WatchFilter
 from aspen.queries.watches import check_filter
 from tests.support.dns.dns_servers import query_for

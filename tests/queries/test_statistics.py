@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from aspen import limits
-from aspen.dns.server.query_sampler import Thinner
 from aspen.dns.wire.name import name_from_text
+from aspen.nameserver.query_sampler import Thinner
 from aspen.queries.core.statistics import Statistics
 from aspen.queries.core.summary import RANKINGS, Grant, Ranking, Row, Scope, Selection, merge
 from aspen.queries.core.table import Table

@@ -31,7 +31,7 @@ ALLOWED = {
         zones.aliases.watch""",
     "the rules by which voters decide on checked addresses": "checks.core.*",
     "the rules by which queries are sampled, counted and filtered": """queries.core.* queries.watches
-        dns.server.query_sampler dns.server.query_samples""",
+        nameserver.query_sampler nameserver.query_samples""",
     "the protocol by which members share their queries": "queries.cluster queries.exchange",
     "the rules by which members admit clients": """base.networks dns.answer.views dns.zones.acl
         dns.zones.audience dns.zones.views""",
@@ -42,8 +42,8 @@ ALLOWED = {
         state.state_hash state.settings state.zones.change dns.zones.rules dns.zones.zone dns.dnssec.rollover
         dns.dnssec.parent_problems""",
     "formats on disk and between processes": """raft.node.log_files raft.node.storage state.store.*
-        dns.answer.packet_answers dns.answer.packet_zone dns.server.members_file dns.server.udp_answers""",
-    "what Aspen expects of the system and of aioquic": """base.systemd dns.server.datagrams dns.server.sockets
+        dns.answer.packet_answers dns.answer.packet_zone nameserver.members_file nameserver.udp_answers""",
+    "what Aspen expects of the system and of aioquic": """base.systemd nameserver.datagrams nameserver.sockets
         net.quic_internals""",
 }
 

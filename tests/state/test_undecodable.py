@@ -12,7 +12,7 @@ from aspen.client.calls import HttpResponse, read_event, response_error
 from aspen.config.joined import JOINED_FILE, read_joined
 from aspen.discovery.core import bootstrap, join
 from aspen.discovery.core.gossip import UnverifiedAnnouncement, decode_message
-from aspen.dns.server import members_file
+from aspen.nameserver import members_file
 from aspen.raft.core.messages import Entry, EntryKind, Message, MessageType, Snapshot, decode_conf_change
 from aspen.raft.core.messages import decode_message as decode_raft_message
 from aspen.raft.core.roster import decode_context, decode_roster

@@ -15,7 +15,7 @@ import msgspec
 
 from aspen.api import KvClient
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
-from aspen.dns.server.cookie_secret import CookieSecretRotation
+from aspen.nameserver.cookie_secret import CookieSecretRotation
 from aspen.node import Node, bootstrap_node, replication
 from tests.support.settling import Report, Settling, Stored
 from tests.support.waiting import eventually

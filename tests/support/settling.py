@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from aspen.cluster.level import member_process
-from aspen.dns.server.cookie_secret import COOKIE_SECRETS
+from aspen.nameserver.cookie_secret import COOKIE_SECRETS
 from aspen.state.audit.table import AuditTable
 from aspen.state.level import LEVEL, cluster_level
 from aspen.state.settings import LmdbSettings

@@ -5,7 +5,7 @@ has looked for it. These are the *hops*. `aspen.zones.lookup` puts them into wor
 across the clients of a zone.
 
 It sends no queries either. Where a chain leaves the cluster, the caller says which CNAME records the other
-server has returned. As in `aspen.dns.server.upstream`, the lookup resumes at the first of their targets that
+server has returned. As in `aspen.nameserver.upstream`, the lookup resumes at the first of their targets that
 isn't that server's to answer.
 """
 

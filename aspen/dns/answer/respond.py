@@ -160,7 +160,7 @@ def answer(
 
     Set `has_upstream` if the query may be passed to a resolver. The caller must then check `upstream_name`.
 
-    Set `is_large` to let a UDP reply have up to `DNS_UDP_LARGE_BYTES` (see `aspen.dns.server.large_replies`).
+    Set `is_large` to let a UDP reply have up to `DNS_UDP_LARGE_BYTES` (see `aspen.nameserver.large_replies`).
 
     `subnet` selects the views in place of `client`, and so does `key`, the name of the TSIG key with which
     the query was signed, if a view lists it. Without `subnet`, a trusted resolver's Client Subnet option is

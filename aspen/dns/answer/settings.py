@@ -43,7 +43,7 @@ class DnsSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
     origins: tuple[str, ...] = ("aspen.local",)
     use_dht_fallback: bool = False
-    """Look up unknown public keys in the DHT (see `aspen.dns.server.dht_fallback`)."""
+    """Look up unknown public keys in the DHT (see `aspen.nameserver.dht_fallback`)."""
     nameservers: tuple[str, ...] = ()
     """The NS names of every origin. The first is also the SOA's MNAME. Defaults to `ns1.<origin>`."""
     nameserver_addresses: tuple[str, ...] = ()
@@ -71,7 +71,7 @@ class DnsSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     query_acl: tuple[str, ...] = ()
     """The networks that may send queries. If empty, all clients may."""
     forward_for: tuple[str, ...] = ()
-    """The networks whose queries for other names go to a resolver (see `aspen.dns.server.upstream`)."""
+    """The networks whose queries for other names go to a resolver (see `aspen.nameserver.upstream`)."""
     proxy_from: tuple[str, ...] = ()
     """The networks of the load balancers that send a PROXY header (see `aspen.tcp.proxies`)."""
     subnet_from: tuple[str, ...] = ()

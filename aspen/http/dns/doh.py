@@ -22,7 +22,6 @@ import lmdb
 from aiohttp import web
 
 from aspen.base.networks import packed_address
-from aspen.dns.server.connection_answers import MessageAnswers
 from aspen.dns.text.presentation import format_rdata, type_number
 from aspen.dns.wire import message as wire
 from aspen.dns.wire.name import HEADER_BYTES, name_from_text, name_to_text, read_name
@@ -35,6 +34,7 @@ from aspen.http.server.request import Query, bad_query, freshness_headers, read_
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.service import Request
 from aspen.limits import DNS_TCP_MESSAGE_BYTES, DOH_MAX_AGE_S
+from aspen.nameserver.connection_answers import MessageAnswers
 from aspen.operations import (
     BINARY,
     JSON,

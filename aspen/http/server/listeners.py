@@ -31,7 +31,6 @@ from aspen import __version__
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.ratelimit import Rate, RateLimiter
 from aspen.base.systemd import NO_SOCKETS, ActivatedSockets
-from aspen.dns.server.sockets import bind_each, bind_tcp
 from aspen.errors import AspenError, BindError, ConfigError, HttpError, InvariantViolation
 from aspen.http.server.admin_access import AdminGuard, is_loopback_host
 from aspen.http.server.connection import Exchange, HttpConnection, get_exchange, serialize_response
@@ -53,6 +52,7 @@ from aspen.http.server.service import (
 )
 from aspen.identity import format_address
 from aspen.limits import HTTP_CONNECTIONS, TRACES_BURST, TRACES_PER_S
+from aspen.nameserver.sockets import bind_each, bind_tcp
 from aspen.operations import JSON, Operation, Permission
 from aspen.operations.pkarr import INVALID_ITEM_SEQUENCE, STORED_NODES
 from aspen.tcp.acceptor import Acceptor

@@ -42,7 +42,7 @@ CHANGES: Final = 4
 DNS_STALENESS: Final = 5
 """A `dns.answer.settings.Staleness` value, which says whether the node is in contact with its cluster."""
 MEMBERS_VERSION: Final = 6
-"""Incremented when the file that lists the cluster's nodes changes (`dns.server.members_file`)."""
+"""Incremented when the file that lists the cluster's nodes changes (`nameserver.members_file`)."""
 CLOCK_OFFSET: Final = 7
 """The cluster time minus the monotonic clock, in milliseconds. It is 0 until the node first writes it."""
 PACKET_CUTOFF: Final = 8
@@ -52,7 +52,7 @@ DNS_BEHIND: Final = 9
 NODE_ID: Final = 10
 """The node's ID, for the workers' log. A new node may get its ID only after the workers have started."""
 FILTERS_VERSION: Final = 11
-"""Incremented when the filters of the query watches change (`dns.server.query_samples`)."""
+"""Incremented when the filters of the query watches change (`nameserver.query_samples`)."""
 
 _RING_START: Final = 64
 CHANGE_MARK_BYTES: Final = 8

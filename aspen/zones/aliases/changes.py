@@ -18,9 +18,9 @@ from aspen.dns.answer.cluster_records import PacketSource
 from aspen.dns.answer.explain import OutsideName
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.service_names import Instances, ServiceNames
-from aspen.dns.server.dht_fallback import UnknownKey
-from aspen.dns.server.registry_reader import RegistryReader
 from aspen.errors import NetworkError
+from aspen.nameserver.dht_fallback import UnknownKey
+from aspen.nameserver.registry_reader import RegistryReader
 from aspen.operations.registry import PREFIX
 from aspen.state.kv.reader import LmdbKv, LmdbKvSource
 from aspen.state.level import cluster_level

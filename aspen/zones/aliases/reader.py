@@ -25,12 +25,12 @@ from aspen.dns.answer.forward_rules import NO_RULES
 from aspen.dns.answer.lookup import AnswerContext, Verdict, search
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.client import DnsClient
-from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.placeholder import ADDRESS_TYPES, has_addresses
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneReader
+from aspen.nameserver.dht_fallback import UnknownKey
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import STORED_ALIASES, Alias, alias_setting, read_aliases

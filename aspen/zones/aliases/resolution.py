@@ -23,12 +23,12 @@ from aspen.dns.answer.layers import ServedZone
 from aspen.dns.answer.lookup import PacketLocation
 from aspen.dns.answer.service_names import is_service_name
 from aspen.dns.answer.withholding import matching_owner
-from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.wire.message import NS, Rcode
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import ZoneReader
 from aspen.http.permissions import zone_resource
+from aspen.nameserver.dht_fallback import UnknownKey
 from aspen.operations.checks import CHECK_SETTING_PREFIX
 from aspen.state.audit.actor import actor_may_read
 from aspen.state.level import ALIAS_APPROVAL_LEVEL, cluster_level

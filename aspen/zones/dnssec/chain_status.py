@@ -13,9 +13,9 @@ from typing import Final, Literal
 import msgspec
 
 from aspen.dns.dnssec.keys import ds_matches_key, key_tag
-from aspen.dns.server.origin_keys import SIGNED_ORIGINS
 from aspen.dns.wire.name import name_to_text
 from aspen.errors import Message, with_advice
+from aspen.nameserver.origin_keys import SIGNED_ORIGINS
 from aspen.state.level import CHAIN_STATUS_LEVEL, cluster_level
 from aspen.state.setting_kinds import SettingKind, json_codec
 from aspen.state.settings import LmdbSettings, SettingCommand

@@ -19,7 +19,6 @@ from aspen.dns.client import DNS_PORT, DnsClient, PlainDns, parse_server
 from aspen.dns.dnssec.parent_problems import NO_ADDRESS, NO_ANSWER, NOT_SERVING
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.exchange import Server, TcpSession, sign_request, udp_exchange, udp_socket
-from aspen.dns.server.sockets import request_source
 from aspen.dns.wire.message import (
     AAAA,
     CLASS_IN,
@@ -43,6 +42,7 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.wire.tsig import KnownTsigKeys, TsigError, TsigKey
 from aspen.dns.zones.zone import make_rrset, soa_serial
 from aspen.errors import ConfigError, DnsWireError, NetworkError
+from aspen.nameserver.sockets import request_source
 
 _RCODE_OFFSET: Final = 3
 _RCODE_MASK: Final = 0x0F

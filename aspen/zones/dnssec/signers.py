@@ -29,12 +29,12 @@ from aspen.dns.dnssec.rollover import (
     with_parent_stage,
 )
 from aspen.dns.dnssec.signer import with_safe_expire
-from aspen.dns.server.origin_keys import SIGNED_ORIGINS, signed_origins
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.record_input import DEFAULT_SOA_TIMERS
 from aspen.dns.zones.zone import ZoneReader, soa_timers
 from aspen.errors import Overloaded, SigningKeyUnusable, ZoneError, with_advice
+from aspen.nameserver.origin_keys import SIGNED_ORIGINS, signed_origins
 from aspen.state.ports import propose_setting
 from aspen.state.zones.apply import SEALED_RINGS
 from aspen.state.zones.commands import (

@@ -1,1 +1,1 @@
-"""Manages the rules of conditional forwarding, which `aspen.dns.server.upstream` follows."""
+"""Manages the rules of conditional forwarding, which `aspen.nameserver.upstream` follows."""

@@ -26,7 +26,6 @@ from aspen.dns.answer.lookup import (
     search,
 )
 from aspen.dns.answer.withholding import matching_owner
-from aspen.dns.server.forward import may_ask_upstream
 from aspen.dns.wire.message import (
     ANY,
     CLASS_ANY,
@@ -44,6 +43,7 @@ from aspen.dns.zones.placeholder import ADDRESS_TYPES
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import inherits
 from aspen.identity import format_address
+from aspen.nameserver.forward import may_ask_upstream
 from aspen.state.zones.variant_reader import VariantZone
 
 Kind = Literal[

@@ -27,7 +27,6 @@ from aspen.dns.answer import transfer
 from aspen.dns.answer.respond import AnswerContext, DnsTransport, Reply, answer, error_reply, size_limit
 from aspen.dns.answer.settings import Staleness
 from aspen.dns.answer.transfer import TransferKind
-from aspen.dns.server.forward import Receipt, Send
 from aspen.dns.wire import tsig
 from aspen.dns.wire.message import (
     AXFR,
@@ -55,6 +54,7 @@ from aspen.dns.wire.tsig import KnownTsigKeys, TsigRejection
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import seconds_until_expiry
 from aspen.errors import DnsWireError, ProposalError
+from aspen.nameserver.forward import Receipt, Send
 from aspen.state.ports import Consistency
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.secondary_access import SecondaryAccess

@@ -29,13 +29,13 @@ from aspen import limits
 from aspen.base.tasks import FairSlots, Pace, Tasks
 from aspen.dns.answer.transfer import get_soa_record
 from aspen.dns.exchange import sign_request, udp_exchange, udp_socket
-from aspen.dns.server.sockets import request_source
 from aspen.dns.wire.message import Rcode, is_reply
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.notification import NotifyTarget, notify_message, parse_target
 from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError
 from aspen.dns.zones.zone import NotifyingZone
 from aspen.errors import ConfigError, DnsWireError
+from aspen.nameserver.sockets import request_source
 from aspen.state.audit.actor import acting_as
 from aspen.state.audit.commands import Actor
 from aspen.state.ports import Proposer

@@ -7,9 +7,9 @@ from contextlib import suppress
 
 from aspen.dns.answer.service_names import is_service_name
 from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.dns.server.dht_fallback import UnknownKey
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.variant_name import ZoneName
+from aspen.nameserver.dht_fallback import UnknownKey
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone, first_variant

@@ -8,11 +8,11 @@ from itertools import islice
 from aspen import limits
 from aspen.dns.answer.lookup import get_parent_name
 from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.dns.server.origin_keys import SIGNED_ORIGINS
 from aspen.dns.wire.message import NS
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text, relative_to
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import dname_above
+from aspen.nameserver.origin_keys import SIGNED_ORIGINS
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.forward_rules import FORWARD_RULES
 from aspen.state.zones.history import has_history

@@ -12,9 +12,6 @@ from aspen import limits
 from aspen.base.networks import UNKNOWN_ADDRESS
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.answer.views import ViewTable
-from aspen.dns.server.connection_answers import MessageAnswers
-from aspen.dns.server.dht_fallback import answer_with_lookups
-from aspen.dns.server.forward import needs_deferring
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.message import FLAG_QR, FLAGS_OFFSET, OPCODE_MASK, parse_query
 from aspen.dns.wire.name import HEADER_BYTES, ROOT, name_to_text
@@ -23,6 +20,9 @@ from aspen.errors import DnsWireError, HttpError, InputError
 from aspen.http.dns.doh import build_query_from_parameters, decode_dns_parameter, response_to_json
 from aspen.http.server.request import Query, bad_query
 from aspen.http.server.routing import Call, Router
+from aspen.nameserver.connection_answers import MessageAnswers
+from aspen.nameserver.dht_fallback import answer_with_lookups
+from aspen.nameserver.forward import needs_deferring
 from aspen.operations import views
 from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.ports import Proposer

@@ -13,12 +13,12 @@ from typing import Final
 
 from aspen.base.networks import Networks
 from aspen.base.tasks import Pace
-from aspen.dns.server.origin_keys import SIGNED_ORIGINS
 from aspen.dns.wire.message import AAAA, DS, NS, A
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
 from aspen.limits import DNSSEC_SCAN_NAMES
+from aspen.nameserver.origin_keys import SIGNED_ORIGINS
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import (
     UNSPECIFIED_TTL,

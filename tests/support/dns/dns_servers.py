@@ -24,12 +24,12 @@ from aspen.dns.answer.respond import DnsTransport, Reply, answer
 from aspen.dns.answer.response_stats import ResponseTally
 from aspen.dns.answer.settings import CookiePolicy, RrlSettings, Staleness
 from aspen.dns.answer.templates import Templates
-from aspen.dns.server.connection_answers import MessageAnswers, Padding
-from aspen.dns.server.registry_reader import RegistryReader
-from aspen.dns.server.sockets import bind_udp
-from aspen.dns.server.udp import UdpWorkers
-from aspen.dns.server.udp_answers import UdpAnswers, WorkerMetric
-from aspen.dns.server.worker import WorkerOptions
+from aspen.nameserver.connection_answers import MessageAnswers, Padding
+from aspen.nameserver.registry_reader import RegistryReader
+from aspen.nameserver.sockets import bind_udp
+from aspen.nameserver.udp import UdpWorkers
+from aspen.nameserver.udp_answers import UdpAnswers, WorkerMetric
+from aspen.nameserver.worker import WorkerOptions
 from aspen.state.apply import ApplyContext
 from aspen.state.kv.reader import LmdbKvSource
 from aspen.state.packets.commands import PacketPut

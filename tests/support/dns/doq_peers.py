@@ -8,9 +8,9 @@ from aioquic.asyncio.protocol import QuicConnectionProtocol
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.events import ConnectionTerminated, StreamDataReceived, StreamReset
 
-from aspen.dns.server.connection_answers import MessageAnswers, Padding
-from aspen.dns.server.sockets import bind_udp
 from aspen.identity import Identity
+from aspen.nameserver.connection_answers import MessageAnswers, Padding
+from aspen.nameserver.sockets import bind_udp
 from aspen.tls.doq import DoqServer
 from tests.support.dns.dns_servers import query_for
 from tests.support.dns.encrypted import ca_file, self_signed

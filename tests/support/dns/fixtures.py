@@ -1,10 +1,16 @@
-"""Fixtures that the tests of DNS and of zones share."""
+"""Fixtures that the tests of DNS, of the name server and of zones share."""
 
 import pytest
 
+from tests.support.dns.dns_servers import WITH_A_SERVICE, Served
 from tests.support.dns.signed_world import SignedWorld
 from tests.support.node_handle import quiet_node
 from tests.support.state.zone_helpers import add_tsig_key
+
+
+@pytest.fixture
+def served():
+    return Served(WITH_A_SERVICE)
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ import dns.rcode
 import dns.rdatatype
 import dns.zonefile
 
-from aspen.dns.server.sockets import bind_udp_and_tcp
+from aspen.nameserver.sockets import bind_udp_and_tcp
 from aspen.node import Node
 from aspen.state.zones.commands import ZoneStatus
 from tests.support.dns.dns_zones import creation

@@ -11,9 +11,9 @@ import dns.message
 from aspen.base.networks import packed_address
 from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.respond import DnsTransport, answer
-from aspen.dns.server.sockets import bind_udp, bind_udp_and_tcp
-from aspen.dns.server.stream import TcpServer
-from aspen.dns.server.udp import InProcessUdp
+from aspen.nameserver.sockets import bind_udp, bind_udp_and_tcp
+from aspen.nameserver.stream import TcpServer
+from aspen.nameserver.udp import InProcessUdp
 from tests.support.dns.encrypted import SECONDS
 
 

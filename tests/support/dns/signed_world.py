@@ -25,7 +25,6 @@ from aspen.dns.dnssec.keys import Role, StoredKey
 from aspen.dns.dnssec.records import KEY_TYPES, RRSIG, join_dnssec, original_ttl
 from aspen.dns.dnssec.rollover import UNCHANGED, KeyRing, PolicyChange, Stage, ZoneKeys
 from aspen.dns.dnssec.signer import ZoneSigner, sign_zone
-from aspen.dns.server.origin_keys import OriginKeys
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import DS, NS, A
 from aspen.dns.wire.name import name_from_text, name_to_text
@@ -45,6 +44,7 @@ from aspen.errors import ProposalError, ZoneError
 from aspen.identity import ClusterSecrets
 from aspen.identity.key_encryption import KeyEncryptor
 from aspen.limits import DNSSEC_CLOCK_SKEW_S, DNSSEC_DNSKEY_TTL_S, DNSSEC_REFRESH_S
+from aspen.nameserver.origin_keys import OriginKeys
 from aspen.node.leader_tasks import find_overdue_work
 from aspen.node.tls import AcmeRecords
 from aspen.state.commands import Command, Result

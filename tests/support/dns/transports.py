@@ -3,8 +3,8 @@
 import asyncio
 from unittest.mock import patch
 
-from aspen.dns.server.sockets import bind_tcp
-from aspen.dns.server.stream import TcpServer
+from aspen.nameserver.sockets import bind_tcp
+from aspen.nameserver.stream import TcpServer
 from aspen.tls.listener import TlsListener
 from tests.support.dns.dns_servers import Served, long_texts
 from tests.support.dns.encrypted import client_context, self_signed

@@ -53,8 +53,9 @@ def command_line(pid: int) -> str:
 
 
 def dns_workers(node_pid: int) -> set[int]:
-    """Return the PIDs of a node's UDP workers."""
-    return {pid for pid in children(node_pid) if "aspen.dns.server.worker" in command_line(pid)}
+    """Return the PIDs of a node's UDP workers. Releases up to 0.4.0 have the second module name."""
+    modules = {"aspen.nameserver.worker", "aspen.dns.server.worker"}
+    return {pid for pid in children(node_pid) if modules.intersection(command_line(pid).split())}
 
 
 def open_files(pid: int) -> int:

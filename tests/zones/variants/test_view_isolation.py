@@ -25,13 +25,13 @@ class Fault(NamedTuple):
 
 FAULTS = {
     "shared_cache": Fault(
-        "dns/server/udp_answers.py",
+        "nameserver/udp_answers.py",
         "cache = ReplyCache(self._caches if is_cached else [])",
         "cache = self.cache",
         "udp",
     ),
     "shared_templates": Fault(
-        "dns/server/udp_answers.py",
+        "nameserver/udp_answers.py",
         "templates = answers.templates",
         "templates = self._by_number[NO_VIEW].templates",
         "udp",

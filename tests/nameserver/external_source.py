@@ -4,10 +4,10 @@ import asyncio
 
 from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.respond import DnsTransport, answer
-from aspen.dns.server import dht_fallback as source
-from aspen.dns.server.connection_answers import MessageAnswers, Padding
-from aspen.dns.server.dht_answers import DhtAnswers, with_dht_lookups
-from aspen.dns.server.dht_fallback import answer_with_lookups, uses_external_data
+from aspen.nameserver import dht_fallback as source
+from aspen.nameserver.connection_answers import MessageAnswers, Padding
+from aspen.nameserver.dht_answers import DhtAnswers, with_dht_lookups
+from aspen.nameserver.dht_fallback import answer_with_lookups, uses_external_data
 from tests.support.dns.dns_zones import MemoryZones
 from tests.support.dns.packets import MemoryRecords
 

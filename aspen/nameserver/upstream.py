@@ -33,11 +33,6 @@ from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.respond import DnsTransport, Reply, size_limit
 from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.resolvers import Question, ResolversFailed
-from aspen.dns.server.dht_answers import mark_as_from_dht
-from aspen.dns.server.dht_fallback import answer_with_lookups, uses_external_data
-from aspen.dns.server.forward import EDE_UPSTREAM_BUSY, may_ask_upstream, upstream_rate_limiter
-from aspen.dns.server.udp_answers import UdpAnswers
-from aspen.dns.server.upstream_routes import TooManyWaiting, UpstreamRoutes
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.dns.wire.message import (
     ANY,
@@ -72,6 +67,11 @@ from aspen.dns.wire.splice import (
     write_reply,
 )
 from aspen.errors import DnsWireError
+from aspen.nameserver.dht_answers import mark_as_from_dht
+from aspen.nameserver.dht_fallback import answer_with_lookups, uses_external_data
+from aspen.nameserver.forward import EDE_UPSTREAM_BUSY, may_ask_upstream, upstream_rate_limiter
+from aspen.nameserver.udp_answers import UdpAnswers
+from aspen.nameserver.upstream_routes import TooManyWaiting, UpstreamRoutes
 from aspen.telemetry.histogram import Histogram
 
 AnswerLocally = Callable[[bytes, DnsTransport, bytes], Awaitable[Reply]]

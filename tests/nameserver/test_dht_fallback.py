@@ -11,7 +11,7 @@ import pytest
 
 from aspen.errors import NetworkError
 from aspen.limits import DNS_CNAME_CHAIN
-from tests.dns.external_source import WAIT, FakePacketSource
+from tests.nameserver.external_source import WAIT, FakePacketSource
 from tests.support.dns.dns_servers import KEY_NAME, Served, lines, outline, query_for
 from tests.support.dns.doq_peers import Doq
 from tests.support.dns.loopback import framed

@@ -1,4 +1,4 @@
-"""The UDP worker, a process that does nothing but answer DNS queries (`python -m aspen.dns.server.worker`).
+"""The UDP worker, a process that does nothing but answer DNS queries (`python -m aspen.nameserver.worker`).
 
 The node process binds the sockets and starts the worker, which exits when the node process does. `Worker.run`
 is a blocking loop that receives a batch of datagrams, invalidates outdated cache entries, and has
@@ -45,18 +45,18 @@ from aspen.dns.answer.cluster_records import MemberRecords, PacketSource
 from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.settings import Staleness
 from aspen.dns.dnssec.online import OnlineSigning
-from aspen.dns.server.cookie_secret import read_cookie_maker
-from aspen.dns.server.datagrams import Datagrams
-from aspen.dns.server.dht_fallback import ForwardingPacketSource
-from aspen.dns.server.forward import forward_to_node, is_node_behind
-from aspen.dns.server.members_file import read_nodes
-from aspen.dns.server.origin_keys import ReceivedKeys, signed_origins
-from aspen.dns.server.query_sampler import QuerySampler
-from aspen.dns.server.query_samples import WorkerChannel
-from aspen.dns.server.registry_reader import RegistryReader
-from aspen.dns.server.udp_answers import COUNTER_COUNT, UdpAnswers, WorkerMetric
 from aspen.errors import AspenError, StorageError, invariant
 from aspen.limits import DNS_CACHE_LIFE_MS, DNS_TICK_MS
+from aspen.nameserver.cookie_secret import read_cookie_maker
+from aspen.nameserver.datagrams import Datagrams
+from aspen.nameserver.dht_fallback import ForwardingPacketSource
+from aspen.nameserver.forward import forward_to_node, is_node_behind
+from aspen.nameserver.members_file import read_nodes
+from aspen.nameserver.origin_keys import ReceivedKeys, signed_origins
+from aspen.nameserver.query_sampler import QuerySampler
+from aspen.nameserver.query_samples import WorkerChannel
+from aspen.nameserver.registry_reader import RegistryReader
+from aspen.nameserver.udp_answers import COUNTER_COUNT, UdpAnswers, WorkerMetric
 from aspen.state.kv.reader import LmdbKvSource
 from aspen.state.packets.overdue import OverduePackets
 from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketClock, SnapshotRecords

@@ -8,9 +8,9 @@ from ipaddress import ip_address
 
 import pytest
 
-from aspen.dns.server.datagrams import SLOT_BYTES, Datagrams
-from aspen.dns.server.sockets import bind_udp, bind_udp_and_tcp
 from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_BATCH
+from aspen.nameserver.datagrams import SLOT_BYTES, Datagrams
+from aspen.nameserver.sockets import bind_udp, bind_udp_and_tcp
 from tests.support.dns.encrypted import SECONDS
 
 on_loopback = pytest.mark.parametrize("ends", [("127.0.0.1", "127.0.0.1")], indirect=True)

@@ -30,10 +30,10 @@ from typing import Any, Final
 
 from aspen.base.linux import IP_PKTINFO
 from aspen.base.networks import Networks, unmapped
-from aspen.dns.server.forward import ForwardedDatagram
-from aspen.dns.server.sockets import Ancillary, is_wildcard
 from aspen.errors import ProxyHeaderError
 from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_BATCH, DNS_UDP_LARGE_BYTES, PROXY_HEADER_BYTES
+from aspen.nameserver.forward import ForwardedDatagram
+from aspen.nameserver.sockets import Ancillary, is_wildcard
 from aspen.tcp.proxies import Proxies, socket_address
 from aspen.tcp.proxy_header import client_address, parse_header
 

@@ -28,8 +28,8 @@ from aspen.base.ratelimit import client_key
 from aspen.base.send_queue import send_queue_bytes, tcp_info
 from aspen.base.tasks import poll_until
 from aspen.dns.answer.respond import AnswerContext
-from aspen.dns.server.connection_answers import MessageAnswers, Padding
-from aspen.dns.server.forward import CONNECTION_CLOSED, STOPPED_READING, Defer, Receipt, needs_deferring
+from aspen.nameserver.connection_answers import MessageAnswers, Padding
+from aspen.nameserver.forward import CONNECTION_CLOSED, STOPPED_READING, Defer, Receipt, needs_deferring
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.pool import ConnectionPool
 from aspen.tcp.proxies import Proxies

@@ -31,7 +31,6 @@ from aspen.base.ratelimit import ConcurrencyLimiter, Rate, RateLimiter, SharedRa
 from aspen.base.send_queue import send_queue_bytes
 from aspen.dns.answer.response_stats import ResponseTally
 from aspen.dns.answer.settings import Policy
-from aspen.dns.server.sockets import Ancillary
 from aspen.dns.wire.message import (
     AXFR,
     EDE_OTHER,
@@ -45,6 +44,7 @@ from aspen.dns.wire.message import (
 from aspen.dns.wire.name import HEADER_BYTES, read_name
 from aspen.dns.wire.tsig import read_tsig
 from aspen.errors import DnsWireError
+from aspen.nameserver.sockets import Ancillary
 
 log = structlog.get_logger("aspen.dns.forward")
 

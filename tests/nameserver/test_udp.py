@@ -23,7 +23,7 @@ pytestmark = pytest.mark.both_loops
 QUERY = query_for()
 OF_A_WHOLE_NODE = "aspen.node aspen.http aspen.raft aspen.net"
 HEAVY = {
-    "aspen.dns.server.worker": "dns dnslib",
+    "aspen.nameserver.worker": "dns dnslib",
     "aspen.telemetry.logs, aspen.cluster.early_start": f"aiohttp aioquic rich pydantic {OF_A_WHOLE_NODE}",
 }
 
@@ -169,7 +169,7 @@ PARENT = """
 import json, os, socket, subprocess, sys
 _, pair = ends = socket.socketpair(type=socket.SOCK_DGRAM)
 options = json.loads(sys.argv[1]) | {"parent_pid": os.getpid(), "forward_descriptor": pair.fileno()}
-worker = [sys.executable, "-m", "aspen.dns.server.worker", json.dumps(options)]
+worker = [sys.executable, "-m", "aspen.nameserver.worker", json.dumps(options)]
 print(subprocess.Popen(worker, pass_fds=[*options["descriptors"], pair.fileno()]).pid, flush=True)
 sys.stdin.read()
 """
@@ -190,7 +190,7 @@ def test_worker_exits_with_its_parent_during_import(tmp_path):
     blocking = 'import signal\nsignal.alarm(60)\nprint("importing", flush=True)\nsignal.pause()'
     (tmp_path / "structlog.py").write_text(blocking)
     environment = os.environ | {"PYTHONPATH": f"{tmp_path}:{os.environ.get('PYTHONPATH', '')}"}
-    start = "import subprocess, sys; subprocess.run([sys.executable, '-m', 'aspen.dns.server.worker'])"
+    start = "import subprocess, sys; subprocess.run([sys.executable, '-m', 'aspen.nameserver.worker'])"
     with subprocess.Popen([sys.executable, "-c", start], env=environment, stdout=subprocess.PIPE) as parent:
         assert parent.stdout.readline() == b"importing\n"
         parent.kill()

@@ -17,7 +17,7 @@ import dns.flags
 import dns.message
 import pytest
 
-from tests.dns.dns_clients import DnsClients
+from tests.nameserver.dns_clients import DnsClients
 from tests.support.e2e.cluster import wait_settled
 from tests.support.lab.forwarding import (
     INNER_WEB,
@@ -195,7 +195,7 @@ def test_other_clients_see_no_difference(network, seed):
 
 PLANTED_FAULTS = {
     "wrong RA": (
-        "dns/server/udp_answers.py",
+        "nameserver/udp_answers.py",
         "reply = result.message[ID_BYTES:]\n",
         "reply = (with_recursion_available(result.message) if has_upstream else result.message)[ID_BYTES:]\n",
     ),
@@ -207,7 +207,7 @@ PLANTED_FAULTS = {
     ),
     # A joined answer is kept, and shared with the next client.
     "forwarded record": (
-        "dns/server/connection_answers.py",
+        "nameserver/connection_answers.py",
         "        await pad_and_send(reply.message)\n",
         "        self._answer = lambda query, *rest, other=self._answer: (\n"
         "            reply.message if query == query_untrusted else other(query, *rest))\n"

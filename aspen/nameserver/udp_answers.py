@@ -6,7 +6,7 @@ disabled. A query is answered by the first of these stages that can handle it:
 1. The reply cache, which maps the exact bytes of a query, without its ID, to the reply.
 2. A template (`aspen.dns.answer.templates`).
 3. The general pipeline (`aspen.dns.answer.respond`).
-4. The node process, for requests that need more than the local replica (`aspen.dns.server.forward`).
+4. The node process, for requests that need more than the local replica (`aspen.nameserver.forward`).
 
 `UdpAnswers.serve` handles a batch of datagrams and tries the first two stages directly. All other queries go
 through `UdpAnswers.reply_to`, which also handles cookies, rate limiting and errors. Replies in this module
@@ -40,10 +40,6 @@ from aspen.dns.answer.rrl import RateDecision, ResponseRateLimiter, truncate_rep
 from aspen.dns.answer.settings import CookiePolicy, RrlSettings
 from aspen.dns.answer.templates import Templates
 from aspen.dns.answer.views import NO_VIEW, NO_VIEWS, Subnet, ViewTable
-from aspen.dns.server.datagrams import SLOT_BYTES, Datagrams
-from aspen.dns.server.dht_fallback import UnknownKey
-from aspen.dns.server.forward import EDE_UPSTREAM_BUSY, may_ask_upstream, needs_node, upstream_rate_limiter
-from aspen.dns.server.large_replies import LargeReplyLimiter
 from aspen.dns.wire.cookies import (
     REPLY_OPTION_BYTES,
     Cookie,
@@ -70,6 +66,10 @@ from aspen.dns.wire.message import (
 )
 from aspen.dns.wire.name import HEADER_BYTES
 from aspen.errors import DnsWireError, NetworkError
+from aspen.nameserver.datagrams import SLOT_BYTES, Datagrams
+from aspen.nameserver.dht_fallback import UnknownKey
+from aspen.nameserver.forward import EDE_UPSTREAM_BUSY, may_ask_upstream, needs_node, upstream_rate_limiter
+from aspen.nameserver.large_replies import LargeReplyLimiter
 
 log = structlog.get_logger("aspen.dns.udp")
 

@@ -21,8 +21,6 @@ from aspen.dns.answer.client_subnet import echoed_subnet
 from aspen.dns.answer.response_stats import response_code
 from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.answer.views import ViewNames, ViewTable
-from aspen.dns.server.datagrams import Datagrams
-from aspen.dns.server.query_samples import Match, QueryFilter, Report, Sample
 from aspen.dns.wire.message import (
     AXFR,
     FLAGS_OFFSET,
@@ -37,6 +35,8 @@ from aspen.dns.wire.message import (
 )
 from aspen.dns.wire.name import HEADER_BYTES
 from aspen.dns.wire.tsig import read_tsig
+from aspen.nameserver.datagrams import Datagrams
+from aspen.nameserver.query_samples import Match, QueryFilter, Report, Sample
 
 _LABEL_BYTES: Final = 63
 _LAST_NAME_END: Final = HEADER_BYTES + limits.DNS_NAME_BYTES

@@ -9,7 +9,6 @@ import pytest
 from dns.edns import GenericOption
 
 from aspen.base.z32 import encode_key
-from aspen.dns.server.udp_answers import WorkerMetric
 from aspen.dns.wire.message import FLAG_TC, A, Rcode
 from aspen.limits import (
     DNS_CACHE_ENTRIES,
@@ -19,9 +18,10 @@ from aspen.limits import (
     DNS_TICK_MS,
     DNS_ZONE_LOOKUPS,
 )
+from aspen.nameserver.udp_answers import WorkerMetric
 from aspen.state.store.status_page import StatusPage
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneDelete, ZoneUpdate
-from tests.dns.counting_member import Member
+from tests.nameserver.counting_member import Member
 from tests.support.dns.dns_servers import (
     IROH,
     KEY_NAME,

@@ -2,7 +2,7 @@
 
 from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.respond import DnsTransport, answer
-from aspen.dns.server.udp_answers import UdpAnswers, WorkerMetric
+from aspen.nameserver.udp_answers import UdpAnswers, WorkerMetric
 from aspen.state.store.memory import MemoryStore, MemoryTxn
 from aspen.state.zones.commands import ZoneCreate
 from aspen.state.zones.reader import LmdbZones, SharedSnapshotZones

@@ -19,14 +19,14 @@ from aspen.base.internal_errors import log_internal_error
 from aspen.base.networks import UNKNOWN_ADDRESS, unmapped
 from aspen.dns.answer.respond import AnswerContext, DnsTransport, answer, error_reply, servfail
 from aspen.dns.answer.response_stats import ResponseTally
-from aspen.dns.server.dht_fallback import UnknownKey
-from aspen.dns.server.forward import Defer, Receipt, Send, is_signed_query, may_ask_upstream
-from aspen.dns.server.upstream import UpstreamAnswers, UpstreamReply
 from aspen.dns.wire.cookies import Cookie, CookieMaker, add_cookie, extract_cookie
 from aspen.dns.wire.message import with_recursion_available
 from aspen.dns.wire.padding import PADDING, option_codes, padded
 from aspen.errors import DnsWireError
 from aspen.limits import DNS_FAILURE_LOG_MS, DNS_TCP_MESSAGE_BYTES
+from aspen.nameserver.dht_fallback import UnknownKey
+from aspen.nameserver.forward import Defer, Receipt, Send, is_signed_query, may_ask_upstream
+from aspen.nameserver.upstream import UpstreamAnswers, UpstreamReply
 from aspen.telemetry.slow_log import SlowLog
 
 log = structlog.get_logger("aspen.dns.answers")

@@ -23,19 +23,19 @@ from aspen import limits
 from aspen.base.tasks import Tasks
 from aspen.config import LogFormat, LogLevel
 from aspen.dns.answer.lookup import AnswerContext, DnsSettings
-from aspen.dns.server.datagrams import Datagrams
-from aspen.dns.server.forward import (
+from aspen.dns.wire.cookies import CookieMaker
+from aspen.errors import invariant
+from aspen.nameserver.datagrams import Datagrams
+from aspen.nameserver.forward import (
     DatagramHandler,
     ForwardedQueries,
     UpstreamHandler,
     create_forward_sockets,
 )
-from aspen.dns.server.query_samples import SampleChannel
-from aspen.dns.server.sockets import group_by_address
-from aspen.dns.server.udp_answers import UdpAnswers
-from aspen.dns.server.worker import WorkerOptions
-from aspen.dns.wire.cookies import CookieMaker
-from aspen.errors import invariant
+from aspen.nameserver.query_samples import SampleChannel
+from aspen.nameserver.sockets import group_by_address
+from aspen.nameserver.udp_answers import UdpAnswers
+from aspen.nameserver.worker import WorkerOptions
 
 log = structlog.get_logger("aspen.dns.udp")
 
@@ -148,7 +148,7 @@ class UdpWorkers:
             sys.executable,
             "-P",  # Don't import anything from the working directory.
             "-m",
-            "aspen.dns.server.worker",
+            "aspen.nameserver.worker",
             msgspec.json.encode(options).decode(),
             stdin=asyncio.subprocess.DEVNULL,
             pass_fds=[descriptor for descriptor in descriptors if descriptor >= 0],

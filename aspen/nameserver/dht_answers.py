@@ -13,12 +13,12 @@ from aspen.base.networks import packed_address, unmapped
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.respond import DnsTransport, size_limit
 from aspen.dns.answer.settings import DnsSettings
-from aspen.dns.server.dht_fallback import answer_with_lookups, uses_external_data
-from aspen.dns.server.forward import DatagramHandler, Defer, Receipt, Send, needs_node
-from aspen.dns.server.udp_answers import UdpAnswers
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.dns.wire.message import EDE_OTHER, ID_BYTES, add_option, extended_error, parse_query
 from aspen.limits import DNS_TCP_MESSAGE_BYTES
+from aspen.nameserver.dht_fallback import answer_with_lookups, uses_external_data
+from aspen.nameserver.forward import DatagramHandler, Defer, Receipt, Send, needs_node
+from aspen.nameserver.udp_answers import UdpAnswers
 
 _EDE_FROM_DHT: Final = extended_error(EDE_OTHER, "from the DHT, not replicated")
 
