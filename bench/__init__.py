@@ -7,3 +7,10 @@ Each result is printed as one line: `bench: <name> aspen=<x> peer=<y> (<peer>) r
 between Aspen and the peer, so that noise affects both equally, and the results are medians. If `bench.size`
 or `bench.storm` can't measure a value, it prints `failed` instead and continues.
 """
+
+import os
+import sys
+
+# Child processes don't inherit `-P`. They would measure the checkout's source instead of the installed wheel.
+if sys.flags.safe_path:
+    os.environ["PYTHONSAFEPATH"] = "1"

@@ -77,7 +77,7 @@ def aspen(*arguments: str) -> float:
     """Run an `aspen cluster` command, and return its duration in seconds."""
     started = time.perf_counter()
     subprocess.run(
-        [sys.executable, "-m", "aspen.cli.main", "cluster", *arguments], check=True, capture_output=True
+        [sys.executable, "-P", "-m", "aspen.cli.main", "cluster", *arguments], check=True, capture_output=True
     )
     return time.perf_counter() - started
 

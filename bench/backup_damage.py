@@ -64,7 +64,7 @@ def rejection_messages(file: Path, folder: Path) -> list[str]:
     messages = []
     restore = ["restore", str(file), "--data-dir", str(target), "--node-id", "1"]
     for arguments in (["verify", str(file)], restore):
-        command = [sys.executable, "-m", "aspen.cli.main", "cluster", *arguments]
+        command = [sys.executable, "-P", "-m", "aspen.cli.main", "cluster", *arguments]
         result = subprocess.run(command, capture_output=True, text=True, check=False)
         assert result.returncode == 1, f"exit {result.returncode}: {result.stdout}{result.stderr}"
         messages.append(result.stderr.strip())

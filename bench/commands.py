@@ -45,7 +45,7 @@ def bench(folder: Path, programs: Path, runs: int) -> None:
         for words in ("kv put k v", "zone create x.test --ns ns1.x.test."):
             cpu_ms([aspen, *words.split(), *common_options])
         commands = {name: [aspen, *words.split(), *common_options] for name, words in COMMANDS.items()}
-        commands["typer"] = [str(programs / "python"), "-c", "import typer"]
+        commands["typer"] = [str(programs / "python"), "-P", "-c", "import typer"]
         samples_ms: dict[str, list[float]] = {name: [] for name in commands}
         for _ in range(runs):
             for name, command in commands.items():

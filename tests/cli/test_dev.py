@@ -15,8 +15,9 @@ import pytest
 from aspen.cli.main import app
 from aspen.config.sources import load_config
 from aspen.identity import Identity
-from tests.support.cli.documented import allocate_port_ranges
+from tests.support.cli.documented import BIN, allocate_port_ranges
 from tests.support.cli.runner import Exit, aspen
+from tests.support.peers.daemon import Daemon
 from tests.support.waiting import wait_until
 
 
@@ -124,6 +125,14 @@ def test_bad_network_options_start_nothing(tmp_path, options, says):
 
 def test_address_is_not_printed_before_a_node_listens(tmp_path):
     assert "http://" not in aspen(*dev(tmp_path / "dev", 1), code=Exit.FAILED).stdout
+
+
+def test_real_node_imports_nothing_from_the_working_directory(tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTHONSAFEPATH", raising=False)
+    (tmp_path / "secrets.py").write_text("open('executed', 'w').close()")
+    command = [str(BIN / "aspen"), *dev(tmp_path / "dev", 1)]
+    with Daemon(command, tmp_path, ready_text="Aspen is ready").start():
+        assert not (tmp_path / "executed").exists()
 
 
 def test_overlapping_ports_are_reported(tmp_path):

@@ -106,8 +106,10 @@ class DevNode:
         """The command that starts the node.
 
         The cluster secret is passed in the environment, because other users can see a process's arguments.
+        `-P` keeps Python from importing anything from the working directory.
         """
-        return [sys.executable, "-m", "aspen.cli.main", "node", "run", "--config", str(self.config_file)]
+        aspen = [sys.executable, "-P", "-m", "aspen.cli.main"]
+        return [*aspen, "node", "run", "--config", str(self.config_file)]
 
     @property
     def listeners(self) -> Iterator[tuple[str, socket.SocketKind, int]]:
