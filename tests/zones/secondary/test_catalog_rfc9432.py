@@ -40,6 +40,7 @@ class Producer:
 
     node: NodeHandle
     address: str
+    other_address: str
 
     def __init__(self) -> None:
         self.catalogs: dict[str, list[str]] = {}
@@ -92,12 +93,19 @@ class Producer:
 
 @pytest.fixture
 async def producer(request, tmp_path, monkeypatch):
-    """The optional parameter is the node's `dns_server` settings."""
+    """The optional parameter is the node's `dns_server` settings.
+
+    Both of the primary's listeners outlive the node, which may connect to them for a refresh at any time.
+    """
     monkeypatch.setattr("aspen.zones.secondary.catalog_consumer.CatalogConsumer.interval_ms", 5)
     set_limit(monkeypatch, "WORK_RETRY_MS", 10)
     producer = Producer()
     dns_settings = getattr(request, "param", None)
-    async with scripted(producer.answer) as producer.address, real_node(tmp_path, dns=dns_settings) as node:
+    async with (
+        scripted(producer.answer) as producer.address,
+        scripted(producer.answer) as producer.other_address,
+        real_node(tmp_path, dns=dns_settings) as node,
+    ):
         producer.node = NodeHandle(node, zone_commands)
         yield producer
 
@@ -329,9 +337,9 @@ async def test_failed_member_is_retried(producer):
 
 async def test_members_get_the_new_primaries_of_their_catalog(producer):
     await producer.publish(members("a"))
-    async with scripted(producer.answer) as address:
-        await producer.send("POST", f"{CATALOG}/consumer", {"primaries": [address]})
-        await producer.zone_when("a.example", lambda zone: zone["secondary"]["primaries"] == [address])
+    address = producer.other_address
+    await producer.send("POST", f"{CATALOG}/consumer", {"primaries": [address]})
+    await producer.zone_when("a.example", lambda zone: zone["secondary"]["primaries"] == [address])
 
 
 @pytest.mark.parametrize("path", [CATALOG, f"{CATALOG}/consumer"], ids=["delete", "stop"])
@@ -350,17 +358,15 @@ async def test_namesake_catalog_leaves_earlier_members_alone(producer):
     earlier_address = producer.address
     await producer.send("DELETE", CATALOG)
     del producer.catalogs[CATALOG]
-    async with scripted(producer.answer) as producer.address:
-        await producer.publish(members("a", "c"), clashes=1, held=0)
-        for name in ("a.example", "b.example"):
-            zone = await producer.zone(name)
-            assert (zone["secondary"]["primaries"], zone.get("member_of")) == ([earlier_address], None)
-        for address in (earlier_address, producer.address):
-            await producer.send("POST", f"{CATALOG}/consumer", {"primaries": [address]})
-        await producer.zone_when(
-            "a.example", lambda zone: zone["secondary"]["primaries"] == [producer.address]
-        )
-        await producer.send("DELETE", f"{CATALOG}/consumer")
+    producer.address = producer.other_address
+    await producer.publish(members("a", "c"), clashes=1, held=0)
+    for name in ("a.example", "b.example"):
+        zone = await producer.zone(name)
+        assert (zone["secondary"]["primaries"], zone.get("member_of")) == ([earlier_address], None)
+    for address in (earlier_address, producer.address):
+        await producer.send("POST", f"{CATALOG}/consumer", {"primaries": [address]})
+    await producer.zone_when("a.example", lambda zone: zone["secondary"]["primaries"] == [producer.address])
+    await producer.send("DELETE", f"{CATALOG}/consumer")
 
 
 async def test_own_catalog_lists_members_but_not_their_catalog(producer):
