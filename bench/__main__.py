@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any, Final
 
 NAMES: Final = (
+    "mix",
     "relay",
     "storm",
     "renewals",

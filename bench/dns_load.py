@@ -30,8 +30,9 @@ class Figures:
     cpu_us: float
     """The server's user and system CPU time per answered query."""
     lost: float
-    """The fraction of queries that got no response."""
+    """The fraction of queries that got no response, or one of the `failure_rcodes` of their load."""
     p99_ms: float = 0.0
+    answered: int = 0
 
 
 @dataclass(frozen=True)
@@ -44,9 +45,12 @@ class Load:
     rcodes: tuple[str, ...] = ("NOERROR",)
     """The acceptable response codes."""
     options: tuple[str, ...] = ()
+    """Further options for dnsperf, which override the usual ones."""
+    failure_rcodes: tuple[str, ...] = ()
+    """The response codes of an overloaded server. These queries count as lost."""
 
 
-def dnsperf(server: Server, load: Load, seconds: int, *, qps: int = 0, latencies: bool = False) -> Figures:
+def dnsperf(server: Server, load: Load, seconds: float, *, qps: int = 0, latencies: bool = False) -> Figures:
     """Run dnsperf on `LOAD_CORE` with 20 clients and up to 200 queries in flight. `qps` limits the rate."""
     command = ["taskset", "-c", str(LOAD_CORE), "dnsperf", "-s", HOST, "-p", str(server.port)]
     command += ["-d", str(load.queries), "-l", str(seconds), "-c", "20", "-T", "1", "-q", "200"]
@@ -67,10 +71,11 @@ def dnsperf(server: Server, load: Load, seconds: int, *, qps: int = 0, latencies
             raise RuntimeError(f"unexpected output from dnsperf: {result.stdout[-2_000:]}")
         return float(match[1])
 
-    sent = read_number(r"Queries sent:\s+(\d+)")
-    completed = read_number(r"Queries completed:\s+(\d+)")
+    sent = read_number(r"(?:Queries|Updates) sent:\s+(\d+)")
     codes = re.search(r"Response codes:\s+(.*)", result.stdout)
-    if codes is None or set(re.findall(r"[A-Z]{4,}", codes[1])) - set(load.rcodes):
+    counts = dict(re.findall(r"(\w+) (\d+) \(", codes[1])) if codes else {}
+    answered = sum(int(count) for rcode, count in counts.items() if rcode in load.rcodes)
+    if not answered or counts.keys() - {*load.rcodes, *load.failure_rcodes}:
         raise RuntimeError(f"{server.name} sent unexpected response codes: {result.stdout[-2_000:]}")
     p99_ms = 0.0
     if latencies:
@@ -78,10 +83,24 @@ def dnsperf(server: Server, load: Load, seconds: int, *, qps: int = 0, latencies
             float(line.rsplit(None, 1)[1]) for line in result.stdout.splitlines() if line.startswith("> ")
         )
         p99_ms = times[len(times) * 99 // 100] * 1e3
-    lost = read_number(r"Queries lost:\s+(\d+)") / sent
+    lost = 1 - answered / sent
     if lost > 0.001:
         print(f"# {server.name}: {lost:.2%} of {sent:.0f} queries lost")
-    return Figures(read_number(r"Queries per second:\s+([\d.]+)"), spent / completed * 1e6, lost, p99_ms)
+    took_s = read_number(r"Run time \(s\):\s+([\d.]+)")
+    return Figures(answered / took_s, spent / answered * 1e6, lost, p99_ms, answered)
+
+
+def h2load(server: Server, urls: Path, requests: int) -> Figures:
+    """Send GET requests over HTTP/2 from `LOAD_CORE`, with 10 in flight on each of 10 connections."""
+    command = ["taskset", "-c", str(LOAD_CORE), "h2load", "-c", "10", "-m", "10"]
+    before = cpu_s(server.pids)
+    output = subprocess.check_output([*command, "-n", str(requests), "-i", str(urls)], text=True)
+    spent = cpu_s(server.pids) - before
+    match = re.search(r"(?P<rate>[\d.]+) req/s.*status codes: (?P<answered>[1-9]\d*) 2xx", output, re.DOTALL)
+    if match is None:
+        raise RuntimeError(f"{server.name} answered no request of h2load: {output[-2_000:]}")
+    answered = int(match["answered"])
+    return Figures(float(match["rate"]), spent / answered * 1e6, 1 - answered / requests, answered=answered)
 
 
 def hot_queries(path: Path, keys: Sequence[bytes]) -> Load:

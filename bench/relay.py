@@ -29,6 +29,7 @@ from bench.traffic import (
     ASPEN,
     BASELINE,
     IROH,
+    LINE_STARTS,
     UTLS,
     Certificate,
     Generator,
@@ -40,8 +41,6 @@ from bench.traffic import (
     https_port,
 )
 from bench.workers import extrapolated_rps, front_end_workers
-
-LINE_STARTS: Final = {ASPEN: "bench: ", UTLS: "bench: utls_", BASELINE: "# baseline: "}
 
 CLIENTS: Final = 64
 RENEWAL_CLIENTS: Final = 1_024

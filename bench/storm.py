@@ -37,10 +37,11 @@ import dns.exception
 from bench import peers
 from bench.dns_servers import ORIGIN, cpu_s
 from bench.nodes import HOST, Published, dns_query, http_request, sign, texts
-from bench.relay import LINE_STARTS, Figures, Relay, report
+from bench.relay import Figures, Relay, report
 from bench.traffic import (
     ASPEN,
     IROH,
+    LINE_STARTS,
     Certificate,
     Generator,
     Installation,

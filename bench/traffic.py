@@ -31,6 +31,7 @@ ASPEN: Final = "aspen"
 UTLS: Final = "utls"
 BASELINE: Final = "baseline"
 IROH: Final = "iroh-dns-server"
+LINE_STARTS: Final = {ASPEN: "bench: ", UTLS: "bench: utls_", BASELINE: "# baseline: "}
 
 SOURCE: Final = Path(__file__).with_name("publisher")
 SERVER_NAME: Final = "localhost"
@@ -162,7 +163,7 @@ class Installation:
 
     program: Path
     workers: int | None
-    """The number of front-end workers, or None for a version that has none."""
+    """The number of front-end workers, or None to leave it unset, as a version without them requires."""
     utls: bool = False
 
     @classmethod
@@ -282,6 +283,10 @@ def add_installation_options(parser: argparse.ArgumentParser) -> None:
 def add_comparison_options(parser: argparse.ArgumentParser) -> None:
     add_installation_options(parser)
     parser.add_argument("--utls", action="store_true", help="also measure with utls, which must be installed")
+    add_baseline_option(parser)
+
+
+def add_baseline_option(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--baseline", type=aspen_program, metavar="VENV", help="also measure this installation"
     )
