@@ -193,8 +193,8 @@ class Installation:
 
 
 def _evaluate(program: Path, code: str) -> str:
-    """Runs code with the Python of an `aspen` command, and returns its output."""
-    return subprocess.check_output([program.resolve().with_name("python"), "-P", "-c", code], text=True)
+    """Runs code with the Python of an `aspen` command, ignoring `PYTHONPATH`, and returns its output."""
+    return subprocess.check_output([program.resolve().with_name("python"), "-I", "-c", code], text=True)
 
 
 class InstalledNode(NodeProcess):

@@ -9,6 +9,7 @@ from bench import mix
 from bench.__main__ import figure
 from bench.dns_load import LOAD_CORE, SERVER_CORE, Figures
 from bench.mix_traffic import MIX, Traffic
+from bench.traffic import Installation
 from tests.support import REPOSITORY
 from tests.support.programs import require
 
@@ -42,6 +43,13 @@ def test_selected_rows_start_with_the_mix(capsys):
 def test_table_shows_the_inverted_ratio_and_failures():
     line = mix.table_line(mix.ROWS[0], Figures(25_000, 40, lost=0.75), Figures(100_000, 8, lost=0))
     assert line == "| `mix` | The mix | 40.0 | Knot 8.0 | 0.20 | 25,000 (75 % fail) | 100,000 |"
+
+
+def test_pythonpath_does_not_replace_the_measured_installation(tmp_path, monkeypatch):
+    (tmp_path / "aspen").mkdir()
+    (tmp_path / "aspen/__init__.py").touch()
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    assert Installation(mix.parse_options([]).aspen, workers=None).tree != tmp_path
 
 
 def test_performance_page_has_every_row():
