@@ -7,8 +7,8 @@
 | key `aspen/checks/decisions/<service>` | the state of each address, and recent changes | the leader |
 | key `aspen/services/<service>/<id>` | the address as an instance, without a lease | the leader |
 
-Ballots and decisions are keys rather than settings, because a change to a setting empties the response caches
-of the DNS workers. `CheckStore.manages` tells the key-value routes which keys to protect from scoped tokens.
+Ballots and decisions are keys rather than settings, because a change to a setting makes the DNS workers check
+their caches. `CheckStore.manages` tells the key-value routes which keys to protect from scoped tokens.
 """
 
 from __future__ import annotations

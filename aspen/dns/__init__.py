@@ -6,6 +6,7 @@
 - `formats`: readers for zone files and other input to an import.
 - `dnssec`: keys, signing, denial of existence and verification.
 - `answer`: the sans-IO pipeline that turns a query into a reply.
+- `cache`: reuses the pipeline's replies.
 - `client`: a small client for querying other DNS servers.
 - `resolvers`: queries recursive resolvers, with failover between them.
 

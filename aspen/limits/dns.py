@@ -49,15 +49,15 @@ DOH_MAX_AGE_S: Final = 604_800
 # --- TCP ---
 
 # The maximum number of open connections, in total and per client.
-DNS_TCP_CONNECTIONS: Final = 1_024
-DNS_TCP_CONNECTIONS_PER_CLIENT: Final = 64
+DNS_TCP_CONNECTIONS: int = 1_024
+DNS_TCP_CONNECTIONS_PER_CLIENT: int = 64
 # An idle connection is closed after this time.
-DNS_TCP_IDLE_MS: Final = 10_000
+DNS_TCP_IDLE_MS: int = 10_000
 # A message must arrive completely within this time after its first byte.
-DNS_TCP_READ_MS: Final = 5_000
+DNS_TCP_READ_MS: int = 5_000
 # A client that doesn't read its replies for this long is disconnected. Even steady reading shows only in
 # steps, because the client's kernel reopens its window by about 100 KB at a time.
-DNS_TCP_WRITE_MS: Final = 30_000
+DNS_TCP_WRITE_MS: int = 30_000
 # The kernel is asked whether it has sent the end of a transfer at intervals that double within this range.
 DNS_TCP_SENT_POLL_MIN_MS: Final = 1
 DNS_TCP_SENT_POLL_MAX_MS: Final = 250
@@ -68,33 +68,23 @@ DNS_TCP_PIPELINE: Final = 128
 # The maximum number of concurrent slow requests, such as transfers and updates, on one connection.
 DNS_TCP_DEFERRED: Final = 16
 
-# --- Caches in each UDP worker ---
+# --- Caches in each process that answers queries ---
 
-# The capacity of the reply cache. A full cache typically uses 20 MB, and never more than 45 MB.
-DNS_CACHE_ENTRIES: Final = 65_536
-# A reply is not cached if the combined size of the query and the reply exceeds this.
-DNS_CACHE_ENTRY_BYTES: Final = 512
-# The capacity of the separate cache for truncated replies.
-DNS_CACHE_TRUNCATED: Final = 1_024
-# When the reply cache has a low hit rate, a worker bypasses it for a number of ticks (`DNS_TICK_MS`). Only
-# ticks with heavy traffic count. The number starts at the minimum, and doubles up to the maximum each time
-# that the worker tries the cache again and the hit rate is still low.
-DNS_CACHE_BYPASS_MIN_TICKS: Final = 10
-DNS_CACHE_BYPASS_MAX_TICKS: Final = 60
-# The maximum age of a cached reply, even if its data hasn't changed.
+# The memory of the reply cache, which has room for about 65,000 unsigned replies.
+DNS_CACHE_BYTES: int = 28 * 1_048_576
+# A larger reply is not cached.
+DNS_CACHE_ENTRY_BYTES: Final = 16_384
+# A full cache readily replaces a reply that hasn't been used for this long.
+DNS_CACHE_IDLE_S: Final = 10
+# A UDP worker reads the packets and keys behind its cached replies again after this time.
 DNS_CACHE_LIFE_MS: Final = 5_000
 # The size of the ring buffer that notifies workers of changed pkarr packets. If it overflows, the workers
-# clear their caches.
+# read all packets again.
 DNS_CHANGE_RING_SIZE: Final = 4_096
-# The maximum number of prebuilt reply templates. Queries of the same shape share one template.
-DNS_TEMPLATES: Final = 1_024
-# The maximum number of cached DNSSEC denial-of-existence proofs.
-DNS_PROOFS: Final = 16_384
-# The maximum number of cached zone lookups. Names with the same parent share one entry.
-DNS_ZONE_LOOKUPS: Final = 16_384
-# A worker keeps templates and a reply cache for this many combinations of views, besides those for clients
-# without a view. The caches share `DNS_CACHE_ENTRIES`. Further combinations are answered by the pipeline.
-DNS_CACHED_VIEWS: Final = 16
+# The maximum number of zones and parent names that the reply cache remembers. A zone counts twice.
+DNS_ZONE_LOOKUPS: Final = 24_576
+# The maximum number of Client Subnet options whose views are remembered.
+DNS_CACHED_SUBNETS: Final = 4_096
 # A worker keeps the names of a variant in memory once it has had this many lookups for each of its records.
 DNS_INDEX_LOOKUPS_PER_RECORD: int = 8
 # The maximum size of such a variant, because the worker answers nothing while it reads the names.
@@ -316,7 +306,7 @@ assert DNS_CHANGE_RING_SIZE % 4 == 0  # The status page works with halves and qu
 # A full report fits in a message, and so do the filters of all watches.
 assert QUERY_REPORT_SAMPLES * (QUERY_WATCH_REPLY_BYTES + DNS_NAME_BYTES + 128) < QUERY_MESSAGE_BYTES
 assert QUERY_WATCHES * (QUERY_FILTER_BYTES + 1_024) < QUERY_MESSAGE_BYTES
-assert DNS_ZONE_LOOKUPS > ZONES  # The cache has room for every zone.
+assert DNS_ZONE_LOOKUPS > 2 * ZONES  # The cache has room for every zone.
 assert DNS_COOKIE_RENEW_S < DNS_COOKIE_LIFE_S
 assert PKARR_PAYLOAD_BYTES == 1_072 < DNS_TCP_MESSAGE_BYTES
 assert DOQ_STREAM_BYTES == 2 + DNS_TCP_MESSAGE_BYTES < DOQ_WINDOW_BYTES

@@ -109,9 +109,6 @@ DNSSEC_ONLINE_CACHE_RECORDS: Final = 16
 # The TTL of answers from a pkarr origin (a domain that serves pkarr packets) is capped at this value.
 DNSSEC_ONLINE_MAX_TTL_S: Final = 86_400
 
-# Each UDP worker caches this many signed replies with their pkarr packets, which use at most 15 MB.
-DNSSEC_ONLINE_REPLIES: Final = 16_384
-
 # Each process creates at most this many signatures per second for UDP. Beyond that, clients must use TCP.
 DNSSEC_ONLINE_PER_S: Final = 2_000
 

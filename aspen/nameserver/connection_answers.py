@@ -17,10 +17,11 @@ import structlog
 
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.networks import UNKNOWN_ADDRESS, unmapped
-from aspen.dns.answer.respond import AnswerContext, DnsTransport, answer, error_reply, servfail
+from aspen.dns.answer.respond import DnsTransport, error_reply, servfail
 from aspen.dns.answer.response_stats import ResponseTally
-from aspen.dns.wire.cookies import Cookie, CookieMaker, add_cookie, extract_cookie
-from aspen.dns.wire.message import with_recursion_available
+from aspen.dns.cache.responder import Outcome, Responder
+from aspen.dns.wire.cookies import Cookie, CookieMaker, add_cookie, extract_cookie, may_have_cookie
+from aspen.dns.wire.message import Query, parse_ordinary_query, with_recursion_available
 from aspen.dns.wire.padding import PADDING, option_codes, padded
 from aspen.errors import DnsWireError
 from aspen.limits import DNS_FAILURE_LOG_MS, DNS_TCP_MESSAGE_BYTES
@@ -44,13 +45,14 @@ class Padding(Enum):
 
 
 class MessageAnswers:
-    """Answers queries with cookies, padding and metrics. `context` may be replaced at any time."""
+    """Answers queries with cookies, padding and metrics."""
 
     def __init__(
-        self, context: AnswerContext, padding: Padding = Padding.NONE, *, defer: Defer | None = None
+        self, responder: Responder, padding: Padding = Padding.NONE, *, defer: Defer | None = None
     ) -> None:
         """`defer` handles the messages that can't be answered immediately."""
-        self.context = context
+        self._responder = responder
+        self.context = responder.context
         self.padding = padding
         self.defer = defer
         self.upstream: UpstreamAnswers | None = None
@@ -69,6 +71,8 @@ class MessageAnswers:
         """The same for the replies of `upstream`."""
         self.on_deferred_answer: Callable[[bytes, bytes], None] | None = None
         """The same for the first message of each response of `defer`."""
+        self._batch: list[bytes] = []
+        """The replies that `on_answer` hasn't received yet."""
         self._failure_logged_at = -float("inf")
 
     def answer(self, query_untrusted: bytes, client: bytes = UNKNOWN_ADDRESS) -> bytes | None:
@@ -76,48 +80,72 @@ class MessageAnswers:
 
         Return None if the message must be ignored or deferred. `must_defer` distinguishes the two cases.
         """
+        try:
+            return self.answer_in_batch(query_untrusted, parse_ordinary_query(query_untrusted), client)
+        finally:
+            self.end_batch(client)
+
+    def answer_in_batch(self, query_untrusted: bytes, parsed: Query | None, client: bytes) -> bytes | None:
+        """Like `answer`, but keep the snapshot for the client's next query. Call `end_batch` after the last.
+
+        `parsed` is the result of `parse_ordinary_query`.
+        """
         started_ns = time.perf_counter_ns()
         has_upstream = self._upstream_for(query_untrusted, client) is not None
-        reply = self._answer(query_untrusted, client, has_upstream)
+        reply = self._answer(query_untrusted, parsed, client, has_upstream)
         if reply is None:
             return None
         if has_upstream:
             reply = with_recursion_available(reply)
-        reply = self.pad(query_untrusted, reply)
+        reply = self._pad(query_untrusted, parsed, reply)
         self._record_latency(reply, started_ns)
-        if self.on_answer is not None:
-            self.on_answer(client, reply)
+        self._batch.append(reply)
         return reply
+
+    def end_batch(self, client: bytes) -> None:
+        self._responder.end_batch()  # This comes first, because the callback may take a snapshot of its own.
+        replies = self._batch
+        self._batch = []
+        if self.on_answer is not None:
+            for reply in replies:
+                self.on_answer(client, reply)
 
     def _record_latency(self, reply: bytes, started_ns: int) -> None:
         elapsed_ns = time.perf_counter_ns() - started_ns
         rcode = self.tally.record(reply, elapsed_ns)
-        self.slow_log.record("dns", elapsed_ns / 1e9, rcode=rcode, size=len(reply))
+        if (elapsed_s := elapsed_ns / 1e9) >= self.slow_log.threshold_s:
+            self.slow_log.record("dns", elapsed_s, rcode=rcode, size=len(reply))
 
     def _upstream_for(self, query_untrusted: bytes, client: bytes) -> UpstreamAnswers | None:
-        return self.upstream if may_ask_upstream(self.context.policy, query_untrusted, client) else None
-
-    def _take_cookie(self, query_untrusted: bytes, client: bytes) -> Cookie | None:
-        """Raises `DnsWireError` if the query has a malformed cookie."""
-        maker = self.cookies()
-        if maker is None or client == UNKNOWN_ADDRESS:
+        if self.upstream is None or not may_ask_upstream(self.context.policy, query_untrusted, client):
             return None
-        return extract_cookie(query_untrusted, unmapped(client), int(time.time()), maker)
+        return self.upstream
 
-    def _answer(self, query_untrusted: bytes, client: bytes, has_upstream: bool) -> bytes | None:
-        """Like `answer`, but without padding and metrics."""
+    def _take_cookie(self, query_untrusted: bytes, parsed: Query | None, client: bytes) -> Cookie | None:
+        """Raises `DnsWireError` if the query has a malformed cookie."""
+        if not may_have_cookie(parsed) or client == UNKNOWN_ADDRESS or (maker := self.cookies()) is None:
+            return None
+        return extract_cookie(query_untrusted, unmapped(client), int(time.time()), maker, parsed)
+
+    def _answer(
+        self, query_untrusted: bytes, parsed: Query | None, client: bytes, has_upstream: bool
+    ) -> bytes | None:
+        """Like `answer_in_batch`, but without padding and metrics."""
         self.must_defer = False
         reply: bytes | None
         try:
-            cookie = self._take_cookie(query_untrusted, client)
-            if cookie is None:
-                reply = self._run_pipeline(query_untrusted, client, has_upstream)
-            elif cookie.reply is not None:
-                reply = cookie.reply
-            else:
-                reply = self._run_pipeline(cookie.stripped_query, client, has_upstream)
-                if reply is not None:
-                    reply = add_cookie(reply, cookie.value, DNS_TCP_MESSAGE_BYTES)
+            cookie = self._take_cookie(query_untrusted, parsed, client)
+            if cookie is not None and cookie.reply is not None:
+                return cookie.reply
+            reply = self._responder.answer(query_untrusted, parsed, DnsTransport.TCP, client, has_upstream)
+            outcome = self._responder.outcome
+            if outcome is Outcome.NEEDS_RESOLVER or (
+                outcome is Outcome.NEEDS_BARRIER and self.defer is not None
+            ):
+                self.must_defer = True
+                return None
+            if cookie is not None and reply is not None:
+                reply = add_cookie(reply, cookie.value, DNS_TCP_MESSAGE_BYTES)
         except DnsWireError as error:
             reply = error_reply(query_untrusted, error.rcode)
         except UnknownKey:
@@ -134,17 +162,6 @@ class MessageAnswers:
                 log_internal_error(log, "replica_unreadable", error=repr(error))
             reply = servfail(query_untrusted)
         return reply
-
-    def _run_pipeline(self, query_untrusted: bytes, client: bytes, has_upstream: bool) -> bytes | None:
-        """Like `_answer`, but for a query whose cookie has been removed."""
-        result = answer(query_untrusted, self.context, DnsTransport.TCP, client, has_upstream=has_upstream)
-        if result is None:
-            return None
-        needs_read_barrier = result.consistency != "stale"
-        if result.upstream_name or (needs_read_barrier and self.defer is not None):
-            self.must_defer = True
-            return None
-        return result.message
 
     async def answer_with_wait(self, query_untrusted: bytes, client: bytes, peer: Any) -> bytes | None:
         """Like `answer`, but run the deferred handler if necessary. `peer` is the client's socket address."""
@@ -180,13 +197,13 @@ class MessageAnswers:
                 self._record_latency(message, started_ns)
                 if upstream is None and self.on_deferred_answer is not None:
                     self.on_deferred_answer(client, message)
-            await send(self.pad(query_untrusted, message))
+            await send(self._pad(query_untrusted, None, message))
 
         if upstream is None:
             assert self.defer is not None  # Without a handler, nothing is deferred.
             return await self.defer(query_untrusted, peer, pad_and_send)
         reply = await upstream.answer(query_untrusted, client, peer, DnsTransport.TCP)
-        cookie = self._take_cookie(query_untrusted, client)
+        cookie = self._take_cookie(query_untrusted, None, client)
         if cookie is not None:
             reply = reply._replace(message=add_cookie(reply.message, cookie.value, DNS_TCP_MESSAGE_BYTES))
         if self.on_upstream_answer is not None:
@@ -194,10 +211,15 @@ class MessageAnswers:
         await pad_and_send(reply.message)
         return None
 
-    def pad(self, query_untrusted: bytes, reply: bytes) -> bytes:
+    def _pad(self, query_untrusted: bytes, parsed: Query | None, reply: bytes) -> bytes:
         """Pad the reply if the padding policy requires it."""
-        if self.padding is not Padding.NONE:
+        if self.padding is Padding.NONE:
+            return reply
+        if parsed is None:
             codes = option_codes(query_untrusted)
-            if codes is not None and (self.padding is Padding.ALWAYS or PADDING in codes):
-                return padded(reply)
-        return reply
+            has_edns = codes is not None
+            is_requested = codes is not None and PADDING in codes
+        else:
+            has_edns = parsed.edns is not None
+            is_requested = parsed.edns is not None and parsed.edns.has_option(PADDING)
+        return padded(reply) if is_requested or (has_edns and self.padding is Padding.ALWAYS) else reply

@@ -6,7 +6,7 @@ allocated once, in one memory area that consists of five arrays with one element
     payload slots | client addresses | control messages | struct mmsghdr | struct iovec
 
 The kernel writes each query into a slot and fills in the client's address. The server writes the reply over
-the query, keeping the ID, and sends it with the same `mmsghdr`, so no addresses have to be parsed or copied.
+the query, and sends it with the same `mmsghdr`, so no addresses have to be parsed or copied.
 
 A reply must come from the address that the query was sent to. On a socket bound to a wildcard address, the
 kernel reports that address in a control message (IP_PKTINFO, or RFC 3542 §6.1 for IPv6), and passing the
@@ -72,10 +72,9 @@ _MSG_WAITFORONE: Final = 0x10000
 _CLOSED_ERRNOS: Final = frozenset({errno.EBADF, errno.ENOTSOCK})
 
 _libc: Final[Any] = ctypes.CDLL(None, use_errno=True)
+# These take only integers and pointers, and declaring their `argtypes` would double the cost of a call.
 _recvmmsg: Final[Any] = _libc.recvmmsg
-_recvmmsg.argtypes = (ctypes.c_int, ctypes.c_void_p, ctypes.c_uint, ctypes.c_int, ctypes.c_void_p)
 _sendmmsg: Final[Any] = _libc.sendmmsg
-_sendmmsg.argtypes = (ctypes.c_int, ctypes.c_void_p, ctypes.c_uint, ctypes.c_int)
 
 
 class Datagrams:
@@ -87,6 +86,8 @@ class Datagrams:
         self._proxies = Proxies(Networks(proxy_from)) if proxy_from else None
         self._proxied_clients: dict[int, tuple[bytes, int]] = {}
         """The client's packed address and port, for each slot of this batch that came from a proxy."""
+        self._addresses = b""
+        """A copy of the batch's socket addresses, which is faster to slice than the memory area."""
         self._descriptor = sock.fileno()
         self._is_v6 = sock.family == socket.AF_INET6
         self._is_wildcard = is_wildcard(sock)
@@ -98,8 +99,12 @@ class Datagrams:
         end = iovecs_offset + count * _IOVEC.size
         area = mmap.mmap(-1, end)  # Anonymous memory, whose address never changes.
         self.area = area
-        base = ctypes.addressof(ctypes.c_char.from_buffer(area))
-        self._headers_address = base + headers_offset
+        first_byte = ctypes.c_char.from_buffer(area)
+        self._headers: list[object] = [
+            ctypes.byref(first_byte, headers_offset + slot * _MMSGHDR.size) for slot in range(count)
+        ]
+        """A pointer to each slot's `mmsghdr`."""
+        base = ctypes.addressof(first_byte)
         for slot in range(count):
             iovec = iovecs_offset + slot * _IOVEC.size
             _IOVEC.pack_into(area, iovec, base + slot * SLOT_BYTES, SLOT_BYTES)
@@ -124,7 +129,7 @@ class Datagrams:
         msg_len_index = struct.calcsize(_MSGHDR_FORMAT) // _UINT_BYTES
         self._sizes = header_words[msg_len_index :: _MMSGHDR.size // _UINT_BYTES]
         self.reply_sizes = view[iovecs_offset:end].cast("L")[1::2]
-        """The length of the reply in each slot, including the ID. The caller must set it before `send`."""
+        """The length of the reply in each slot."""
 
     def receive(self) -> list[int]:
         """Block until a datagram arrives, receive a batch, and return the size of the datagram in each slot.
@@ -132,7 +137,7 @@ class Datagrams:
         The list is empty after a socket timeout or a signal. Raises `OSError` if the socket is closed.
         """
         self._live_headers[:] = self._initial_headers
-        count: int = _recvmmsg(self._descriptor, self._headers_address, DNS_UDP_BATCH, _MSG_WAITFORONE, None)
+        count: int = _recvmmsg(self._descriptor, self._headers[0], DNS_UDP_BATCH, _MSG_WAITFORONE, None)
         if count < 0:
             if ctypes.get_errno() in _CLOSED_ERRNOS:
                 raise _last_error()
@@ -140,6 +145,7 @@ class Datagrams:
         if self._is_wildcard:
             for slot in range(count):
                 self._clear_interface(slot)
+        self._addresses = self.area[self._addresses_offset : self._addresses_offset + count * _SOCKADDR_BYTES]
         sizes: list[int] = self._sizes[:count].tolist()
         if self._proxies is not None:
             self._remove_proxy_headers(self._proxies, sizes)
@@ -168,6 +174,15 @@ class Datagrams:
             self.area.move(start, start + header.size, sizes[slot])
             self._proxied_clients[slot] = (client_address(header, sender), header.port)
 
+    def query(self, slot: int, size: int) -> bytes:
+        start = slot * SLOT_BYTES
+        return self.area[start : start + size]
+
+    def set_reply(self, slot: int, reply: bytes) -> None:
+        start = slot * SLOT_BYTES
+        self.area[start : start + len(reply)] = reply
+        self.reply_sizes[slot] = len(reply)
+
     def send(self, first: int, end: int) -> int:
         """Send the replies in slots `first` to `end - 1`, and return how many the kernel rejected.
 
@@ -175,9 +190,7 @@ class Datagrams:
         """
         rejected = 0
         while first < end:
-            sent: int = _sendmmsg(
-                self._descriptor, self._headers_address + first * _MMSGHDR.size, end - first, 0
-            )
+            sent: int = _sendmmsg(self._descriptor, self._headers[first], end - first, 0)
             if sent < 0:
                 code = ctypes.get_errno()
                 if code in _CLOSED_ERRNOS:
@@ -207,10 +220,10 @@ class Datagrams:
 
     def _sender(self, slot: int) -> bytes:
         """Return the packed source address of a slot's datagram."""
-        offset = self._addresses_offset + slot * _SOCKADDR_BYTES
+        offset = slot * _SOCKADDR_BYTES
         if self._is_v6:
-            return unmapped(self.area[offset + _V6_ADDRESS_START : offset + _V6_ADDRESS_END])
-        return self.area[offset + _V4_ADDRESS_START : offset + _V4_ADDRESS_END]
+            return unmapped(self._addresses[offset + _V6_ADDRESS_START : offset + _V6_ADDRESS_END])
+        return self._addresses[offset + _V4_ADDRESS_START : offset + _V4_ADDRESS_END]
 
     def copy_for_forwarding(self, slot: int, size: int) -> ForwardedDatagram:
         """Copy a query and its addresses out of a slot, so that the node process can answer it."""
@@ -245,7 +258,7 @@ class Datagrams:
                         self.area[pktinfo_start : pktinfo_start + _V4_PKTINFO_BYTES],
                     )
                 ]
-        query = self.area[slot * SLOT_BYTES : slot * SLOT_BYTES + size]
+        query = self.query(slot, size)
         if slot in self._proxied_clients:
             address, client_port = self._proxied_clients[slot]
             client = socket_address(address, client_port)

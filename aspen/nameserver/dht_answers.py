@@ -10,11 +10,11 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from aspen.base.networks import packed_address, unmapped
-from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.respond import DnsTransport, size_limit
 from aspen.dns.answer.settings import DnsSettings
+from aspen.dns.cache.responder import Responder
 from aspen.dns.wire.cookies import CookieMaker
-from aspen.dns.wire.message import EDE_OTHER, ID_BYTES, add_option, extended_error, parse_query
+from aspen.dns.wire.message import EDE_OTHER, add_option, extended_error, parse_query
 from aspen.limits import DNS_TCP_MESSAGE_BYTES
 from aspen.nameserver.dht_fallback import answer_with_lookups, uses_external_data
 from aspen.nameserver.forward import DatagramHandler, Defer, Receipt, Send, needs_node
@@ -49,18 +49,16 @@ class DhtAnswers:
 
     def __init__(
         self,
-        context: AnswerContext,
+        responder: Responder,
         settings: DnsSettings,
         cookies: Callable[[], CookieMaker | None],
         other_handler: DatagramHandler,
     ) -> None:
-        """`context` must read from a `FallbackPacketSource`.
+        """`responder` must read from a `FallbackPacketSource`.
 
         `other_handler` answers the datagrams that workers forward for other reasons, such as dynamic updates.
         """
-        self.answers = UdpAnswers(
-            context, policy=settings.cookies, caching=False, forwards=True, raises_unknown_key=True
-        )
+        self.answers = UdpAnswers(responder, policy=settings.cookies, forwards=True, raises_unknown_key=True)
         self._cookies = cookies
         self._other_handler = other_handler
 
@@ -73,9 +71,7 @@ class DhtAnswers:
                 return await self._other_handler(query_untrusted, client)
             answers.use_cookies(self._cookies())
             reply = answers.reply_to(query_untrusted, unmapped(packed_address(client)))
-            if reply is not None:
-                reply = query_untrusted[:ID_BYTES] + reply
-            elif answers.must_forward:  # The query needs a read barrier.
+            if answers.must_forward:  # The query needs a read barrier.
                 reply = await self._other_handler(query_untrusted, client)
             if reply is None or not uses_external_data():
                 return reply

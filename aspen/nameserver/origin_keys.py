@@ -53,8 +53,8 @@ class ReceivedKeys:
         self._signed_origins: frozenset[bytes] = frozenset()
         self._keys: dict[bytes, ZoneKeys] = {}
 
-    def update(self, signed: frozenset[bytes]) -> bool:
-        """Receive pending keys, and start signing for the `signed` origins. Return True after any change."""
+    def update(self, signed: frozenset[bytes]) -> None:
+        """Receive pending keys, and start signing for the `signed` origins."""
         has_changed = signed != self._signed_origins
         self._signed_origins = signed
         with suppress(OSError):  # BlockingIOError means that there are no more messages.
@@ -67,7 +67,6 @@ class ReceivedKeys:
                 has_changed = True
         if has_changed:
             self._online.replace({origin: self._keys.get(origin) for origin in signed})
-        return has_changed
 
 
 @dataclass
@@ -83,12 +82,12 @@ class OriginKeys:
     messages: tuple[bytes, ...] = field(default=(), repr=False)
     """The encoded keys to send to the UDP workers."""
 
-    def reload(self) -> bool:
-        """Reload the keys and start signing with them. Return True if anything changed."""
+    def reload(self) -> None:
+        """Reload the keys and start signing with them."""
         signed = signed_origins(self._settings).intersection(self._origins)
         keys_by_origin = {origin: self._try_load_keys(origin) for origin in signed}
         if keys_by_origin == self._current_keys:
-            return False
+            return
         self._current_keys = keys_by_origin
         for origin, keys in keys_by_origin.items():
             if keys is None:
@@ -100,7 +99,6 @@ class OriginKeys:
         self._online.replace(keys_by_origin)
         rings = [(origin, keys.ring) for origin, keys in keys_by_origin.items() if keys is not None]
         self.messages = tuple(map(msgspec.msgpack.encode, rings))
-        return True
 
     def _try_load_keys(self, origin: bytes) -> ZoneKeys | None:
         try:

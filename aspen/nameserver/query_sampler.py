@@ -24,7 +24,6 @@ from aspen.dns.answer.views import ViewNames, ViewTable
 from aspen.dns.wire.message import (
     AXFR,
     FLAGS_OFFSET,
-    ID_BYTES,
     IXFR,
     OPCODE_MASK,
     QDCOUNT_OFFSET,
@@ -165,7 +164,7 @@ class _Matcher:
     def _has_rcode(self, reply: bytes) -> bool:
         if (reply[RCODE_OFFSET] ^ self._rcode) & RCODE_MASK:
             return False
-        return response_code(reply[ID_BYTES:]) == self._rcode
+        return response_code(reply) == self._rcode
 
     def _has_client(self, client: bytes) -> bool:
         return len(client) == len(self._first_client) and self._first_client <= client <= self._last_client
@@ -358,7 +357,7 @@ class QuerySampler:
         subnet = echoed_subnet(reply) if self._has_subnets else None
         name = reply[HEADER_BYTES:name_end]
         qtype = _qtype(reply, name_end)
-        rcode = response_code(reply[ID_BYTES:])
+        rcode = response_code(reply)
         return Sample(transport, client, subnet, key, is_forwarded, name, qtype, rcode, len(reply), weight)
 
     def _add_match(self, matcher: _Matcher, reply: bytes, sample: Sample) -> None:

@@ -27,7 +27,8 @@ from aspen.base.progress_timer import ProgressTimer, watch_reader
 from aspen.base.ratelimit import client_key
 from aspen.base.send_queue import send_queue_bytes, tcp_info
 from aspen.base.tasks import poll_until
-from aspen.dns.answer.respond import AnswerContext
+from aspen.dns.cache.responder import Responder
+from aspen.dns.wire.message import parse_ordinary_query
 from aspen.nameserver.connection_answers import MessageAnswers, Padding
 from aspen.nameserver.forward import CONNECTION_CLOSED, STOPPED_READING, Defer, Receipt, needs_deferring
 from aspen.tcp.acceptor import Acceptor
@@ -47,7 +48,7 @@ class TcpServer(MessageAnswers):
 
     def __init__(
         self,
-        context: AnswerContext,
+        responder: Responder,
         *,
         defer: Defer | None = None,
         encrypted: bool = False,
@@ -57,7 +58,7 @@ class TcpServer(MessageAnswers):
 
         Set `encrypted` if the connections use TLS. This enables padding, and makes EOF close the connection.
         """
-        super().__init__(context, Padding.IF_REQUESTED if encrypted else Padding.NONE, defer=defer)
+        super().__init__(responder, Padding.IF_REQUESTED if encrypted else Padding.NONE, defer=defer)
         self.encrypted = encrypted
         self.connections: ConnectionPool[_Connection] = ConnectionPool(
             limits.DNS_TCP_CONNECTIONS, limits.DNS_TCP_CONNECTIONS_PER_CLIENT
@@ -69,7 +70,7 @@ class TcpServer(MessageAnswers):
         return self._acceptor.start(sock)
 
     def new_connection(self) -> asyncio.Protocol:
-        return _Connection(self)
+        return cast(asyncio.Protocol, _Connection(self))
 
     async def drain(self) -> None:
         """Take no more requests, and wait until those in progress have been answered."""
@@ -84,8 +85,8 @@ class TcpServer(MessageAnswers):
             connection.transport.abort()
 
 
-class _Connection(asyncio.Protocol):
-    """A client connection.
+class _Connection:
+    """A client connection. It implements `asyncio.Protocol`, from which a compiled class can't inherit.
 
     A connection is always waiting for the client to do one of three things: start a query, finish sending a
     query, or read its replies. `_deadline` ends the first two waits. The third has no fixed length, because
@@ -192,7 +193,10 @@ class _Connection(asyncio.Protocol):
         if self._next_batch is not None:
             self._next_batch.cancel()
             self._next_batch = None
-        replies, consumed, all_were_queries = self._process_buffer()
+        try:
+            replies, consumed, all_were_queries = self._process_buffer()
+        finally:
+            self._server.end_batch(self._address)
         del self._received[:consumed]
         if replies:
             self._write(b"".join(replies))  # This may call `pause_writing`.
@@ -230,8 +234,9 @@ class _Connection(asyncio.Protocol):
             end = start + (received[offset] << 8 | received[offset + 1])
             message = bytes(received[start:end])
             defer = self._server.defer
-            must_defer = defer is not None and needs_deferring(message)
-            reply = None if must_defer else self._server.answer(message, self._address)
+            parsed = parse_ordinary_query(message)
+            must_defer = parsed is None and defer is not None and needs_deferring(message)
+            reply = None if must_defer else self._server.answer_in_batch(message, parsed, self._address)
             if defer is not None and (must_defer or self._server.must_defer):
                 if len(self._deferred_tasks) >= limits.DNS_TCP_DEFERRED:
                     break

@@ -22,7 +22,8 @@ import structlog
 from aspen import limits
 from aspen.base.tasks import Tasks
 from aspen.config import LogFormat, LogLevel
-from aspen.dns.answer.lookup import AnswerContext, DnsSettings
+from aspen.dns.answer.lookup import DnsSettings
+from aspen.dns.cache.responder import Responder
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.errors import invariant
 from aspen.nameserver.datagrams import Datagrams
@@ -230,7 +231,7 @@ class InProcessUdp:
     def __init__(
         self,
         sockets: Sequence[socket.socket],
-        context: AnswerContext,
+        responder: Responder,
         answer: DatagramHandler,
         *,
         cookies: Callable[[], CookieMaker | None],
@@ -240,9 +241,7 @@ class InProcessUdp:
         """`answer` and `upstream` handle the requests that need more than the local replica."""
         self._sockets = list(sockets)
         self.forwarded = ForwardedQueries(answer, upstream=upstream)
-        self.answers = UdpAnswers(
-            context, policy=settings.cookies, rrl=settings.rrl, caching=False, forwards=True
-        )
+        self.answers = UdpAnswers(responder, policy=settings.cookies, rrl=settings.rrl, forwards=True)
         self.on_batch: Callable[[Datagrams, int], None] | None = None
         """A callback that receives each answered batch, and its number of datagrams."""
         self._cookies = cookies

@@ -32,6 +32,7 @@ from aspen.dns.answer.forward_rules import Rule
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.respond import DnsTransport, Reply, size_limit
 from aspen.dns.answer.settings import DnsSettings
+from aspen.dns.cache.responder import Responder
 from aspen.dns.resolvers import Question, ResolversFailed
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.dns.wire.message import (
@@ -43,7 +44,6 @@ from aspen.dns.wire.message import (
     FLAG_RD,
     FLAG_TC,
     FLAGS_OFFSET,
-    ID_BYTES,
     RCODE_OFFSET,
     SOA,
     Rcode,
@@ -273,7 +273,7 @@ class UpstreamDatagrams:
         self._upstream = upstream
         self._policy = context.policy
         self._cookies = cookies
-        self.answers = UdpAnswers(context, policy=settings.cookies, rrl=settings.rrl, caching=False)
+        self.answers = UdpAnswers(Responder(context), policy=settings.cookies, rrl=settings.rrl)
         self.on_answer: Callable[[bytes, UpstreamReply], None] | None = None
         """A callback that receives the client's packed address and each reply."""
 
@@ -285,10 +285,10 @@ class UpstreamDatagrams:
         client = unmapped(packed_address(peer))
         reply = await self._upstream.answer(query_untrusted, client, peer, DnsTransport.UDP)
         self.answers.use_cookies(self._cookies())
-        without_id = self.answers.finish_deferred(query_untrusted, reply.message[ID_BYTES:], client)
+        without_id = self.answers.finish_deferred(query_untrusted, reply.message, client)
         if without_id is None:
             return None
-        message = with_recursion_available(query_untrusted[:ID_BYTES] + without_id)
+        message = with_recursion_available(without_id)
         if self.on_answer is not None:
             self.on_answer(client, reply._replace(message=message))
         return message

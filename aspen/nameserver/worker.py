@@ -1,12 +1,10 @@
 """The UDP worker, a process that does nothing but answer DNS queries (`python -m aspen.nameserver.worker`).
 
 The node process binds the sockets and starts the worker, which exits when the node process does. `Worker.run`
-is a blocking loop that receives a batch of datagrams, invalidates outdated cache entries, and has
-`UdpAnswers` answer the batch from the replica.
+is a blocking loop that receives a batch of datagrams, and has `UdpAnswers` answer it from the replica.
 
-The worker learns of changes through the status page, a small file that both processes map into memory. When a
-pkarr packet changes, only the cached replies for its key are dropped. Any other change that affects DNS
-clears the whole cache.
+The worker learns of changes through the status page, a small file that both processes map into memory. It
+tells the reply cache which pkarr packets have changed. The cache finds changed zones by itself.
 
 One read transaction serves many queries. It is released after every change, and once per second.
 """
@@ -44,6 +42,7 @@ from aspen.config import LogFormat, LogLevel
 from aspen.dns.answer.cluster_records import MemberRecords, PacketSource
 from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.settings import Staleness
+from aspen.dns.cache.responder import Responder
 from aspen.dns.dnssec.online import OnlineSigning
 from aspen.errors import AspenError, StorageError, invariant
 from aspen.limits import DNS_CACHE_LIFE_MS, DNS_TICK_MS
@@ -71,6 +70,7 @@ from aspen.telemetry.logs import configure, set_node_id
 log = structlog.get_logger("aspen.dns.worker")
 
 _TICK_S: Final = DNS_TICK_MS / 1_000
+_CACHE_LIFE_TICKS: Final = DNS_CACHE_LIFE_MS // DNS_TICK_MS
 _WAIT_MS: Final = DNS_TICK_MS // 2
 """Waiting for a query times out, so that `_tick` also runs when none arrive."""
 _TIMEVAL: Final = struct.Struct("@ll")  # Seconds and microseconds.
@@ -135,6 +135,7 @@ class Worker:
     def __init__(self, options: WorkerOptions) -> None:
         self._options = options
         self._is_stopping = False
+        self._ticks = 0
         self._status_page = StatusPage.open(Path(options.status_page))
         set_node_id(self._status_page.node_id)
         self._counters = self._status_page.worker(options.index)
@@ -225,12 +226,13 @@ class Worker:
         # `changes_since` returns None if the change wasn't limited to a few known packets.
         elif key_prefixes is None:
             self._answers.event_counts[WorkerMetric.FLUSHED] += 1
-            self._answers.invalidate_zones(origins_changed=self._context.reload_origins())
+            self._answers.responder.changes.expire()
+            self._context.reload_origins()
             self._answers.use_cookies(read_cookie_maker(self._cluster_settings))
             self._update_signing_keys()
         else:
             self._answers.event_counts[WorkerMetric.PACKET_INVALIDATIONS] += len(key_prefixes)
-            self._answers.invalidate_packets(key_prefixes)
+            self._answers.responder.changes.note_packets(key_prefixes)
 
     def _release_readers(self) -> None:
         """End the read transactions. The next query starts new ones."""
@@ -275,18 +277,18 @@ class Worker:
             records, settings, zones, self._members, kv_store, self._online, registry, views
         )
         self._read_status()
+        responder = Responder(self._context, is_notified=True)
         if old_store is None:
             self._answers = UdpAnswers(
-                self._context,
+                responder,
                 policy=settings.cookies,
                 is_node_behind=lambda: is_node_behind(self._node_socket),
                 rrl=settings.rrl,
                 processes=self._status_page.worker_count,
                 forwards=True,
-                cache_life_ms=DNS_TICK_MS if settings.packet_ttl_strict else DNS_CACHE_LIFE_MS,
             )
         else:
-            self._answers.replace_context(self._context)
+            self._answers.responder = responder
             old_store.close()
         self._answers.use_cookies(read_cookie_maker(self._cluster_settings))
         self._update_signing_keys()
@@ -294,8 +296,7 @@ class Worker:
     def _update_signing_keys(self) -> None:
         """Check which pkarr origins are signed, and receive any new signing keys."""
         signed = signed_origins(self._cluster_settings).intersection(self._context.origins)
-        if self._signing_keys.update(signed):
-            self._answers.replace_context(self._context)
+        self._signing_keys.update(signed)
 
     def _tick(self) -> None:
         """Do the periodic work. This runs once per second."""
@@ -303,31 +304,30 @@ class Worker:
         self._release_readers()
         self._publish_counters()
         self._answers.tick()
+        self._ticks += 1
+        if self._options.settings.packet_ttl_strict or self._ticks % _CACHE_LIFE_TICKS == 0:
+            self._answers.responder.changes.expire()  # Nobody reports changed keys, or packets that expire.
         if self._sampler is not None:
             self._samples.send_backlog()
         self._reload_members()
         self._update_signing_keys()
-        if self._read_status():
-            self._answers.replace_context(self._context)
+        self._read_status()
         if os.getppid() != self._options.parent_pid:  # The node process has died.
             raise SystemExit(0)
 
-    def _read_status(self) -> bool:
-        """Copy the replica's status from the status page. Return True if that outdates cached replies."""
+    def _read_status(self) -> None:
+        """Copy the replica's status from the status page."""
         status = self._context.status
-        previous = (status.staleness, status.is_behind)
         status.now_s = self._status_page.wall_ms() // 1_000
         status.staleness = Staleness(self._status_page.dns_staleness)
         status.is_behind = bool(self._status_page.dns_behind)
-        return (status.staleness, status.is_behind) != previous
 
     def _reload_members(self) -> None:
         """Reload the list of cluster members if the node process has changed it."""
         version = self._status_page.members_version
         if version != self._members_version:
             self._members_version = version
-            if self._members.replace(read_nodes(Path(self._options.data_dir))):
-                self._answers.replace_context(self._context)
+            self._members.replace(read_nodes(Path(self._options.data_dir)))
 
     def _publish_counters(self) -> None:
         """Add the new counts to the status page, and send a heartbeat."""

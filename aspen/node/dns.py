@@ -29,6 +29,7 @@ from aspen.dns.answer.cluster_records import MemberRecords, PacketSource, Packet
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.response_stats import LATENCY_BOUNDS_NS, ResponseTally
 from aspen.dns.answer.settings import CookiePolicy, Staleness
+from aspen.dns.cache.responder import Responder
 from aspen.dns.wire.message import Rcode
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.dns.doh import DohRoutes
@@ -113,6 +114,8 @@ class NodeDns(Part):
         context.status.now_s = int(node.now_s())
         context.status.staleness = Staleness(self._page.dns_staleness)
         self.context = context
+        self.responder = Responder(context)
+        """All transports of this process share its cache."""
         self._origin_keys = OriginKeys(context.online, node.settings, context.origins, node.dnssec.keys_of)
         self._origin_keys.reload()
         self.primary = primary = PrimaryHandler(
@@ -124,7 +127,7 @@ class NodeDns(Part):
         self.defer: Defer = primary.stream
         """Handles the messages on stream transports that can't be answered immediately."""
         if self.settings.use_dht_fallback:
-            self._dht_answers = DhtAnswers(context, self.settings, self._cookies, primary.datagram)
+            self._dht_answers = DhtAnswers(self.responder, self.settings, self._cookies, primary.datagram)
             self.defer = with_dht_lookups(primary.stream)
         self._upstream: NodeUpstream | None = None
         """Forwards queries to resolvers. This is None unless `forward_for` is set."""
@@ -132,8 +135,8 @@ class NodeDns(Part):
             self._upstream = NodeUpstream(
                 node.config.dns_server, context, self.settings, primary, self._cookies, node.settings
             )
-        self._doh = MessageAnswers(context, Padding.IF_REQUESTED, defer=self.defer)
-        self.tcp = TcpServer(context, defer=self.defer, proxies=node.proxies)
+        self._doh = MessageAnswers(self.responder, Padding.IF_REQUESTED, defer=self.defer)
+        self.tcp = TcpServer(self.responder, defer=self.defer, proxies=node.proxies)
         if self.settings.cookies is not CookiePolicy.OFF:
             self.tcp.cookies = self._cookies
         self.heartbeats = WorkerHeartbeats()
@@ -183,7 +186,7 @@ class NodeDns(Part):
         else:
             self.udp = InProcessUdp(
                 udp_sockets,
-                self.context,
+                self.responder,
                 self._answer_deferred,
                 cookies=self._cookies,
                 settings=self.settings,
@@ -236,7 +239,7 @@ class NodeDns(Part):
 
     def query_as_route(self) -> QueryAsRoute:
         """Return the route behind `aspen dig --as`, whose answers appear in no metrics and no query log."""
-        answers = MessageAnswers(self.context, defer=self.defer)
+        answers = MessageAnswers(self.responder, defer=self.defer)
         answers.upstream = None if self._upstream is None else self._upstream.answers
         return QueryAsRoute(answers, self.primary, self.node.tsig_keys, self.node.config.dns_server.resolvers)
 
@@ -264,7 +267,6 @@ class NodeDns(Part):
             if not changed_packets:
                 self.context.reload_origins()
                 self._origin_keys.reload()
-                self._reload_in_process_context()
         was_syncing = self.context.status.staleness is Staleness.NO_DATA
         if was_syncing and not self.node.early_start.initial_sync.is_pending:
             self._refresh()  # Start answering now rather than at the next periodic refresh.
@@ -308,7 +310,6 @@ class NodeDns(Part):
         if staleness is not self.context.status.staleness:
             self.context.status.staleness = staleness
             self._page.dns_staleness = staleness.value  # Workers read this once per second.
-            self._reload_in_process_context()
 
     def without_contact_ms(self) -> int:
         """Return the time since this node was the leader, or heard from one whose writes it could persist.
@@ -327,7 +328,6 @@ class NodeDns(Part):
             return
         self.context.status.is_behind = is_behind
         self._page.dns_behind = int(is_behind)  # Workers read this once per second.
-        self._reload_in_process_context()
         if is_behind:
             log.warning("dns_withholding_started", reason=self.lag_cause())
         else:
@@ -363,8 +363,7 @@ class NodeDns(Part):
         return [self._page.worker(index).get(HEARTBEAT_COUNTER) for index in range(self._page.worker_count)]
 
     def _refresh_workers(self) -> None:
-        if self._origin_keys.reload():
-            self._reload_in_process_context()
+        self._origin_keys.reload()
         if isinstance(self.udp, UdpWorkers):
             self.udp.send_signing_keys(self._origin_keys.messages)
             self.heartbeats.observe(
@@ -380,19 +379,12 @@ class NodeDns(Part):
         ]
         if not self._member_records.replace(nodes):
             return
-        self._reload_in_process_context()
         try:
             write_nodes(self.node.config.data_path, self._member_records.nodes)
         except OSError as error:  # For example, the disk is full. Workers keep their current list.
             log.warning("nodes_not_written", error=str(error))
         else:
             self._page.members_version += 1  # A new version number makes the workers reread the file.
-
-    def _reload_in_process_context(self) -> None:
-        if isinstance(self.udp, InProcessUdp):
-            self.udp.answers.replace_context(self.context)
-        if self._dht_answers is not None:
-            self._dht_answers.answers.replace_context(self.context)
 
     # --- metrics ------------------------------------------------------------------------------
 
@@ -504,7 +496,7 @@ _UDP_METRICS: Final = (
         "Packet changes that invalidated cached responses.",
         WorkerMetric.PACKET_INVALIDATIONS,
     ),
-    ("aspen_dns_udp_flushes", "Response cache flushes, caused by other changes.", WorkerMetric.FLUSHED),
+    ("aspen_dns_udp_flushes", "Other changes, after which cached responses are checked.", WorkerMetric.FLUSHED),
 )
 
 

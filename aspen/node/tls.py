@@ -316,7 +316,7 @@ class EncryptedDns(Part):
             lambda *address: [bind_tcp(*address)],
             setting="dns_server.https_config.dot_port",
         )
-        dot = TcpServer(dns.context, defer=dns.defer, encrypted=True)
+        dot = TcpServer(dns.responder, defer=dns.defer, encrypted=True)
         dns.add_transport("tls", dot)
         self.resources.push_async_callback(dot.close)
         # Ignore the client's ALPN. RFC 7858 doesn't require one, and this port serves nothing but DNS.
@@ -344,7 +344,7 @@ class EncryptedDns(Part):
             partial(bind_udp, count=1),
             setting="dns_server.https_config.doq_port",
         )
-        answers = MessageAnswers(dns.context, Padding.ALWAYS, defer=dns.defer)
+        answers = MessageAnswers(dns.responder, Padding.ALWAYS, defer=dns.defer)
         dns.add_transport("quic", answers)
         # Derive a separate key. With the node's own key, this port could be used to obtain the stateless
         # reset tokens of node-to-node connections (RFC 9000 §21.11).

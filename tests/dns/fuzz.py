@@ -140,7 +140,7 @@ def check(query: bytes, worker: Worker) -> tuple[int, ...] | None:
 def run(count: int, seed: int, *, signed: bool = False) -> dict[tuple[int, ...], bytes]:
     """Send `count` mutated queries and return the first query for each distinct outcome."""
     rng = random.Random(seed)
-    worker = Worker(make_served(signed=signed), caching=False)
+    worker = Worker(make_served(signed=signed))
     queries = make_queries()
     kinds: dict[tuple[int, ...], bytes] = {}
     for number in range(count):

@@ -173,11 +173,11 @@ def test_5_2_answer_is_truncated_to_fit_the_cookie():
         assert cookie_of(reply) == CLIENT + SERVER
 
 
-def test_cookie_is_stripped_unless_the_message_is_signed():
+def test_cookie_is_read_unless_the_message_is_signed():
     other = GenericOption(65_001, b"abc")
     query = query_with(CLIENT, other)
     asked = extract_cookie(query, ADDRESS, NOW, maker())
-    assert (asked.value, asked.stripped_query) == (CLIENT + SERVER, query_with(None, other))
+    assert (asked.value, asked.reply) == (CLIENT + SERVER, None)
     signed = query[:10] + b"\x00\x02" + query[12:] + b"\x01k\x00\x00\xfa\x00\xff" + bytes(6)
     assert extract_cookie(signed, ADDRESS, NOW, maker()) is None, "RFC 8945 §5.3.1: the MAC covers it"
 
@@ -190,7 +190,8 @@ def test_take_cookie_handles_arbitrary_input(garbage, keep):
         except DnsWireError:
             continue
         if asked is not None and asked.reply is None:
-            assert len(query) - len(asked.stripped_query) in (12, *range(20, 45))
+            options = [bytes((0, 10, 0, size)) + asked.value[:8] for size in (8, *range(16, 41))]
+            assert any(option in query for option in options)
 
 
 def test_no_cookie_without_edns_or_when_disabled(served):

@@ -119,8 +119,8 @@ def bind(tmp_path_factory):
     return functools.cache(lambda algorithm="13": BindSigner(tmp_path_factory.mktemp("keys"), algorithm))
 
 
-def check_templates(member: SignedWorld) -> None:
-    """Check that templates answer as the pipeline does, and never with expired signatures."""
+def check_cache(member: SignedWorld) -> None:
+    """Check that the cache answers as the pipeline does, and never with expired signatures."""
     names = [name_of(name) for name, *_ in QUESTIONS.values()]
     names += [f"{label}.{above}" for above in names for label in ("x", "Y", "nope", "longer-than-that")]
     names += map(name_of, ("ns1", "hostmaster", "NS1", "aB", "z", "zzz", "mail", "0", "c.d", "d"))
@@ -130,11 +130,11 @@ def check_templates(member: SignedWorld) -> None:
     kinds = [(rrtype, payload) for rrtype in ("A", "AAAA", "TXT", "CAA") for payload in (512, 1232)]
     queries = [query_of(name, rrtype, payload=size) for name in names for rrtype, size in kinds]
     server = member.server()
-    first = server.count_template_answers(queries)
+    first = server.count_cached_answers(queries)
     server.turn(60)
-    assert first + server.count_template_answers(queries) > 300  # the second pass uses cached templates
+    assert first + server.count_cached_answers(queries) > 300  # the second pass uses the cache
     server.turn(2 * DNSSEC_SIGNATURE_S)
-    assert not server.count_template_answers(query_of(name_of(name), "A") for name in ("a", "nope"))
+    assert not server.count_cached_answers(query_of(name_of(name), "A") for name in ("a", "nope"))
 
 
 @pytest.fixture
@@ -213,7 +213,7 @@ async def test_rfc9077_negative_answers_follow_a_lower_minimum_at_once(member, d
         authority = member.server().ask(name_of(name), "AAAA").authority
         assert {rrset.ttl for rrset in authority} == {1}
         validate(*authority[-2:], ZONE, dnskey)
-    check_templates(member)
+    check_cache(member)
 
 
 async def test_nsec_reflects_a_change(member, dnskey):
@@ -241,8 +241,8 @@ def test_expired_signatures_are_not_sent(member, dnskey):
 
 
 @each_signer
-def test_templates_answer_as_the_pipeline_does(member, dnskey):
-    check_templates(member)
+def test_cache_answers_as_the_pipeline_does(member, dnskey):
+    check_cache(member)
 
 
 @needs("knotd")
@@ -379,7 +379,7 @@ async def test_presigned_zone_transfers_to_a_secondary(chain, member, bind, tmp_
     result = member.apply(ZoneSignedDiff(APEX, member.zone_id(), 7, tuple(had - has), tuple(has - had)))
     assert (result.status, result.serial) == (ZoneStatus.DONE, 8)
     assert set(member.served()) == has
-    check_templates(member)
+    check_cache(member)
 
 
 async def faults_of(member: SignedWorld, file: str) -> list[str]:

@@ -203,7 +203,7 @@ def test_answers_without_do_match_an_unsigned_origin():
 
 
 @pytest.mark.parametrize("with_primary_zone", [False, True])
-def test_templates_answer_as_the_pipeline_does(with_primary_zone):
+def test_cache_answers_as_the_pipeline_does(with_primary_zone):
     server = origin(with_primary_zone)
     queries = [
         query_of(case(name_of(relative)), rrtype, **options)
@@ -211,11 +211,11 @@ def test_templates_answer_as_the_pipeline_does(with_primary_zone):
         for case in (str.lower, str.upper)
         for options in ({"want_dnssec": False}, {}, {"payload": 512})
     ]
-    count = server.count_template_answers(2 * queries)  # the second pass uses cached templates
+    count = server.count_cached_answers(2 * queries)  # the second pass uses the cache
     server.publish("_iroh 60 TXT changed\n@ 60 AAAA 2001:db8::1", KEY)
-    count += server.count_template_answers(queries)
+    count += server.count_cached_answers(queries)
     server.turn(DNSSEC_ONLINE_STEP_S // 2)
-    assert count + server.count_template_answers(queries) > 200
+    assert count + server.count_cached_answers(queries) > 200
 
 
 def test_signatures_are_deterministic_within_a_day():

@@ -1,4 +1,4 @@
-"""Fuzz tests: templates match the pipeline, both survive any input, and neither leaks memory.
+"""Fuzz tests: the cache matches the pipeline, both survive any input, and neither leaks memory.
 
 `fuzz.py` runs the same checks on a million queries.
 """
@@ -50,12 +50,12 @@ def served(request):
 
 
 def test_seed_queries_and_corpus(served):
-    worker = Worker(served, caching=False)
+    worker = Worker(served)
     assert {check(query, worker)[1] for query in make_queries()} >= {0, 3, 4, 5, 6}
     corpus = list(map(bytes.fromhex, CORPUS.read_text().split()))
-    worker = Worker(served, caching=False)
+    worker = Worker(served)
     assert len(corpus) > 40
-    for query in corpus + corpus[::-1]:  # the second pass uses cached templates
+    for query in corpus + corpus[::-1]:  # the second pass uses the cache
         check(query, worker)
 
 
@@ -68,7 +68,7 @@ def test_mutated_queries(signed):
 @given(st.integers(0, 2**32), st.binary(min_size=10, max_size=10), st.binary(max_size=120))
 def test_queries_mutated_by_hypothesis(served, seed, header, tail):
     rng = random.Random(seed)
-    worker = Worker(served, caching=False)
+    worker = Worker(served)
     query = rng.choice(make_queries())
     counts = rng.choice((header[1:], b"\0\0\1" + header[4:]))
     headed = query[:2] + bytes((header[0] & 1,)) + counts + query[12:]
@@ -112,18 +112,20 @@ def in_zones():
 
 
 @pytest.mark.parametrize(("world", "quick"), [(under_keys, 500), (in_a_zone_packet, 0), (in_zones, 500)])
-def test_templates_answer_as_the_pipeline_does(world, quick):
+def test_cache_answers_as_the_pipeline_does(world, quick):
     served, queries = world()
-    worker = Worker(served, caching=False)
+    worker = Worker(served)
     replies = [worker.assert_matches_pipeline(query) for query in queries]
-    assert [worker.ask_wire(query) for query in queries] == replies  # with templates
-    assert sum(worker.rcode_by_template(query) is not None for query in queries) >= quick
+    assert sum(map(worker.skips_pipeline, queries)) >= quick
     for reply in replies[::11]:
         dns.message.from_wire(reply)
 
 
-def test_missing_name_is_denied_by_template():
-    assert Worker(in_zones()[0]).rcode_by_template(query_for("later.zone.test")) == 3
+def test_missing_name_is_denied_by_the_cache():
+    worker = Worker(in_zones()[0])
+    assert not worker.skips_pipeline(query_for("first.zone.test"))
+    assert worker.skips_pipeline(query_for("later.zone.test"))
+    assert worker.ask(query_for("later.zone.test")).rcode() == 3
 
 
 @pytest.mark.parametrize("world", [under_keys, in_zones])
@@ -133,7 +135,7 @@ def test_garbage_does_not_leak_memory(world):
     rcodes = set()
     blocks = []
     for _ in range(2):
-        worker = Worker(served, caching=False)
+        worker = Worker(served)
         for _ in range(3_000):
             noise = rng.randbytes(rng.randrange(80))
             query = mutate(rng.choice(queries), rng) if rng.random() < 0.9 else noise

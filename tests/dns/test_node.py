@@ -80,9 +80,9 @@ def test_stale_view_marks_or_fails_answers():
     served = Served("@ 30 A 192.0.2.1", [zone_from_text("example.", "a A 192.0.2.1")])
     positive = dict.fromkeys((f"{KEY_NAME} A", "a.example. A", "a.example. AAAA"), ("NOERROR", [3]))
     denied = dict.fromkeys((f"x.{KEY_NAME} TXT", "b.example. A"), ("NXDOMAIN", [19]))
+    worker = Worker(served)
     for staleness in ("fresh", "stale_serving", "stale_failing", "fresh"):
         served.become(staleness)
-        worker = Worker(served, caching=False)
         for question, marked in (positive | denied).items():
             others = {"fresh": (marked[0], []), "stale_failing": ("SERVFAIL", [22])}
             rcode, errors = others.get(staleness, marked)
@@ -109,7 +109,7 @@ def test_member_record_is_served_until_a_packet_overrides_it(members):
     name = f"_iroh.{encode_key(ONE)}.aspen.local."
     addresses = ("192.0.2.1:7300", "[2001:db8::1]:7301")
     assert lines(members.ask(name).answer) == [f'{name} 30 IN TXT "addr={each}"' for each in addresses]
-    Worker(members, caching=False).assert_matches_pipeline(query_for(name, "TXT"))
+    Worker(members).assert_matches_pipeline(query_for(name, "TXT"))
     for missing in (f"x.{encode_key(ONE)}", f"_iroh.{OTHER_Z32}"):
         assert outline(members.ask(f"{missing}.aspen.local."))[0] == "NXDOMAIN"
     members.put('_iroh 30 TXT "relay=https://relay.example./"', ONE)

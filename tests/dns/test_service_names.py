@@ -64,10 +64,12 @@ def test_wildcard_applies_until_a_service_is_registered(served, replica):
     assert [addresses(served, name) for name in names] == [[], ["192.0.2.0"], [], ["192.0.2.99"]]
 
 
-def test_service_label_matches_exactly_and_bypasses_templates(served, replica):
+def test_service_label_matches_exactly_and_is_not_taken_for_a_missing_name(served, replica):
     worker = Worker(served)
-    for name in ("nope.aspen.test.", "service.aspen.test.", "web.service.aspen.test.", "service.authored."):
-        assert (worker.rcode_by_template(query_for(name)) is None) == ("service" in name)
+    for name in ("missing.aspen.test.", "web.missing.aspen.test.", "missing.authored."):
+        worker.ask(query_for(name))
+        assert worker.skips_pipeline(query_for(name.replace("missing", "unknown")))
+        assert not worker.skips_pipeline(query_for(name.replace("missing", "service")))
     replica.register(1)
     for label in (r"x\007service", r"\007service", r"web\003foo\007service", "i99.id.web.service"):
         assert served.ask(f"{label}.aspen.test.", "A").rcode() == dns.rcode.NXDOMAIN

@@ -18,7 +18,7 @@ import pytest
 from aspen import limits
 from aspen.errors import NotLeader
 from aspen.state.settings import SettingPut, SettingsSwap
-from tests.dns.view_worker import ViewTemplates
+from tests.dns.view_worker import ViewWorker
 from tests.support.dns.encrypted import SECONDS
 from tests.support.dns.forwarding import INSIDE, forwarder
 from tests.support.node_handle import quiet_handle
@@ -244,8 +244,8 @@ async def test_secondary_address_does_not_select_for_queries(split):
     assert await ask(split, SECONDARY) == PUBLIC
 
 
-async def test_views_beyond_the_cached_ones_are_answered(split):
-    numbers = range(1, limits.DNS_CACHED_VIEWS + 3)
+async def test_each_of_many_views_gets_its_own_answer(split):
+    numbers = range(1, 19)
     for number in numbers:
         await put_view(split, f"v{number}", networks=[f"127.1.0.{number}"])
         await set_www(split, f"v{number}", f"10.1.0.{number}")
@@ -253,21 +253,21 @@ async def test_views_beyond_the_cached_ones_are_answered(split):
         assert await ask(split, f"127.1.0.{number}") == [f"10.1.0.{number}"]
 
 
-async def test_templates_answer_as_the_pipeline_does_in_a_signed_view(split, monkeypatch):
+async def test_cache_answers_as_the_pipeline_does_in_a_signed_view(split, monkeypatch):
     monkeypatch.setattr(limits, "DNS_INDEX_LOOKUPS_PER_RECORD", 1)
     rng = random.Random(seeded(1))
     names = [*"bdfhk", "x.d", "x.g", "y.x.g", "z"]
     asked = [f"{name}.{ZONE}" for name in (*names, *"acegijl", "w.d", "zz")]
     queries = [dns.message.make_query(name, "A", want_dnssec=True).to_wire() for name in asked]
     await split.send("POST", "/v1/zones/zone.example/dnssec", {})
-    templates = ViewTemplates(split.node, ip_address(IN_NETWORK).packed)
+    worker = ViewWorker(split.node, ip_address(IN_NETWORK).packed)
     for number in range(scaled(20, nightly=200)):
         name = rng.choice(names)
         change = rng.choice((op("set", name, "A", f"10.0.0.{number}"), op("delete", name)))
-        templates.release()
+        worker.release()
         await change_records(split, change, zone=rng.choice((VARIANT, "/v1/zones/zone.example")))
-        assert sum(map(templates.assert_matches_pipeline, 2 * queries)) > len(queries)
-    templates.release()
+        assert sum(map(worker.assert_matches_pipeline, 2 * queries)) > len(queries)
+    worker.release()
 
 
 async def test_doh_is_private_while_views_exist(tsig_node):

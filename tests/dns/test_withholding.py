@@ -132,7 +132,7 @@ async def test_workers_and_all_transports_withhold(tmp_path):
     async with quiet_node(tmp_path, dns={"workers": 1, "https_config": https}) as node:
         await populate(node)
         query = dns.message.make_query("www.a.test", "A", use_edns=0)
-        for is_behind in (False, True, False):  # The first round fills the worker's cache and templates.
+        for is_behind in (False, True, False):  # The first round fills the worker's cache.
             node.node.dns.set_behind(is_behind)
             await eventually(
                 lambda: ask(node, f"{SERVICE} A"),

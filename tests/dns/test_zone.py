@@ -6,6 +6,7 @@ import socket
 import pytest
 
 from aspen.errors import DnsWireError
+from tests.support.dns.cached_replies import decoded
 from tests.support.dns.differential import generate, query_bytes
 from tests.support.dns.dns_servers import Served, outline
 from tests.support.dns.dns_zones import creation, records_in, wire, zone_from_text, zone_of
@@ -62,9 +63,10 @@ async def test_generated_zones_answer_alike_in_memory_and_in_a_node(tmp_path):
             client.connect(node.dns_address)
             for question in (question for each in generated for question in each.questions(20)):
                 reply = memory.ask_wire(query := query_bytes(*question, 1232, 1))
-                for _ in range(2):  # the second pass uses a cached template
+                for _ in range(2):  # the second pass uses the cache
                     client.send(query)
                     async with asyncio.timeout(30):
-                        assert await asyncio.get_running_loop().sock_recv(client, 2_000) == reply, question
+                        received = await asyncio.get_running_loop().sock_recv(client, 2_000)
+                    assert decoded(received) == decoded(reply), question
                 seen.add(reply[3] & 15)
     assert {0, 3} <= seen

@@ -244,7 +244,7 @@ def test_rfc8914_4_19_a_closed_zone_is_refused_and_never_leaks():
     served = Served(zones=[closed, zone_from_text("open.", "a CNAME a.closed.")])
     reply = served.ask("a.closed.", "A", use_edns=0)
     assert (outline(reply)[0], extended_errors(reply)) == ("REFUSED", [18])
-    assert not served.ask_for_reply(query_for("a.closed.")).is_cacheable
+    assert served.ask_for_reply(query_for("a.closed.")).validity is None
     assert len(served.ask("a.open.", "A").answer) == 1
     inside = bytes((192, 0, 2, 9))
     for served.client in (inside, bytes(10) + b"\xff\xff" + inside, b"\x20\x01\x0d\xb8" + bytes(12)):

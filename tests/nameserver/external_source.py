@@ -4,6 +4,7 @@ import asyncio
 
 from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.respond import DnsTransport, answer
+from aspen.dns.cache.responder import Responder
 from aspen.nameserver import dht_fallback as source
 from aspen.nameserver.connection_answers import MessageAnswers, Padding
 from aspen.nameserver.dht_answers import DhtAnswers, with_dht_lookups
@@ -18,7 +19,7 @@ WAIT = "wait"
 class FakePacketSource:
     """A source that serves `answers`. Lookups block until `open` is set, and fail if `fails` is set."""
 
-    def __init__(self, answers, ours=()):
+    def __init__(self, answers, ours=(), zones=()):
         self.answers = answers
         self.fails = False
         self.looked_up = []
@@ -28,7 +29,8 @@ class FakePacketSource:
         self.open.set()
         self.ours = MemoryRecords(dict(ours))
         self.records = source.FallbackPacketSource(self.ours, self)
-        self.context = AnswerContext.build(self.records, DnsSettings(), MemoryZones())
+        self.context = AnswerContext.build(self.records, DnsSettings(), MemoryZones(zones))
+        self.responder = Responder(self.context)
 
     def on_packet_served(self, public_key):
         self.served_keys.append(public_key)
@@ -56,11 +58,11 @@ class FakePacketSource:
 
         return with_dht_lookups(stream)
 
-    async def ask(self, query, transport):
+    async def ask(self, query, transport, client=CLIENT):
         if transport == "datagram":
-            return await DhtAnswers(self.context, DnsSettings(), lambda: None, None).datagram(query, CLIENT)
-        answers = MessageAnswers(self.context, Padding.IF_REQUESTED, defer=self.deferred())
-        return await answers.answer_with_wait(query, b"", CLIENT)
+            return await DhtAnswers(self.responder, DnsSettings(), lambda: None, None).datagram(query, client)
+        answers = MessageAnswers(self.responder, Padding.IF_REQUESTED, defer=self.deferred())
+        return await answers.answer_with_wait(query, b"", client)
 
     def read_without_waiting(self, key, due=None):
         """Return the key's answers without blocking, or WAIT.

@@ -6,19 +6,16 @@ import threading
 from contextlib import closing
 
 import pytest
-from dns.edns import GenericOption
 
 from aspen.base.z32 import encode_key
 from aspen.dns.wire.message import FLAG_TC, A, Rcode
 from aspen.limits import (
-    DNS_CACHE_ENTRIES,
-    DNS_CACHE_LIFE_MS,
+    DNS_CACHE_ENTRY_BYTES,
     DNS_CHANGE_RING_SIZE,
-    DNS_TEMPLATES,
-    DNS_TICK_MS,
     DNS_ZONE_LOOKUPS,
 )
 from aspen.nameserver.udp_answers import WorkerMetric
+from aspen.state.kv.commands import KvSet
 from aspen.state.store.status_page import StatusPage
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneDelete, ZoneUpdate
 from tests.nameserver.counting_member import Member
@@ -29,17 +26,17 @@ from tests.support.dns.dns_servers import (
     Served,
     Worker,
     largest_table_size,
+    long_texts,
     queries_for,
     query_for,
 )
-from tests.support.dns.dns_zones import configuration, creation, wire
+from tests.support.dns.dns_zones import configuration, creation, wire, zone_from_text
 from tests.support.dns.loopback import exchange
 from tests.support.state.one_member import OneMember
 from tests.support.tiers import seeds
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.both_loops
-
-LIFE_TICKS = DNS_CACHE_LIFE_MS // DNS_TICK_MS
 
 
 def key(number):
@@ -92,79 +89,65 @@ def test_packet_change_invalidates_only_its_replies():
     served = Served()
     served.put(f"@ 30 A 192.0.2.1\nto 30 CNAME {name_of(2)}", key(1))
     served.put("@ 30 A 192.0.2.2", key(2))
-    names = [name_of(1), f"nope.{name_of(1)}", f"to.{name_of(1)}", name_of(2), "aspen.local"]
+    names = [f"nope.{name_of(1)}", name_of(1), f"to.{name_of(1)}", name_of(2), "aspen.local"]
     worker = Worker(served)
     queries = list(map(query_for, names))
     for query in queries:
         worker.ask(query)
-    for changed, left in (([3], queries), ([1], queries[3:]), ([2, 2], queries[4:])):
+    for changed, outdated in (([3], []), ([1], queries[:3]), ([2, 2], queries[2:4])):
+        for number in changed:
+            served.put(f"@ 30 A 192.0.2.9\nto 30 CNAME {name_of(2)}\nnope 30 A 192.0.2.9", key(number))
         worker.invalidate(*map(key, changed))
-        assert set(worker.cached) == {query[2:] for query in left}
+        assert [query for query in queries if not worker.is_hit(query)] == outdated
 
 
-def test_the_cache_is_bounded(served):
-    worker = Worker(served)
-    sample = query_for("aaaaaa.aspen.local")
-    for number in range(DNS_CACHE_ENTRIES + 10):
-        query = sample.replace(b"aaaaaa", b"%06d" % number)
-        worker.ask_wire(query)
-        worker.ask_wire(query)  # without hits, the cache would be bypassed
-    assert worker.ask(query_for(options=[GenericOption(65_001, bytes(350))])).answer
-    assert len(worker.cached) == 10
+@pytest.mark.parametrize("name", ["b00000.moved.test", f"b00000.{KEY_NAME}", "a.b00000"])
+def test_the_cache_is_bounded(monkeypatch, name):
+    monkeypatch.setattr("aspen.limits.DNS_CACHE_BYTES", 20_000)
+    worker = Worker(Served("* 30 A 192.0.2.1", [zone_from_text("test.", "moved DNAME example.")]))
+    sample = query_for(name)
+    for number in range(2_000):
+        worker.assert_matches_pipeline(sample.replace(b"b00000", b"b%05d" % number))
+        assert 0 < largest_table_size(worker.responder.cache.entries) < 100
 
 
-def test_thrashing_cache_is_bypassed_immediately(served):
-    worker = Worker(served)
-    sample = query_for("aaaaaa.aspen.local")
-    queries = [sample.replace(b"aaaaaa", b"%06d" % number) for number in range(DNS_CACHE_ENTRIES + 10)]
-    for query in queries:
-        worker.ask_wire(query)
-    assert queries[-1][2:] not in worker.cached
+@pytest.mark.parametrize(("count", "is_cached"), [(10, True), (DNS_CACHE_ENTRY_BYTES // 200, False)])
+def test_huge_replies_are_not_cached(count, is_cached):
+    worker = Worker(Served(zones=[zone_from_text("test.", long_texts("big", count))]))
+    assert len(worker.ask_connected(query_for("big.test", "TXT"))) > 200 * count
+    assert bool(worker.cached) == is_cached
 
 
-def test_templates_are_bounded():
-    plans = (f"b00000.{KEY_NAME}", DNS_TEMPLATES, Rcode.NXDOMAIN)
-    places = ("a.b00000", DNS_ZONE_LOOKUPS, None)
-    for name, bound, rcode in (plans, places):
-        worker = Worker(Served("@ 30 A 192.0.2.1"))
-        sample = query_for(name)
-        for number in range(bound * 2 + 10):
-            answered = worker.rcode_by_template(sample.replace(b"b00000", b"b%05d" % number))
-            assert rcode in (answered, None)
-            assert largest_table_size(worker.templates) <= bound
+def test_remembered_parents_are_bounded():
+    depth = 50
+    owners = [f"{'a.' * depth}b{number}" for number in range(2 * DNS_ZONE_LOOKUPS // depth)]
+    zone = zone_from_text("test.", "\n".join(f"{owner} A 192.0.2.1" for owner in owners))
+    worker = Worker(Served(zones=[zone]))
+    for owner in owners:
+        worker.assert_matches_pipeline(query_for(f"{owner}.test"))
+        assert 0 < worker.remembered_names() <= DNS_ZONE_LOOKUPS + depth
 
 
 def test_cached_replies_expire(served):
     worker = Worker(served)
-    worker.ask(query_for(IROH, "TXT"))
-    for _ in range(LIFE_TICKS):
-        assert len(worker.cached) == 1
-        worker.tick()
-    assert not worker.cached
+    query = query_for(IROH, "TXT")
+    old = worker.ask_wire(query)
+    served.put("_iroh 30 TXT new")
+    assert worker.ask_wire(query) == old
+    worker.responder.changes.expire()
+    assert worker.assert_matches_pipeline(query) != old
 
 
-def test_cache_is_suspended_while_names_do_not_repeat(served):
-    worker = Worker(served)
-    sample = query_for("aaaaa.aspen.local")
+async def test_worker_notices_a_change_that_nobody_reports(replica):
+    query = query_for("port.kv.aspen.local", "TXT")
+    async with replica.workers(kv_prefix="dns/") as (_, port):
 
-    def ask(first, count=10_001):
-        """Query `count` distinct names within one tick, and return how many replies were added to the
-        cache."""
-        before = len(worker.cached)
-        for number in range(first, first + count):
-            worker.ask_wire(sample.replace(b"aaaaa", b"%05d" % number))
-        added = len(worker.cached) - before
-        worker.tick()
-        return added
+        async def has_answer():
+            return bool((await exchange(port, query)).answer)
 
-    assert ask(0) == ask(20_000) == 10_001, "an empty cache has no hits at first"
-    for _ in range(10):
-        assert ask(0, 10) == ask(30_000) == 0, "a few queries do not end the suspension"
-    assert ask(40_000) == 10_001, "caching is retried"
-    worker = Worker(served)
-    for _ in range(3):
-        ask(0)
-    assert ask(50_000, 10) == 10, "repeated names keep the cache enabled"
+        assert not await has_answer()
+        OneMember(replica.store).apply(KvSet(((b"dns/port", b"80"),)))
+        await eventually(has_answer, "the cached reply has expired")
 
 
 @pytest.mark.parametrize("origins", [("aspen.local",), ("aspen.local", "kv.aspen.local")])
@@ -172,8 +155,7 @@ def test_cached_kv_lookups_expire(origins):
     store = Pairs()
     worker = Worker(Served(store=store, origins=origins, kv_prefix="dns/"))
     for store.pairs in ({}, {b"dns/port": b"1"}, {b"dns/port": b"2"}, {b"dns/*": b"3"}, {}):
-        for _ in range(LIFE_TICKS):
-            worker.tick()
+        worker.responder.changes.expire()
         worker.assert_matches_pipeline(query_for("port.kv.aspen.local.", "TXT"))
 
 
@@ -248,9 +230,9 @@ def test_oversized_rrset_is_cached_until_it_changes():
     first = member.reads(full)
     for name in (full, "FuLL.z0.eXample.", "full.Z0.example."):
         assert member.reads(name) < first
-        assert member.ask(query_for(name))[0] & FLAG_TC
+        assert member.ask(query_for(name))[2] & FLAG_TC
     member.change(delete("z0.example.", full))
-    assert member.ask(query_for(full))[1] & 15 == Rcode.NXDOMAIN
+    assert member.ask(query_for(full))[3] & 15 == Rcode.NXDOMAIN
 
 
 @pytest.mark.parametrize("changing", ["packets", "zone"])

@@ -194,17 +194,14 @@ def test_other_clients_see_no_difference(network, seed):
 
 
 PLANTED_FAULTS = {
+    # The flag is cached with the reply.
     "wrong RA": (
-        "nameserver/udp_answers.py",
-        "reply = result.message[ID_BYTES:]\n",
-        "reply = (with_recursion_available(result.message) if has_upstream else result.message)[ID_BYTES:]\n",
+        "dns/cache/replies.py",
+        "header = reply[ID_BYTES:HEADER_BYTES]\n",
+        "header = bytes((reply[2], reply[3] | (reply[2] & 1) << 7)) + reply[4:HEADER_BYTES]\n",
     ),
     # An alias to an outside name is cached for everybody.
-    "missing address": (
-        "dns/answer/respond.py",
-        "Upstream.STOP if has_upstream else Upstream.AVOID_CACHING",
-        "Upstream.STOP if has_upstream else Upstream.IGNORE",
-    ),
+    "missing address": ("dns/cache/responder.py", " | has_upstream << 1", ""),
     # A joined answer is kept, and shared with the next client.
     "forwarded record": (
         "nameserver/connection_answers.py",

@@ -16,8 +16,8 @@ from tests.support.waiting import wait_until
 BROKEN_LISTING = "aspen.http.server.connection.TCP_NOTSENT_LOWAT"
 BREAK_WORKERS = """
 import ssl
-from aspen.nameserver import udp_answers
-del ssl.SSLContext.wrap_bio, udp_answers.answer
+from aspen.dns.cache import responder
+del ssl.SSLContext.wrap_bio, responder.answer_request
 """
 """A `sitecustomize` module. The node process is forked, so only its workers import this."""
 

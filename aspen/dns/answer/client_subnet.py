@@ -6,8 +6,8 @@ apply to the resolver::
 
     family (2) | source prefix length (1) | scope prefix length (1) | the bytes of the prefix
 
-Like a cookie, the option is removed before a query reaches a cache, and is added to the reply afterwards. The
-reply's scope tells the resolver for which of its other clients it may reuse the answer.
+Like a cookie, the option isn't part of a cached reply, and is added afterwards. The reply's scope tells the
+resolver for which of its other clients it may reuse the answer.
 """
 
 from __future__ import annotations
@@ -23,9 +23,7 @@ from aspen.dns.wire.message import (
     FLAGS_OFFSET,
     OPCODE_MASK,
     OPT_FIXED_BYTES,
-    OPT_PAYLOAD_SIZE_OFFSET,
     OPT_VERSION_OFFSET,
-    RDLENGTH_BYTES,
     add_option,
     find_opt,
     option,
@@ -42,15 +40,12 @@ _ADDRESS_BYTES: Final = {0: 0, 1: 4, 2: 16}
 
 
 class ClientSubnet(NamedTuple):
-    """An option that has been removed from its query and validated."""
+    """A query's option, after its validation."""
 
     subnet: Subnet
     family: int
     prefix: bytes
     """The address as the option has it, without trailing bytes."""
-    udp_bytes: int
-    """The resolver's advertised UDP payload size."""
-    stripped_query: bytes
 
     def encode(self, scope_bits: int = 0) -> bytes:
         return option(
@@ -63,8 +58,8 @@ def is_subnet_trusted(policy: Policy, client: bytes) -> bool:
     return policy.subnet_clients is not None and client in policy.subnet_clients
 
 
-def take_subnet(policy: Policy, query_untrusted: bytes, client: bytes) -> ClientSubnet | None:
-    """Remove and validate the option of a query from `client`, a packed address.
+def read_subnet(policy: Policy, query_untrusted: bytes, client: bytes) -> ClientSubnet | None:
+    """Validate the option of a query from `client`, a packed address.
 
     Return None if there is none, if the client isn't trusted, or if the query must be left to the usual
     checks: it is malformed, has another opcode or EDNS version, or still has its TSIG record.
@@ -88,17 +83,11 @@ def take_subnet(policy: Policy, query_untrusted: bytes, client: bytes) -> Client
         return None
     if len(found) > 1:
         raise DnsWireError("a query can have only one client subnet")
-    family, subnet = _parse(found[0])
-    others = b"".join(option(code, data) for code, data in options if code != SUBNET_OPTION)
-    rdlength = len(others).to_bytes(RDLENGTH_BYTES, "big")
-    stripped_query = query[: rdata_start - RDLENGTH_BYTES] + rdlength + others + query[opt_end:]
-    size_offset = opt_start + OPT_PAYLOAD_SIZE_OFFSET
-    udp_bytes = int.from_bytes(query[size_offset : size_offset + 2], "big")
-    return ClientSubnet(subnet, family, found[0][_FIXED.size :], udp_bytes, stripped_query)
+    return parse_subnet(found[0])
 
 
-def _parse(data_untrusted: bytes) -> tuple[int, Subnet]:
-    """Return the family and the subnet in an option's data. Raises `DnsWireError` (RFC 7871 §6)."""
+def parse_subnet(data_untrusted: bytes) -> ClientSubnet:
+    """Parse an option's data. Raises `DnsWireError` (RFC 7871 §6)."""
     if len(data_untrusted) < _FIXED.size:
         raise DnsWireError("the client subnet is too short")
     family, prefix_bits, scope_bits = _FIXED.unpack_from(data_untrusted)
@@ -113,12 +102,11 @@ def _parse(data_untrusted: bytes) -> tuple[int, Subnet]:
         raise DnsWireError("the client subnet must have exactly as many bytes as its prefix needs")
     if padding_bits and prefix[-1] & ((1 << padding_bits) - 1):
         raise DnsWireError("the client subnet has bits set beyond its prefix")
-    return family, Subnet(prefix.ljust(address_bytes, b"\0"), prefix_bits)
+    return ClientSubnet(Subnet(prefix.ljust(address_bytes, b"\0"), prefix_bits), family, prefix)
 
 
-def add_subnet(reply: bytes, client_subnet: ClientSubnet, scope_bits: int, limit: int) -> bytes:
+def add_subnet(reply: bytes, encoded: bytes, limit: int) -> bytes:
     """Echo the option in a reply. If the result would exceed `limit`, it has no records, and TC is set."""
-    encoded = client_subnet.encode(scope_bits)
     if len(reply) + len(encoded) > limit:
         reply = without_records(reply)
     return add_option(reply, encoded)
@@ -134,7 +122,6 @@ def echoed_subnet(reply: bytes) -> Subnet | None:
         return None
     family, prefix_bits, _scope_bits = _FIXED.unpack_from(data)
     try:
-        _, subnet = _parse(_FIXED.pack(family, prefix_bits, 0) + data[_FIXED.size :])
+        return parse_subnet(_FIXED.pack(family, prefix_bits, 0) + data[_FIXED.size :]).subnet
     except DnsWireError:  # A worker can mistake a stray response, which it has ignored, for its own reply.
         return None
-    return subnet

@@ -74,7 +74,7 @@ class MemberRecords:
     def __init__(self) -> None:
         self.nodes: tuple[PublishedNode, ...] = ()
         self.blocks: dict[bytes, bytes] = {}
-        """Precomputed answers by endpoint ID. `Templates` holds a reference, so update this in place."""
+        """Precomputed answers by endpoint ID. `ReplyCache` holds a reference, so update this in place."""
         self._names: dict[bytes, dict[bytes, Node]] = {}
 
     def replace(self, nodes: Iterable[PublishedNode]) -> bool:
@@ -153,8 +153,8 @@ def _nameserver_node(nodes: Iterable[PublishedNode]) -> Node:
 
 
 def _member_names(nodes: Sequence[PublishedNode], origin: bytes) -> Iterator[tuple[bytes, Node]]:
-    # `service_names` provides the contents of `service.<origin>`. The name is listed here so that the UDP
-    # fast path doesn't answer NXDOMAIN for it.
+    # `service_names` provides the contents of `service.<origin>`. The name is listed here so that the reply
+    # cache doesn't take it for a missing name.
     yield _SERVICE_REGISTRY + origin, {}
     if nameserver := _nameserver_node(nodes):
         yield child_name(DEFAULT_NAMESERVER, origin), nameserver

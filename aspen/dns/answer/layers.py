@@ -35,10 +35,7 @@ class ServedZone:
         """The zone whose consistency mode and query ACL apply. For a configured zone, it may be another."""
         self.layers: list[Layer] = []
         self.reads_kv_store = False
-        """True if a layer reads the key-value store.
-
-        UDP workers aren't notified when that store changes, so they must not cache answers from it.
-        """
+        """True if a layer reads the key-value store, which includes the registered services."""
         self.lists_services = False
         """True if a layer adds the registered services."""
 

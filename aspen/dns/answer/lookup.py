@@ -20,6 +20,7 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import Final, NamedTuple
 
+from aspen.base.native import mypyc_attr
 from aspen.base.z32 import KEY_CHARS, decode_key
 from aspen.dns.answer.cluster_records import MemberRecords, PacketSource
 from aspen.dns.answer.forward_rules import NO_RULES, Rule, RuleTable, hides_zone_of_same_name
@@ -32,6 +33,7 @@ from aspen.dns.answer.packet_zone import ZONE_BLOCK_VERSION, PacketZone
 from aspen.dns.answer.rotation import Rotation
 from aspen.dns.answer.service_names import Registry, ServiceNames, is_service_name
 from aspen.dns.answer.settings import DnsSettings, Policy, ReplicaStatus, compile_policy
+from aspen.dns.answer.validity import Reach, Validity
 from aspen.dns.answer.views import NO_VIEWS, ViewNames, ViewSource, ViewTable
 from aspen.dns.dnssec.online import OnlineSigning, OnlineZone
 from aspen.dns.dnssec.proofs import Proofs
@@ -55,8 +57,10 @@ from aspen.dns.wire.message import (
     uncompressed_rdata,
 )
 from aspen.dns.wire.name import HEADER_BYTES, ROOT, label_offsets, relative_to, skip_name
+from aspen.dns.wire.question_name import QuestionName
+from aspen.dns.wire.rdata import COMPRESSIBLE
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.wire.writer import RECORD_OVERHEAD_BYTES, Records, to_records
+from aspen.dns.wire.writer import RECORD_OVERHEAD_BYTES, Records, ancestor_at, to_records
 from aspen.dns.zones.acl import parse_query_acl
 from aspen.dns.zones.audience import audience, may_query
 from aspen.dns.zones.zone import (
@@ -91,6 +95,8 @@ _SVCB_TYPES: Final = frozenset({SVCB, HTTPS})
 _ALIAS_MODE_PRIORITY: Final = b"\x00\x00"  # The SvcPriority of an SVCB record in AliasMode.
 _STRICTNESS: Final[dict[Consistency, int]] = {"stale": 0, "consistent": 1, "leader": 2}
 """The read consistency modes, from weakest to strongest."""
+_INDIRECT_TYPES: Final = GENERATED_TYPES | {ANY}
+"""The query types whose answer isn't simply the name's stored RRset of that type."""
 _ADDRESS_TYPES: Final = frozenset({A, AAAA})
 _SERVICE_TYPES: Final = frozenset({A, AAAA, SRV})
 
@@ -181,18 +187,17 @@ class AnswerContext(NamedTuple):
         self.view_source.end()
         return table
 
-    def reload_origins(self) -> bool:
-        """Reload the origins in this context and its copies. Return True if any has changed."""
-        changed = False
+    def reload_origins(self) -> None:
+        """Reload the origins in this context and its copies."""
         for name, origin in with_stored_zones(self.configured_origins, self.zones).items():
             old = self.origins[name]
             if (
                 origin.negative_soa_wire != old.negative_soa_wire
+                or origin.apex_soa != old.apex_soa
                 or origin.governing_settings != old.governing_settings
             ):
                 self.origins[name] = origin
-                changed = True
-        return changed
+                self.status.origins_version += 1
 
 
 # --- selecting the source ---------------------------------------------------------------------------
@@ -354,11 +359,6 @@ def has_query_acl(zone: ZoneReader) -> bool:
     return not parse_query_acl(acl).unsigned.admits_everybody if acl else zone.is_catalog
 
 
-def is_unrestricted(zone: ZoneReader) -> bool:
-    """Return True if any replica may answer any client from a zone, without contacting the leader."""
-    return zone.settings.consistency == "stale" and not has_query_acl(zone)
-
-
 def get_answer_block(context: AnswerContext, public_key: bytes) -> bytes | None:
     """Return the precomputed answers for a public key (see `packet_answers`), or None if there are none.
 
@@ -370,10 +370,8 @@ def get_answer_block(context: AnswerContext, public_key: bytes) -> bytes | None:
     return context.members.blocks.get(public_key) if block is None else block
 
 
-def find_in_packet(
-    block: bytes | None, source: PacketLocation, name: bytes, qtype: int
-) -> PrecomputedAnswer | None:
-    """Look up a lower-cased name in a packet's answer block.
+def find_in_packet(block: bytes | None, relative: bytes, qtype: int) -> PrecomputedAnswer | None:
+    """Look up the lower-cased labels before a public key in its packet's answer block.
 
     Return None if the packet has no precomputed answers and must be searched as a `PacketZone`.
     """
@@ -381,7 +379,6 @@ def find_in_packet(
         return NO_SUCH_NAME
     if block[0] == ZONE_BLOCK_VERSION:
         return None
-    relative = name[: source.key_offset]
     if qtype == ANY:
         return find_any(block, relative)
     # NS records in packets are never served (see `PacketZone`). So look up type 0 instead, under which the
@@ -411,22 +408,27 @@ class Verdict(Enum):
     NXDOMAIN = 6
 
 
-class SearchResult(NamedTuple):
+_NO_RRSET: Final = RRset(0, ())
+
+
+@mypyc_attr(acyclic=True, free_list_len=1)
+class SearchResult:
     """The result of `search`. `rrtype` and `rrset` have no meaning for NODATA and NXDOMAIN."""
 
-    verdict: Verdict
-    owner_offset: int = 0
-    """The offset of the RRset's owner within the queried name.
+    def __init__(
+        self, verdict: Verdict, owner_offset: int = 0, rrtype: int = 0, rrset: RRset = _NO_RRSET
+    ) -> None:
+        self.verdict = verdict
+        self.owner_offset = owner_offset
+        """The offset of the RRset's owner within the queried name.
 
-    It is nonzero only for a DNAME or zone cut above the name. For a wildcard match it is 0, because the
-    queried name becomes the owner (RFC 4592 §3.3.1).
-    """
-    rrtype: int = 0
-    rrset: RRset = RRset(0, ())
-
-
-_NODATA: Final = SearchResult(Verdict.NODATA)
-_NXDOMAIN: Final = SearchResult(Verdict.NXDOMAIN)
+        It is nonzero only for a DNAME or zone cut above the name. For a wildcard match it is 0, because the
+        queried name becomes the owner (RFC 4592 §3.3.1).
+        """
+        self.rrtype = rrtype
+        self.rrset = rrset
+        self.is_missing = False
+        """True if the name doesn't exist, so that the result is NXDOMAIN or comes from a wildcard."""
 
 
 def search(zone: SearchableZone, name: bytes, qtype: int) -> SearchResult:
@@ -450,7 +452,9 @@ def search(zone: SearchableZone, name: bytes, qtype: int) -> SearchResult:
         child = zone.node(owner)
         if child is None:
             wildcard = zone.node(WILDCARD + encloser)
-            return _NXDOMAIN if wildcard is None else _match(wildcard, qtype)
+            result = SearchResult(Verdict.NXDOMAIN) if wildcard is None else _match(wildcard, qtype)
+            result.is_missing = True
+            return result
         node = child
         encloser = owner
         is_cut = NS in node and offset != apex_offset
@@ -468,13 +472,13 @@ def _match(node: Node, qtype: int) -> SearchResult:
     if rrset is not None:
         return SearchResult(Verdict.DATA, 0, qtype, rrset)
     if not node:
-        return _NODATA
+        return SearchResult(Verdict.NODATA)
     if qtype == ANY:  # Answer with a single RRset (RFC 8482 §4.1).
         lowest_type = min(node)
         return SearchResult(Verdict.DATA, 0, lowest_type, node[lowest_type])
     alias = node.get(CNAME)
     if alias is None or qtype in _COEXIST_WITH_CNAME:
-        return _NODATA
+        return SearchResult(Verdict.NODATA)
     return SearchResult(Verdict.ALIAS, 0, CNAME, alias)
 
 
@@ -530,6 +534,14 @@ def find_addresses(zone: SearchableZone, owner: bytes, rrtype: int, rrset: RRset
     return records
 
 
+def _may_target_itself(zone: SearchableZone, match: SearchResult) -> bool:
+    """Return True if a wildcard's SVCB or HTTPS record has a target that the same wildcard may match."""
+    if match.rrtype not in _SVCB_TYPES:
+        return False
+    hosts = [host.lower() for host in _target_hosts(ROOT, match.rrtype, match.rrset)]
+    return any(relative_to(host, zone.apex) is not None and zone.node(host) is None for host in hosts)
+
+
 def _host_records(
     zone: SearchableZone, host: bytes, canonical: bytes, rrtypes: tuple[int, ...] = (A, AAAA)
 ) -> Iterator[Records]:
@@ -561,10 +573,8 @@ class Upstream(Enum):
     """What to do at a name that a resolver could answer."""
 
     IGNORE = 0
-    """Nothing, because no client can have this query forwarded."""
-    AVOID_CACHING = 1
-    """Answer as usual, but don't cache the reply. Another client could have the same query forwarded."""
-    STOP = 2
+    """Nothing, because this query can't be forwarded."""
+    STOP = 1
     """Stop, and report the name in `Resolution.upstream_name`."""
 
 
@@ -588,8 +598,7 @@ class Resolution:
         """True if the client is denied by the ACL of the zone that contains the queried name."""
         self.consistency: Consistency = "stale"
         """The strictest read consistency mode among the zones that were read."""
-        self.is_cacheable = True
-        """True if the answer is the same for all clients, and for the next query."""
+        self.validity = Validity()
         self.service_type = 0
         """The type of the RRset that lists the instances of a service, or 0 if the answer has none."""
         self.zone_expired = False
@@ -614,10 +623,11 @@ def resolve(
     limit: int = DNS_TCP_MESSAGE_BYTES,
     upstream: Upstream = Upstream.IGNORE,
     visits: list[Visit] | None = None,
+    source: PacketLocation | ServedZone | None = None,
 ) -> Resolution:
     """Resolve `qname`, which is in the client's letter case.
 
-    The caller must already have checked that `locate` finds a source for the name. `limit` is the maximum
+    `source` is what `locate` has found for the name, if the caller has already asked. `limit` is the maximum
     size of the reply. It matters only if the reply is certain to be truncated.
 
     `client` and `key`, the TSIG key of the query, are checked against the zones' ACLs. The cluster's own
@@ -628,7 +638,7 @@ def resolve(
     Raises `CannotSign` if online signing fails.
     """
     resolver = _Resolver(context, qtype, client, key, dnssec_ok, compact_ok, limit, upstream)
-    resolver.run(qname, visits)
+    resolver.run(qname, source, visits)
     return resolver.resolution
 
 
@@ -645,6 +655,7 @@ class _Resolver:
         upstream: Upstream,
     ) -> None:
         self.resolution = Resolution()
+        self._validity = self.resolution.validity
         self._dnssec_ok = dnssec_ok
         self._compact_ok = compact_ok
         self._reads_dnssec = dnssec_ok or qtype in GENERATED_TYPES
@@ -660,6 +671,8 @@ class _Resolver:
         self._answered: set[tuple[bytes, int]] = set()
         """The owner and type of each RRset that a zone has contributed to the answer section."""
         self._alias_count = 0
+        self._first_apex = b""
+        """The zone of the queried name."""
         self._limit = limit
         self._lists_services = False
         """True if the zone of the current step includes the registered services."""
@@ -668,17 +681,22 @@ class _Resolver:
         self._is_oversized = False
         """True if a service's records alone exceed the limit, leaving no room for addresses or signatures."""
 
-    def run(self, qname: bytes, visits: list[Visit] | None) -> None:
+    def run(
+        self, qname: bytes, source: PacketLocation | ServedZone | None, visits: list[Visit] | None
+    ) -> None:
         name: bytes | None = qname
         while name is not None:
             canonical = name.lower()
             if canonical in self._seen or self._alias_count >= DNS_CNAME_CHAIN:
+                self._validity.limit_to_name()
                 return
             self._seen.add(canonical)
-            source = locate(self._context, canonical, self._qtype)
+            if source is None or name is not qname:
+                source = locate(self._context, canonical, self._qtype)
+            self._depend_on(source, canonical)
             if visits is not None:
                 visits.append((canonical, source))
-            if self._upstream is not Upstream.IGNORE and self._stops_at(source, canonical):
+            if self._upstream is Upstream.STOP and self._stops_at(source, canonical):
                 return
             if source is None or (self._alias_count and self._is_outside(source, canonical)):
                 return
@@ -693,13 +711,23 @@ class _Resolver:
             else:
                 name = self._resolve_in_zone(source, name, canonical)
 
+    def _depend_on(self, source: PacketLocation | ServedZone | None, canonical: bytes) -> None:
+        validity = self._validity
+        if source is None:
+            validity.add_apex(ROOT)
+        elif isinstance(source, PacketLocation):
+            validity.add_apex(source.origin.name)
+        else:
+            validity.add_apex(source.apex)
+            validity.reads_keys |= source.reads_kv_store and not source.lists_services
+            if self._qtype == DS and canonical == source.apex:  # A new parent zone would answer instead.
+                validity.add_apex(ROOT)
+
     def _stops_at(self, source: PacketLocation | ServedZone | None, canonical: bytes) -> bool:
-        """Apply the `Upstream` mode to the next name of the chain, and return True to stop there."""
+        """Return True if the next name of the chain is left for a resolver, and report it."""
         if source is not None and self._is_held(source, canonical):
             return False
-        self.resolution.is_cacheable = False
-        if self._upstream is not Upstream.STOP:
-            return False
+        self._validity.forbid_reuse()
         self.resolution.upstream_name = canonical
         if self._alias_count == 0:
             self.resolution.authoritative = False
@@ -725,7 +753,9 @@ class _Resolver:
         base = self._context.base_zones.get(zone.apex)
         if base is None or not audience({}, base.settings).is_public:
             return False
-        return search(ServedZone(base), canonical, self._qtype) == referral  # Otherwise, it is a variant's.
+        public = search(ServedZone(base), canonical, self._qtype)
+        is_same_cut = public.verdict is Verdict.REFERRAL and public.owner_offset == referral.owner_offset
+        return is_same_cut and public.rrset == referral.rrset  # Otherwise, the delegation is a variant's.
 
     def _is_outside(self, source: PacketLocation | ServedZone, name: bytes) -> bool:
         """Return True if an alias target is outside this server's data, although `locate` found a source.
@@ -747,8 +777,6 @@ class _Resolver:
         self._require_consistency(zone.governor)
         self._lists_services = zone.lists_services
         self._rotates_addresses = zone.base.settings.rotate_addresses
-        if zone.lists_services:
-            resolution.is_cacheable = False
         if zone.base.expired:
             resolution.zone_expired = self._alias_count == 0
             return False
@@ -756,7 +784,8 @@ class _Resolver:
 
     def _require_consistency(self, zone: ZoneReader) -> None:
         consistency = zone.settings.consistency
-        if _STRICTNESS[consistency] > _STRICTNESS[self.resolution.consistency]:
+        if consistency != "stale" and _STRICTNESS[consistency] > _STRICTNESS[self.resolution.consistency]:
+            self._validity.forbid_reuse()
             self.resolution.consistency = consistency
 
     def _apply_acl(self, zone: ZoneReader) -> bool:
@@ -764,8 +793,12 @@ class _Resolver:
         if self._client is None or not (self._key or has_query_acl(zone)):
             return True
         resolution = self.resolution
-        resolution.is_cacheable = False
-        if may_query(zone, self._client, self._key):
+        is_admitted = may_query(zone, self._client, self._key)
+        if is_admitted and zone.settings.query_acl:
+            self._validity.limit_to_clients(parse_query_acl(zone.settings.query_acl).unsigned)
+        else:
+            self._validity.forbid_reuse()
+        if is_admitted:
             return True
         if self._alias_count == 0:
             resolution.forbidden = True
@@ -783,6 +816,7 @@ class _Resolver:
         if self._qtype in GENERATED_TYPES:
             # Drop the other layers, because synthesized records have no signatures.
             zone.layers = [with_dnssec_records]
+        is_first_step = self._alias_count == 0
         next_name = self._resolve_in_zone(zone, name, canonical)
         if self._qtype == RRSIG:
             # Each RRSIG has the TTL of the RRset that it covers (RFC 4034 §3).
@@ -800,8 +834,19 @@ class _Resolver:
             exists = resolution.rcode is not Rcode.NXDOMAIN
             resolution.authority += proofs.authority(new_authority, canonical, exists=exists)
             resolution.additional = list(proofs.additional(resolution.additional))
-            resolution.signature_expired = resolution.signature_expired or proofs.expired
+            resolution.signature_expired = resolution.signature_expired or proofs.seconds_left < 0
+            self._validity.expire_at(self._context.status.now_s + proofs.seconds_left + 1)
+            if is_first_step:
+                self._limit_reach_to_proof()
         return next_name
+
+    def _limit_reach_to_proof(self) -> None:
+        """Narrow the reach to the names that have the same proof. That of a referral is about its cut."""
+        validity = self._validity
+        if validity.reach is Reach.NO_DATA:
+            validity.reach = Reach.NAME
+        elif validity.reach is Reach.MISSING and self.resolution.authoritative:
+            validity.reach = Reach.GAP
 
     def _resolve_in_online_zone(
         self, zone: ServedZone, online: OnlineZone, name: bytes, canonical: bytes
@@ -839,6 +884,8 @@ class _Resolver:
     def _use_compact_denial(self) -> None:
         """Switch to compact denial, which reports NXDOMAIN only to clients that opt in (RFC 9824 §5.1)."""
         self.resolution.uses_compact_denial = True
+        self._validity.limit_to_name()
+        self._validity.expire_at(self._context.online.renewal_due_s)
         if not self._compact_ok and self.resolution.rcode is Rcode.NXDOMAIN:
             self.resolution.rcode = Rcode.NOERROR
 
@@ -852,7 +899,12 @@ class _Resolver:
         resolution = self.resolution
         result = search(zone, canonical, self._qtype)
         rrset = result.rrset
-        owner = name[result.owner_offset :]
+        owner = ancestor_at(name, result.owner_offset)
+        if origin is None and self._alias_count == 0:
+            self._first_apex = zone.apex
+            self._validity.widen(self._reach_of(zone, result))
+        elif result.is_missing and zone.apex == self._first_apex:
+            self._validity.limit_to_name()  # For a query for this very name, the chain might be a loop.
         if result.verdict is Verdict.REFERRAL:
             self._add_referral(zone, owner, result)
             return None
@@ -878,6 +930,7 @@ class _Resolver:
         if result.verdict is Verdict.ALIAS:
             return rrset.rdatas[0]
         # The result is a DNAME. Replace the suffix of the name, and synthesize a CNAME.
+        self._validity.copies_case |= type(name) is QuestionName
         target = name[: result.owner_offset] + rrset.rdatas[0]
         if len(target) > DNS_NAME_BYTES:
             resolution.rcode = Rcode.YXDOMAIN  # RFC 6672 §2.2
@@ -885,6 +938,22 @@ class _Resolver:
         resolution.answer.append(Records(name, CNAME, rrset.ttl, (target,)))
         # The synthesized CNAME is the final answer to a CNAME query.
         return target if self._qtype != CNAME else None
+
+    def _reach_of(self, zone: SearchableZone, result: SearchResult) -> Reach:
+        """Return the names for which the first step has the same result, before any signatures are added."""
+        verdict = result.verdict
+        if self._upstream is Upstream.STOP and (verdict is Verdict.REFERRAL or zone.apex == ROOT):
+            return Reach.NAME  # `_is_held` decides about each of these names.
+        if verdict is Verdict.REFERRAL:
+            return Reach.MISSING if result.owner_offset else Reach.NAME
+        if result.is_missing:
+            return Reach.NAME if _may_target_itself(zone, result) else Reach.MISSING
+        qtype = self._qtype
+        if verdict is Verdict.NODATA:
+            return Reach.NAME if qtype in _INDIRECT_TYPES else Reach.NO_DATA
+        if verdict is not Verdict.DATA or qtype in COMPRESSIBLE or qtype in _TARGET_OFFSETS:
+            return Reach.NAME
+        return Reach.NAME if qtype in _INDIRECT_TYPES else Reach.STORED
 
     def _order_records(self, rrtype: int, rrset: RRset) -> RRset:
         """Return an RRset for the answer section, rotated if it lists instances or rotating addresses."""
@@ -900,8 +969,9 @@ class _Resolver:
                 return rrset  # A load balancer uses this truncated reply, and needs a stable set of servers.
         elif is_oversized:
             return rrset  # The reply will have none of the records, so it can still be cached.
-        self.resolution.is_cacheable = False
         first = self._context.rotation.next_index(len(rdatas))
+        self._validity.turns = len(rdatas)
+        self._validity.turn = first
         return RRset(rrset.ttl, rdatas[first:] + rdatas[:first])
 
     def _add_referral(self, zone: SearchableZone, owner: bytes, result: SearchResult) -> None:
@@ -915,7 +985,7 @@ class _Resolver:
 
     def _add_negative_soa(self, apex: bytes, soa: RRset, name: bytes) -> None:
         """Add the SOA of a negative answer (RFC 2308 §2). Its owner takes its letter case from `name`."""
-        owner = name[len(name) - len(apex) :]
+        owner = ancestor_at(name, len(name) - len(apex))
         self.resolution.authority.append(to_records(owner, SOA, soa))
 
     def _resolve_in_packet(
@@ -926,10 +996,14 @@ class _Resolver:
         `key_name` is `<key>.<origin>`. Its letter case is used for names in RDATA that can't be compressed.
         """
         resolution = self.resolution
-        stored = find_in_packet(block, source, canonical, self._qtype)
+        stored = find_in_packet(block, canonical[: source.key_offset], self._qtype)
         if stored is None:
             assert block is not None  # For the type checker.
-            return self._resolve_in_zone(PacketZone(block, key_name), name, canonical, source.origin)
+            next_name = self._resolve_in_zone(PacketZone(block, key_name), name, canonical, source.origin)
+            self._note_copied_case(name, source)
+            return next_name
+        if self._alias_count == 0 and stored.outcome is not Outcome.CNAME:
+            self._validity.widen(Reach.PACKETS)
         outcome = stored.outcome
         last_target = b""
         for records in _expand_answer(stored, name):
@@ -942,7 +1016,15 @@ class _Resolver:
             self._add_negative_soa(source.origin.name, source.origin.soa, name)
             if outcome is Outcome.NXDOMAIN:
                 resolution.rcode = Rcode.NXDOMAIN
+        self._note_copied_case(name, source)
         return last_target if outcome is Outcome.CNAME else None
+
+    def _note_copied_case(self, name: bytes, source: PacketLocation) -> None:
+        """Note if RDATA has a name under the packet's own key, which is completed from the question."""
+        if type(name) is QuestionName:
+            key_name = name[source.key_offset :]
+            rdatas = [rdata for records in self.resolution.answer for rdata in records.rdatas]
+            self._validity.copies_case |= any(key_name in rdata for rdata in rdatas)
 
 
 def _expand_answer(answer: PrecomputedAnswer, name: bytes) -> list[Records]:
@@ -954,6 +1036,7 @@ def _expand_answer(answer: PrecomputedAnswer, name: bytes) -> list[Records]:
     for _ in range(answer.record_count):
         record = read_record(message, offset)
         offset = record.rdata_end
-        _, rdatas = rrsets.setdefault((record.owner, record.rrtype), (record.ttl, []))
+        owner = name if record.owner == name else record.owner  # `name` may be a `QuestionName`.
+        _, rdatas = rrsets.setdefault((owner, record.rrtype), (record.ttl, []))
         rdatas.append(uncompressed_rdata(message, record))
     return [Records(owner, rrtype, ttl, tuple(rdatas)) for (owner, rrtype), (ttl, rdatas) in rrsets.items()]

@@ -17,7 +17,7 @@ from aspen.dns.dnssec.online import OnlineZone
 from aspen.dns.dnssec.records import KEY_TYPES, NSEC, RRSIG
 from aspen.dns.wire.message import DS, NS, SOA
 from aspen.dns.wire.name import ancestor_offsets, label_offsets
-from aspen.dns.wire.writer import Records, to_records
+from aspen.dns.wire.writer import Records, ancestor_at, to_records
 from aspen.dns.zones.zone import WILDCARD, SearchableZone, negative_ttl
 
 _HIDDEN_PACKET_TYPES: Final = frozenset({NS, SOA, DS, RRSIG, NSEC, *KEY_TYPES, 24, 30, 50, 51})
@@ -95,7 +95,7 @@ class OnlineSigningStep:
         if answer and answer[-1].rrtype in _HIDDEN_PACKET_TYPES:
             # Turn the answer into NODATA.
             answer.pop()
-            soa_owner = name[len(name) - len(origin.name) :]
+            soa_owner = ancestor_at(name, len(name) - len(origin.name))
             authority = [to_records(soa_owner, SOA, origin.soa)]
         sections.answer += online.sign_answer(sections.answer, answer)
         for soa in authority:

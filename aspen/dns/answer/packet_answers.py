@@ -50,8 +50,9 @@ from collections.abc import Container, Iterator, Mapping
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from aspen.dns.wire.message import CLASS_IN, CNAME, NS
-from aspen.dns.wire.name import HEADER_BYTES, parents, relative_to
+from aspen.base.native import mypyc_attr
+from aspen.dns.wire.message import CLASS_IN, CNAME, NS, read_u16
+from aspen.dns.wire.name import HEADER_BYTES, OCTETS, parents, relative_to
 from aspen.dns.wire.rdata import NAME
 from aspen.limits.format import (
     DNS_CNAME_CHAIN,
@@ -66,6 +67,9 @@ MARKER_OFFSET: Final = 1
 INDEX_OFFSET: Final = 3
 DEFAULT_MARKER: Final = b"\xff\xfe"
 ENTRY: Final = struct.Struct(">HBHH")  # The end of an index entry: count, outcome, start, end.
+_OUTCOME_OFFSET: Final = 2
+_START_OFFSET: Final = 3
+_END_OFFSET: Final = 5
 _DEFAULT_RRTYPE: Final = 0  # Marks a default entry. Type 0 is reserved (RFC 6895 §3.1), so no record has it.
 DEFAULT_TYPE_WIRE: Final = b"\x00\x00"  # The same type in wire format.
 
@@ -107,15 +111,18 @@ Names = Mapping[bytes, Mapping[int, SplitRRset]]
 """The records of a packet, by relative owner name and type."""
 
 
-class PrecomputedAnswer(NamedTuple):
+@mypyc_attr(acyclic=True, free_list_len=1)
+class PrecomputedAnswer:
     """A precomputed answer section."""
 
-    outcome: Outcome
-    record_count: int
-    """The number of resource records in `records`."""
-    records: bytes
+    def __init__(self, outcome: Outcome, record_count: int, records: bytes) -> None:
+        self.outcome = outcome
+        self.record_count = record_count
+        """The number of resource records in `records`."""
+        self.records = records
 
 
+_OUTCOMES: Final = {outcome.value: outcome for outcome in Outcome}
 NO_SUCH_NAME: Final = PrecomputedAnswer(Outcome.NXDOMAIN, 0, b"")
 
 
@@ -266,14 +273,19 @@ def _candidate_markers() -> Iterator[bytes]:
 
 def find_answer(block: bytes, owner: bytes, rrtype: int) -> PrecomputedAnswer:
     """Look up a lower-cased relative name and a type in an answer block."""
-    entry_prefix = block[MARKER_OFFSET:INDEX_OFFSET] + bytes((len(owner),)) + owner
-    offset = block.find(entry_prefix + rrtype.to_bytes(2, "big"), INDEX_OFFSET)
-    if offset < 0:
-        offset = block.find(entry_prefix + DEFAULT_TYPE_WIRE, INDEX_OFFSET)
-        if offset < 0:
-            return NO_SUCH_NAME
-    count, outcome, start, end = ENTRY.unpack_from(block, offset + len(entry_prefix) + _TYPE_BYTES)
-    return PrecomputedAnswer(Outcome(outcome), count, block[start:end])
+    offset = _find_entry(block, owner, rrtype) or _find_entry(block, owner, _DEFAULT_RRTYPE)
+    if not offset:
+        return NO_SUCH_NAME
+    records = block[read_u16(block, offset + _START_OFFSET) : read_u16(block, offset + _END_OFFSET)]
+    return PrecomputedAnswer(_OUTCOMES[block[offset + _OUTCOME_OFFSET]], read_u16(block, offset), records)
+
+
+def _find_entry(block: bytes, owner: bytes, rrtype: int) -> int:
+    """Return the offset of the fields after an entry's type, or 0 if there is no such entry."""
+    marker = block[MARKER_OFFSET:INDEX_OFFSET]
+    start = b"%b%b%b%b%b" % (marker, OCTETS[len(owner)], owner, OCTETS[rrtype >> 8], OCTETS[rrtype & 0xFF])
+    offset = block.find(start, INDEX_OFFSET)
+    return 0 if offset < 0 else offset + len(start)
 
 
 def find_any(block: bytes, owner: bytes) -> PrecomputedAnswer:

@@ -7,7 +7,7 @@ much of the result as fits. No input makes it raise an exception or exceed the c
 Before all that, it selects the zones that the client sees (see `aspen.dns.answer.views`). The rest of the
 pipeline doesn't know about views, so aliases and additional records always come from the same one.
 
-The resulting `Reply` tells the caller whether the message may be cached for other clients. It also says
+The resulting `Reply` tells the caller for which other queries the message holds too. It also says
 whether the zone requires consistent reads. In that case, the caller must wait for a read barrier and then
 call `answer` again. A read barrier ensures that the replica has applied all committed changes.
 
@@ -20,8 +20,9 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final, NamedTuple
 
+from aspen.base.native import mypyc_attr
 from aspen.base.networks import UNKNOWN_ADDRESS
-from aspen.dns.answer.client_subnet import ClientSubnet, add_subnet, take_subnet
+from aspen.dns.answer.client_subnet import add_subnet, read_subnet
 from aspen.dns.answer.forward_rules import Rule
 from aspen.dns.answer.layers import ServedZone
 from aspen.dns.answer.lookup import (
@@ -38,7 +39,8 @@ from aspen.dns.answer.lookup import (
 )
 from aspen.dns.answer.packet_answers import Outcome, PrecomputedAnswer
 from aspen.dns.answer.settings import Staleness
-from aspen.dns.answer.views import NO_VIEWS, Subnet, ViewTable
+from aspen.dns.answer.validity import Reach, Validity
+from aspen.dns.answer.views import NO_VIEWS, Subnet
 from aspen.dns.answer.withholding import Withholding
 from aspen.dns.wire.message import (
     ANY,
@@ -87,11 +89,19 @@ from aspen.dns.wire.message import (
     wants_expire,
     wants_recursion,
 )
-from aspen.dns.wire.name import HEADER_BYTES
-from aspen.dns.wire.writer import Records, ReplyWriter
+from aspen.dns.wire.name import HEADER_BYTES, ROOT
+from aspen.dns.wire.question_name import QuestionName
+from aspen.dns.wire.rdata import COMPRESSIBLE
+from aspen.dns.wire.writer import RECORD_OVERHEAD_BYTES, Records, ReplyWriter
 from aspen.dns.zones.zone import Consistency, seconds_until_expiry
 from aspen.errors import CannotSign, DnsWireError, NetworkError
-from aspen.limits import DNS_TCP_MESSAGE_BYTES, DNS_UDP_EDNS_BYTES, DNS_UDP_LARGE_BYTES, DNS_UDP_PLAIN_BYTES
+from aspen.limits import (
+    DNS_NAME_BYTES,
+    DNS_TCP_MESSAGE_BYTES,
+    DNS_UDP_EDNS_BYTES,
+    DNS_UDP_LARGE_BYTES,
+    DNS_UDP_PLAIN_BYTES,
+)
 
 __all__ = ["AnswerContext", "DnsTransport", "Reply", "answer", "servfail", "size_limit"]
 
@@ -109,8 +119,8 @@ class Reply(NamedTuple):
     message: bytes
     consistency: Consistency = "stale"
     """The zone's read mode. For any mode but `stale`, wait for a read barrier and answer again."""
-    is_cacheable: bool = True
-    """True if the reply is valid for all clients with the same views, and may be cached."""
+    validity: Validity | None = None
+    """The conditions under which a cache may reuse the reply, or None if it must not."""
     upstream_name: bytes = b""
     """The lower-cased name, if any, that is left for a resolver. `message` has the aliases leading there."""
     omits_instances: bool = False
@@ -121,9 +131,44 @@ class Reply(NamedTuple):
     """The forwarding rule for `upstream_name`, or None if that is left for the general resolvers."""
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
+class Request:
+    """A parsed query, and how it has arrived. `answer` describes the fields."""
+
+    def __init__(
+        self,
+        message: bytes,
+        query: Query,
+        transport: DnsTransport,
+        client: bytes,
+        has_upstream: bool,
+        reserved_bytes: int,
+    ) -> None:
+        self.message = message
+        self.query = query
+        self.transport = transport
+        self.client = client
+        self.has_upstream = has_upstream
+        self.reserved_bytes = reserved_bytes
+        """The size of the options that the caller will add to the reply."""
+        self.key = b""
+        self.is_large = False
+        self.is_for_cache = False
+        """True if the reply must be compressed so that it suits all queries within its reach."""
+        self.encloser_bytes = DNS_NAME_BYTES
+        """The length of the ancestor that the queried name shares with the rest of its group in the cache."""
+
+    def size_limit(self) -> int:
+        edns = self.query.edns
+        if self.is_large and edns is not None:
+            return min(edns.udp_bytes, DNS_UDP_LARGE_BYTES)
+        return size_limit(edns, self.transport)
+
+
+_new_tuple: Final = tuple.__new__
+
 # Indexes into the four section counts of a header.
 _ANSWER: Final = 1
-_AUTHORITY: Final = 2
 _ADDITIONAL: Final = 3
 
 # Encoded Extended DNS Error options (RFC 8914).
@@ -168,166 +213,168 @@ def answer(
 
     Return None if the message must be ignored because it is too short or is itself a response.
     """
-    query = query_untrusted
-    client_subnet = None
-    if context.policy.subnet_clients is not None and subnet is None:
-        try:
-            client_subnet = take_subnet(context.policy, query, client)
-        except DnsWireError as error:
-            return Reply(error_reply(query, error.rcode), is_cacheable=False)
-    if client_subnet is not None:
-        query = client_subnet.stripped_query
-        subnet = client_subnet.subnet
-        cookie_bytes += len(client_subnet.encode())
-    source = context.view_source
-    table = NO_VIEWS if source is None else source.begin()
-    try:
-        context = context.seen_by(table.for_query(client, subnet, key))
-        reply = _answer(query, context, transport, client, key, cookie_bytes, has_upstream, is_large)
-    finally:
-        if source is not None:
-            source.end()
-    if reply is None or client_subnet is None:
-        return reply
-    message = echo_subnet(reply.message, client_subnet, table, transport)
-    return reply._replace(message=message, is_cacheable=False, subnet_option=client_subnet.encode())
-
-
-def echo_subnet(
-    reply: bytes, client_subnet: ClientSubnet, table: ViewTable, transport: DnsTransport
-) -> bytes:
-    """Add the Client Subnet option to a reply whose views were selected from `table`."""
-    limit = size_limit(Edns(udp_bytes=client_subnet.udp_bytes, version=0, dnssec_ok=False), transport)
-    return add_subnet(reply, client_subnet, table.scope_bits(client_subnet.subnet), limit)
-
-
-def _answer(
-    query_untrusted: bytes,
-    context: AnswerContext,
-    transport: DnsTransport,
-    client: bytes,
-    key: bytes,
-    cookie_bytes: int,
-    has_upstream: bool,
-    is_large: bool,
-) -> Reply | None:
-    """Like `answer`, but `context` has the zones that the client sees."""
     message = query_untrusted
     if not _is_answerable(message):
         return None
     if message[FLAGS_OFFSET] & OPCODE_MASK:  # The opcode is not QUERY.
-        return Reply(error_reply(message, Rcode.NOTIMP), is_cacheable=False)
+        return Reply(error_reply(message, Rcode.NOTIMP))
+    client_subnet = None
+    if context.policy.subnet_clients is not None and subnet is None:
+        try:
+            client_subnet = read_subnet(context.policy, message, client)
+        except DnsWireError as error:
+            return Reply(error_reply(message, error.rcode))
+    if client_subnet is not None:
+        subnet = client_subnet.subnet
+        cookie_bytes += len(client_subnet.encode())
+    source = context.view_source
+    table = NO_VIEWS if source is None else source.begin()
+    limit = DNS_UDP_PLAIN_BYTES
     try:
-        query = parse_query(message)
+        request = Request(message, parse_query(message), transport, client, has_upstream, cookie_bytes)
     except DnsWireError as error:
-        return Reply(error_reply(message, error.rcode))
+        reply = Reply(error_reply(message, error.rcode))
+    else:
+        request.key = key
+        request.is_large = is_large
+        limit = size_limit(request.query.edns, transport)
+        reply = answer_request(request, context.seen_by(table.for_query(client, subnet, key)))
+    finally:
+        if source is not None:
+            source.end()
+    if client_subnet is None:
+        return reply
+    echo = client_subnet.encode(table.scope_bits(client_subnet.subnet))
+    return reply._replace(
+        message=add_subnet(reply.message, echo, limit), subnet_option=client_subnet.encode()
+    )
+
+
+def answer_request(request: Request, context: AnswerContext) -> Reply:
+    """Like `answer`, but the query is parsed, and `context` has the zones that the client sees."""
+    query = request.query
     if query.edns is not None and query.edns.version != 0:
-        # Don't cache this reply. The metrics take the response code of a cached reply from its header, but
-        # BADVERS is an extended code that doesn't fit there.
-        return Reply(_empty_reply(message, query, Rcode.BADVERS), is_cacheable=False)
-    is_shared = context.policy.allowed_clients is None  # With an ACL, the reply depends on the client.
-    if context.policy.allowed_clients is not None and client not in context.policy.allowed_clients:
-        return Reply(_empty_reply(message, query, Rcode.REFUSED, _EDE_PROHIBITED), is_cacheable=False)
+        return _empty_reply(request, Rcode.BADVERS)
+    if context.policy.allowed_clients is not None and request.client not in context.policy.allowed_clients:
+        return _empty_reply(request, Rcode.REFUSED, _EDE_PROHIBITED)
     if query.qclass == CLASS_CHAOS:
-        return Reply(_answer_chaos(message, query, context), is_cacheable=is_shared)
+        return _answer_chaos(request, context)
     if query.qclass not in (CLASS_IN, CLASS_ANY) or query.qtype in (AXFR, IXFR):
-        return Reply(_empty_reply(message, query, Rcode.REFUSED), is_cacheable=is_shared)
+        return _empty_reply(request, Rcode.REFUSED)
     if query.qtype == NXNAME:  # RFC 9824 §3.5
-        return Reply(_empty_reply(message, query, Rcode.FORMERR, _EDE_INVALID_TYPE), is_cacheable=is_shared)
+        return _empty_reply(request, Rcode.FORMERR, _EDE_INVALID_TYPE)
     if query.qtype in META_QTYPES:
-        return Reply(_empty_reply(message, query, Rcode.NOTIMP), is_cacheable=is_shared)
+        return _empty_reply(request, Rcode.NOTIMP)
+    staleness = context.status.staleness
+    if staleness is Staleness.NO_DATA:  # Until the first sync completes, we can't tell which names are ours.
+        return _empty_reply(request, Rcode.SERVFAIL, _EDE_NOT_READY)
+
     source = locate(context, query.name, query.qtype)
     upstream = Upstream.IGNORE
-    if context.policy.upstream_clients is not None and query.qclass == CLASS_IN and wants_recursion(message):
-        upstream = Upstream.STOP if has_upstream else Upstream.AVOID_CACHING
+    may_forward = request.has_upstream and context.policy.upstream_clients is not None
+    if may_forward and query.qclass == CLASS_IN and wants_recursion(request.message):
+        upstream = Upstream.STOP
         if source is None or belongs_upstream(context, source, query.name, query.qtype):
-            if has_upstream and context.status.staleness is not Staleness.NO_DATA:
-                reply = _empty_reply(message, query, Rcode.NOERROR, _nsid_option(query, context))
-                rule = find_rule(context, query.name, query.qtype)
-                return Reply(reply, is_cacheable=False, upstream_name=query.name, upstream_rule=rule)
-            is_shared = False
-    if context.status.staleness is not Staleness.FRESH:
-        # Until the first sync completes, we can't tell whether we are authoritative for any name.
-        if context.status.staleness is Staleness.NO_DATA:
-            return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_NOT_READY), is_cacheable=False)
-        if context.status.staleness is Staleness.STALE_FAILING and source is not None:
-            return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_ISOLATED), is_cacheable=is_shared)
+            options = _nsid_option(query, context)
+            message = bare_reply(request.message, query.question_end, query.edns, Rcode.NOERROR, options)
+            rule = find_rule(context, query.name, query.qtype)
+            return Reply(message, upstream_name=query.name, upstream_rule=rule)
     if source is None:
-        return Reply(
-            _empty_reply(message, query, Rcode.REFUSED, _EDE_NOT_AUTHORITATIVE), is_cacheable=is_shared
-        )
+        return _empty_reply(request, Rcode.REFUSED, _EDE_NOT_AUTHORITATIVE, _reaching(Reach.MISSING, ROOT))
+    if staleness is Staleness.STALE_FAILING:
+        return _empty_reply(request, Rcode.SERVFAIL, _EDE_ISOLATED)
 
-    limit = size_limit(query.edns, transport)
-    if is_large and query.edns is not None:
-        limit = min(query.edns.udp_bytes, DNS_UDP_LARGE_BYTES)
-    name = message[HEADER_BYTES : query.question_end - QUESTION_FIXED_BYTES]
-    dnssec_ok = query.edns is not None and query.edns.dnssec_ok
-    compact_ok = query.edns is not None and query.edns.compact_ok
     try:
-        # Most pkarr queries can be answered directly from the packet's precomputed answers, unless the reply
-        # has to be signed or a zone governs the origin.
-        if (
-            isinstance(source, PacketLocation)
-            and source.origin.governing_settings is None
-            and not (dnssec_ok and source.origin.name in context.online.zones)
-        ):
-            stored = find_in_packet(
-                get_answer_block(context, source.public_key), source, query.name, query.qtype
-            )
-            if stored is not None and stored.outcome is not Outcome.CNAME:
-                return Reply(
-                    _write_packet_reply(message, query, context, source, stored, limit),
-                    is_cacheable=is_shared,
-                )
-        context.online.begin_answer(context.status.now_s, is_limited=transport is DnsTransport.UDP)
-        resolution = resolve(
-            context,
-            name,
-            query.qtype,
-            client,
-            key=key,
-            dnssec_ok=dnssec_ok,
-            compact_ok=compact_ok,
-            limit=limit,
-            upstream=upstream,
-        )
+        reply = _answer_precomputed(request, context, source) if isinstance(source, PacketLocation) else None
+        return _resolve_and_write(request, context, source, upstream) if reply is None else reply
     except CannotSign:
-        if transport is DnsTransport.TCP:
-            return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_CANNOT_SIGN), is_cacheable=False)
-        reply = bare_reply(message, query.question_end, query.edns, Rcode.NOERROR, flags=FLAG_TC)
-        return Reply(reply, is_cacheable=False)  # TC makes the client retry over TCP.
+        if request.transport is DnsTransport.TCP:
+            return _empty_reply(request, Rcode.SERVFAIL, _EDE_CANNOT_SIGN)
+        # TC makes the client retry over TCP.
+        return Reply(
+            bare_reply(request.message, query.question_end, query.edns, Rcode.NOERROR, flags=FLAG_TC)
+        )
     except NetworkError:  # The DHT lookup failed. The key may have a packet, so NXDOMAIN would be wrong.
-        return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_DHT_FAILED), is_cacheable=False)
+        return _empty_reply(request, Rcode.SERVFAIL, _EDE_DHT_FAILED)
 
+
+def _reaching(reach: Reach, apex: bytes) -> Validity:
+    validity = Validity()
+    validity.reach = reach
+    validity.add_apex(apex)
+    return validity
+
+
+def _answer_precomputed(request: Request, context: AnswerContext, source: PacketLocation) -> Reply | None:
+    """Answer a pkarr query directly from the packet's precomputed answers.
+
+    Return None if the reply has to be signed, if a zone governs the origin, or if there is no such answer.
+    """
+    query = request.query
+    origin = source.origin
+    dnssec_ok = query.edns is not None and query.edns.dnssec_ok
+    if origin.governing_settings is not None or (dnssec_ok and origin.name in context.online.zones):
+        return None
+    block = get_answer_block(context, source.public_key)
+    stored = find_in_packet(block, query.name[: source.key_offset], query.qtype)
+    if stored is None or stored.outcome is Outcome.CNAME:
+        return None
+    message = _write_packet_reply(request.message, query, context, source, stored, request.size_limit())
+    is_typical = context.status.staleness is Staleness.FRESH and not message[FLAGS_OFFSET] & FLAG_TC
+    return Reply(message, validity=_reaching(Reach.PACKETS if is_typical else Reach.NAME, origin.name))
+
+
+def _resolve_and_write(
+    request: Request, context: AnswerContext, source: PacketLocation | ServedZone, upstream: Upstream
+) -> Reply:
+    query = request.query
+    status = context.status
+    limit = request.size_limit()
+    context.online.begin_answer(status.now_s, is_limited=request.transport is DnsTransport.UDP)
+    resolution = resolve(
+        context,
+        _question_name(request),
+        query.qtype,
+        request.client,
+        key=request.key,
+        dnssec_ok=query.edns is not None and query.edns.dnssec_ok,
+        compact_ok=query.edns is not None and query.edns.compact_ok,
+        limit=limit,
+        upstream=upstream,
+        source=source,
+    )
+    validity = resolution.validity
     if resolution.forbidden:
-        return Reply(_empty_reply(message, query, Rcode.REFUSED, _EDE_PROHIBITED), is_cacheable=False)
+        return _empty_reply(request, Rcode.REFUSED, _EDE_PROHIBITED)
     if resolution.signature_expired:
         # This node has been isolated for too long to receive new signatures. SERVFAIL makes the client try
         # another server.
-        reply = _empty_reply(message, query, Rcode.SERVFAIL, _EDE_EXPIRED)
-        return Reply(reply, is_cacheable=is_shared and resolution.is_cacheable)
+        return _empty_reply(request, Rcode.SERVFAIL, _EDE_EXPIRED)
     if resolution.zone_expired:
-        reply = _empty_reply(message, query, Rcode.SERVFAIL, _EDE_INVALID_DATA)
-        return Reply(reply, resolution.consistency, is_shared)
-    if context.status.is_behind:
-        withholding = Withholding(context, resolution, client, key)
+        return Reply(_empty_reply(request, Rcode.SERVFAIL, _EDE_INVALID_DATA).message, resolution.consistency)
+    if status.is_behind:
+        withholding = Withholding(context, resolution, request.client, request.key)
         if withholding.must_fail(query.name, query.qtype):
-            return Reply(_empty_reply(message, query, Rcode.SERVFAIL, _EDE_BEHIND), is_cacheable=False)
+            return _empty_reply(request, Rcode.SERVFAIL, _EDE_BEHIND)
         withholding.trim_additional()
+        validity.forbid_reuse()  # `validity` doesn't cover what that decision has read.
     options = _reply_options(query, context, resolution.rcode)
+    if validity.reach is Reach.PACKETS and status.staleness is not Staleness.FRESH:
+        validity.limit_to_name()  # The options depend on the response code.
     if query.qtype == SOA and isinstance(source, ServedZone) and _asks_for_expiry(query, source):
-        options += expire_option(seconds_until_expiry(source.base, context.status.now_s))
-        is_shared = False  # The value counts down, so the reply must not be cached.
-    if resolution.service_type:
-        limit -= cookie_bytes
-    reply = _write_reply(message, query, resolution, options, limit, is_large=is_large)
-    is_cacheable = is_shared and resolution.is_cacheable
-    omits_instances = resolution.service_type != 0 and reply[FLAGS_OFFSET] & FLAG_TC != 0
+        options += expire_option(seconds_until_expiry(source.base, status.now_s))
+        validity.forbid_reuse()  # The value counts down.
+    message = _write_reply(request, resolution, options, limit)
+    omits_instances = resolution.service_type != 0 and message[FLAGS_OFFSET] & FLAG_TC != 0
     upstream_name = resolution.upstream_name
     rule = find_rule(context, upstream_name, query.qtype) if upstream_name else None
-    return Reply(
-        reply, resolution.consistency, is_cacheable, upstream_name, omits_instances, upstream_rule=rule
-    )
+    # This is three times as fast as calling `Reply(message, …)`.
+    fields = (message, resolution.consistency, validity, upstream_name, omits_instances, b"", rule)
+    return _new_tuple(Reply, fields)
+
+
+def _question_name(request: Request) -> bytes:
+    return QuestionName(request.message[HEADER_BYTES : request.query.question_end - QUESTION_FIXED_BYTES])
 
 
 def servfail(query_untrusted: bytes) -> bytes | None:
@@ -369,8 +416,11 @@ def error_reply(message_untrusted: bytes, rcode: int) -> bytes:
     return reply_header(message, rcode, counts=(question_count, 0, 0, 1)) + question + opt_record(edns, rcode)
 
 
-def _empty_reply(query_bytes: bytes, query: Query, rcode: Rcode, options: bytes = b"") -> bytes:
-    return bare_reply(query_bytes, query.question_end, query.edns, rcode, options)
+def _empty_reply(
+    request: Request, rcode: Rcode, options: bytes = b"", validity: Validity | None = None
+) -> Reply:
+    message = bare_reply(request.message, request.query.question_end, request.query.edns, rcode, options)
+    return Reply(message, validity=validity)
 
 
 def _is_answerable(query_untrusted: bytes) -> bool:
@@ -381,16 +431,17 @@ def _is_answerable(query_untrusted: bytes) -> bool:
     return len(query_untrusted) >= HEADER_BYTES and not query_untrusted[FLAGS_OFFSET] & FLAG_QR
 
 
-def _answer_chaos(query_bytes: bytes, query: Query, context: AnswerContext) -> bytes:
+def _answer_chaos(request: Request, context: AnswerContext) -> Reply:
     """Answer a class CHAOS query for the server's identity (RFC 4892). Unknown names get REFUSED."""
+    query = request.query
     text = context.policy.chaos.get(query.name)
     if text is None:
-        return _empty_reply(query_bytes, query, Rcode.REFUSED)
+        return _empty_reply(request, Rcode.REFUSED)
     resolution = Resolution()
     if query.qtype in (TXT, ANY):
-        name = query_bytes[HEADER_BYTES : query.question_end - QUESTION_FIXED_BYTES]
+        name = _question_name(request)
         resolution.answer.append(Records(name, TXT, ttl=0, rdatas=(text,), rrclass=CLASS_CHAOS))
-    return _write_reply(query_bytes, query, resolution, options=b"", limit=DNS_UDP_PLAIN_BYTES)
+    return Reply(_write_reply(request, resolution, options=b"", limit=DNS_UDP_PLAIN_BYTES))
 
 
 def _reply_options(query: Query, context: AnswerContext, rcode: Rcode) -> bytes:
@@ -410,7 +461,7 @@ def _asks_for_expiry(query: Query, zone: ServedZone) -> bool:
 
 def _nsid_option(query: Query, context: AnswerContext) -> bytes:
     edns = query.edns
-    if edns is not None and edns.options and context.policy.nsid and edns.option(NSID_OPTION) is not None:
+    if edns is not None and edns.has_option(NSID_OPTION) and context.policy.nsid:
         return option(NSID_OPTION, context.policy.nsid)
     return b""
 
@@ -450,48 +501,77 @@ def _write_packet_reply(
     return header + question + stored.records + authority + additional
 
 
-def _write_reply(
-    query_bytes: bytes,
-    query: Query,
-    resolution: Resolution,
-    options: bytes,
-    limit: int,
-    *,
-    is_large: bool = False,
-) -> bytes:
-    """Build a reply with as many complete RRsets as fit into `limit` bytes.
+def _write_reply(request: Request, resolution: Resolution, options: bytes, limit: int) -> bytes:
+    """Encode a reply, and narrow its validity to the queries that this encoding suits.
+
+    A reply for many queries can be compressed less than one for a single query. It is used only if it is
+    complete, so that it never lacks a record for which the other would have had room.
+    """
+    validity = resolution.validity
+    is_lower_case = request.query.is_lower_case
+    room = limit - request.reserved_bytes
+    if not request.is_for_cache or (validity.copies_case and not is_lower_case):
+        validity.forbid_reuse()
+    if validity.reach is not Reach.NONE:
+        shared_bytes = DNS_NAME_BYTES if validity.reach is Reach.NAME else request.encloser_bytes
+        reply, is_complete = _encode(request, resolution, options, room, shared_bytes if is_lower_case else 0)
+        if is_complete:
+            return reply
+    reply, _ = _encode(request, resolution, options, room if resolution.service_type else limit)
+    if resolution.service_type and (request.reserved_bytes or reply[FLAGS_OFFSET] & FLAG_TC):
+        validity.forbid_reuse()  # Other clients have more room.
+    elif is_lower_case or (resolution.answer and _can_never_fit(resolution.answer[0], request.query, limit)):
+        validity.limit_to_name()
+    else:
+        validity.forbid_reuse()
+    return reply
+
+
+def _can_never_fit(records: Records, query: Query, limit: int) -> bool:
+    """Return True if an RRset is too large however it is compressed. Reading it again would be costly."""
+    size = query.question_end + len(records.rdatas) * RECORD_OVERHEAD_BYTES
+    if records.rrtype not in COMPRESSIBLE:
+        size += sum(map(len, records.rdatas))
+    return size > limit
+
+
+def _encode(
+    request: Request, resolution: Resolution, options: bytes, limit: int, fixed_bytes: int = DNS_NAME_BYTES
+) -> tuple[bytes, bool]:
+    """Build a reply with as many complete RRsets as fit into `limit` bytes, and say whether all of them did.
 
     TC is set if a required RRset doesn't fit. The answer section, the authority section and the glue of a
     referral are required. All other additional records are optional (RFC 2181 §9, RFC 9471 §3).
 
     A truncated reply still includes as many instances of a service as fit. Some clients, such as HAProxy, use
-    these records instead of retrying over TCP. If the reply `is_large`, its SRV targets are then compressed,
+    these records instead of retrying over TCP. If the request `is_large`, SRV targets are then compressed,
     which doubles their number. RFC 2782 forbids that, but a conforming client discards a truncated reply.
     """
-    question = query_bytes[HEADER_BYTES : query.question_end]
+    query = request.query
     opt = b""
     if query.edns is not None:
         compact = COMPACT_OK if resolution.uses_compact_denial and query.edns.compact_ok else 0
         opt = opt_record(query.edns, resolution.rcode, options, compact)
-    writer = ReplyWriter(question, limit - len(opt))
+    writer = ReplyWriter(request.message[HEADER_BYTES : query.question_end], limit - len(opt), fixed_bytes)
     flags = _aa_flag(query, authoritative=resolution.authoritative)
     counts = [1, 0, 0, 1 if opt else 0]  # The question and the OPT record are already included.
-    required = (
-        (_ANSWER, resolution.answer),
-        (_AUTHORITY, resolution.authority),
-        (_ADDITIONAL, resolution.glue),
-    )
-    required_rrsets = ((section, records) for section, rrsets in required for records in rrsets)
-    for section, records in required_rrsets:
-        if not writer.add(records):
-            flags |= FLAG_TC
-            if section == _ANSWER and records.rrtype == resolution.service_type:
-                counts[section] += writer.add_partially(records, compress_all=is_large)
-            break
-        counts[section] += len(records.rdatas)
-    else:  # All required RRsets fit, so add as many optional ones as possible.
+    is_complete = True
+    for section, rrsets in enumerate([resolution.answer, resolution.authority, resolution.glue], _ANSWER):
+        for records in rrsets:
+            if not is_complete:
+                break
+            is_complete = writer.add(records)
+            if is_complete:
+                counts[section] += len(records.rdatas)
+            elif section == _ANSWER and records.rrtype == resolution.service_type:
+                counts[section] += writer.add_partially(records, compress_all=request.is_large)
+    if is_complete:  # All required RRsets fit, so add as many optional ones as possible.
         for records in resolution.additional:
             if writer.add(records):
                 counts[_ADDITIONAL] += len(records.rdatas)
-    header = reply_header(query_bytes, resolution.rcode, flags, (counts[0], counts[1], counts[2], counts[3]))
-    return header + writer.finish() + opt
+            else:
+                is_complete = False
+    else:
+        flags |= FLAG_TC
+    header = reply_header(request.message, resolution.rcode, flags, (1, counts[1], counts[2], counts[3]))
+    return b"%b%b%b" % (header, writer.finish(), opt), is_complete

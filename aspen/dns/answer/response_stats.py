@@ -12,19 +12,18 @@ from collections.abc import Sequence
 from typing import Final
 
 from aspen.dns.wire.message import (
-    ID_BYTES,
-    NO_ID_ANCOUNT_OFFSET,
-    NO_ID_ARCOUNT_OFFSET,
-    NO_ID_NSCOUNT_OFFSET,
-    NO_ID_QDCOUNT_OFFSET,
-    NO_ID_QUESTION_OFFSET,
-    NO_ID_RCODE_OFFSET,
+    ANCOUNT_OFFSET,
+    ARCOUNT_OFFSET,
+    NSCOUNT_OFFSET,
     OPT_RCODE_OFFSET,
+    QDCOUNT_OFFSET,
     QUESTION_FIXED_BYTES,
     RCODE_BITS,
     RCODE_MASK,
+    RCODE_OFFSET,
     Rcode,
 )
+from aspen.dns.wire.name import HEADER_BYTES
 
 EXTENDED_RCODES: Final = 24
 """The size of an array that is indexed by response code.
@@ -66,8 +65,8 @@ class ResponseTally:
         return [sum(buckets) for buckets in self.buckets]
 
     def record(self, reply: bytes, elapsed_ns: int) -> int:
-        """Count a reply, which must include its ID, and return its response code."""
-        rcode = response_code(reply[ID_BYTES:])
+        """Count a reply, and return its response code."""
+        rcode = response_code(reply)
         self.buckets[rcode][bisect_left(LATENCY_BOUNDS_NS, elapsed_ns)] += 1
         self.sums_ns[rcode] += elapsed_ns
         return rcode
@@ -77,7 +76,9 @@ class ResponseTally:
 
         Each reply is attributed an equal share of `elapsed_ns`.
         """
-        total = sum(counts)
+        total = 0
+        for count in counts:  # In compiled code, this is faster than `sum`.
+            total += count
         if not total:
             return
         share_ns = elapsed_ns // total
@@ -100,23 +101,23 @@ class ResponseTally:
 
 
 def response_code(reply: bytes) -> int:
-    """Return the response code of a reply without ID, including the extended bits in its OPT record.
+    """Return the response code of a reply, including the extended bits in its OPT record.
 
     Extended codes that aren't counted separately are reduced to their header bits.
 
     When we send an extended code, the reply has no answer or authority records. The section counts therefore
     show that nearly all replies have no extended code, without a search for the OPT record.
     """
-    code = reply[NO_ID_RCODE_OFFSET] & RCODE_MASK
+    code = reply[RCODE_OFFSET] & RCODE_MASK
     if code not in _AMBIGUOUS_RCODES:
         return code
     # Test the low bytes of ANCOUNT and NSCOUNT first, which avoids a slice for almost every reply.
-    if reply[NO_ID_ANCOUNT_OFFSET + 1] or reply[NO_ID_NSCOUNT_OFFSET + 1]:
+    if reply[ANCOUNT_OFFSET + 1] or reply[NSCOUNT_OFFSET + 1]:
         return code
-    if reply[NO_ID_ANCOUNT_OFFSET:NO_ID_ARCOUNT_OFFSET] != _TWO_ZERO_COUNTS:
+    if reply[ANCOUNT_OFFSET:ARCOUNT_OFFSET] != _TWO_ZERO_COUNTS:
         return code
-    offset = NO_ID_QUESTION_OFFSET
-    if reply[NO_ID_QDCOUNT_OFFSET + 1]:
+    offset = HEADER_BYTES
+    if reply[QDCOUNT_OFFSET + 1]:
         while (length := reply[offset]) != 0:
             offset += 1 + length
         offset += 1 + QUESTION_FIXED_BYTES

@@ -19,8 +19,6 @@ _GOLDEN_FRACTION: Final = 0x9E37_79B9  # 0.618… as a fixed-point number.
 class Rotation:
     """The position of the rotation, which all names in one process share."""
 
-    __slots__ = ("_fraction",)
-
     def __init__(self) -> None:
         self._fraction = 0
 
@@ -28,3 +26,7 @@ class Rotation:
         """Return the index of the record that comes first in the next answer with `count` records."""
         self._fraction = (self._fraction + _GOLDEN_FRACTION) & _FRACTION_MASK
         return (self._fraction * count) >> _FRACTION_BITS
+
+    def peek_index(self, count: int) -> int:
+        """Return what `next_index` would, without advancing."""
+        return (((self._fraction + _GOLDEN_FRACTION) & _FRACTION_MASK) * count) >> _FRACTION_BITS

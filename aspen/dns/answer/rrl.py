@@ -20,16 +20,16 @@ from typing import Final
 from aspen.base.networks import Networks
 from aspen.dns.answer.settings import RrlSettings
 from aspen.dns.wire.message import (
+    ANCOUNT_OFFSET,
     FLAG_TC,
-    NO_ID_ANCOUNT_OFFSET,
-    NO_ID_FLAGS_OFFSET,
-    NO_ID_NSCOUNT_OFFSET,
-    NO_ID_QDCOUNT_OFFSET,
-    NO_ID_QUESTION_OFFSET,
-    NO_ID_RCODE_OFFSET,
+    FLAGS_OFFSET,
+    NSCOUNT_OFFSET,
+    QDCOUNT_OFFSET,
     QUESTION_FIXED_BYTES,
     RCODE_MASK,
+    RCODE_OFFSET,
 )
+from aspen.dns.wire.name import HEADER_BYTES
 from aspen.limits import DNS_RRL_BUCKETS, DNS_RRL_PREFIXES, DNS_RRL_WINDOW_S
 
 RRL_STRIDE: Final = 16
@@ -92,7 +92,7 @@ class ResponseRateLimiter:
             self.watched.add(prefix)
 
     def decide(self, client: bytes, reply: bytes, now_s: float) -> RateDecision:
-        """Decide whether to send a reply (without ID) to a client. `now_s` is the monotonic time.
+        """Decide whether to send a reply to a client. `now_s` is the monotonic time.
 
         Call this for every reply to a watched network, because each reply consumes a token.
         """
@@ -122,11 +122,11 @@ class ResponseRateLimiter:
 
 
 def _response_class(reply: bytes) -> tuple[int, bytes]:
-    """Return the response class of a reply without ID. A network's replies of one class share a bucket."""
-    rcode = reply[NO_ID_RCODE_OFFSET] & RCODE_MASK
-    if rcode or reply[NO_ID_ANCOUNT_OFFSET:NO_ID_NSCOUNT_OFFSET] == _ZERO_COUNT:
+    """Return the response class of a reply. A network's replies of one class share a bucket."""
+    rcode = reply[RCODE_OFFSET] & RCODE_MASK
+    if rcode or reply[ANCOUNT_OFFSET:NSCOUNT_OFFSET] == _ZERO_COUNT:
         return rcode, b""
-    return 0, reply[NO_ID_QUESTION_OFFSET : _question_end(reply)].lower()
+    return 0, reply[HEADER_BYTES : _question_end(reply)].lower()
 
 
 def _network_prefix(client: bytes) -> bytes:
@@ -135,15 +135,15 @@ def _network_prefix(client: bytes) -> bytes:
 
 
 def truncate_reply(reply: bytes) -> bytes:
-    """Reduce a reply without ID to its header and question, and set TC."""
-    flags = bytes((reply[NO_ID_FLAGS_OFFSET] | FLAG_TC, reply[NO_ID_RCODE_OFFSET]))
-    counts = reply[NO_ID_QDCOUNT_OFFSET:NO_ID_ANCOUNT_OFFSET] + _ZERO_COUNT * 3  # Keep only QDCOUNT.
-    return flags + counts + reply[NO_ID_QUESTION_OFFSET : _question_end(reply)]
+    """Reduce a reply to its header and question, and set TC."""
+    flags = bytes((reply[FLAGS_OFFSET] | FLAG_TC, reply[RCODE_OFFSET]))
+    counts = reply[QDCOUNT_OFFSET:ANCOUNT_OFFSET] + _ZERO_COUNT * 3  # Keep only QDCOUNT.
+    return reply[:FLAGS_OFFSET] + flags + counts + reply[HEADER_BYTES : _question_end(reply)]
 
 
 def _question_end(reply: bytes) -> int:
-    offset = NO_ID_QUESTION_OFFSET
-    if reply[NO_ID_QDCOUNT_OFFSET:NO_ID_ANCOUNT_OFFSET] == _ZERO_COUNT:
+    offset = HEADER_BYTES
+    if reply[QDCOUNT_OFFSET:ANCOUNT_OFFSET] == _ZERO_COUNT:
         return offset
     while length := reply[offset]:
         offset += 1 + length

@@ -67,11 +67,13 @@ def encode_instance(name: str, instance: ServiceInstance) -> Instance:
 class Instances:
     """The instances of one service."""
 
-    __slots__ = ("_all", "_tagged", "nodes", "passing")
+    __slots__ = ("_all", "_tagged", "nodes", "passing", "version")
 
     def __init__(self, instances: Sequence[Instance] = ()) -> None:
         """`instances` must be sorted by ID."""
         self._all = instances
+        self.version = object()
+        """Identifies these instances for a cache, without keeping them in memory."""
         self.passing = [instance for instance in instances if instance.passing]
         self._tagged: dict[str, list[Instance]] | None = None
         self.nodes: dict[tuple[bytes, bytes], Node] = {}
@@ -115,14 +117,14 @@ class ServiceNames:
     """The `service.<origin>` subtree. Every lookup reads the registry."""
 
     def __init__(self, registry: Registry) -> None:
-        self._registry = registry
+        self.registry = registry
         self._instances = registry.instances
 
     def apply_layer(self, zone: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
         """Add the services as a `Layer`. Existing records take precedence."""
         if node or not is_service_name(owner, zone.apex):
             return node
-        if node is None and not self._registry.any() and zone.node(WILDCARD + zone.apex) is not None:
+        if node is None and zone.node(WILDCARD + zone.apex) is not None and not self.registry.any():
             # With no services registered, treat `service.<origin>` as nonexistent, so that the zone's
             # wildcard still matches the names below it.
             return None

@@ -105,7 +105,7 @@ class Staleness(Enum):
 class ReplicaStatus:
     """The current time and staleness of a node. All copies of a view share this object."""
 
-    __slots__ = ("is_behind", "now_s", "staleness")
+    __slots__ = ("is_behind", "now_s", "origins_version", "staleness")
 
     def __init__(self) -> None:
         self.staleness = Staleness.FRESH
@@ -113,6 +113,8 @@ class ReplicaStatus:
         """True while the node is behind a working majority (see `withholding`)."""
         self.now_s = 0
         """The Unix time, used to check signature expiry. It may lag by a few seconds."""
+        self.origins_version = 0
+        """Incremented when `AnswerContext.reload_origins` finds a change."""
 
 
 class Policy(NamedTuple):

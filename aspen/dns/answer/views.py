@@ -9,8 +9,8 @@ have the same views. With `office` on 10.1.0.0/16 and `internal` on 10.0.0.0/8::
 A negated network takes its addresses out of its own view only.
 
 One binary search therefore finds a client's views for all zones. Each zone is then served as its variant for
-the first of these views that it has one for. Each distinct tuple of views has a number, so that UDP workers
-can keep a separate cache for it. The number of the empty tuple is `NO_VIEW`.
+the first of these views that it has one for. Each distinct tuple of views has a number, which is part of the
+reply cache's keys. The number of the empty tuple is `NO_VIEW`.
 """
 
 from __future__ import annotations
@@ -231,15 +231,22 @@ NO_VIEWS: Final = ViewTable({})
 class ViewSource(Protocol):
     """Reads the views and the zones from one snapshot, so that the choice of a view is never outdated."""
 
+    zones_version: object
+    """An opaque value that differs between two snapshots if any zone does."""
+
     def begin(self) -> ViewTable:
         """Take a snapshot, unless one is held already, and return its views.
 
-        The result is the same object until a view or a forwarding rule changes. Call `end` before yielding to
-        the event loop.
+        The result is the same object until a view or a forwarding rule changes, or the store is replaced.
+        Call `end` before yielding to the event loop.
         """
         ...
 
     def end(self) -> None: ...
+
+    def layout_version(self, name: bytes) -> int:
+        """Return a number that changes when a zone at or below a name appears or disappears for anybody."""
+        ...
 
     def forward_rules(self) -> RuleTable:
         """Return the forwarding rules of the latest snapshot."""

@@ -146,7 +146,7 @@ class _Nsec3Denial:
         wildcard_link, _ = self._find(WILDCARD + encloser)
         yield encloser_link
         yield wildcard_link
-        yield next_closer  # Only this link differs between siblings. `DenialTemplates` needs it to be last.
+        yield next_closer  # Only this link differs between siblings. `Nsec3Frame` needs it to be last.
 
     def _closest_encloser_proof(self, name: bytes) -> tuple[bytes, Link, Link]:
         """Return a name's closest provable encloser, and the proof for that (§7.2.1).

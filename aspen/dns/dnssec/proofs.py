@@ -13,16 +13,18 @@ from aspen.dns.dnssec.records import RRSIG, seconds_left
 from aspen.dns.wire.message import DS, NS, SOA
 from aspen.dns.wire.writer import Records, to_records
 from aspen.dns.zones.zone import WILDCARD, Node, SignedZone
+from aspen.limits import TTL_MAX_S
 
 
 class Proofs:
-    """Adds the DNSSEC records to one answer. Afterwards, `expired` is True if any signature has expired."""
+    """Adds the DNSSEC records to one answer."""
 
     def __init__(self, zone: SignedZone, now_s: int) -> None:
         self._zone = zone
         self._denial = get_denial_builder(zone)
         self._now_s = now_s
-        self.expired = False
+        self.seconds_left = TTL_MAX_S
+        """The time until the first of the signatures expires. It is negative if one has expired."""
 
     def answer(self, rrsets: Iterable[Records], authority: list[Records]) -> Iterator[Records]:
         """Yield the answer section with its signatures.
@@ -91,7 +93,8 @@ class Proofs:
         type_prefix = records.rrtype.to_bytes(2, "big")  # RRSIG RDATA starts with the type covered.
         rdatas = tuple([rdata for rdata in rrsigs.rdatas if rdata.startswith(type_prefix)])
         if rdatas:
-            self.expired = self.expired or any(seconds_left(rdata, self._now_s) < 0 for rdata in rdatas)
+            for rdata in rdatas:
+                self.seconds_left = min(self.seconds_left, seconds_left(rdata, self._now_s))
             yield Records(records.owner, RRSIG, records.ttl, rdatas)
 
     def _signed_links(self, links: Iterable[Link]) -> Iterator[Records]:

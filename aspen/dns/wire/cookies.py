@@ -7,8 +7,8 @@ cookies::
 
     server cookie:  version (1) | reserved (3) | timestamp (4) | SipHash-2-4 (8)
 
-The cookie is removed from a query before it reaches the cache or the pipeline, and is added to the reply
-afterwards. Queries that differ only in their cookie can therefore share a cached reply.
+The cache and the pipeline ignore the cookie, which is added to their reply afterwards. Queries that differ
+only in their cookie can therefore share a cached reply.
 
 Secrets are rotated as described in RFC 9018 §5. All members accept the next secret before any member signs
 with it. After a rotation, they keep accepting the previous secret for as long as its cookies are valid.
@@ -23,6 +23,7 @@ from typing import Final
 
 from nacl._sodium import ffi, lib
 
+from aspen.base.native import mypyc_attr
 from aspen.dns.wire.cookie_secrets import CookieSecrets
 from aspen.dns.wire.message import (
     ARCOUNT_LOW_OFFSET,
@@ -40,10 +41,13 @@ from aspen.dns.wire.message import (
     QUESTION_FIXED_BYTES,
     RDLENGTH_BYTES,
     Edns,
+    Query,
     Rcode,
     add_option,
     find_opt,
+    find_option,
     opt_record,
+    read_u16,
     reply_header,
 )
 from aspen.dns.wire.name import HEADER_BYTES, read_name, skip_name
@@ -96,24 +100,18 @@ _NEW: Final = CookieStatus.NEW
 _GOOD: Final = CookieStatus.GOOD
 
 
+@mypyc_attr(acyclic=True, free_list_len=1)
 class Cookie:
-    """A cookie that has been removed from its query and validated."""
+    """A query's cookie, after its validation."""
 
     def __init__(
-        self,
-        status: CookieStatus,
-        value: bytes,
-        udp_bytes: int,
-        stripped_query: bytes,
-        reply: bytes | None = None,
+        self, status: CookieStatus, value: bytes, udp_bytes: int, reply: bytes | None = None
     ) -> None:
         self.status = status
         self.value = value
         """The client and server cookie to send in the reply."""
         self.udp_bytes = udp_bytes
         """The client's advertised UDP payload size."""
-        self.stripped_query = stripped_query
-        """The query with the cookie removed."""
         self.reply = reply
         """The complete reply, if the cookie determines it and no lookup is needed."""
 
@@ -185,10 +183,34 @@ def _age_s(server_cookie: bytes, now_s: int) -> int | None:
     return age if -DNS_COOKIE_FUTURE_S <= age <= DNS_COOKIE_LIFE_S else None
 
 
+def _find_cookie(message: bytes, query: Query | None) -> tuple[bytes | None, int]:
+    """Return the data of a standard query's cookie option, if it has one, and its UDP payload size."""
+    if query is not None:
+        return (None, 0) if query.edns is None else (query.edns.option(COOKIE_OPTION), query.edns.udp_bytes)
+    if len(message) < HEADER_BYTES or message[FLAGS_OFFSET] & _QUERY_MASK or not message[ARCOUNT_LOW_OFFSET]:
+        return None, 0
+    opt_start, opt_end, is_signed = find_opt(message)
+    if not opt_start or is_signed:
+        return None, 0
+    cookie = find_option(message[opt_start + OPT_FIXED_BYTES : opt_end], COOKIE_OPTION)
+    return cookie, read_u16(message, opt_start + OPT_PAYLOAD_SIZE_OFFSET)
+
+
+def may_have_cookie(query: Query | None) -> bool:
+    """Return False if `extract_cookie` is certain to find nothing. `query` is the same as there."""
+    return query is None or (query.edns is not None and query.edns.has_option(COOKIE_OPTION))
+
+
 def extract_cookie(
-    query_untrusted: bytes, address: bytes, now_s: int, maker: CookieMaker, *, required: bool = False
+    query_untrusted: bytes,
+    address: bytes,
+    now_s: int,
+    maker: CookieMaker,
+    parsed: Query | None = None,
+    *,
+    required: bool = False,
 ) -> Cookie | None:
-    """Remove and validate the cookie of a query from `address`.
+    """Validate the cookie of a query from `address`. `parsed` is the result of `parse_ordinary_query`.
 
     Return None if the message has no cookie, is malformed, or is not a standard query. Messages signed with
     TSIG (RFC 8945) are also left alone, because the signature covers the cookie.
@@ -197,53 +219,23 @@ def extract_cookie(
     (RFC 7873 §5.2.3). Raises `DnsWireError` if the cookie has an invalid length (RFC 7873 §4).
     """
     query = query_untrusted
-    if len(query) < HEADER_BYTES or query[FLAGS_OFFSET] & _QUERY_MASK or not query[ARCOUNT_LOW_OFFSET]:
-        return None  # The message is truncated, isn't a standard query, or has no additional records.
-    opt_start, opt_end, is_signed = find_opt(query)
-    if not opt_start or is_signed:
+    cookie, udp_bytes = _find_cookie(query, parsed)
+    if cookie is None:
         return None
-
-    # Find the cookie option, which will be at `query[start:stop]`.
-    rdata_start = opt_start + OPT_FIXED_BYTES
-    start = rdata_start
-    while start + _OPTION_HEAD_BYTES <= opt_end:
-        code = query[start] << 8 | query[start + 1]
-        length = query[start + 2] << 8 | query[start + 3]
-        stop = start + _OPTION_HEAD_BYTES + length
-        if stop > opt_end:
-            return None
-        if code == COOKIE_OPTION:
-            break
-        start = stop
-    else:
-        return None
-
-    cookie = query[start + _OPTION_HEAD_BYTES : stop]
     if len(cookie) != CLIENT_BYTES and not _MIN_FULL_COOKIE_BYTES <= len(cookie) <= _MAX_FULL_COOKIE_BYTES:
         raise DnsWireError("a cookie must be 8 bytes or 16 to 40 bytes long")
     client_cookie = cookie[:CLIENT_BYTES]
     status, server_cookie = maker.validate(client_cookie, cookie[CLIENT_BYTES:], address, now_s)
     value = client_cookie + server_cookie
-    size_offset = opt_start + OPT_PAYLOAD_SIZE_OFFSET
-    udp_bytes = query[size_offset] << 8 | query[size_offset + 1]
 
     # A query without a question only requests a server cookie (RFC 7873 §5.4). Testing the low byte of
     # QDCOUNT first avoids the cost of a slice for ordinary queries.
     if not query[QDCOUNT_OFFSET + 1] and query[QDCOUNT_OFFSET:ARCOUNT_OFFSET] == _THREE_ZERO_COUNTS:
         rcode = Rcode.BADCOOKIE if status is CookieStatus.BAD else Rcode.NOERROR
-        return Cookie(status, value, udp_bytes, b"", cookie_only_reply(query, value, rcode))
+        return Cookie(status, value, udp_bytes, cookie_only_reply(query, value, rcode))
     if required and status is not _GOOD:
-        return Cookie(status, value, udp_bytes, b"", cookie_only_reply(query, value))
-
-    before_rdlength = query[: rdata_start - RDLENGTH_BYTES]
-    if start == rdata_start and stop == len(query):
-        # The common case: the cookie is the only option, and the OPT record ends the message.
-        return Cookie(status, value, udp_bytes, before_rdlength + _ZERO_RDLENGTH)
-    rdlength = opt_end - rdata_start - (stop - start)
-    stripped_query = (
-        before_rdlength + rdlength.to_bytes(RDLENGTH_BYTES, "big") + query[rdata_start:start] + query[stop:]
-    )
-    return Cookie(status, value, udp_bytes, stripped_query)
+        return Cookie(status, value, udp_bytes, cookie_only_reply(query, value))
+    return Cookie(status, value, udp_bytes)
 
 
 def add_cookie(reply: bytes, cookie: bytes, limit: int) -> bytes:
@@ -256,7 +248,7 @@ def add_cookie(reply: bytes, cookie: bytes, limit: int) -> bytes:
     # The reply to a query with a cookie normally ends with an empty OPT record, which saves searching for it.
     owner_and_type = reply[-OPT_FIXED_BYTES : OPT_PAYLOAD_SIZE_OFFSET - OPT_FIXED_BYTES]
     if owner_and_type == _OPT_PREFIX and reply.endswith(_ZERO_RDLENGTH) and reply[ARCOUNT_LOW_OFFSET]:
-        return reply[:-RDLENGTH_BYTES] + _COOKIE_ONLY_RDATA_HEAD + cookie
+        return b"%b%b%b" % (reply[:-RDLENGTH_BYTES], _COOKIE_ONLY_RDATA_HEAD, cookie)
     return add_option(reply, _REPLY_OPTION_HEAD + cookie)
 
 

@@ -5,8 +5,8 @@ See RFC 1035 §4.1 for the message format and RFC 6891 §6 for EDNS.
 `validate_message` checks a complete message, such as the one in a pkarr packet. Once a message has passed,
 all its names, lengths and RDATA of known types are well-formed, and other code needn't check them again.
 
-`parse_query` parses a query into a flat tuple. It rejects malformed messages, but leaves it to the answer
-pipeline to decide which types, options and flags are supported.
+`parse_query` parses a query once, for all later steps. It rejects malformed messages, but leaves it to the
+answer pipeline to decide which types, options and flags are supported.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from aspen.dns.wire.name import HEADER_BYTES, read_name, skip_name
+from aspen.base.native import mypyc_attr
+from aspen.dns.wire.name import HEADER_BYTES, OCTETS, read_name, skip_name
 from aspen.dns.wire.rdata import decompress_rdata, read_rdata
 from aspen.errors import DnsWireError
 from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_EDNS_BYTES
@@ -30,15 +31,6 @@ ANCOUNT_OFFSET: Final = 6
 NSCOUNT_OFFSET: Final = 8
 ARCOUNT_OFFSET: Final = 10
 ARCOUNT_LOW_OFFSET: Final = 11
-
-# The same offsets in a message without its ID, which is how the UDP server passes replies around.
-NO_ID_FLAGS_OFFSET: Final = 0
-NO_ID_RCODE_OFFSET: Final = 1
-NO_ID_QDCOUNT_OFFSET: Final = 2
-NO_ID_ANCOUNT_OFFSET: Final = 4
-NO_ID_NSCOUNT_OFFSET: Final = 6
-NO_ID_ARCOUNT_OFFSET: Final = 8
-NO_ID_QUESTION_OFFSET: Final = 10
 
 # The header holds the low four bits of the response code. The OPT record holds the rest.
 RCODE_BITS: Final = 4
@@ -133,6 +125,8 @@ class Rcode(IntEnum):
 
 
 _COUNTS: Final = struct.Struct(">HHHH")
+_ONLY_QUESTION: Final = _COUNTS.pack(1, 0, 0, 0)
+_QUESTION_AND_OPT: Final = _COUNTS.pack(1, 0, 0, 1)
 _RR_FIXED_BYTES: Final = 10  # Type, class, TTL, RDLENGTH.
 _CLASS_OFFSET: Final = 2
 _TTL_OFFSET: Final = 4
@@ -142,6 +136,8 @@ _HEADER: Final = struct.Struct(">HBBHHHH")  # ID, two bytes of flags and RCODE, 
 # Owner (the root), type, UDP payload size, extended RCODE, version, flags, RDLENGTH.
 _OPT_RECORD: Final = struct.Struct(">BHHBBHH")
 _OPTION: Final = struct.Struct(">HH")  # Code, length.
+_OPTION_HEAD_BYTES: Final = 4
+_TRACKED_OPTIONS: Final = 32  # All options that the server knows have a lower code.
 _new_tuple: Final = tuple.__new__
 
 
@@ -233,17 +229,6 @@ def uncompressed_rdata(message_untrusted: bytes, record: WireRecord) -> bytes:
     return decompress_rdata(message_untrusted, record.rrtype, record.rdata_start, record.rdata_end)
 
 
-def has_options(query_untrusted: bytes) -> bool:
-    """Guess, without parsing, whether a query has EDNS options.
-
-    An OPT record without options ends with an RDLENGTH of zero, so this only checks the last two bytes. It
-    wrongly returns False if the options happen to end with two zero bytes. For random data, the chance of
-    that is 1 in 65,536.
-    """
-    query = query_untrusted
-    return len(query) > HEADER_BYTES and query[ARCOUNT_LOW_OFFSET] != 0 and (query[-1] != 0 or query[-2] != 0)
-
-
 def find_opt(message_untrusted: bytes) -> tuple[int, int, bool]:
     """Return the start and end offsets of a message's OPT record, and whether the message has a TSIG record.
 
@@ -310,30 +295,67 @@ def read_options(rdata: bytes) -> Iterator[tuple[int, bytes]]:
         yield code, rdata[offset - length : offset]
 
 
-class Edns(NamedTuple):
+@mypyc_attr(acyclic=True, free_list_len=1)
+class Edns:
     """A query's OPT record (RFC 6891 §6.1.3)."""
 
-    udp_bytes: int
-    version: int
-    dnssec_ok: bool
-    options: bytes = b""
-    """The record's RDATA. Only the framing of the options has been validated."""
-    compact_ok: bool = False
-    """True if the client accepts NXDOMAIN together with a compact denial of existence."""
+    def __init__(
+        self, udp_bytes: int, version: int, dnssec_ok: bool, options: bytes = b"", compact_ok: bool = False
+    ) -> None:
+        """Raises `DnsWireError` if the framing of the options is invalid."""
+        self.udp_bytes = udp_bytes
+        self.version = version
+        self.dnssec_ok = dnssec_ok
+        self.options = options
+        """The record's RDATA."""
+        self.compact_ok = compact_ok
+        """True if the client accepts NXDOMAIN together with a compact denial of existence."""
+        self.repeats_option = False
+        self._codes = 0
+        """A bit for each option code that is present."""
+        offset = 0
+        while offset + _OPTION_HEAD_BYTES <= len(options):
+            code = read_u16(options, offset)
+            if code < _TRACKED_OPTIONS:
+                self.repeats_option = self.repeats_option or self.has_option(code)
+                self._codes |= 1 << code
+            offset += _OPTION_HEAD_BYTES + read_u16(options, offset + 2)
+        if offset != len(options):
+            raise DnsWireError("an EDNS option runs past the end of its record")
+
+    def has_option(self, code: int) -> bool:
+        """Return True if an option is present. It must be one that the server knows."""
+        return self._codes >> code & 1 != 0
 
     def option(self, code: int) -> bytes | None:
         """Return the data of the first option with this code, or None."""
-        return next((data for option_code, data in read_options(self.options) if option_code == code), None)
+        return find_option(self.options, code)
 
 
-class Query(NamedTuple):
-    name: bytes
-    """The QNAME in lower case."""
-    qtype: int
-    qclass: int
-    question_end: int
-    """`query[HEADER_BYTES:question_end]` is the question exactly as the client sent it."""
-    edns: Edns | None
+def find_option(rdata_untrusted: bytes, code: int) -> bytes | None:
+    """Return the data of the first complete option with this code in an OPT record's RDATA, or None."""
+    rdata = rdata_untrusted
+    offset = 0
+    while (start := offset + _OPTION_HEAD_BYTES) <= len(rdata):
+        end = start + read_u16(rdata, offset + 2)
+        if read_u16(rdata, offset) == code and end <= len(rdata):
+            return rdata[start:end]
+        offset = end
+    return None
+
+
+@mypyc_attr(acyclic=True, free_list_len=1)
+class Query:
+    def __init__(self, qname: bytes, qtype: int, qclass: int, question_end: int, edns: Edns | None) -> None:
+        self.name = qname.lower()
+        """The QNAME in lower case."""
+        self.is_lower_case = self.name == qname
+        """True if the client sent the name like that."""
+        self.qtype = qtype
+        self.qclass = qclass
+        self.question_end = question_end
+        """`query[HEADER_BYTES:question_end]` is the question exactly as the client sent it."""
+        self.edns = edns
 
 
 def parse_query(query_untrusted: bytes) -> Query:
@@ -345,38 +367,76 @@ def parse_query(query_untrusted: bytes) -> Query:
     query = query_untrusted
     if not HEADER_BYTES <= len(query) <= DNS_QUERY_BYTES:
         raise DnsWireError("the message is too short or too long for a query")
-    questions, answers, authority, additional = _COUNTS.unpack_from(query, QDCOUNT_OFFSET)
-    if questions != 1:
+    if read_u16(query, QDCOUNT_OFFSET) != 1:
         raise DnsWireError("a query must have exactly one question")
     name, offset = read_name(query, HEADER_BYTES)
-    end = offset + _QUESTION.size
+    end = offset + QUESTION_FIXED_BYTES
     if end > len(query):
         raise DnsWireError("the question runs past the end of the message")
-    qtype, qclass = _QUESTION.unpack_from(query, offset)
-    edns = _read_edns(query, end, answers + authority, additional)
-    return Query(name.lower(), qtype, qclass, end, edns)
+    qclass = read_u16(query, offset + _CLASS_OFFSET)
+    return Query(name, read_u16(query, offset), qclass, end, _read_edns(query, end))
 
 
-def _read_edns(query: bytes, offset: int, before_additional: int, additional: int) -> Edns | None:
-    """Read all records from `offset` to the end of a query, and return its EDNS parameters, if any.
+def parse_ordinary_query(message_untrusted: bytes) -> Query | None:
+    """Parse a valid standard query in class IN that has no record but OPT, and isn't for a zone transfer.
 
-    `before_additional` is the number of answer and authority records, and `additional` is ARCOUNT.
+    Return None for any other message. Nearly all are ordinary, and need no further look at their bytes.
     """
+    message = message_untrusted
+    if len(message) < HEADER_BYTES or message[FLAGS_OFFSET] & (FLAG_QR | OPCODE_MASK):
+        return None
+    counts = message[QDCOUNT_OFFSET:HEADER_BYTES]
+    has_opt = counts == _QUESTION_AND_OPT
+    if not has_opt and counts != _ONLY_QUESTION:
+        return None
+    try:
+        name, name_end = read_name(message, HEADER_BYTES)
+        end = name_end + QUESTION_FIXED_BYTES
+        edns = _read_final_opt(message, end) if has_opt else None
+    except DnsWireError:
+        return None
+    if edns is None and (has_opt or end != len(message)):
+        return None
+    qtype = read_u16(message, name_end)
+    if read_u16(message, name_end + _CLASS_OFFSET) != CLASS_IN or qtype in (AXFR, IXFR):
+        return None
+    return Query(name, qtype, CLASS_IN, end, edns)
+
+
+def _read_final_opt(message: bytes, offset: int) -> Edns | None:
+    """Read the rest of a query, if that is an OPT record of version 0 without a repeated option."""
+    start = offset + OPT_FIXED_BYTES
+    if (
+        not start <= len(message) <= DNS_QUERY_BYTES
+        or message[offset]
+        or read_u16(message, offset + 1) != OPT
+    ):
+        return None
+    if message[offset + OPT_VERSION_OFFSET] or start + read_u16(message, start - RDLENGTH_BYTES) != len(
+        message
+    ):
+        return None
+    flags = message[offset + OPT_FLAGS_OFFSET] << 8
+    udp_bytes = read_u16(message, offset + OPT_PAYLOAD_SIZE_OFFSET)
+    edns = Edns(udp_bytes, 0, flags & DNSSEC_OK != 0, message[start:], flags & COMPACT_OK != 0)
+    return None if edns.repeats_option else edns
+
+
+def _read_edns(query: bytes, offset: int) -> Edns | None:
+    """Read all records from `offset` to the end of a query, and return its EDNS parameters, if any."""
+    before_additional = read_u16(query, ANCOUNT_OFFSET) + read_u16(query, NSCOUNT_OFFSET)
     edns = None
-    for index in range(before_additional + additional):
-        record = read_record(query, offset)
-        offset = record.rdata_end
-        if record.rrtype == OPT:
-            if index < before_additional or edns is not None or len(record.owner) != 1:
+    for index in range(before_additional + read_u16(query, ARCOUNT_OFFSET)):
+        owner, rrtype, rrclass, ttl, rdata_start, offset = read_record_fields(query, offset)
+        if rrtype == OPT:
+            if index < before_additional or edns is not None or len(owner) != 1:
                 raise DnsWireError(
                     "the OPT record must be unique, owned by the root, and in the additional section"
                 )
-            read_rdata(query, OPT, record.rdata_start, offset)  # Validate the framing of the options.
             # An OPT record stores its version and flags in the TTL field, and the payload size in the class.
-            version = (record.ttl >> 16) & 0xFF
-            options = query[record.rdata_start : offset]
-            ttl = record.ttl
-            edns = Edns(record.rrclass, version, bool(ttl & DNSSEC_OK), options, bool(ttl & COMPACT_OK))
+            version = (ttl >> 16) & 0xFF
+            options = query[rdata_start:offset]
+            edns = Edns(rrclass, version, ttl & DNSSEC_OK != 0, options, ttl & COMPACT_OK != 0)
     if offset != len(query):
         raise DnsWireError("trailing bytes after the end of the message")
     return edns
@@ -429,9 +489,9 @@ def wants_recursion(message_untrusted: bytes) -> bool:
     )
 
 
-def with_recursion_available(reply: bytes, offset: int = RCODE_OFFSET) -> bytes:
-    """Return a reply with the RA flag set. For a reply without its ID, pass `NO_ID_RCODE_OFFSET`."""
-    return reply[:offset] + bytes((reply[offset] | FLAG_RA,)) + reply[offset + 1 :]
+def with_recursion_available(reply: bytes) -> bytes:
+    """Return a reply with the RA flag set."""
+    return b"%b%b%b" % (reply[:RCODE_OFFSET], OCTETS[reply[RCODE_OFFSET] | FLAG_RA], reply[QDCOUNT_OFFSET:])
 
 
 def reply_header(
@@ -440,7 +500,8 @@ def reply_header(
     """Build a reply header, copying the ID, opcode and RD flag from the query (RFC 1035 §4.1.1)."""
     message_id = query[0] << 8 | query[1]
     reply_flags = FLAG_QR | (query[FLAGS_OFFSET] & (OPCODE_MASK | FLAG_RD)) | flags
-    return _HEADER.pack(message_id, reply_flags, rcode & RCODE_MASK, *counts)
+    qdcount, ancount, nscount, arcount = counts
+    return _HEADER.pack(message_id, reply_flags, rcode & RCODE_MASK, qdcount, ancount, nscount, arcount)
 
 
 def opt_record(edns: Edns, rcode: int = 0, options: bytes = b"", flags: int = 0) -> bytes:
@@ -471,7 +532,7 @@ def expire_option(seconds: int) -> bytes:
 
 def wants_expire(query: Query) -> bool:
     """Return True if a query has the EXPIRE option."""
-    return query.edns is not None and query.edns.option(EXPIRE_OPTION) is not None
+    return query.edns is not None and query.edns.has_option(EXPIRE_OPTION)
 
 
 def read_expire(reply_untrusted: bytes) -> int | None:

@@ -20,11 +20,12 @@ from aspen.limits.format import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_NAME_POINTE
 ROOT: Final = b"\x00"
 HEADER_BYTES: Final = 12
 """The size of the message header. A compression pointer must not point into it."""
+OCTETS: Final = [bytes((value,)) for value in range(256)]
+"""Each byte value as a string. In compiled code, this table is much faster than `bytes((value,))`."""
 
 # The two high bits of a length byte mark a compression pointer. The other six start the target offset.
 _POINTER_MARK: Final = 0xC0
 _POINTER_OFFSET_MASK: Final = 0x3F
-_LENGTH_BYTES: Final = [bytes((length,)) for length in range(DNS_LABEL_BYTES + 1)]
 # One character of a name in presentation format: \DDD, \X, or a literal byte.
 _CHARACTER: Final = re.compile(rb"\\\d{3}|\\\D|.", re.DOTALL)
 
@@ -61,7 +62,8 @@ def read_name(message_untrusted: bytes, offset: int) -> tuple[bytes, int]:
             run_start = offset = target
     except IndexError:
         raise DnsWireError("a name runs past the end of the message") from None
-    name += message[run_start : offset + 1]
+    last_run = message[run_start : offset + 1]
+    name = name + last_run if pointer_count else last_run
     if len(name) > DNS_NAME_BYTES:
         raise DnsWireError("a name is longer than 255 octets")
     return name, end if end >= 0 else offset + 1
@@ -149,13 +151,13 @@ def name_from_text(text: str) -> bytes:
         return ROOT
     octets = text.encode("utf-8", "surrogateescape")
     if octets.isalnum() and len(octets) <= DNS_LABEL_BYTES:  # Most names in a zone file are one plain label.
-        return _LENGTH_BYTES[len(octets)] + octets + ROOT
+        return OCTETS[len(octets)] + octets + ROOT
     parts = []
     labels = _unescape_labels(octets, text) if "\\" in text else octets.removesuffix(b".").split(b".")
     for label in labels:
         if not 0 < len(label) <= DNS_LABEL_BYTES:
             raise DnsWireError(f"the name {text!r} has a label that is empty or longer than 63 octets")
-        parts.append(_LENGTH_BYTES[len(label)])
+        parts.append(OCTETS[len(label)])
         parts.append(label)
     wire = b"".join(parts)
     if len(wire) >= DNS_NAME_BYTES:

@@ -11,14 +11,17 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple
 
-from aspen.dns.wire.message import CLASS_IN, QUESTION_FIXED_BYTES, RDLENGTH_BYTES
-from aspen.dns.wire.name import HEADER_BYTES
+from aspen.dns.wire.message import CLASS_IN, CNAME, NS, PTR, QUESTION_FIXED_BYTES, RDLENGTH_BYTES
+from aspen.dns.wire.name import HEADER_BYTES, OCTETS
+from aspen.dns.wire.question_name import QuestionName
 from aspen.dns.wire.rdata import COMPRESSIBLE, NAME, PLAIN_NAME, read_rdata
 from aspen.dns.wire.rrset import RRset
+from aspen.limits import DNS_NAME_BYTES
 
 _FIXED: Final = struct.Struct(">HHI")  # Type, class, TTL.
 _POINTER_FLAGS: Final = 0xC000
 _POINTER_RANGE: Final = 0x4000  # A compression pointer has 14 bits for the offset.
+_new_tuple: Final = tuple.__new__
 RECORD_OVERHEAD_BYTES: Final = 12
 """The size of a record without its RDATA, if its owner is a compression pointer."""
 
@@ -36,23 +39,46 @@ class Records(NamedTuple):
 
 
 def to_records(owner: bytes, rrtype: int, rrset: RRset) -> Records:
-    return Records(owner, rrtype, rrset.ttl, rrset.rdatas)
+    # This is three times as fast as calling `Records(owner, …)`.
+    return _new_tuple(Records, (owner, rrtype, rrset.ttl, rrset.rdatas, CLASS_IN))
+
+
+def pointer_to(offset: int) -> bytes:
+    return _u16(_POINTER_FLAGS | offset)
+
+
+def _u16(value: int) -> bytes:
+    return OCTETS[value >> 8] + OCTETS[value & 0xFF]
+
+
+def ancestor_at(name: bytes, offset: int) -> bytes:
+    """Return `name[offset:]` for use as an owner. An ancestor of a `QuestionName` is one too."""
+    if offset == 0:
+        return name
+    return QuestionName(name[offset:]) if type(name) is QuestionName else name[offset:]
 
 
 class ReplyWriter:
     """Builds the part of a reply after the header. `limit` is the maximum size including the header."""
 
-    def __init__(self, question: bytes, limit: int) -> None:
-        """`question` is a single uncompressed question, or empty."""
-        self._buffer = bytearray(question)
-        self._limit = limit - HEADER_BYTES
+    def __init__(self, question: bytes, limit: int, fixed_bytes: int = DNS_NAME_BYTES) -> None:
+        """`question` is a single uncompressed question, or empty.
+
+        If the reply is to be reused, only the last `fixed_bytes` of the queried name stay the same. Nothing
+        but a `QuestionName` then points to the labels before them.
+        """
+        self._pieces = [question]
+        self._size = HEADER_BYTES + len(question)
+        self._limit = limit
+        self._name_end = self._size - QUESTION_FIXED_BYTES
         self._name_offsets: dict[bytes, int] = {}
         """The message offset of each name and name suffix written so far."""
         if question:
             offset = 0
             end = len(question) - QUESTION_FIXED_BYTES
             while length := question[offset]:
-                self._name_offsets[question[offset:end]] = HEADER_BYTES + offset
+                if end - offset <= fixed_bytes:
+                    self._name_offsets[question[offset:end]] = HEADER_BYTES + offset
                 offset += 1 + length
 
     def add(self, records: Records, *, compress_all: bool = False) -> bool:
@@ -67,24 +93,27 @@ class ReplyWriter:
     def _add(
         self, owner: bytes, rrtype: int, fixed: bytes, rdatas: tuple[bytes, ...], compress_all: bool
     ) -> bool:
-        buffer = self._buffer
-        start = len(buffer)
+        size = self._size
+        piece_count = len(self._pieces)
         name_count = len(self._name_offsets)
         has_names = compress_all or rrtype in COMPRESSIBLE
         for rdata in rdatas:
-            self._add_name(owner)
-            buffer += fixed
-            if has_names:
-                self._add_rdata(rrtype, rdata)
+            if type(owner) is QuestionName and len(owner) > 1:
+                written_owner = pointer_to(self._name_end - len(owner))
             else:
-                buffer += len(rdata).to_bytes(RDLENGTH_BYTES, "big")
-                buffer += rdata
-            if len(buffer) > self._limit:
+                written_owner = self._compress(owner, size)
+            size += len(written_owner) + len(fixed) + RDLENGTH_BYTES
+            if has_names:
+                rdata = self._compress_rdata(rrtype, rdata, size)
+            size += len(rdata)
+            if size > self._limit:
                 # Roll back the RRset, including the compression targets that it added.
-                del buffer[start:]
+                del self._pieces[piece_count:]
                 while len(self._name_offsets) > name_count:
                     self._name_offsets.popitem()
                 return False
+            self._pieces.append(b"%b%b%b%b" % (written_owner, fixed, _u16(len(rdata)), rdata))
+        self._size = size
         return True
 
     def add_partially(self, records: Records, *, compress_all: bool) -> int:
@@ -99,33 +128,26 @@ class ReplyWriter:
         return len(rdatas)
 
     def finish(self) -> bytes:
-        return bytes(self._buffer)
+        return b"".join(self._pieces)
 
-    def _add_rdata(self, rrtype: int, rdata: bytes) -> None:
-        buffer = self._buffer
-        length_offset = len(buffer)
-        buffer += b"\x00\x00"  # A placeholder for RDLENGTH.
+    def _compress_rdata(self, rrtype: int, rdata: bytes, position: int) -> bytes:
+        if rrtype in (NS, CNAME, PTR):  # The most common types consist of a single name.
+            return self._compress(rdata, position)
+        written = b""
         for kind, field in read_rdata(rdata, rrtype, 0, len(rdata)):
-            if kind in (NAME, PLAIN_NAME):
-                self._add_name(field)
-            else:
-                buffer += field
-        rdata_start = length_offset + RDLENGTH_BYTES
-        buffer[length_offset:rdata_start] = (len(buffer) - rdata_start).to_bytes(RDLENGTH_BYTES, "big")
+            written += self._compress(field, position + len(written)) if kind in (NAME, PLAIN_NAME) else field
+        return written
 
-    def _add_name(self, name: bytes) -> None:
-        buffer = self._buffer
+    def _compress(self, name: bytes, position: int) -> bytes:
+        """Return a name as it is written at this offset of the message, and remember its new suffixes."""
         name_offsets = self._name_offsets
         offset = 0
         while length := name[offset]:
-            suffix = name[offset:]
+            suffix = name[offset:] if offset else name
             target = name_offsets.get(suffix)
             if target is not None:
-                buffer += (_POINTER_FLAGS | target).to_bytes(2, "big")
-                return
-            target = HEADER_BYTES + len(buffer)
-            if target < _POINTER_RANGE:
-                name_offsets[suffix] = target
-            buffer += name[offset : offset + 1 + length]
+                return name[:offset] + pointer_to(target)
+            if position + offset < _POINTER_RANGE:
+                name_offsets[suffix] = position + offset
             offset += 1 + length
-        buffer.append(0)
+        return name

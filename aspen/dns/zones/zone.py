@@ -42,8 +42,11 @@ EncodedRRset = tuple[int, bytes]
 names are compression pointers to the question."""
 NO_DATA: Final[EncodedRRset] = (0, b"")
 """The name exists, but has no records of the requested type."""
-NO_NAME: Final[EncodedRRset] = (-1, b"")
-"""The name doesn't exist (NXDOMAIN). The negative count distinguishes this from `NO_DATA`."""
+NO_NAME_COUNT: Final = -1
+NO_NAME: Final[EncodedRRset] = (NO_NAME_COUNT, b"")
+"""The name doesn't exist. The negative count distinguishes this from `NO_DATA`."""
+NOT_ENCODED: Final[EncodedRRset] = (-2, b"")
+"""The name exists, but it has an NS or CNAME record, or the RRset is too large for UDP."""
 
 
 def _always_encoded(default: Any) -> Any:
@@ -206,12 +209,10 @@ class ZoneReader(SearchableZone, Protocol):
         """The zone's DNSSEC data, or None if the zone is unsigned."""
         ...
 
-    def ready(self, owner: bytes, rrtype: int) -> EncodedRRset | None:
-        """Return an RRset that is already encoded for a response. This is the fast path for lookups.
+    def ready(self, owner: bytes, rrtype: int) -> EncodedRRset:
+        """Return an RRset that is already encoded for a response, or `NO_DATA`, `NO_NAME` or `NOT_ENCODED`.
 
-        `rrtype` must not be NS or CNAME. The result is `NO_NAME` if the name does not exist, and `NO_DATA` if
-        it has no records of this type. It is None if the caller must use `node` instead, for example because
-        the name has an NS or CNAME record.
+        This is much faster than `node`. `owner` must be below the apex.
         """
         ...
 
@@ -349,12 +350,12 @@ class MemoryZone:
     def node(self, owner: bytes) -> Node | None:
         return self._nodes.get(owner)
 
-    def ready(self, owner: bytes, rrtype: int) -> EncodedRRset | None:
+    def ready(self, owner: bytes, rrtype: int) -> EncodedRRset:
         node = self._nodes.get(owner)
         if node is None:
             return NO_NAME
         if NS in node or CNAME in node:
-            return None
+            return NOT_ENCODED
         rrset = node.get(rrtype)
         if rrset is None:
             return NO_DATA

@@ -28,7 +28,7 @@ from aspen.dns.dnssec.records import join_dnssec, split_dnssec
 from aspen.dns.wire.message import CNAME, DNAME, NS, SOA, read_u16, read_u32
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import below_dname_error, check_node
-from aspen.dns.zones.zone import NO_DATA, EncodedRRset, Node, soa_serial
+from aspen.dns.zones.zone import NO_DATA, NOT_ENCODED, EncodedRRset, Node, soa_serial
 from aspen.errors import ZoneRuleError
 from aspen.limits import DNS_UDP_EDNS_BYTES
 from aspen.limits.format import ZONE_NODE_BYTES
@@ -43,6 +43,7 @@ _RRSET_BYTES: Final = 8
 _LENGTH_BYTES: Final = 2
 _new_tuple: Final = tuple.__new__
 _SEPARATOR: Final = b"\0"
+_ESCAPED_OCTETS: Final = bytes.maketrans(b"\0\1", b"..")
 _QNAME_POINTER: Final = b"\xc0\x0c"  # A compression pointer to the name in the question section.
 _CLASS_IN: Final = b"\x00\x01"
 _EMPTY_NODE: Final[Node] = {}
@@ -61,20 +62,20 @@ def nsec3_half(content_id: int) -> int:
 
 def name_key(relative: bytes) -> bytes:
     """Encode a lower-cased relative name as a key. The apex is `b""`."""
-    label = relative[1:]
-    if label.isalnum() and len(label) == relative[0]:
-        return label  # Fast path for a single plain label. This function runs for every query.
-    labels = []
+    key = b""
     offset = 0
     while offset < len(relative):
         end = offset + 1 + relative[offset]
-        labels.append(relative[offset + 1 : end])
+        label = _escaped(relative[offset + 1 : end])
+        key = b"%b%b%b" % (label, _SEPARATOR, key) if offset else label
         offset = end
-    labels.reverse()
-    # The test for 0x01 also matches the length octet of a one-character label. Escaping then changes nothing.
-    if 0 in relative or 1 in relative:
-        labels = [label.replace(b"\1", b"\1\2").replace(b"\0", b"\1\1") for label in labels]
-    return _SEPARATOR.join(labels)
+    return key
+
+
+def _escaped(label: bytes) -> bytes:
+    if label.translate(_ESCAPED_OCTETS) == label:  # In compiled code, this is the fastest search for them.
+        return label
+    return label.replace(b"\1", b"\1\2").replace(b"\0", b"\1\1")
 
 
 def key_to_name(key: bytes) -> bytes:
@@ -157,24 +158,20 @@ def slice_nsec3(value: bytes) -> list[bytes]:
     return records
 
 
-def encode_answer_rrset(value: bytes, rrtype: int) -> EncodedRRset | None:
-    """Convert one RRset of an encoded node directly to wire format, for the fast path of UDP queries.
-
-    Returns the record count and the records, or `NO_DATA` if the node lacks the type. Returns None if the
-    query needs the slow path, because the node has an NS or CNAME or the RRset is too large for UDP.
-    """
+def encode_answer_rrset(value: bytes, rrtype: int) -> EncodedRRset:
+    """Convert one RRset of an encoded node directly to wire format, for `ZoneReader.ready`."""
     result = NO_DATA
     offset = 0
     end = len(value)
     while offset < end:
         stored_type = value[offset] << 8 | value[offset + 1]
         if stored_type in (NS, CNAME):
-            return None
+            return NOT_ENCODED
         header = b""  # The owner, type, class and TTL. It stays empty for an RRset that is skipped.
         if stored_type == rrtype:
             type_field = value[offset : offset + _TTL_OFFSET]
             ttl_field = value[offset + _TTL_OFFSET : offset + _COUNT_OFFSET]
-            header = _QNAME_POINTER + type_field + _CLASS_IN + ttl_field
+            header = b"%b%b%b%b" % (_QNAME_POINTER, type_field, _CLASS_IN, ttl_field)
         count = value[offset + _COUNT_OFFSET] << 8 | value[offset + _COUNT_OFFSET + 1]
         records = b""
         offset += _RRSET_BYTES
@@ -182,9 +179,9 @@ def encode_answer_rrset(value: bytes, rrtype: int) -> EncodedRRset | None:
             start = offset
             offset += _LENGTH_BYTES + (value[offset] << 8 | value[offset + 1])
             if header:
-                records += header + value[start:offset]
+                records = b"%b%b%b" % (records, header, value[start:offset])
                 if len(records) > DNS_UDP_EDNS_BYTES:
-                    return None
+                    return NOT_ENCODED
         if header:
             result = count, records
     return result
@@ -211,9 +208,12 @@ def stored_sizes(txn: Txn, table: Any, content_id: int, apex: bytes, owners: set
 
 def has_descendants(txn: Txn, table: Any, key: bytes) -> bool:
     """Return True if the name with this key has descendants. The key must not be the apex's."""
-    below = key + _SEPARATOR
     cursor = txn.cursor(table)
-    return bool(cursor.set_range(below) and cursor.key().startswith(below))
+    return bool(cursor.set_range(key + _SEPARATOR)) and is_descendant_key(cursor.key(), key)
+
+
+def is_descendant_key(key: bytes, ancestor_key: bytes) -> bool:
+    return key.startswith(ancestor_key + _SEPARATOR)
 
 
 def entry_before(txn: Txn, table: Any, prefix: bytes, key: bytes) -> tuple[bytes, bytes]:

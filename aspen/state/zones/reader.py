@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext
 from itertools import chain, islice
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from aspen.dns.dnssec.records import NSEC3PARAM, join_dnssec
 from aspen.dns.wire.message import SOA
@@ -35,6 +35,7 @@ from aspen.dns.zones.zone import (
     soa_timers,
 )
 from aspen.errors import ZoneError
+from aspen.limits import ZONES
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore, Txn, pairs_under
 from aspen.state.zones.aliases import Alias, alias_setting, get_alias, read_aliases
@@ -47,7 +48,7 @@ from aspen.state.zones.content import (
     encode_answer_rrset,
     entry_before,
     find_rrsig,
-    has_descendants,
+    is_descendant_key,
     key_to_name,
     name_key,
     nsec3_half,
@@ -69,6 +70,7 @@ from aspen.state.zones.tables import (
     ZoneDifference,
     ZoneInfo,
     ZoneTables,
+    counters_key,
     decode_secondary_state,
 )
 
@@ -100,6 +102,10 @@ class LmdbZone:
         self._nsec3_id = nsec3_half(self.signatures_id) if presigned is None else presigned.nsec3_id
         self._nsec3param = b"" if presigned is None else presigned.nsec3param
         self._chain_prefix = b""
+        self.keeps_apex = False
+        """Set this on a reader for many queries, each of which starts its search at the apex."""
+        self._apex_node: Node | None = None
+        self._cursor: Any = None
         self.variants = info.variants
         self.view = ""
         """The view whose records this reader shows, or empty for the zone itself."""
@@ -123,22 +129,34 @@ class LmdbZone:
     @property
     def edition(self) -> object:
         """An opaque value that identifies this version of the zone, including its settings and records."""
-        counters = self.counters()
-        return self._info, counters.serial, counters.changed_at_ms
+        return self._info, self._txn.get(counters_key(self.zone_id), None, self._store.tables["zones"])
 
     def node(self, owner: bytes) -> Node | None:
         relative = relative_to(owner, self.apex)
         if relative is None:
             return None
-        return read_node(self._txn, self._rrsets, self._prefix, relative)
+        if relative or not self.keeps_apex:
+            return read_node(self._txn, self._rrsets, self._prefix, relative)
+        if self._apex_node is None:
+            self._apex_node = read_node(self._txn, self._rrsets, self._prefix, relative)
+        return self._apex_node
 
-    def ready(self, owner: bytes, rrtype: int) -> EncodedRRset | None:
-        """Implement `ZoneReader.ready`, the fast path that answers a UDP query with a single read."""
+    def ready(self, owner: bytes, rrtype: int) -> EncodedRRset:
+        """Implement `ZoneReader.ready` with a single read."""
         key = self._prefix + name_key(owner[: len(owner) - len(self.apex)])
-        value = self._txn.get(key, None, self._rrsets)
-        if value is not None:
-            return encode_answer_rrset(value, rrtype)
-        return NO_DATA if has_descendants(self._txn, self._rrsets, key) else NO_NAME
+        cursor = self._shared_cursor()
+        if not cursor.set_range(key):
+            return NO_NAME
+        found: bytes = cursor.key()
+        if found == key:
+            return encode_answer_rrset(cursor.value(), rrtype)
+        return NO_DATA if is_descendant_key(found, key) else NO_NAME
+
+    def _shared_cursor(self) -> Any:
+        """Return a cursor for a single search. Opening one would take as long as the search itself."""
+        if self._cursor is None:
+            self._cursor = self._txn.cursor(self._rrsets)
+        return self._cursor
 
     def draft(self) -> Content:
         """Return an in-memory view for trying out changes. It must never be flushed."""
@@ -256,7 +274,7 @@ class LmdbZone:
         return (key_to_name(found) + self.apex, decode_node(value)), found == hashed
 
     def encoded_nsec3(self, hashed: bytes) -> tuple[bytes, list[bytes]]:
-        """Implement `SignedZone.encoded_nsec3`, for the fast path of UDP queries."""
+        """Implement `SignedZone.encoded_nsec3`, for the reply cache."""
         key, value = self._link_before(hashed + b"\0")
         return key[_ID_BYTES:], slice_nsec3(value)
 
@@ -341,6 +359,11 @@ def _exists_in(info: ZoneInfo, views: tuple[str, ...] | None) -> bool:
     return views is None or not info.settings.views or info.settings.exists_in(views)
 
 
+def _presence(info: ZoneInfo | None) -> object:
+    """Return what decides whether a query finds a zone."""
+    return None if info is None else (info.settings.enabled, info.settings.views)
+
+
 class ZoneSummary(NamedTuple):
     """One entry in a listing of zones."""
 
@@ -364,6 +387,11 @@ class LmdbZones:
         """The view in which the zones are read (see `aspen.state.zones.variant_reader`), if any."""
         self._version = _NOT_LOADED
         self._zones_by_apex: dict[bytes, ZoneInfo] = {}
+        self._layout_changes = 0
+        self._layout_versions: dict[bytes, int] = {}
+        """For the ancestors of the zones that have recently come or gone: `_layout_changes` at that time."""
+        self._oldest_layout = 0
+        """The layout version of all other names."""
         # Few zones change between calls, so the previous results are cached and mostly reused.
         self._notifying_cache: dict[bytes, NotifyingZone] = {}
         self._secondary_cache: dict[bytes, tuple[bytes, ZoneInfo, SecondaryZone]] = {}
@@ -386,14 +414,17 @@ class LmdbZones:
         return self._begin_and_reload()
 
     def find_in(self, txn: Txn, name: bytes, views: tuple[str, ...] | None) -> LmdbZone | None:
-        zones_by_apex = self._zones_by_apex
-        if not zones_by_apex:
-            return None
-        for offset in label_offsets(name):
-            info = zones_by_apex.get(name[offset:])
+        apex = self.find_apex(name, views)
+        return None if apex is None else LmdbZone(self.store, txn, apex, self._zones_by_apex[apex])
+
+    def find_apex(self, name: bytes, views: tuple[str, ...] | None) -> bytes | None:
+        while True:
+            info = self._zones_by_apex.get(name)
             if info is not None and info.settings.enabled and _exists_in(info, views):
-                return LmdbZone(self.store, txn, name[offset:], info)
-        return None
+                return name
+            if not name[0]:
+                return None
+            name = name[1 + name[0] :]
 
     def get(self, apex: bytes) -> LmdbZone | None:
         return self.get_in(self._begin_and_reload(), apex)
@@ -405,6 +436,10 @@ class LmdbZones:
     def has_in(self, apex: bytes, views: tuple[str, ...]) -> bool:
         info = self._zones_by_apex.get(apex)
         return info is not None and _exists_in(info, views)
+
+    def layout_version(self, name: bytes) -> int:
+        """Implement `ViewSource.layout_version`, for the transaction of the last `begin`."""
+        return self._layout_versions.get(name, self._oldest_layout)
 
     def limited_to(self, view: str) -> list[bytes]:
         """Return the apexes of the zones whose `views` include a view, in canonical order."""
@@ -598,11 +633,18 @@ class LmdbZones:
     def _reload_zones(self, tables: ZoneTables) -> None:
         """Reload the zones that have changed, or all zones if it isn't known which ones have."""
         changed = None if self._version == _NOT_LOADED else tables.zones_changed_since(self._version)
+        self._layout_changes += 1
+        if changed is None or len(self._layout_versions) > ZONES:
+            self._layout_versions.clear()
+            self._oldest_layout = self._layout_changes
         if changed is None:
             self._zones_by_apex = dict(tables.infos())
             return
         for apex in changed:
             info = tables.info(apex)
+            if _presence(info) != _presence(self._zones_by_apex.get(apex)):
+                for offset in label_offsets(apex):
+                    self._layout_versions[apex[offset:]] = self._layout_changes
             if info is None:
                 self._zones_by_apex.pop(apex, None)
             else:

@@ -1,4 +1,4 @@
-"""Keeps the names of busy variants in memory, for the fast path of UDP workers.
+"""Keeps the names of busy variants in memory, for the reply cache of UDP workers.
 
 Most names of a view are inherited. `VariantZone` finds that out with a read in the variant, and then reads
 the zone. With an index, an inherited name costs only the read in the zone, as it does without views.
@@ -86,7 +86,7 @@ class _IndexedZone(VariantZone):
         super().__init__(zone, view)
         self._index = index
 
-    def ready(self, owner: bytes, rrtype: int) -> EncodedRRset | None:
+    def ready(self, owner: bytes, rrtype: int) -> EncodedRRset:
         index = self._index
         if not index.is_loaded:
             index.lookups += 1

@@ -136,7 +136,7 @@ class VariantZone(LmdbZone):
         node = self._combined_node(key)
         return node if node or self._shows_descendants(owner, key) else None
 
-    def ready(self, owner: bytes, rrtype: int) -> EncodedRRset | None:
+    def ready(self, owner: bytes, rrtype: int) -> EncodedRRset:
         key = name_key(owner[: len(owner) - len(self.apex)])
         if self._txn.get(self._own_prefix + key, None, self._rrsets) is None:
             value = self._txn.get(self._prefix + key, None, self._rrsets)

@@ -17,6 +17,7 @@ from aspen.state.zones.catalog_apex import CATALOG_APEX
 from aspen.state.zones.catalog_copy import CatalogCopy
 from aspen.state.zones.forward_rules import FORWARD_RULES, compile_rule
 from aspen.state.zones.reader import LmdbZone, LmdbZones
+from aspen.state.zones.tables import SERIALS_VERSION, ZONES_VERSION, ZoneTables
 from aspen.state.zones.variant_index import VariantIndexes
 from aspen.state.zones.variant_reader import VariantZone, first_variant
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
@@ -41,6 +42,7 @@ class ViewReader:
         """The caches of zone readers that refer to the transaction."""
         self.catalog = b""
         """The apex of the catalog zone, if there is one."""
+        self.zones_version: object = None
         self._table = NO_VIEWS
         self._settings: list[tuple[bytes, bytes]] = []
         """The settings from which `_table` was built."""
@@ -66,6 +68,9 @@ class ViewReader:
         self._txn = None
         while self._readers:
             self._readers.pop().clear()
+
+    def layout_version(self, name: bytes) -> int:
+        return self.zones.layout_version(name)
 
     def forward_rules(self) -> RuleTable:
         return self._rules
@@ -100,11 +105,12 @@ class ViewReader:
     def _reload(self, txn: Txn) -> None:
         store = self.zones.store
         txn_id: int = txn.id()
-        if txn_id == self._txn_id and store.environment is self._environment:
+        is_new_store = store.environment is not self._environment
+        if txn_id == self._txn_id and not is_new_store:
             return
         settings = list(pairs_under(txn, store.tables["settings"], _PREFIX))
         rule_settings = list(pairs_under(txn, store.tables["settings"], _RULE_PREFIX))
-        if settings != self._settings or rule_settings != self._rule_settings:
+        if is_new_store or settings != self._settings or rule_settings != self._rule_settings:
             stored = [(name.decode(), value) for name, value in settings]
             self._table = ViewTable(VIEW_DEFINITIONS.decode_all(stored))
             self._settings = settings
@@ -112,6 +118,9 @@ class ViewReader:
             self._rules = RuleTable([compile_rule(rule) for rule in rules])
             self._rule_settings = rule_settings
         self.catalog = txn.get(_CATALOG_SETTING, b"", store.tables["settings"])
+        tables = ZoneTables(store, txn)
+        counters = tables.read_counter(ZONES_VERSION), tables.read_counter(SERIALS_VERSION)
+        self.zones_version = counters, self.catalog
         self._environment = store.environment
         self._txn_id = txn_id
 
@@ -127,10 +136,8 @@ class ClientZones:
         """The zone readers for the current transaction, keyed by apex."""
 
     def find(self, name: bytes) -> LmdbZone | None:
-        zone = self._zones.find_in(self._source.transaction(), name, self._views)
-        if zone is not None and ((self._views and zone.variants) or zone.apex == self._source.catalog):
-            return self.get(zone.apex)
-        return zone
+        apex = self._zones.find_apex(name, self._views)
+        return None if apex is None else self.get(apex)
 
     def get(self, apex: bytes) -> LmdbZone | None:
         zone = self._readers.get(apex)
@@ -138,6 +145,7 @@ class ClientZones:
             zone = self._zones.get_in(self._source.transaction(), apex)
             if zone is None or not self.has(apex):
                 return None
+            zone.keeps_apex = True
             zone = first_variant(zone, self._views)
             indexes = self._source.indexes
             if indexes is not None and isinstance(zone, VariantZone):

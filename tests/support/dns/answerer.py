@@ -1,4 +1,4 @@
-"""A node's DNS answer pipeline in isolation, with a settable clock and optional response templates."""
+"""A node's DNS answer pipeline in isolation, with a settable clock and an optional reply cache."""
 
 import functools
 from collections.abc import Callable, Iterable
@@ -11,13 +11,16 @@ from aspen.base.z32 import encode_key
 from aspen.dns.answer.cluster_records import MemberRecords, PublishedNode
 from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.respond import DnsTransport, answer
-from aspen.dns.answer.templates import Templates
 from aspen.dns.answer.zone_check import check_zone
+from aspen.dns.cache.responder import Responder
 from aspen.dns.dnssec.online import OnlineSigning
 from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.zone import MemoryZone
 from aspen.dns.zones.zone_file import write_zone_file
+from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.view_reader import ViewReader
+from tests.support.dns.cached_replies import skips_pipeline
 from tests.support.dns.dns_servers import Pairs
 from tests.support.dns.dns_zones import MemoryZones, zone_from_text
 from tests.support.dns.loopback import serving
@@ -39,7 +42,10 @@ class Answerer:
     def __init__(self, now_s: float, zones=None, live=None, texts=None, online=None, **settings: Any) -> None:
         self._packets = MemoryRecords()
         zones = zones or MemoryZones()
-        self.context = AnswerContext.build(self._packets, DnsSettings(**settings), zones, live, texts, online)
+        views = ViewReader(zones) if isinstance(zones, LmdbZones) else None
+        self.context = AnswerContext.build(
+            self._packets, DnsSettings(**settings), zones, live, texts, online, view_source=views
+        )
         self.context.status.now_s = int(now_s)
 
     def turn(self, seconds: int) -> None:
@@ -56,17 +62,12 @@ class Answerer:
         return dns.message.from_wire(self.octets(query_of(name, rrtype, **options), by))
 
     @functools.cached_property
-    def _templates(self) -> Templates:
-        return Templates(self.context)
+    def _responder(self) -> Responder:
+        return Responder(self.context)
 
-    def count_template_answers(self, queries: Iterable[bytes]) -> int:
-        """Return how many queries the templates answer, and check those answers against the pipeline."""
-        count = 0
-        for query in queries:
-            if (reply := self._templates.answer(query)) is not None:
-                assert query[:2] + reply == self.octets(query, "UDP"), query
-                count += 1
-        return count
+    def count_cached_answers(self, queries: Iterable[bytes]) -> int:
+        """Return how many queries the cache answers, and check all answers against the pipeline."""
+        return sum(skips_pipeline(self._responder, query) for query in queries)
 
     async def transfer(self, query: bytes, send: Callable[[bytes], Any]) -> None:
         await self.primary.stream(query, ("127.0.0.1", 1), send)

@@ -23,7 +23,7 @@ from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.respond import DnsTransport, Reply, answer
 from aspen.dns.answer.response_stats import ResponseTally
 from aspen.dns.answer.settings import CookiePolicy, RrlSettings, Staleness
-from aspen.dns.answer.templates import Templates
+from aspen.dns.cache.responder import Responder
 from aspen.nameserver.connection_answers import MessageAnswers, Padding
 from aspen.nameserver.registry_reader import RegistryReader
 from aspen.nameserver.sockets import bind_udp
@@ -36,6 +36,7 @@ from aspen.state.packets.commands import PacketPut
 from aspen.state.packets.table import LmdbRecords, PacketClock, apply_packet_put
 from aspen.state.store.environment import Store
 from aspen.state.store.status_page import StatusPage
+from tests.support.dns.cached_replies import is_same_reply, skips_pipeline
 from tests.support.dns.dns_zones import MemoryZones, wire
 from tests.support.dns.packets import KEY, Z32, MemoryRecords, make_packet
 
@@ -52,7 +53,7 @@ www 60 CNAME KEY.
 deep.er.down 60 TXT "deep"
 """
 WITH_A_SERVICE = IROH_AND_OTHERS + "_http._tcp 60 SRV 0 5 80 www.KEY.\n"
-"""A packet with these records is stored as a zone, so templates do not answer from it."""
+"""A packet with these records is stored as a zone, so it has no precomputed answers."""
 
 
 def long_texts(owner: str, count: int = 4, length: int = 200) -> str:
@@ -150,7 +151,7 @@ class Served:
 
     def ask_connected(self, query: bytes, padding: str | None = None, maker=None) -> bytes | None:
         """Answer as on a connection, where replies get padding and DNS cookies from `maker`."""
-        answers = MessageAnswers(self.context, *([Padding[padding]] if padding else []))
+        answers = MessageAnswers(Responder(self.context), *([Padding[padding]] if padding else []))
         if maker is not None:
             answers.cookies = lambda: maker
         return answers.answer(query, self.client)
@@ -166,45 +167,56 @@ def unreadable() -> Served:
 class Worker:
     """Answers datagrams as a UDP worker does, at time `now_s`. `rrl` holds the rate limiting settings."""
 
-    def __init__(
-        self, served, *, caching=True, cookies="on", maker=None, now_s=1e9, processes=1, forwards=False, **rrl
-    ):
+    def __init__(self, served, *, cookies="on", maker=None, now_s=1e9, processes=1, forwards=False, **rrl):
         self.served = served
         self.now_s = now_s
-        self.templates = Templates(served.context)
+        self.responder = Responder(served.context, is_notified=True)
         options = {"policy": CookiePolicy(cookies), "rrl": RrlSettings(**rrl), "processes": processes}
         options |= dict.fromkeys(("wall_s", "monotonic_s"), lambda: self.now_s)
-        self.answers = UdpAnswers(served.context, caching=caching, forwards=forwards, **options)
+        self.answers = UdpAnswers(self.responder, forwards=forwards, **options)
         self.answers.use_cookies(maker)
         self.limiter = self.answers.limiter
         self.tick = self.answers.tick
-        self.cached = self.answers.cache.replies
+        self.cached = self.responder.cache.entries.by_key
 
     def ask_wire(self, query: bytes, client: bytes = UNKNOWN_ADDRESS) -> bytes | None:
         reply = self.answers.reply_to(query, client)
         if self.limiter.rate:
             self.limiter.sample(client)
-        return None if reply is None else query[:2] + reply
+        return reply
 
     def ask(self, query: bytes, client: bytes = UNKNOWN_ADDRESS) -> dns.message.Message | None:
         reply = self.ask_wire(query, client)
         return None if reply is None else dns.message.from_wire(reply)
 
+    def ask_connected(self, query: bytes) -> bytes | None:
+        """Answer from the same cache as on a connection."""
+        return MessageAnswers(self.responder).answer(query, self.served.client)
+
     def assert_matches_pipeline(self, query: bytes) -> bytes | None:
-        """Assert that the cache and the templates give the same reply as the pipeline, and return it."""
-        reply = self.served.ask_wire(query)
-        assert self.ask_wire(query, self.served.client) == reply, query
+        """Assert that the cache gives the same reply as the pipeline, and return it."""
+        reply = self.ask_wire(query, self.served.client)
+        assert is_same_reply(reply, self.served.ask_wire(query)), query
         return reply
 
     def is_forwarded(self, query: bytes) -> bool:
         return self.ask_wire(query) is None and self.answers.must_forward
 
-    def rcode_by_template(self, query: bytes) -> int | None:
-        reply = self.templates.answer(query)
-        return None if reply is None else reply[1] & 15
+    def skips_pipeline(self, query: bytes) -> bool:
+        return skips_pipeline(self.responder, query, self.served.client)
+
+    def is_hit(self, query: bytes) -> bool:
+        """Check the reply against the pipeline's, and return True if it counts as a hit of the cache."""
+        before = self.counted("hits")
+        self.assert_matches_pipeline(query)
+        return self.counted("hits") > before
+
+    def remembered_names(self) -> int:
+        """Return the number of zones and parent names that the cache knows."""
+        return sum(len(groups._regions) for groups in self.responder._groups.values())
 
     def invalidate(self, *changed_keys: bytes) -> None:
-        self.answers.cache.invalidate([key[:8] for key in changed_keys])
+        self.responder.changes.note_packets([key[:8] for key in changed_keys])
 
     def counted(self, metric: str) -> int:
         return self.answers.totals()[WorkerMetric[metric.upper()]]
@@ -247,11 +259,11 @@ class Replica:
         return msgspec.json.encode(WorkerOptions(settings=DnsSettings(), **paths, **numbers)).decode()
 
     @asynccontextmanager
-    async def workers(self, host="127.0.0.1", count=1, rrl=None, **options: Any):
+    async def workers(self, host="127.0.0.1", count=1, rrl=None, kv_prefix=None, **options: Any):
         """Yield worker processes and their port. Queries queue on the socket until the workers have
         started."""
         sockets = bind_udp(host, 0, count)
-        settings = DnsSettings(rrl=RrlSettings(**rrl or {}))
+        settings = DnsSettings(rrl=RrlSettings(**rrl or {}), kv_prefix=kv_prefix)
         udp = UdpWorkers(self.data_dir, sockets, settings, self.page_path, **options)
         await udp.start()
         try:

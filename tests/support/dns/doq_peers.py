@@ -8,6 +8,7 @@ from aioquic.asyncio.protocol import QuicConnectionProtocol
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.events import ConnectionTerminated, StreamDataReceived, StreamReset
 
+from aspen.dns.cache.responder import Responder
 from aspen.identity import Identity
 from aspen.nameserver.connection_answers import MessageAnswers, Padding
 from aspen.nameserver.sockets import bind_udp
@@ -75,7 +76,7 @@ class Doq:
 
     def __init__(self, served, folder, host="127.0.0.1", defer=None):
         self.folder = folder
-        answers = MessageAnswers(served.context, Padding.ALWAYS, defer=defer)
+        answers = MessageAnswers(Responder(served.context), Padding.ALWAYS, defer=defer)
         self.server = DoqServer(answers, self_signed(folder), Identity.generate())
         self.port = self.server.listen(bind_udp(host, 0, 1)[0])[1]
         self.close = self.server.stop

@@ -11,6 +11,7 @@ import dns.message
 from aspen.base.networks import packed_address
 from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.respond import DnsTransport, answer
+from aspen.dns.cache.responder import Responder
 from aspen.nameserver.sockets import bind_udp, bind_udp_and_tcp
 from aspen.nameserver.stream import TcpServer
 from aspen.nameserver.udp import InProcessUdp
@@ -25,7 +26,7 @@ def udp_server(sockets, context: AnswerContext, primary=None, **options: Any) ->
         return reply and reply.message
 
     options = {"cookies": lambda: None, "settings": DnsSettings()} | options
-    return InProcessUdp(sockets, context, primary.datagram if primary else from_view, **options)
+    return InProcessUdp(sockets, Responder(context), primary.datagram if primary else from_view, **options)
 
 
 @asynccontextmanager
@@ -35,7 +36,7 @@ async def serving(
     """Serve a view over UDP and TCP, and yield the port. `within` can bind in another network namespace."""
     udp_sockets, tcp_socket = within(lambda: bind_udp_and_tcp("127.0.0.1", port, 1))
     udp = udp_server(udp_sockets, context, primary)
-    tcp = TcpServer(context, defer=primary and primary.stream)
+    tcp = TcpServer(Responder(context), defer=primary and primary.stream)
     _, port = await tcp.start_on(tcp_socket)
     await udp.start()
     try:

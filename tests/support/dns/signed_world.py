@@ -291,7 +291,9 @@ class SignedWorld(OneMember):
 
     def worker_key_messages(self) -> tuple[bytes, ...] | None:
         """Reload the origins' keys. Return the messages for UDP workers, or None if nothing changed."""
-        return self._origin_keys.messages if self._origin_keys.reload() else None
+        before = self._online.zones
+        self._origin_keys.reload()
+        return None if self._online.zones is before else self._origin_keys.messages
 
     def under_way(self) -> Any:
         return self.keys().ring.rollovers if self.is_signed() else ()

@@ -3,6 +3,7 @@
 import asyncio
 from unittest.mock import patch
 
+from aspen.dns.cache.responder import Responder
 from aspen.nameserver.sockets import bind_tcp
 from aspen.nameserver.stream import TcpServer
 from aspen.tls.listener import TlsListener
@@ -34,7 +35,7 @@ class StreamListener:
         served = Served("@ 30 A 192.0.2.1" + long_texts("big", 9))
         # Use long timeouts, so that only the limit under test closes a connection.
         self._limit(**{"idle_ms": 600_000, "read_ms": 600_000} | limits)
-        self.server = TcpServer(served.context, defer=defer, encrypted=tls)
+        self.server = TcpServer(Responder(served.context), defer=defer, encrypted=tls)
         self._answers = []
         self.server.on_answer = lambda _client, reply: self._answers.append(reply)
         self._stack.push_async_callback(self.close)

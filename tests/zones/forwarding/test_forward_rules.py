@@ -73,7 +73,7 @@ async def answers(site, name, **options):
 @pytest.mark.parametrize(("workers", "tcp"), [(1, False), (0, False), (0, True)])
 async def test_rule_takes_names_out_of_a_zone_only_for_its_clients(tmp_path, workers, tcp):
     async with running_site(tmp_path, workers=workers) as site:
-        await add_record(site, "corp.", "x.ad", "A", "192.0.2.1")  # Templates need an existing parent.
+        await add_record(site, "corp.", "x.ad", "A", "192.0.2.1")  # The zone has the rule's suffix too.
         own = {"ad.corp.": "NOERROR AA", "dc.ad.corp.": "NXDOMAIN AA"}
         for has_rule in (False, True, False):
             if has_rule:

@@ -16,7 +16,6 @@ from aspen.state.zones.commands import ZoneSignedDiff
 from aspen.state.zones.history import ZoneHistory
 from aspen.state.zones.variant_reader import in_view
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
-from aspen.state.zones.view_reader import ViewReader
 from aspen.zones.edit.delegation_plan import Plan, read_child
 from aspen.zones.signing.placement import Placement
 from tests.support.dns.signed_world import APEX, DAY_S, ZONE
@@ -93,7 +92,6 @@ class Site(VariantWorld):
         """Return what delv says from inside, trusting only the parent's key."""
         self.worker_key_messages()
         server = self.server(time.time())
-        server.context = server.context._replace(view_source=ViewReader(self.zones))
         anchors = [f"DNSKEY {(await self.status()).dnskey}"]
         async with server.serving() as port:
             return await delv(self.folder, port, ZONE, anchors, name, "A")

@@ -47,7 +47,7 @@ async def send(node, message, source, key=None, over=dns.asyncquery.udp):
 
 
 async def ask(node, name, source, rrtype="A", key=None):
-    """Return the data, or the response code if there is none. Templates and the pipeline must agree."""
+    """Return the data, or the response code if there is none. The cache and the pipeline must agree."""
     results = set()
     for transport in (dns.asyncquery.udp, dns.asyncquery.tcp):
         response = await send(node, dns.message.make_query(name, rrtype), source, key, transport)

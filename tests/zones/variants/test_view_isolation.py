@@ -24,18 +24,8 @@ class Fault(NamedTuple):
 
 
 FAULTS = {
-    "shared_cache": Fault(
-        "nameserver/udp_answers.py",
-        "cache = ReplyCache(self._caches if is_cached else [])",
-        "cache = self.cache",
-        "udp",
-    ),
-    "shared_templates": Fault(
-        "nameserver/udp_answers.py",
-        "templates = answers.templates",
-        "templates = self._by_number[NO_VIEW].templates",
-        "udp",
-    ),
+    "shared_cache": Fault("dns/cache/responder.py", "views << 40 | ", "", "udp"),
+    "shared_groups": Fault("dns/cache/responder.py", "self._groups.get(views)", "self._groups.get(0)", "udp"),
     "views_older_than_the_transaction": Fault(
         "state/zones/view_reader.py",
         "self._reload(txn)",
@@ -43,8 +33,8 @@ FAULTS = {
         "udp",
     ),
     "subnet_from_anybody": Fault(
-        "dns/answer/client_subnet.py",
-        " and client in policy.subnet_clients",
+        "dns/cache/responder.py",
+        " or client not in trusted",
         "",
         "unlisted_subnet",
     ),

@@ -1,0 +1,110 @@
+"""Keeps encoded replies within a bound on their memory.
+
+A full cache evicts the least recently used of a few entries, and prefers one that has never been used at all.
+The names of a flood therefore displace each other, and not the popular ones. If even that entry was recent,
+then more names are in use than fit, and replacing one with another gains nothing. The cache then turns down
+most new entries, which saves the time of making them.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from aspen import limits
+from aspen.base.networks import Networks
+from aspen.dns.cache.dependencies import Dependency
+
+_ENTRY_OVERHEAD_BYTES: Final = 368
+"""The memory of an entry's objects and of its slots in the tables, measured on 64-bit CPython."""
+READ_OVERHEAD_BYTES: Final = 272
+"""The same for each further zone, packet or service that an entry depends on."""
+_SAMPLES: Final = 8
+_STRIDE: Final = 1_000_003
+"""A prime above the number of entries. Steps of this size visit all of them, but not in order of age."""
+_REFUSALS: Final = 100
+
+
+class Entry:
+    """A reply without its ID and question. `Validity` describes the conditions."""
+
+    def __init__(
+        self, header: bytes, sections: bytes, dependency: Dependency, clients: Networks | None, until_s: int
+    ) -> None:
+        self.header = header
+        """The flags and the section counts."""
+        self.sections = sections
+        self.dependency = dependency
+        self.clients = clients
+        self.until_s = until_s
+        self.turns = 0
+        """If this isn't 0, the reply rotates, and each of its orders has an entry of its own."""
+        self.size = _ENTRY_OVERHEAD_BYTES + len(sections)
+        self.checked_at = 0
+        """The logical time at which `dependency` last held. It stays 0 if that is volatile."""
+        self.used_at_s = 0
+        self.has_hits = False
+
+    def copy(self) -> Entry:
+        entry = Entry(self.header, self.sections, self.dependency, self.clients, self.until_s)
+        entry.turns = self.turns
+        entry.size = self.size
+        return entry
+
+
+class Entries:
+    def __init__(self) -> None:
+        self.by_key: dict[bytes, Entry] = {}
+        self.size = 0
+        """The estimated memory of all entries, in bytes."""
+        self._capacity = limits.DNS_CACHE_BYTES
+        self._keys: list[bytes] = []
+        """The keys of `by_key`, for sampling."""
+        self._position = 0
+        self._refusals_left = 0
+
+    def clear(self) -> None:
+        self.by_key.clear()
+        self.size = 0
+        self._keys.clear()
+        self._refusals_left = 0
+
+    def admits(self, key: bytes) -> bool:
+        """Return True if an entry for this key is worth making. An outdated one is always replaced."""
+        if not self._refusals_left:
+            return True
+        self._refusals_left -= 1
+        return key in self.by_key
+
+    def put(self, key: bytes, entry: Entry, now_s: int) -> None:
+        entry.size += len(key)
+        entry.used_at_s = now_s
+        while self._keys and self.size > self._capacity:
+            self._evict(now_s)
+        replaced = self.by_key.get(key)
+        if replaced is None:
+            self._keys.append(key)
+        else:
+            self.size -= replaced.size
+            entry.has_hits = True
+        self.by_key[key] = entry
+        self.size += entry.size
+
+    def _evict(self, now_s: int) -> None:
+        keys = self._keys
+        victim = 0
+        lowest_rank = 0
+        for sample in range(_SAMPLES):
+            self._position = (self._position + _STRIDE) % len(keys)
+            entry = self.by_key[keys[self._position]]
+            if now_s - entry.used_at_s >= limits.DNS_CACHE_IDLE_S:
+                victim = self._position
+                break
+            rank = entry.used_at_s + (limits.DNS_CACHE_IDLE_S if entry.has_hits else 0)
+            if sample == 0 or rank < lowest_rank:
+                victim = self._position
+                lowest_rank = rank
+        else:
+            self._refusals_left = _REFUSALS
+        self.size -= self.by_key.pop(keys[victim]).size
+        keys[victim] = keys[-1]
+        keys.pop()
