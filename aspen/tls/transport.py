@@ -78,22 +78,27 @@ class TlsTransport:
             self._send_ciphertext()  # OpenSSL answers some records itself, such as a key update.
 
     def _deliver(self) -> None:
-        """Decrypt all complete records, and pass their plaintext to the protocol."""
+        """Decrypt all complete records, and pass their plaintext to the protocol.
+
+        It gets them in one call, so that it can answer many small requests with a single record.
+        """
         session = self._session
-        while session.incoming.pending and not self.is_closing():
+        pieces: list[bytes] = []
+        has_close_notify = False
+        while session.incoming.pending and not (has_close_notify or self.is_closing()):
             try:
-                plaintext = session.ssl.read(RECORD_BYTES)
+                pieces.append(session.ssl.read(RECORD_BYTES))
+                has_close_notify = not pieces[-1]
             except ssl.SSLWantReadError:
                 break
             except ssl.SSLError:
                 self._send_ciphertext()  # Send the alert.
                 self.abort()
                 return
-            if plaintext:
-                self._protocol.data_received(plaintext)
-            else:
-                self.eof_received()  # The client sent close_notify.
-                return
+        if plaintext := b"".join(pieces):
+            self._protocol.data_received(plaintext)
+        if has_close_notify:
+            self.eof_received()
 
     def eof_received(self) -> bool:
         """Handle close_notify or the end of the TCP stream. Close, unless the protocol will do so later."""
