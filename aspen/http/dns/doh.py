@@ -65,6 +65,7 @@ _NUMERIC_TYPE: Final = re.compile(r"(?:TYPE)?([0-9]{1,5})")
 _FLAGS: Final = {"TC": 0x200, "RD": 0x100, "RA": 0x80, "AA": 0x400, "AD": 0x20, "CD": 0x10}
 """Bit masks within the flags field (octets 2 and 3) of a DNS message."""
 _RCODE_MASK: Final = 0x0F
+_CACHEABLE_RCODES: Final = (wire.Rcode.NOERROR, wire.Rcode.NXDOMAIN)
 _SECTIONS: Final = ("Answer", "Authority", "Additional")
 
 
@@ -253,17 +254,18 @@ def _cache_control(reply: bytes, *, has_views: bool) -> str:
     `forward_for`, so shared caches must not store it. The same goes for every response while views exist.
     """
     rcode = reply[3] & _RCODE_MASK
-    if rcode not in (wire.Rcode.NOERROR, wire.Rcode.NXDOMAIN):
+    if rcode not in _CACHEABLE_RCODES:
         return "no-store"
-    _, answer_count, *_ = wire.section_counts(reply)
+    questions, answers, authorities, _ = wire.section_counts(reply)
+    end = wire.skip_questions(reply, questions)
     ttls = []
-    for index, record in enumerate(wire.read_records(reply, sections=2)):  # answer and authority
-        if index < answer_count:
-            ttls.append(record.ttl)
-        elif record.rrtype == wire.SOA:
-            # MINIMUM is the last field of an SOA record.
-            minimum = int.from_bytes(reply[record.rdata_end - 4 : record.rdata_end], "big")
-            ttls.append(min(record.ttl, minimum))
+    for index in range(answers + authorities):
+        _, rrtype, _, ttl, _, end = wire.read_record_fields(reply, end)
+        if index < answers:
+            ttls.append(ttl)
+        elif rrtype == wire.SOA:
+            minimum = wire.read_u32(reply, end - 4)  # MINIMUM is the last field of an SOA record.
+            ttls.append(min(ttl, minimum))
     if not ttls:
         return "no-store"
     max_age = f"max-age={min(*ttls, DOH_MAX_AGE_S)}"
@@ -276,8 +278,10 @@ def negotiate_media_type(accept_untrusted: str | None, offers: Sequence[str]) ->
 
     Ties go to the earliest offer. Return None if the header allows none of them.
     """
-    if accept_untrusted is None or not accept_untrusted.strip():
+    if accept_untrusted is None or accept_untrusted.strip() in ("", "*/*"):
         return offers[0]
+    if accept_untrusted in offers:  # DoH clients name exactly one type.
+        return accept_untrusted
     ranges: dict[str, float] = {}
     for part in accept_untrusted.split(","):
         media_range, q_value = _parse_media_range(part)
