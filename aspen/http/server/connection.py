@@ -11,7 +11,7 @@ The connection also acts as aiohttp's transport. That lets it replace aiohttp's 
 Only the PUT fast path (`put_fast_path.py`) bypasses aiohttp. Handlers see an `HttpConnection` through its
 base class, `Exchange`. Each HTTP/2 stream is served by a separate `HttpConnection` (see `http2.py`).
 
-This module uses only aiohttp's documented interface.
+This module uses only aiohttp's public interface.
 """
 
 from __future__ import annotations
@@ -46,7 +46,6 @@ log = structlog.get_logger("aspen.http")
 
 _EXCHANGE: Final[web.RequestKey[Exchange]] = web.RequestKey("exchange")
 _OPTIONS: Final[Mapping[str, Any]] = {
-    "keepalive_timeout": 1e8,  # In effect never: `sweep` closes idle connections.
     "lingering_time": 0,  # `_finish_request` drains unread bodies.
     "tcp_keepalive": False,  # Connections inherit this option from the listening socket.
     "max_headers": defaults.HTTP_HEADERS,
@@ -68,9 +67,13 @@ _TRAILER: Final = re.compile(rb"([-!#$%&'*+.^`|~\w]+:[\t -~\x80-\xff]*)?\r\n")
 class _AlreadySent(web.StreamResponse):
     """A no-op response, returned to aiohttp after we have sent the real one ourselves."""
 
+    def __init__(self, *, keep_alive: bool) -> None:
+        super().__init__()
+        self._expects_next_request = keep_alive
+
     @property
     def keep_alive(self) -> bool:
-        return True
+        return self._expects_next_request
 
     async def prepare(self, request: Request) -> None:
         pass
@@ -79,11 +82,11 @@ class _AlreadySent(web.StreamResponse):
         pass
 
 
-_ALREADY_SENT: Final = _AlreadySent()
-
-
 class Exchange(asyncio.Transport, ABC):
     """The current request and response of a connection, as seen by handlers."""
+
+    _ALREADY_SENT = _AlreadySent(keep_alive=True)
+    _AIOHTTP_KEEPALIVE_S = 1e8  # In effect never: `sweep` closes idle connections.
 
     def __init__(self, service: HttpService, max_line_bytes: int) -> None:
         self.service = service
@@ -159,10 +162,10 @@ class Exchange(asyncio.Transport, ABC):
         try:
             if not self._start_request(request):
                 self._reject(*_MALFORMED)
-                return _ALREADY_SENT
+                return self._ALREADY_SENT
             if not all(map(is_valid_host, request.headers.getall("Host", ()))):  # RFC 9112 §3.2
                 self._reject(400, "bad_request", "the Host header is not a valid host name or address")
-                return _ALREADY_SENT
+                return self._ALREADY_SENT
             response = await service.answer(request, self)
             if self.reservation is not None and isinstance(response, web.Response):
                 service.response_budget.resize(self.reservation, response.content_length or 0)
@@ -197,7 +200,7 @@ class Exchange(asyncio.Transport, ABC):
                 self._unflushed += (self.reservation,)
                 self.reservation = None
                 self._release_if_flushed()
-        return _ALREADY_SENT
+        return self._ALREADY_SENT
 
     def _feed(self, data: bytes) -> None:
         try:
@@ -208,8 +211,14 @@ class Exchange(asyncio.Transport, ABC):
             self._close_with_error(*_MALFORMED)
 
     def _start_aiohttp(self) -> asyncio.Protocol:
-        max_bytes = self._max_line_bytes
-        server = web.Server(self._handle, max_line_size=max_bytes, max_field_size=max_bytes, **_OPTIONS)
+        server = web.Server(
+            self._handle,
+            request_factory=self.service.request_factory,
+            keepalive_timeout=self._AIOHTTP_KEEPALIVE_S,
+            max_line_size=self._max_line_bytes,
+            max_field_size=self._max_line_bytes,
+            **_OPTIONS,
+        )
         self._aiohttp = protocol = server()
         protocol.connection_made(self)
         if self.stalled_since is not None:
@@ -695,6 +704,28 @@ class HttpConnection(Exchange, asyncio.Protocol):
         """Close the connection immediately, discarding unsent data."""
         if self.transport is not None:
             self.transport.abort()
+
+
+class SingleRequestConnection(HttpConnection):
+    """The HTTP/1.1 server behind one HTTP/2 stream.
+
+    It doesn't join the connection pool, because its HTTP/2 connection is already counted there.
+    """
+
+    # aiohttp's task ends with the response, so it needs neither a timer nor a cancellation.
+    _ALREADY_SENT = _AlreadySent(keep_alive=False)
+    _AIOHTTP_KEEPALIVE_S = 0
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        self.host = transport.get_extra_info("peername")[0]
+
+    def _start_send_timer(self) -> None:
+        """The HTTP/2 connection enforces the deadlines of its streams."""
+
+    def _await_next_request(self, *, keep_alive: bool) -> None:
+        self.close()
+        self._request = None  # The request refers to this object, and a cycle would have to be collected.
 
 
 def serialize_response(response: web.Response, version: str, extra_headers: Mapping[str, str]) -> bytes:

@@ -22,7 +22,7 @@ import structlog
 from aspen import limits as defaults
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.progress_timer import ProgressTimer, watch_reader
-from aspen.http.server.connection import HttpConnection, serialize_response
+from aspen.http.server.connection import HttpConnection, SingleRequestConnection, serialize_response
 from aspen.http.server.errors import problem
 from aspen.http.server.http2_framing import Data, ErrorCode, Event, Framer, FramingError, Headers
 from aspen.http.server.http2_messages import MalformedRequest, RequestTranslator, ResponseTranslator
@@ -300,20 +300,6 @@ class Http2Connection(asyncio.Protocol):
             self.transport.write(data)
 
 
-class _StreamProtocol(HttpConnection):
-    """The HTTP/1.1 server behind one stream.
-
-    It doesn't join the connection pool, because its HTTP/2 connection is already counted there.
-    """
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast(asyncio.Transport, transport)
-        self.host = transport.get_extra_info("peername")[0]
-
-    def _start_send_timer(self) -> None:
-        """The HTTP/2 connection enforces the deadlines of its streams."""
-
-
 class Http2Stream(asyncio.Transport):
     """One request and its response."""
 
@@ -362,7 +348,7 @@ class Http2Stream(asyncio.Transport):
         if self._timer is not None:
             self._timer.cancel()
         service = self._connection.service
-        protocol = self._protocol = _StreamProtocol(service)
+        protocol = self._protocol = SingleRequestConnection(service)
         protocol.connection_made(self)
         head = self.request.take_head()
         if len(head) > service.limits.head_bytes:

@@ -12,6 +12,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, Final, Protocol, TypeAlias
 
 from aiohttp import web
@@ -174,6 +175,15 @@ class HttpService:
         self.is_stopping = False
         self._closing: dict[OpenConnection, asyncio.Future[None]] = {}
         """The connections that `close` is waiting for."""
+
+    @cached_property
+    def request_factory(self) -> Callable[..., Request]:
+        """aiohttp's default factory, to be shared by the `web.Server` objects of all connections.
+
+        A server that uses its own factory is a reference cycle. It would keep each HTTP/2 request in memory
+        until the next garbage collection.
+        """
+        return web.Server(self.answer).request_factory
 
     def admit(self, connection: OpenConnection, transport: asyncio.BaseTransport) -> bool:
         """Add a new connection to the pool. Return False if there is no room for it."""
