@@ -128,8 +128,8 @@ HTTP_FAST_PUT_CACHE_SIZE: Final = 1_024
 HTTP2_STREAMS: Final = 100
 # Burst size and sustained rate of stream resets per connection. Each completed response entitles the client
 # to one additional reset.
-HTTP2_RESETS: Final = 200
-HTTP2_RESETS_PER_S: Final = 50
+HTTP2_RESETS: int = 200
+HTTP2_RESETS_PER_S: int = 50
 # Header blocks up to this size are decoded even if they exceed the limits for a request, so that only their
 # own stream fails. A larger block fails the whole connection.
 HTTP2_HEADER_BLOCK_BYTES: Final = 262_144

@@ -1,6 +1,7 @@
 """HTTP/2 (RFC 9113): flow control, isolation of stream errors, and connection shutdown."""
 
 import asyncio
+import gc
 import json
 import random
 
@@ -10,6 +11,7 @@ from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 from structlog.testing import capture_logs
 
+from aspen.http.server.connection import SingleRequestConnection
 from aspen.limits import (
     HTTP2_HEADER_BLOCK_BYTES,
     HTTP2_IDLE_FRAMES,
@@ -146,6 +148,21 @@ async def test_long_response_headers_use_continuation(peer, monkeypatch):
     monkeypatch.setattr("aspen.pkarr.relay.routes.freshness_headers", lambda _: {"X": "y" * 20_000})
     await peer.request(PATH, "PUT", PAYLOAD)
     assert (await peer.request(PATH)).headers["x"] == "y" * 20_000
+
+
+async def test_finished_request_is_freed_without_the_garbage_collector(peer):
+    def count_requests() -> int:
+        return sum(type(each) is SingleRequestConnection for each in gc.get_objects())
+
+    gc.collect()
+    gc.disable()
+    try:
+        before = count_requests()
+        for _ in range(5):
+            assert (await peer.request("/healthz")).status == 200
+        await eventually(lambda: count_requests() <= before)
+    finally:
+        gc.enable()
 
 
 async def test_client_may_shrink_its_hpack_table(peer):
@@ -428,6 +445,7 @@ async def test_broken_framing_is_a_connection_error(https_node):
         (frame(PUSH_PROMISE, 1, bytes(4)), ErrorCodes.PROTOCOL_ERROR),
         (frame(HEADERS, 1) + frame(PING, 0, bytes(8)), ErrorCodes.PROTOCOL_ERROR),
         (frame(HEADERS, 1, b"\xff\x7f", END_HEADERS), ErrorCodes.COMPRESSION_ERROR),
+        (frame(HEADERS, 1, b"\x82" * 16_384, END_HEADERS), ErrorCodes.ENHANCE_YOUR_CALM),
         (frame(WINDOW_UPDATE, 0, b"\x7f\xff\xff\xff"), ErrorCodes.FLOW_CONTROL_ERROR),
         (frame(HEADERS, 1, b"\x82") + fragments, ErrorCodes.ENHANCE_YOUR_CALM),
         (frame(HEADERS, 1) + frame(CONTINUATION, 1) * HTTP2_IDLE_FRAMES, ErrorCodes.ENHANCE_YOUR_CALM),

@@ -723,6 +723,12 @@ class SingleRequestConnection(HttpConnection):
     def _start_send_timer(self) -> None:
         """The HTTP/2 connection enforces the deadlines of its streams."""
 
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        # Before the request starts, only aiohttp asks for the socket, to set TCP_NODELAY once more.
+        if self.transport is None or (name == "socket" and self._request is None):
+            return default
+        return self.transport.get_extra_info(name, default)
+
     def _await_next_request(self, *, keep_alive: bool) -> None:
         self.close()
         self._request = None  # The request refers to this object, and a cycle would have to be collected.

@@ -10,6 +10,8 @@ therefore share the parser, the limits, the PUT fast path and every error messag
 
 A connection ends gracefully when the client sends GOAWAY, the node stops, or the client cancels too many
 requests: the server sends GOAWAY, refuses new streams, completes the open ones, and then closes.
+
+This module is compiled with mypyc, so its classes implement asyncio's interfaces without inheriting them.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from aspen.base.internal_errors import log_internal_error
 from aspen.base.progress_timer import ProgressTimer, watch_reader
 from aspen.http.server.connection import HttpConnection, SingleRequestConnection, serialize_response
 from aspen.http.server.errors import problem
-from aspen.http.server.http2_framing import Data, ErrorCode, Event, Framer, FramingError, Headers
+from aspen.http.server.http2_framing import Data, ErrorCode, Event, Framer, FramingError, Headers, Reset
 from aspen.http.server.http2_messages import MalformedRequest, RequestTranslator, ResponseTranslator
 from aspen.http.server.service import SERVER_NAME, HttpService
 
@@ -33,13 +35,15 @@ log = structlog.get_logger("aspen.http")
 _SERVER_HEADER: Final = {"Server": SERVER_NAME}
 
 
-class Http2Connection(asyncio.Protocol):
+class Http2Connection:
     transport: asyncio.Transport
 
     def __init__(self, service: HttpService) -> None:
         self.service = service
         self.loop = asyncio.get_running_loop()
         self.framer = Framer()
+        self.local_address: object = None
+        """aiohttp asks every stream for this, and the transport would make a system call each time."""
         self._streams: dict[int, Http2Stream] = {}
         self._sending_streams: dict[int, Http2Stream] = {}
         """The streams that have data to send, in round-robin order."""
@@ -50,7 +54,7 @@ class Http2Connection(asyncio.Protocol):
         """When we started waiting for the rest of the preface or a header block, or None if we aren't."""
         self._send_timer: ProgressTimer | None = None
         """Runs while the write buffer is full."""
-        self._reset_credit: float = defaults.HTTP2_RESETS
+        self._reset_credit = float(defaults.HTTP2_RESETS)
         """The token bucket that limits stream resets (see `_cancel`)."""
         self._last_reset_at = self._idle_since
         self._shutdown_done: asyncio.Future[None] | None = None
@@ -60,8 +64,12 @@ class Http2Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
+        self.local_address = transport.get_extra_info("sockname")
         if not self.service.admit(self, transport):
             self.evict()  # GOAWAY tells the client that it can retry all its requests
+
+    def eof_received(self) -> bool:
+        return False  # The transport closes itself.
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.service.release(self)
@@ -156,7 +164,7 @@ class Http2Connection(asyncio.Protocol):
     def _apply(self, event: Event) -> Http2Stream | None:
         """Apply a framing event. Return its stream if that may now have data to deliver."""
         stream = self._streams.get(event.stream_id)
-        if not isinstance(event, Headers | Data):  # The stream was reset.
+        if isinstance(event, Reset):
             assert stream is not None
             self._cancel(stream)
             return None
@@ -216,7 +224,7 @@ class Http2Connection(asyncio.Protocol):
             self.framer.go_away(ErrorCode.ENHANCE_YOUR_CALM)
 
     def _add_reset_credit(self, tokens: float) -> None:
-        self._reset_credit = min(self._reset_credit + tokens, defaults.HTTP2_RESETS)
+        self._reset_credit = min(self._reset_credit + tokens, float(defaults.HTTP2_RESETS))
 
     def _drop_stream(self, stream: Http2Stream) -> None:
         del self._streams[stream.id]
@@ -300,7 +308,7 @@ class Http2Connection(asyncio.Protocol):
             self.transport.write(data)
 
 
-class Http2Stream(asyncio.Transport):
+class Http2Stream:
     """One request and its response."""
 
     def __init__(self, connection: Http2Connection, stream_id: int, request: RequestTranslator) -> None:
@@ -349,7 +357,7 @@ class Http2Stream(asyncio.Transport):
             self._timer.cancel()
         service = self._connection.service
         protocol = self._protocol = SingleRequestConnection(service)
-        protocol.connection_made(self)
+        protocol.connection_made(cast(asyncio.Transport, self))
         head = self.request.take_head()
         if len(head) > service.limits.head_bytes:
             # HPACK can inflate a few bytes into a huge head. Pass on just enough to get it rejected.
@@ -456,6 +464,8 @@ class Http2Stream(asyncio.Transport):
             self._connection.reset(self, ErrorCode.CANCEL)
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
+        if name == "sockname":
+            return self._connection.local_address
         return self._connection.transport.get_extra_info(name, default)
 
 

@@ -18,9 +18,8 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final
 
 from aspen import limits
 from aspen.http.server.http2_hpack import (
@@ -110,47 +109,53 @@ class _StreamError(Exception):
         self.code = code
 
 
-class Headers(NamedTuple):
+# These are plain classes, because compiled code creates them much faster than named tuples or dataclasses.
+
+
+class Headers:
     """The headers of a new stream, or the trailers of an open one."""
 
-    stream_id: int
-    fields: list[Field]
-    end_stream: bool
+    def __init__(self, stream_id: int, fields: list[Field], end_stream: bool) -> None:
+        self.stream_id = stream_id
+        self.fields = fields
+        self.end_stream = end_stream
 
 
-class Data(NamedTuple):
-    stream_id: int
-    data: bytes
-    end_stream: bool
+class Data:
+    def __init__(self, stream_id: int, data: bytes, end_stream: bool) -> None:
+        self.stream_id = stream_id
+        self.data = data
+        self.end_stream = end_stream
 
 
-class Reset(NamedTuple):
+class Reset:
     """The client has cancelled an open stream, or caused a stream error on it."""
 
-    stream_id: int
+    def __init__(self, stream_id: int) -> None:
+        self.stream_id = stream_id
 
 
 Event = Headers | Data | Reset
 
 
-@dataclass(slots=True)
 class _Stream:
     """A stream that is open or half-closed (§5.1)."""
 
-    send_window: int
-    client_ended: bool
-    server_ended: bool = False
-    receive_window: int = _WINDOW_BYTES
+    def __init__(self, send_window: int, client_ended: bool) -> None:
+        self.send_window = send_window
+        self.receive_window = _WINDOW_BYTES
+        self.client_ended = client_ended
+        self.server_ended = False
 
 
-@dataclass(slots=True)
 class _HeaderBlock:
     """A HEADERS frame and the CONTINUATION frames that have followed it so far."""
 
-    stream_id: int
-    end_stream: bool
-    depends_on_itself: bool
-    encoded: bytearray
+    def __init__(self, stream_id: int, end_stream: bool, depends_on_itself: bool) -> None:
+        self.stream_id = stream_id
+        self.end_stream = end_stream
+        self.depends_on_itself = depends_on_itself
+        self.encoded = bytearray()
 
 
 class Framer:
@@ -267,7 +272,7 @@ class Framer:
             _require(len(fragment) >= _PRIORITY_BYTES, ErrorCode.FRAME_SIZE_ERROR)
             depends_on_itself = _read_31_bits(fragment) == stream_id
             fragment = fragment[_PRIORITY_BYTES:]
-        self._block = _HeaderBlock(stream_id, bool(flags & _END_STREAM), depends_on_itself, bytearray())
+        self._block = _HeaderBlock(stream_id, bool(flags & _END_STREAM), depends_on_itself)
         return self._on_continuation(flags, stream_id, fragment)
 
     def _on_continuation(self, flags: int, stream_id: int, payload: bytes) -> Event | None:

@@ -8,6 +8,7 @@ left to the HTTP/1.1 server, so that both protocols give the same response.
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import Final
 
 from aspen.http.server.http2_hpack import Field
@@ -27,6 +28,7 @@ _CONNECTION_SPECIFIC: Final = frozenset(
 _CRLF: Final = b"\r\n"
 _END_OF_HEAD: Final = b"\r\n\r\n"
 _STATUSES_WITHOUT_BODY: Final = (204, 304)
+_CACHED_RESPONSE_FIELDS: Final = 64  # Most header lines are the same from one response to the next.
 
 
 class MalformedRequest(Exception):
@@ -195,6 +197,12 @@ def _serialize_fields(fields: list[Field]) -> bytes:
     return b"".join([b"%b: %b\r\n" % field for field in fields]) + _CRLF
 
 
+@lru_cache(_CACHED_RESPONSE_FIELDS)
+def _parse_response_field(line: bytes) -> Field:
+    name, _, value = line.partition(b":")
+    return name.lower(), value.strip(_WHITESPACE)
+
+
 class ResponseTranslator:
     """Parses the server's own HTTP/1.1 response to one request.
 
@@ -240,14 +248,13 @@ class ResponseTranslator:
         fields = []
         length = 0
         for line in lines:
-            name, _, value = line.partition(b":")
-            name = name.lower()
+            name, value = _parse_response_field(line)
             if name == b"content-length":
                 length = int(value)
             elif name == b"transfer-encoding":
                 self._chunked = True
             if name not in _CONNECTION_SPECIFIC:  # §8.2.2
-                fields.append((name, value.strip(_WHITESPACE)))
+                fields.append((name, value))
         self.heads.append((status, fields))
         if status >= 200:
             self.has_final_head = True

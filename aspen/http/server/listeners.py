@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import lru_cache, partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 import msgspec
 import structlog
@@ -243,7 +243,9 @@ class Listener:
 
     def _create_protocol(self, alpn: str | None = None) -> asyncio.Protocol:
         """Create the protocol for a new connection, based on the result of ALPN."""
-        return Http2Connection(self.service) if alpn == "h2" else HttpConnection(self.service)
+        if alpn == "h2":
+            return cast(asyncio.Protocol, Http2Connection(self.service))
+        return HttpConnection(self.service)
 
     # --- request handling ---------------------------------------------------------------------
 

@@ -116,6 +116,10 @@ def create_pool(limits: HttpLimits) -> ConnectionPool[OpenConnection]:
     return ConnectionPool(limits.connections, limits.connections_per_client)
 
 
+class Abortable(Protocol):
+    def abort(self) -> None: ...
+
+
 class SendBudget:
     """Limits the unsent response data across all HTTP/2 streams of a listener.
 
@@ -124,11 +128,11 @@ class SendBudget:
     """
 
     def __init__(self) -> None:
-        self._charges: OrderedDict[asyncio.WriteTransport, int] = OrderedDict()
+        self._charges: OrderedDict[Abortable, int] = OrderedDict()
         """Bytes charged per stream, starting with the stream that has been stalled longest."""
         self._total = 0
 
-    def charge(self, stream: asyncio.WriteTransport, unsent_bytes: int) -> None:
+    def charge(self, stream: Abortable, unsent_bytes: int) -> None:
         """Record a stream's unsent bytes, and abort other streams if the budget is exceeded."""
         self._total -= self._charges.pop(stream, 0)
         if not unsent_bytes:
