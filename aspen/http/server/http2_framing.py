@@ -8,7 +8,7 @@ of a refused stream is still decoded, which keeps the HPACK table in sync, and i
 to the connection's window. Only broken framing is a *connection error*.
 
 Open streams survive a GOAWAY in either direction. The `h2` library supports neither this nor the error
-handling above, which is why this module exists. Header compression is in `http2_hpack.py`.
+handling above, which is why this module exists. Only header decoding is left to a library, `hpack`.
 
 An idle connection keeps little more than the client's HPACK table. Responses don't use a dynamic table, and
 closed streams leave no state behind.
@@ -17,21 +17,15 @@ closed streams leave no state behind.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from enum import IntEnum
-from typing import Final
+from typing import Final, cast
+
+import hpack
 
 from aspen import limits
-from aspen.http.server.http2_hpack import (
-    FIELD_OVERHEAD_BYTES,
-    NO_DYNAMIC_TABLE,
-    TABLE_BYTES,
-    Field,
-    HeaderDecoder,
-    HeaderListTooLarge,
-    InvalidHeaderBlock,
-    encode_headers,
-)
+
+Field = tuple[bytes, bytes]
 
 _PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _FRAME_HEADER: Final = struct.Struct(">IBI")
@@ -41,6 +35,7 @@ _GOAWAY_PAYLOAD: Final = struct.Struct(">II")
 _WORD_BYTES: Final = 4
 _PRIORITY_BYTES: Final = 5
 _PING_BYTES: Final = 8
+_FIELD_OVERHEAD_BYTES: Final = 32  # Added per field when computing the size of a header list (§6.5.2).
 _MAX_31_BITS: Final = 2**31 - 1  # The highest stream ID, and the largest window.
 _MAX_24_BITS: Final = 2**24 - 1
 _CONNECTION: Final = 0  # The stream ID of frames that apply to the whole connection.
@@ -49,6 +44,7 @@ _NO_FLAGS: Final = 0
 # Initial values for both sides. The server never advertises different ones (§6.5.2).
 _FRAME_BYTES: Final = 16_384
 _WINDOW_BYTES: Final = 65_535
+_TABLE_BYTES: Final = 4_096
 
 # Frame types (§6).
 _DATA: Final = 0
@@ -76,6 +72,12 @@ _MAX_CONCURRENT_STREAMS: Final = 3
 _INITIAL_WINDOW_SIZE: Final = 4
 _MAX_FRAME_SIZE: Final = 5
 _MAX_HEADER_LIST_SIZE: Final = 6
+
+# HPACK (RFC 7541 §6, appendix A).
+_LITERAL_FIELD: Final = b"\x00"
+_LITERAL_STATUS: Final = b"\x08"
+_NO_DYNAMIC_TABLE: Final = b"\x20"
+_INDEXED_STATUS: Final = {200: b"\x88", 204: b"\x89", 304: b"\x8b", 400: b"\x8c", 404: b"\x8d", 500: b"\x8e"}
 
 
 class ErrorCode(IntEnum):
@@ -167,7 +169,7 @@ class Framer:
         self._input = b""
         self._has_preface = False
         self._has_settings = False
-        self._decoder = HeaderDecoder(limits.HTTP2_HEADER_LIST_BYTES)
+        self._decoder = hpack.Decoder(limits.HTTP2_HEADER_LIST_BYTES)
         self._block: _HeaderBlock | None = None
         self._table_size_update = b""
         """A prefix for the next header block, required after the client has reduced its table size."""
@@ -285,10 +287,10 @@ class Framer:
             return None
         self._block = None
         try:
-            fields = self._decoder.decode(bytes(block.encoded))
-        except HeaderListTooLarge:
+            fields = cast("list[Field]", self._decoder.decode(bytes(block.encoded), raw=True))
+        except hpack.OversizedHeaderListError:
             raise FramingError(ErrorCode.ENHANCE_YOUR_CALM) from None
-        except InvalidHeaderBlock:
+        except (hpack.HPACKError, IndexError):
             raise FramingError(ErrorCode.COMPRESSION_ERROR) from None
         if stream_id > self._highest_id:
             self._open_stream(block)
@@ -343,8 +345,8 @@ class Framer:
         _require(len(payload) % _SETTING.size == 0, ErrorCode.FRAME_SIZE_ERROR)
         initial_window = self._initial_send_window
         for setting, value in _SETTING.iter_unpack(payload):
-            if setting == _HEADER_TABLE_SIZE and value < TABLE_BYTES:
-                self._table_size_update = NO_DYNAMIC_TABLE  # RFC 7541 §4.2
+            if setting == _HEADER_TABLE_SIZE and value < _TABLE_BYTES:
+                self._table_size_update = _NO_DYNAMIC_TABLE  # RFC 7541 §4.2
             elif setting == _ENABLE_PUSH:
                 _require(value <= 1)
             elif setting == _INITIAL_WINDOW_SIZE:
@@ -386,8 +388,8 @@ class Framer:
 
     # --- sending ------------------------------------------------------------------------------
 
-    def send_headers(self, stream_id: int, status: int, fields: list[Field], *, end_stream: bool) -> None:
-        block = self._table_size_update + encode_headers(status, fields)
+    def send_headers(self, stream_id: int, status: int, fields: Iterable[Field], *, end_stream: bool) -> None:
+        block = self._table_size_update + _encode_headers(status, fields)
         self._table_size_update = b""
         frame_type = _HEADERS
         flags = _END_STREAM if end_stream else 0
@@ -453,7 +455,7 @@ class Framer:
         )
 
     def _send_settings(self) -> None:
-        list_bytes = limits.HTTP_HEAD_BYTES + limits.HTTP_HEADERS * FIELD_OVERHEAD_BYTES
+        list_bytes = limits.HTTP_HEAD_BYTES + limits.HTTP_HEADERS * _FIELD_OVERHEAD_BYTES
         payload = _SETTING.pack(_MAX_CONCURRENT_STREAMS, limits.HTTP2_STREAMS)
         payload += _SETTING.pack(_MAX_HEADER_LIST_SIZE, list_bytes)
         self._send_frame(_SETTINGS, _NO_FLAGS, _CONNECTION, payload)
@@ -493,3 +495,28 @@ def _without_padding(flags: int, payload: bytes) -> bytes:
     _require(len(payload) > 0, ErrorCode.FRAME_SIZE_ERROR)
     _require(payload[0] < len(payload))
     return payload[1 : len(payload) - payload[0]]
+
+
+def _encode_headers(status: int, fields: Iterable[Field]) -> bytes:
+    """Encode fields as literals without indexing or Huffman coding (RFC 7541 §6.2.2).
+
+    This is stateless, and the result is about as large as in HTTP/1.1.
+    """
+    # A status that is not in HPACK's static table is sent as a literal of three digits.
+    parts = [_INDEXED_STATUS.get(status) or _LITERAL_STATUS + b"\x03%d" % status]
+    for name, value in fields:
+        parts += (_LITERAL_FIELD, _encode_length(len(name)), name, _encode_length(len(value)), value)
+    return b"".join(parts)
+
+
+def _encode_length(length: int) -> bytes:
+    """Encode an integer with a 7-bit prefix (RFC 7541 §5.1)."""
+    if length < 0x7F:
+        return length.to_bytes(1)
+    encoded = bytearray([0x7F])
+    length -= 0x7F
+    while length > 0x7F:
+        encoded.append(0x80 | length & 0x7F)
+        length >>= 7
+    encoded.append(length)
+    return bytes(encoded)

@@ -11,7 +11,7 @@ import re
 from functools import lru_cache
 from typing import Final
 
-from aspen.http.server.http2_hpack import Field
+from aspen.http.server.http2_framing import Field
 from aspen.limits import HTTP_FAST_PUT_BYTES
 
 _TOKEN: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9A-Za-z]+")  # RFC 9110 §5.6.2
