@@ -20,6 +20,7 @@ import re
 import tempfile
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -80,15 +81,12 @@ class Trial:
     traffic: Traffic
     aspens: Sequence[AspenSide]
     peer: Side
+    _answered: Counter[Side] = field(default_factory=Counter)
 
     @cached_property
     def queries(self) -> list[Query]:
         random_case = not self.row.setup.is_internal
         return self.traffic.queries(self.row.shares, self.options.queries, random_case=random_case)
-
-    @cached_property
-    def _query_load(self) -> Load:
-        return self.load("queries", self.queries, "-D")
 
     def load(self, file_name: str, requests: Iterable[object], *options: str) -> Load:
         """Write requests for dnsperf, which sends them from 10 clients with up to 100 in flight."""
@@ -128,7 +126,12 @@ class Trial:
         if self.row.setup.transport == "doh":
             urls = self._write("urls", (_doh_url(side, query) for query in self.queries[:DOH_QUERIES]))
             return h2load(side, urls, round(seconds * DOH_REQUESTS_PER_S))
-        return dnsperf(side, self._query_load, seconds)
+        # Continue where the last round ended. Its random names and spellings may still be in a cache.
+        start = self._answered[side] % len(self.queries)
+        load = self.load("queries", self.queries[start:] + self.queries[:start], "-D")
+        figures = dnsperf(side, load, seconds)
+        self._answered[side] += figures.answered
+        return figures
 
     def warm_up(self, side: Side) -> None:
         self.round(side, self.options.seconds / 2)
