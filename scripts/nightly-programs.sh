@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-scripts/test-programs.sh postgresql patroni python3-etcd
+scripts/test-programs.sh postgresql patroni python3-etcd nghttp2-client
 mkdir -p build/nightly/programs
 
 if ! command -v iroh-dns-server >/dev/null; then
