@@ -1,6 +1,7 @@
 """Fake primary servers that send scripted responses."""
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator, Iterable
 from contextlib import aclosing, asynccontextmanager, suppress
 from typing import Any
@@ -9,6 +10,7 @@ import dns.message
 import dns.rrset
 import dns.zone
 
+from aspen.base.tasks import accept, start_task
 from aspen.dns.wire.tsig import ALGORITHMS, TsigKey
 from tests.support.dns.loopback import framed, next_message
 
@@ -42,8 +44,9 @@ async def scripted(messages: Any) -> AsyncIterator[str]:
     """Yield the address of a server that sends the output of `messages(query, reader)` and then closes."""
     answering = []
 
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        answering.append(asyncio.current_task())
+    async def answer(connection: socket.socket) -> None:
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        reader, writer = await asyncio.open_connection(sock=connection)
         with suppress(OSError, EOFError):  # the client may disconnect early
             query = await next_message(reader)
             async with aclosing(messages(query, reader)) as responses:
@@ -54,10 +57,19 @@ async def scripted(messages: Any) -> AsyncIterator[str]:
         with suppress(OSError):
             await writer.wait_closed()
 
-    async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
+    async def accept_all() -> None:
+        # `asyncio.start_server` leaks a connection that it has accepted just before it is closed.
+        while True:
+            connection, _ = await accept(listener)
+            answering.append(asyncio.create_task(answer(connection)))
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setblocking(False)
+        stop_accepting = start_task(accept_all(), "scripted primary")
         try:
-            yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+            yield f"127.0.0.1:{listener.getsockname()[1]}"
         finally:
+            await stop_accepting()
             await asyncio.wait_for(asyncio.gather(*answering), 30)
 
 
