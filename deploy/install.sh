@@ -17,6 +17,8 @@
 set -euo pipefail
 # The service runs as its own user, which must be able to read the program.
 umask 022
+# Python must not import anything from the current directory.
+export PYTHONSAFEPATH=1
 
 source_dir="$(cd "$(dirname "$0")/.." && pwd)"
 prefix="${PREFIX:-/usr/local}"
