@@ -2,7 +2,6 @@
 
 from aspen.base.networks import UNKNOWN_ADDRESS
 from aspen.dns.answer.respond import DnsTransport, answer
-from aspen.dns.cache.dependencies import Dependency
 from aspen.dns.cache.responder import Responder
 from aspen.dns.wire.message import (
     parse_ordinary_query,
@@ -43,7 +42,7 @@ class PipelineWatch:
 
     def __init__(self, responder: Responder) -> None:
         self._reads = responder._reads
-        self._reads[PipelineWatch] = Dependency()
+        self._reads[PipelineWatch] = None
 
     @property
     def has_run(self) -> bool:
