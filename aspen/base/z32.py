@@ -31,9 +31,12 @@ _FROM_DIGITS: Final = ALPHABET.encode().ljust(256)  # `bytes.translate` needs a 
 # Decoding uses int(text, 32), which is far faster than a loop. The table translates the alphabet to Python's
 # base-32 digits. Every other byte becomes 0xFF, which int() rejects.
 _PYTHON_DIGITS: Final = "0123456789abcdefghijklmnopqrstuv"
-TO_DIGITS: Final = bytes(
+_TO_DIGITS: Final = bytes(
     ord(_PYTHON_DIGITS[ALPHABET.index(chr(c))]) if chr(c) in ALPHABET else 0xFF for c in range(256)
 )
+# Four more digits fill the last byte, so that the key is cut out without arithmetic on a large number.
+_FILLER_DIGITS: Final = b"0000"
+_FILLED_BYTES: Final = 35
 
 
 def encode_key(key: bytes) -> str:
@@ -58,11 +61,11 @@ def decode_key(text_untrusted: str | bytes) -> bytes:
     raw = text_untrusted.encode() if isinstance(text_untrusted, str) else text_untrusted
     if len(raw) != KEY_CHARS:
         raise IdentityError(f"a z-base-32 key has {KEY_CHARS} characters, not {len(raw)}")
-    digits = raw.translate(TO_DIGITS)
     try:
-        number = int(digits, 32)
+        number = int(raw.translate(_TO_DIGITS) + _FILLER_DIGITS, 32)
     except ValueError:
         raise IdentityError("a character is not in the z-base-32 alphabet") from None
-    if number & ((1 << _PAD_BITS) - 1):
+    padded = number.to_bytes(_FILLED_BYTES, "big")
+    if padded[_KEY_BYTES]:
         raise IdentityError("the padding bits of a z-base-32 key must be zero")
-    return (number >> _PAD_BITS).to_bytes(_KEY_BYTES, "big")
+    return padded[:_KEY_BYTES]

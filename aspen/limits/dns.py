@@ -70,12 +70,10 @@ DNS_TCP_DEFERRED: Final = 16
 
 # --- Caches in each process that answers queries ---
 
-# The memory of the reply cache, which has room for about 65,000 unsigned replies.
+# The memory of the reply cache, which has room for about 60,000 unsigned replies.
 DNS_CACHE_BYTES: int = 28 * 1_048_576
 # A larger reply is not cached.
 DNS_CACHE_ENTRY_BYTES: Final = 16_384
-# A full cache readily replaces a reply that hasn't been used for this long.
-DNS_CACHE_IDLE_S: Final = 10
 # A UDP worker reads the packets and keys behind its cached replies again after this time.
 DNS_CACHE_LIFE_MS: Final = 5_000
 # The size of the ring buffer that notifies workers of changed pkarr packets. If it overflows, the workers

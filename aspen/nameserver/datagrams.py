@@ -1,9 +1,9 @@
 """Batched UDP I/O with recvmmsg(2) and sendmmsg(2).
 
 Python's `socket` module has neither call, so this module invokes them through ctypes. All buffers are
-allocated once, in one memory area that consists of five arrays with one element per datagram::
+allocated once. Each datagram has a *slot* for its payload, and an element in each array of a shared area::
 
-    payload slots | client addresses | control messages | struct mmsghdr | struct iovec
+    client addresses | control messages | struct mmsghdr | struct iovec
 
 The kernel writes each query into a slot and fills in the client's address. The server writes the reply over
 the query, and sends it with the same `mmsghdr`, so no addresses have to be parsed or copied.
@@ -31,7 +31,13 @@ from typing import Any, Final
 from aspen.base.linux import IP_PKTINFO
 from aspen.base.networks import Networks, unmapped
 from aspen.errors import ProxyHeaderError
-from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_BATCH, DNS_UDP_LARGE_BYTES, PROXY_HEADER_BYTES
+from aspen.limits import (
+    DNS_QUERY_BYTES,
+    DNS_UDP_BATCH,
+    DNS_UDP_EDNS_BYTES,
+    DNS_UDP_LARGE_BYTES,
+    PROXY_HEADER_BYTES,
+)
 from aspen.nameserver.forward import ForwardedDatagram
 from aspen.nameserver.sockets import Ancillary, is_wildcard
 from aspen.tcp.proxies import Proxies, socket_address
@@ -68,6 +74,7 @@ _ANY_INTERFACE: Final = bytes(_INTERFACE_BYTES)
 _CONTROL_BYTES: Final = socket.CMSG_SPACE(_V6_PKTINFO_BYTES)
 _PKTINFO_OFFSET: Final = socket.CMSG_LEN(0)
 
+_COMMON_SLICES: Final = [slice(size) for size in range(DNS_UDP_EDNS_BYTES + 1)]
 _MSG_WAITFORONE: Final = 0x10000
 _CLOSED_ERRNOS: Final = frozenset({errno.EBADF, errno.ENOTSOCK})
 
@@ -78,7 +85,7 @@ _sendmmsg: Final[Any] = _libc.sendmmsg
 
 
 class Datagrams:
-    """The buffers for a batch of up to `DNS_UDP_BATCH` datagrams, with one slot of `area` for each."""
+    """The buffers for a batch of up to `DNS_UDP_BATCH` datagrams, with one slot for each."""
 
     def __init__(self, sock: socket.socket, proxy_from: Sequence[str] = (), socket_index: int = 0) -> None:
         """`proxy_from` lists the networks whose datagrams must start with a PROXY header."""
@@ -92,23 +99,23 @@ class Datagrams:
         self._is_v6 = sock.family == socket.AF_INET6
         self._is_wildcard = is_wildcard(sock)
         count = DNS_UDP_BATCH
-        self._addresses_offset = count * SLOT_BYTES
-        self._controls_offset = self._addresses_offset + count * _SOCKADDR_BYTES
+        self._slots = [mmap.mmap(-1, SLOT_BYTES) for _ in range(count)]
+        self._controls_offset = count * _SOCKADDR_BYTES
         headers_offset = self._controls_offset + count * _CONTROL_BYTES
         iovecs_offset = headers_offset + count * _MMSGHDR.size
         end = iovecs_offset + count * _IOVEC.size
         area = mmap.mmap(-1, end)  # Anonymous memory, whose address never changes.
-        self.area = area
+        self._area = area
         first_byte = ctypes.c_char.from_buffer(area)
         self._headers: list[object] = [
             ctypes.byref(first_byte, headers_offset + slot * _MMSGHDR.size) for slot in range(count)
         ]
         """A pointer to each slot's `mmsghdr`."""
-        base = ctypes.addressof(first_byte)
+        base = _address_of(area)
         for slot in range(count):
             iovec = iovecs_offset + slot * _IOVEC.size
-            _IOVEC.pack_into(area, iovec, base + slot * SLOT_BYTES, SLOT_BYTES)
-            address = base + self._addresses_offset + slot * _SOCKADDR_BYTES
+            _IOVEC.pack_into(area, iovec, _address_of(self._slots[slot]), SLOT_BYTES)
+            address = base + slot * _SOCKADDR_BYTES
             control = 0
             control_bytes = 0
             if self._is_wildcard:
@@ -145,7 +152,7 @@ class Datagrams:
         if self._is_wildcard:
             for slot in range(count):
                 self._clear_interface(slot)
-        self._addresses = self.area[self._addresses_offset : self._addresses_offset + count * _SOCKADDR_BYTES]
+        self._addresses = self._area[: count * _SOCKADDR_BYTES]
         sizes: list[int] = self._sizes[:count].tolist()
         if self._proxies is not None:
             self._remove_proxy_headers(self._proxies, sizes)
@@ -161,9 +168,8 @@ class Datagrams:
             sender = self._sender(slot)
             if sender not in proxies.networks:
                 continue
-            start = slot * SLOT_BYTES
             try:
-                header = parse_header(self.area[start : start + size])
+                header = parse_header(self.query(slot, size))
                 if header is None:
                     raise ProxyHeaderError("the datagram ends within its PROXY header")
             except ProxyHeaderError as error:
@@ -171,16 +177,14 @@ class Datagrams:
                 sizes[slot] = 0
                 continue
             sizes[slot] = size - header.size
-            self.area.move(start, start + header.size, sizes[slot])
+            self._slots[slot].move(0, header.size, sizes[slot])
             self._proxied_clients[slot] = (client_address(header, sender), header.port)
 
     def query(self, slot: int, size: int) -> bytes:
-        start = slot * SLOT_BYTES
-        return self.area[start : start + size]
+        return self._slots[slot][_first(size)]
 
     def set_reply(self, slot: int, reply: bytes) -> None:
-        start = slot * SLOT_BYTES
-        self.area[start : start + len(reply)] = reply
+        self._slots[slot][_first(len(reply))] = reply
         self.reply_sizes[slot] = len(reply)
 
     def send(self, first: int, end: int) -> int:
@@ -208,8 +212,7 @@ class Datagrams:
         size = self.reply_sizes[slot]
         if size == SLOT_BYTES:  # This is still the value that `receive` has set.
             return b""
-        start = slot * SLOT_BYTES
-        return self.area[start : start + size]
+        return self._slots[slot][:size]
 
     def client(self, slot: int) -> bytes:
         """Return the packed address of a slot's client. IPv4-mapped addresses are returned as four bytes."""
@@ -227,8 +230,8 @@ class Datagrams:
 
     def copy_for_forwarding(self, slot: int, size: int) -> ForwardedDatagram:
         """Copy a query and its addresses out of a slot, so that the node process can answer it."""
-        offset = self._addresses_offset + slot * _SOCKADDR_BYTES
-        sockaddr = self.area[offset : offset + _SOCKADDR_BYTES]
+        offset = slot * _SOCKADDR_BYTES
+        sockaddr = self._area[offset : offset + _SOCKADDR_BYTES]
         port = int.from_bytes(sockaddr[_PORT_START:_PORT_END], "big")
         sender: tuple[Any, ...]
         if self._is_v6:
@@ -247,7 +250,7 @@ class Datagrams:
                     (
                         socket.IPPROTO_IPV6,
                         socket.IPV6_PKTINFO,
-                        self.area[pktinfo_start : pktinfo_start + _V6_PKTINFO_BYTES],
+                        self._area[pktinfo_start : pktinfo_start + _V6_PKTINFO_BYTES],
                     )
                 ]
             else:
@@ -255,7 +258,7 @@ class Datagrams:
                     (
                         socket.IPPROTO_IP,
                         IP_PKTINFO,
-                        self.area[pktinfo_start : pktinfo_start + _V4_PKTINFO_BYTES],
+                        self._area[pktinfo_start : pktinfo_start + _V4_PKTINFO_BYTES],
                     )
                 ]
         query = self.query(slot, size)
@@ -270,7 +273,7 @@ class Datagrams:
 
         An IPv6 link-local address is meaningless without its interface, so in that case it is kept.
         """
-        area = self.area
+        area = self._area
         pktinfo_start = self._controls_offset + slot * _CONTROL_BYTES + _PKTINFO_OFFSET
         if not self._is_v6:
             area[pktinfo_start : pktinfo_start + _INTERFACE_BYTES] = _ANY_INTERFACE
@@ -278,6 +281,15 @@ class Datagrams:
         is_link_local = area[pktinfo_start] == 0xFE and area[pktinfo_start + 1] & 0xC0 == 0x80  # fe80::/10
         if not is_link_local:
             area[pktinfo_start + _V6_INTERFACE_START : pktinfo_start + _V6_PKTINFO_BYTES] = _ANY_INTERFACE
+
+
+def _address_of(memory: mmap.mmap) -> int:
+    return ctypes.addressof(ctypes.c_char.from_buffer(memory))
+
+
+def _first(size: int) -> slice:
+    """Return `slice(size)`. Creating that object would take longer than copying a datagram."""
+    return _COMMON_SLICES[size] if size < len(_COMMON_SLICES) else slice(size)
 
 
 def _last_error() -> OSError:

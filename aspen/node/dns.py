@@ -496,7 +496,11 @@ _UDP_METRICS: Final = (
         "Packet changes that invalidated cached responses.",
         WorkerMetric.PACKET_INVALIDATIONS,
     ),
-    ("aspen_dns_udp_flushes", "Other changes, after which cached responses are checked.", WorkerMetric.FLUSHED),
+    (
+        "aspen_dns_udp_flushes",
+        "Other changes, after which cached responses are checked.",
+        WorkerMetric.FLUSHED,
+    ),
 )
 
 

@@ -9,7 +9,7 @@ from ipaddress import ip_address
 import pytest
 
 from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_BATCH
-from aspen.nameserver.datagrams import SLOT_BYTES, Datagrams
+from aspen.nameserver.datagrams import Datagrams
 from aspen.nameserver.sockets import bind_udp, bind_udp_and_tcp
 from tests.support.dns.encrypted import SECONDS
 
@@ -33,9 +33,7 @@ def ends(request):
 
 
 def reply(datagrams: Datagrams, slot: int, octets: bytes) -> None:
-    start = slot * SLOT_BYTES
-    datagrams.area[start + 2 : start + 2 + len(octets)] = octets
-    datagrams.reply_sizes[slot] = 2 + len(octets)
+    datagrams.set_reply(slot, datagrams.query(slot, 2) + octets)
 
 
 def test_each_query_gets_its_own_reply(ends):

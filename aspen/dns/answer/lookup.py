@@ -177,7 +177,10 @@ class AnswerContext(NamedTuple):
             return self
         zones = self.view_source.zones_in(views)
         rules = self.view_source.forward_rules()
-        return self._replace(zones=zones, view_source=None, views=views, forward_rules=rules)
+        base_zones = self.view_source.zones_in(None)
+        return self._replace(
+            zones=zones, base_zones=base_zones, view_source=None, views=views, forward_rules=rules
+        )
 
     def read_views(self) -> ViewTable:
         """Return the current views. They may be outdated by the time that a zone is read."""

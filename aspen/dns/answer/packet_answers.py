@@ -50,7 +50,7 @@ from collections.abc import Container, Iterator, Mapping
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from aspen.base.native import mypyc_attr
+from aspen.base.native import i64, mypyc_attr
 from aspen.dns.wire.message import CLASS_IN, CNAME, NS, read_u16
 from aspen.dns.wire.name import HEADER_BYTES, OCTETS, parents, relative_to
 from aspen.dns.wire.rdata import NAME
@@ -280,7 +280,7 @@ def find_answer(block: bytes, owner: bytes, rrtype: int) -> PrecomputedAnswer:
     return PrecomputedAnswer(_OUTCOMES[block[offset + _OUTCOME_OFFSET]], read_u16(block, offset), records)
 
 
-def _find_entry(block: bytes, owner: bytes, rrtype: int) -> int:
+def _find_entry(block: bytes, owner: bytes, rrtype: i64) -> i64:
     """Return the offset of the fields after an entry's type, or 0 if there is no such entry."""
     marker = block[MARKER_OFFSET:INDEX_OFFSET]
     start = b"%b%b%b%b%b" % (marker, OCTETS[len(owner)], owner, OCTETS[rrtype >> 8], OCTETS[rrtype & 0xFF])

@@ -71,7 +71,6 @@ from aspen.dns.wire.message import (
     OPT_DO_BIT,
     OPT_FLAGS_OFFSET,
     OPT_VERSION_OFFSET,
-    QUESTION_FIXED_BYTES,
     SOA,
     TXT,
     Edns,
@@ -333,7 +332,7 @@ def _resolve_and_write(
     context.online.begin_answer(status.now_s, is_limited=request.transport is DnsTransport.UDP)
     resolution = resolve(
         context,
-        _question_name(request),
+        QuestionName(query.qname),
         query.qtype,
         request.client,
         key=request.key,
@@ -357,7 +356,8 @@ def _resolve_and_write(
         if withholding.must_fail(query.name, query.qtype):
             return _empty_reply(request, Rcode.SERVFAIL, _EDE_BEHIND)
         withholding.trim_additional()
-        validity.forbid_reuse()  # `validity` doesn't cover what that decision has read.
+        validity.limit_to_name()
+        validity.reads_keys = True
     options = _reply_options(query, context, resolution.rcode)
     if validity.reach is Reach.PACKETS and status.staleness is not Staleness.FRESH:
         validity.limit_to_name()  # The options depend on the response code.
@@ -371,10 +371,6 @@ def _resolve_and_write(
     # This is three times as fast as calling `Reply(message, …)`.
     fields = (message, resolution.consistency, validity, upstream_name, omits_instances, b"", rule)
     return _new_tuple(Reply, fields)
-
-
-def _question_name(request: Request) -> bytes:
-    return QuestionName(request.message[HEADER_BYTES : request.query.question_end - QUESTION_FIXED_BYTES])
 
 
 def servfail(query_untrusted: bytes) -> bytes | None:
@@ -439,7 +435,7 @@ def _answer_chaos(request: Request, context: AnswerContext) -> Reply:
         return _empty_reply(request, Rcode.REFUSED)
     resolution = Resolution()
     if query.qtype in (TXT, ANY):
-        name = _question_name(request)
+        name = QuestionName(query.qname)
         resolution.answer.append(Records(name, TXT, ttl=0, rdatas=(text,), rrclass=CLASS_CHAOS))
     return Reply(_write_reply(request, resolution, options=b"", limit=DNS_UDP_PLAIN_BYTES))
 

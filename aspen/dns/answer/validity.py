@@ -43,7 +43,7 @@ class Validity:
         self.apexes: list[bytes] = []
         """The zones and pkarr origins that were read. The root stands for a name that is in none of them."""
         self.reads_keys = False
-        """True if the reply shows the key-value store under `kv.<origin>`."""
+        """True if the reply depends on keys under `kv.<origin>`, or on settings such as an ALIAS."""
         self.clients: Networks | None = None
         """The clients that the ACLs of all those zones admit, or None if there are no ACLs."""
         self.until_s = FOREVER_S

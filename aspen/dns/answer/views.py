@@ -252,6 +252,9 @@ class ViewSource(Protocol):
         """Return the forwarding rules of the latest snapshot."""
         ...
 
-    def zones_in(self, views: ViewNames) -> Zones:
-        """Return the zones as the clients of `views` see them. Read them only between `begin` and `end`."""
+    def zones_in(self, views: ViewNames | None) -> Zones:
+        """Return the zones as the clients of `views` see them. Read them only between `begin` and `end`.
+
+        With None, return all zones without their variants.
+        """
         ...

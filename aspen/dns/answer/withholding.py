@@ -80,6 +80,7 @@ class Withholding:
             alias = None if found.rrtype == SRV else self._find_alias(zone.base, owner, found)
             if alias is None:
                 return False
+            self._resolution.validity.forbid_reuse()  # From here on, the outcome depends on the client.
             if not may_query(zone.base, self._client, self._key):
                 return False  # The records are the parent's glue for a private zone.
             at_target = self._look_up(alias.canonical_target, found.rrtype)

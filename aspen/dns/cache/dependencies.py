@@ -109,7 +109,7 @@ class OnZone(Dependency):
 
 
 class OnKeys(Dependency):
-    """The key-value store. Its changes aren't reported, so this holds until the next expiry."""
+    """The key-value store and the settings. They have no version, so this holds until the next expiry."""
 
     def __init__(self, now: int) -> None:
         self._read_at = now

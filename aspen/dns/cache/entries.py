@@ -1,9 +1,8 @@
 """Keeps encoded replies within a bound on their memory.
 
-A full cache evicts the least recently used of a few entries, and prefers one that has never been used at all.
-The names of a flood therefore displace each other, and not the popular ones. If even that entry was recent,
-then more names are in use than fit, and replacing one with another gains nothing. The cache then turns down
-most new entries, which saves the time of making them.
+A full cache admits an entry only if its key was also missed a short while ago. The names of a flood don't
+repeat, so they evict nothing. And if far more names are in use than fit, little time goes into replacing one
+with another. To make room, the cache evicts the least recently used of a few entries.
 """
 
 from __future__ import annotations
@@ -11,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from aspen import limits
+from aspen.base.native import i64
 from aspen.base.networks import Networks
 from aspen.dns.cache.dependencies import Dependency
 
@@ -18,10 +18,11 @@ _ENTRY_OVERHEAD_BYTES: Final = 368
 """The memory of an entry's objects and of its slots in the tables, measured on 64-bit CPython."""
 READ_OVERHEAD_BYTES: Final = 272
 """The same for each further zone, packet or service that an entry depends on."""
-_SAMPLES: Final = 8
+_SAMPLES: Final = 5
 _STRIDE: Final = 1_000_003
 """A prime above the number of entries. Steps of this size visit all of them, but not in order of age."""
-_REFUSALS: Final = 100
+_RECENT_MISSES: Final = 16_384
+_FINGERPRINT_SHIFT: Final = 40
 
 
 class Entry:
@@ -42,7 +43,6 @@ class Entry:
         self.checked_at = 0
         """The logical time at which `dependency` last held. It stays 0 if that is volatile."""
         self.used_at_s = 0
-        self.has_hits = False
 
     def copy(self) -> Entry:
         entry = Entry(self.header, self.sections, self.dependency, self.clients, self.until_s)
@@ -60,51 +60,48 @@ class Entries:
         self._keys: list[bytes] = []
         """The keys of `by_key`, for sampling."""
         self._position = 0
-        self._refusals_left = 0
+        self._misses = [0] * _RECENT_MISSES
+        """A hash table with a fingerprint of the last key that was turned down in each slot."""
 
     def clear(self) -> None:
         self.by_key.clear()
         self.size = 0
         self._keys.clear()
-        self._refusals_left = 0
 
     def admits(self, key: bytes) -> bool:
         """Return True if an entry for this key is worth making. An outdated one is always replaced."""
-        if not self._refusals_left:
+        if self.size < self._capacity:
             return True
-        self._refusals_left -= 1
-        return key in self.by_key
+        hashed: i64 = hash(key)
+        slot = hashed % _RECENT_MISSES
+        fingerprint = hashed >> _FINGERPRINT_SHIFT
+        is_repeated = self._misses[slot] == fingerprint
+        self._misses[slot] = fingerprint
+        return is_repeated or key in self.by_key
 
     def put(self, key: bytes, entry: Entry, now_s: int) -> None:
         entry.size += len(key)
         entry.used_at_s = now_s
         while self._keys and self.size > self._capacity:
-            self._evict(now_s)
+            self._evict()
         replaced = self.by_key.get(key)
         if replaced is None:
             self._keys.append(key)
         else:
             self.size -= replaced.size
-            entry.has_hits = True
         self.by_key[key] = entry
         self.size += entry.size
 
-    def _evict(self, now_s: int) -> None:
+    def _evict(self) -> None:
         keys = self._keys
         victim = 0
-        lowest_rank = 0
+        oldest_s = 0
         for sample in range(_SAMPLES):
             self._position = (self._position + _STRIDE) % len(keys)
-            entry = self.by_key[keys[self._position]]
-            if now_s - entry.used_at_s >= limits.DNS_CACHE_IDLE_S:
+            used_at_s = self.by_key[keys[self._position]].used_at_s
+            if sample == 0 or used_at_s < oldest_s:
                 victim = self._position
-                break
-            rank = entry.used_at_s + (limits.DNS_CACHE_IDLE_S if entry.has_hits else 0)
-            if sample == 0 or rank < lowest_rank:
-                victim = self._position
-                lowest_rank = rank
-        else:
-            self._refusals_left = _REFUSALS
+                oldest_s = used_at_s
         self.size -= self.by_key.pop(keys[victim]).size
         keys[victim] = keys[-1]
         keys.pop()

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from aspen.dns.answer.origin import Origin
 from aspen.dns.answer.packet_answers import Outcome, PrecomputedAnswer
 from aspen.dns.answer.rotation import Rotation
 from aspen.dns.cache.entries import Entry
@@ -26,7 +25,7 @@ from aspen.dns.wire.message import (
     read_record,
     section_counts,
 )
-from aspen.dns.wire.name import HEADER_BYTES, skip_name
+from aspen.dns.wire.name import skip_name
 from aspen.dns.wire.writer import pointer_to
 from aspen.dns.zones.zone import WILDCARD, SignedZone
 
@@ -53,8 +52,8 @@ class Frame(Entry):
         self.size += _FRAME_OVERHEAD_BYTES
         self._headers: dict[int, bytes] = {}
 
-    def fill(self, rcode: int, ancount: int, nscount: int, records: bytes) -> Entry:
-        variant = (ancount << 16 | nscount) << 4 | rcode
+    def _fill(self, rcode: int, ancount: int, nscount: int, records: bytes) -> Entry:
+        variant = (nscount << 16 | ancount) << 4 | rcode
         header = self._headers.get(variant)
         if header is None:
             counts = (1, ancount, nscount, 1 if self.sections else 0)
@@ -63,13 +62,12 @@ class Frame(Entry):
             self._headers[variant] = header
         return Entry(header, records + self.sections, self.dependency, self.clients, self.until_s)
 
-    def with_packet_answer(self, answer: PrecomputedAnswer, origin: Origin, origin_offset: int) -> Entry:
-        """`origin_offset` is the position of the origin in the queried name."""
-        if answer.outcome is Outcome.SUCCESS:
-            return self.fill(_NOERROR, answer.record_count, 0, answer.records)
+    def with_answer(self, count: int, records: bytes) -> Entry:
+        return self._fill(_NOERROR, count, 0, records)
+
+    def with_denial(self, answer: PrecomputedAnswer, soa: bytes) -> Entry:
         rcode = _NXDOMAIN if answer.outcome is Outcome.NXDOMAIN else _NOERROR
-        soa = origin.negative_authority(HEADER_BYTES + origin_offset)
-        return self.fill(rcode, answer.record_count, 1, answer.records + soa)
+        return self._fill(rcode, answer.record_count, 1, answer.records + soa)
 
     def with_rrset(self, group: Group, query: Query, rotation: Rotation, now_s: int) -> Entry | None:
         """Return None if the RRset must be signed, but doesn't have exactly one valid signature."""
@@ -81,7 +79,7 @@ class Frame(Entry):
             records = records[start:] + records[:start]
         signed = signed_zone(group, query)
         if signed is None:
-            entry = self.fill(_NOERROR, count, 0, records)
+            entry = self.with_answer(count, records)
         else:
             rrsig = signed.rrsig(query.name, query.qtype)
             if not rrsig or (left_s := seconds_left(rrsig, now_s)) < 0:
@@ -89,7 +87,7 @@ class Frame(Entry):
             ttl = records[_TTL_OFFSET : _TTL_OFFSET + _TTL_BYTES]
             length = len(rrsig).to_bytes(_COUNT_BYTES, "big")
             signature = b"%b%b%b%b%b" % (_QUESTION_POINTER, _RRSIG_TYPE_AND_CLASS, ttl, length, rrsig)
-            entry = self.fill(_NOERROR, count + 1, 0, records + signature)
+            entry = self.with_answer(count + 1, records + signature)
             entry.until_s = now_s + left_s + 1
         entry.turns = turns
         return entry
@@ -120,14 +118,14 @@ class Nsec3Frame(Frame):
         if not records or len(link_hash) != HASH_LABEL_BYTES or not link_hash.isalnum():
             return None
         if link_hash in self._shared_hashes:
-            return self.fill(_NXDOMAIN, 0, self._shared_count, self._shared)
+            return self._fill(_NXDOMAIN, 0, self._shared_count, self._shared)
         for index in range(1, len(records)):
             if seconds_left(records[index][_TTL_AND_LENGTH_BYTES:], now_s) < 0:
                 return None
         if not records[0].startswith(self._max_ttl):  # As in `Proofs`, the SOA's TTL is the maximum.
             records = [min(self._max_ttl, record[:_TTL_BYTES]) + record[_TTL_BYTES:] for record in records]
         link = b"%b%b%b%b" % (_HASH_LENGTH, link_hash, self._after_hash, self._rrsig_start.join(records))
-        return self.fill(_NXDOMAIN, 0, self._shared_count + len(records), self._shared + link)
+        return self._fill(_NXDOMAIN, 0, self._shared_count + len(records), self._shared + link)
 
 
 def cut_nsec3_frame(sample: Entry, reply: bytes, query: Query, group: Group) -> Nsec3Frame | None:

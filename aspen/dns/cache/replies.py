@@ -29,10 +29,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from aspen.base.native import mypyc_attr
+from aspen.base.native import i64, mypyc_attr
 from aspen.base.z32 import KEY_CHARS, decode_key
 from aspen.dns.answer.lookup import AnswerContext, find_in_packet
-from aspen.dns.answer.origin import Origin
 from aspen.dns.answer.packet_answers import Outcome
 from aspen.dns.answer.validity import Reach, Validity
 from aspen.dns.cache.dependencies import Both, Changes, Dependency, OnKeys, OnPacket, Reads
@@ -57,16 +56,16 @@ _TURN_BYTES: Final = 2
 
 @mypyc_attr(acyclic=True, free_list_len=1)
 class Lookup:
-    """One query on its way through the cache."""
+    """A query that has no entry under its own name, on its way through the cache."""
 
-    def __init__(self, query: Query, shape: bytes, client: bytes, max_bytes: int, groups: NameGroups) -> None:
+    def __init__(
+        self, query: Query, shape: bytes, name_key: bytes, client: bytes, groups: NameGroups
+    ) -> None:
         self.query = query
         self.shape = shape
+        self.name_key = name_key
         self.client = client
-        self.room = max_bytes - query.question_end
-        """The space for the sections after the question."""
         self.groups = groups
-        self.name_key = query.name + shape
         self.is_hit = True
         """False if the reply's records had to be read from the replica."""
         self.group: Group | None = None
@@ -90,22 +89,12 @@ class ReplyCache:
 
     # --- finding ------------------------------------------------------------------------------
 
-    def find(self, lookup: Lookup) -> Entry | None:
-        """Return the entry that answers a query. Raises the errors of `PacketSource.packet_answers`."""
-        entry = self._get(lookup.name_key, lookup)
-        if entry is None:
-            entry = self._find_by_group(lookup)
-        if entry is None or len(entry.sections) > lookup.room:
-            return None
-        if entry.turns:
-            self._rotation.next_index(entry.turns)
-        return entry
-
-    def _get(self, key: bytes, lookup: Lookup) -> Entry | None:
-        entry = self._get_if_valid(key, lookup.client)
+    def get(self, key: bytes, client: bytes) -> Entry | None:
+        """Return a valid entry, in the next order of the rotation. Raises the errors of `PacketSource`."""
+        entry = self._get_if_valid(key, client)
         if entry is None or not entry.turns:
             return entry
-        return self._get_if_valid(_turn_key(key, self._rotation.peek_index(entry.turns)), lookup.client)
+        return self._get_if_valid(_turn_key(key, self._rotation.peek_index(entry.turns)), client)
 
     def _get_if_valid(self, key: bytes, client: bytes) -> Entry | None:
         entry = self.entries.by_key.get(key)
@@ -121,15 +110,15 @@ class ReplyCache:
             if not entry.dependency.is_volatile():
                 entry.checked_at = changes.now
         entry.used_at_s = self.now_s
-        entry.has_hits = True
         return entry
 
-    def _find_by_group(self, lookup: Lookup) -> Entry | None:
+    def find_by_group(self, lookup: Lookup) -> Entry | None:
+        """Like `get`, but for the entry that a name shares with others."""
         name = lookup.query.name
-        offset = 0
+        offset: i64 = 0
         while length := name[offset]:
             end = offset + 1 + length
-            if length == KEY_CHARS and (origin := self._origins.get(name[end:])) is not None:
+            if length == KEY_CHARS and (origin := name[end:]) in self._origins:
                 return self._find_in_packet(lookup, origin, offset) if self._has_plain_origins else None
             offset = end
         group = lookup.groups.find(name, lookup.query.qtype)
@@ -141,8 +130,8 @@ class ReplyCache:
         return self._find_existing(lookup, group)
 
     def _find_missing(self, lookup: Lookup, group: Group) -> Entry | None:
-        lookup.group_key = _group_key(_MISSING, group.encloser, lookup, len(lookup.query.name))
-        entry = self._get(lookup.group_key, lookup)
+        lookup.group_key = _group_key(_MISSING, group.encloser, lookup)
+        entry = self.get(lookup.group_key, lookup.client)
         signed = signed_zone(group, lookup.query)
         if signed is None:
             return entry
@@ -152,14 +141,14 @@ class ReplyCache:
         if entry is not None:
             return entry
         lookup.gap_key = lookup.group_key + _gap(signed, group)
-        return self._get(lookup.gap_key, lookup)
+        return self.get(lookup.gap_key, lookup.client)
 
     def _find_existing(self, lookup: Lookup, group: Group) -> Entry | None:
         if group.reach is Reach.STORED:
-            lookup.group_key = _group_key(_STORED, group.encloser, lookup, 0)
+            lookup.group_key = b"%b%b%b" % (_STORED, group.encloser, lookup.shape)
         else:
-            lookup.group_key = _group_key(_NO_DATA, group.encloser, lookup, len(lookup.query.name))
-        shared = self._get(lookup.group_key, lookup)
+            lookup.group_key = _group_key(_NO_DATA, group.encloser, lookup)
+        shared = self.get(lookup.group_key, lookup.client)
         if shared is None:
             return None
         lookup.is_hit = False
@@ -167,15 +156,15 @@ class ReplyCache:
             entry = shared.with_rrset(group, lookup.query, self._rotation, self.now_s)
         else:
             entry = shared.copy()
-        if entry is not None and self._admits_name(lookup, entry):
+        if entry is not None and self.entries.admits(lookup.name_key):
             self._put(lookup.name_key, entry, self._rotation.peek_index(entry.turns))
         return entry
 
-    def _find_in_packet(self, lookup: Lookup, origin: Origin, key_offset: int) -> Entry | None:
+    def _find_in_packet(self, lookup: Lookup, origin: bytes, key_offset: i64) -> Entry | None:
         name = lookup.query.name
         origin_offset = key_offset + 1 + KEY_CHARS
-        lookup.group_key = _group_key(_PACKETS, name[origin_offset:], lookup, 0)
-        frame = self._get(lookup.group_key, lookup)
+        lookup.group_key = b"%b%b%b" % (_PACKETS, origin, lookup.shape)
+        frame = self.get(lookup.group_key, lookup.client)
         if not isinstance(frame, Frame):
             return None
         try:
@@ -188,8 +177,13 @@ class ReplyCache:
         if answer is None or answer.outcome is Outcome.CNAME:
             return None
         lookup.is_hit = False
-        entry = frame.with_packet_answer(answer, origin, origin_offset)
-        if answer.outcome is not Outcome.NXDOMAIN and self._admits_name(lookup, entry):
+        if answer.outcome is Outcome.SUCCESS:
+            entry = frame.with_answer(answer.record_count, answer.records)
+        else:
+            entry = frame.with_denial(
+                answer, self._origins[origin].negative_authority(HEADER_BYTES + origin_offset)
+            )
+        if answer.outcome is not Outcome.NXDOMAIN and self.entries.admits(lookup.name_key):
             on_packet = OnPacket(self._packets, public_key, published, self._changes.now)
             entry.dependency = Both(entry.dependency, on_packet)
             entry.size += READ_OVERHEAD_BYTES
@@ -199,7 +193,7 @@ class ReplyCache:
     # --- filing -------------------------------------------------------------------------------
 
     def file(self, lookup: Lookup, reply: bytes, validity: Validity, reads: Reads) -> None:
-        """Keep the pipeline's reply to a query for which `find` had no entry."""
+        """Keep the pipeline's reply to a query that had no entry."""
         reach = validity.reach
         if reach is Reach.NONE or len(reply) > DNS_CACHE_ENTRY_BYTES:
             return
@@ -225,17 +219,14 @@ class ReplyCache:
         entry.turns = validity.turns
         self._put(key, entry, validity.turn)
 
-    def _admits_name(self, lookup: Lookup, entry: Entry) -> bool:
-        return len(entry.sections) <= lookup.room and self.entries.admits(lookup.name_key)
-
     def _put(self, key: bytes, entry: Entry, turn: int = 0) -> None:
         if entry.turns:
             self.entries.put(_turn_key(key, turn), entry.copy(), self.now_s)
         self.entries.put(key, entry, self.now_s)
 
 
-def _group_key(kind: bytes, encloser: bytes, lookup: Lookup, name_bytes: int) -> bytes:
-    return b"%b%b%b%b" % (kind, encloser, lookup.shape, OCTETS[name_bytes])
+def _group_key(kind: bytes, encloser: bytes, lookup: Lookup) -> bytes:
+    return b"%b%b%b%b" % (kind, encloser, lookup.shape, OCTETS[len(lookup.query.name)])
 
 
 def _turn_key(key: bytes, turn: int) -> bytes:

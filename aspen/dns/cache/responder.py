@@ -11,6 +11,7 @@ from enum import Enum
 from typing import Final
 
 from aspen import limits
+from aspen.base.native import i64
 from aspen.dns.answer.client_subnet import SUBNET_OPTION, add_subnet, parse_subnet
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.respond import DnsTransport, Reply, Request, answer, answer_request, size_limit
@@ -64,6 +65,8 @@ class Responder:
         self._landmarks = Landmarks(context)
         self._subnets: dict[bytes, tuple[int, bytes]] = {}
         """The number of the views and the option to echo, for each recent Client Subnet option."""
+        self._last_shape_number: i64 = 0
+        self._last_shape = b""
         self._circumstances: object = None
         self._zones_version: object = None
         self._governing_settings: object = None
@@ -147,17 +150,24 @@ class Responder:
             return self._answer_uncached(message, transport, client, has_upstream, cookie_bytes)
         limit = size_limit(query.edns, transport)
         reserved_bytes = cookie_bytes + len(subnet_option)
-        shape = _shape(message, query, views, limit, has_upstream)
-        lookup = Lookup(query, shape, client, limit - reserved_bytes, self._groups_for(views))
+        shape = self._shape(message, query, views, limit, has_upstream)
+        name_key = query.name + shape
+        lookup: Lookup | None = None
         try:
-            entry = self.cache.find(lookup)
+            entry = self.cache.get(name_key, client)
+            if entry is None:
+                lookup = Lookup(query, shape, name_key, client, self._groups_for(views))
+                entry = self.cache.find_by_group(lookup)
         except NetworkError:  # The pipeline turns this error into SERVFAIL.
             entry = None
-        if entry is None:
+        if entry is None or query.question_end + len(entry.sections) + reserved_bytes > limit:
             request = Request(message, query, transport, client, has_upstream, reserved_bytes)
+            lookup = lookup or Lookup(query, shape, name_key, client, self._groups_for(views))
             reply = self._run_pipeline(request, lookup)
         else:
-            self.outcome = Outcome.CACHED if lookup.is_hit else Outcome.LOOKED_UP
+            self.outcome = Outcome.CACHED if lookup is None or lookup.is_hit else Outcome.LOOKED_UP
+            if entry.turns:
+                self.context.rotation.next_index(entry.turns)
             question = message[HEADER_BYTES : query.question_end]
             reply = b"%b%b%b%b" % (message[:ID_BYTES], entry.header, question, entry.sections)
         return add_subnet(reply, subnet_option, limit) if subnet_option else reply
@@ -182,6 +192,19 @@ class Responder:
                 client_subnet.encode(table.scope_bits(subnet)),
             )
         return self._subnets[data]
+
+    def _shape(self, message: bytes, query: Query, views: i64, limit: i64, has_upstream: bool) -> bytes:
+        """Encode everything that a reply depends on, apart from the name and the client's address."""
+        flags: i64 = message[FLAGS_OFFSET] & FLAG_RD | has_upstream << 1 | query.is_lower_case << 2
+        edns = query.edns
+        if edns is not None:
+            flags |= 1 << 3 | edns.dnssec_ok << 4 | edns.compact_ok << 5
+            flags |= edns.has_option(NSID_OPTION) << 6 | edns.has_option(EXPIRE_OPTION) << 7
+        number = views << 40 | limit << 24 | query.qtype << 8 | flags
+        if number != self._last_shape_number:
+            self._last_shape_number = number
+            self._last_shape = int(number).to_bytes(_SHAPE_BYTES, "big")
+        return self._last_shape
 
     def _groups_for(self, views: int) -> NameGroups:
         if self._landmarks.remembered > limits.DNS_ZONE_LOOKUPS:
@@ -224,16 +247,6 @@ class Responder:
             return None
         self.outcome = _outcome(reply, cookie_bytes + len(reply.subnet_option))
         return reply.message
-
-
-def _shape(message: bytes, query: Query, views: int, limit: int, has_upstream: bool) -> bytes:
-    """Encode everything that a reply depends on, apart from the name and the client's address."""
-    flags = message[FLAGS_OFFSET] & FLAG_RD | has_upstream << 1 | query.is_lower_case << 2
-    edns = query.edns
-    if edns is not None:
-        flags |= 1 << 3 | edns.dnssec_ok << 4 | edns.compact_ok << 5
-        flags |= edns.has_option(NSID_OPTION) << 6 | edns.has_option(EXPIRE_OPTION) << 7
-    return (views << 40 | limit << 24 | query.qtype << 8 | flags).to_bytes(_SHAPE_BYTES, "big")
 
 
 def _outcome(reply: Reply, reserved_bytes: int) -> Outcome:

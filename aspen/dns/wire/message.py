@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from aspen.base.native import mypyc_attr
+from aspen.base.native import i64, mypyc_attr
 from aspen.dns.wire.name import HEADER_BYTES, OCTETS, read_name, skip_name
 from aspen.dns.wire.rdata import decompress_rdata, read_rdata
 from aspen.errors import DnsWireError
@@ -125,6 +125,7 @@ class Rcode(IntEnum):
 
 
 _COUNTS: Final = struct.Struct(">HHHH")
+_TO_LOWER_CASE: Final = bytes(range(256)).lower()  # In compiled code, `translate` is faster than `lower`.
 _ONLY_QUESTION: Final = _COUNTS.pack(1, 0, 0, 0)
 _QUESTION_AND_OPT: Final = _COUNTS.pack(1, 0, 0, 1)
 _RR_FIXED_BYTES: Final = 10  # Type, class, TTL, RDLENGTH.
@@ -205,9 +206,9 @@ def read_record_fields(message_untrusted: bytes, offset: int) -> tuple[bytes, in
     return owner, rrtype, rrclass, ttl, start, end
 
 
-def read_u16(data: bytes, offset: int) -> int:
+def read_u16(data: bytes, offset: i64) -> int:
     """Read a big-endian integer. In compiled code, this is much faster than `struct`."""
-    return data[offset] << 8 | data[offset + 1]
+    return i64(data[offset]) << 8 | i64(data[offset + 1])
 
 
 def read_u32(data: bytes, offset: int) -> int:
@@ -311,7 +312,7 @@ class Edns:
         self.compact_ok = compact_ok
         """True if the client accepts NXDOMAIN together with a compact denial of existence."""
         self.repeats_option = False
-        self._codes = 0
+        self._codes: i64 = 0
         """A bit for each option code that is present."""
         offset = 0
         while offset + _OPTION_HEAD_BYTES <= len(options):
@@ -323,7 +324,7 @@ class Edns:
         if offset != len(options):
             raise DnsWireError("an EDNS option runs past the end of its record")
 
-    def has_option(self, code: int) -> bool:
+    def has_option(self, code: i64) -> bool:
         """Return True if an option is present. It must be one that the server knows."""
         return self._codes >> code & 1 != 0
 
@@ -347,7 +348,9 @@ def find_option(rdata_untrusted: bytes, code: int) -> bytes | None:
 @mypyc_attr(acyclic=True, free_list_len=1)
 class Query:
     def __init__(self, qname: bytes, qtype: int, qclass: int, question_end: int, edns: Edns | None) -> None:
-        self.name = qname.lower()
+        self.qname = qname
+        """The QNAME as the client sent it."""
+        self.name = qname.translate(_TO_LOWER_CASE)
         """The QNAME in lower case."""
         self.is_lower_case = self.name == qname
         """True if the client sent the name like that."""
@@ -403,7 +406,7 @@ def parse_ordinary_query(message_untrusted: bytes) -> Query | None:
     return Query(name, qtype, CLASS_IN, end, edns)
 
 
-def _read_final_opt(message: bytes, offset: int) -> Edns | None:
+def _read_final_opt(message: bytes, offset: i64) -> Edns | None:
     """Read the rest of a query, if that is an OPT record of version 0 without a repeated option."""
     start = offset + OPT_FIXED_BYTES
     if (

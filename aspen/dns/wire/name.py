@@ -14,6 +14,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from aspen.base.native import i64
 from aspen.errors import DnsWireError
 from aspen.limits.format import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_NAME_POINTERS
 
@@ -30,7 +31,7 @@ _POINTER_OFFSET_MASK: Final = 0x3F
 _CHARACTER: Final = re.compile(rb"\\\d{3}|\\\D|.", re.DOTALL)
 
 
-def read_name(message_untrusted: bytes, offset: int) -> tuple[bytes, int]:
+def read_name(message_untrusted: bytes, offset: i64) -> tuple[bytes, int]:
     """Return the decompressed name at `offset`, in its original case, and the offset that follows it.
 
     A compressed name consists of runs of labels that are linked by pointers. Each pointer must point before
@@ -38,8 +39,9 @@ def read_name(message_untrusted: bytes, offset: int) -> tuple[bytes, int]:
     """
     message = message_untrusted
     run_start = offset
-    end = -1  # The offset after the first pointer, or -1 until a pointer is found.
-    pointer_count = 0
+    end: i64 = -1  # The offset after the first pointer, or -1 until a pointer is found.
+    pointer_count: i64 = 0
+    length: i64
     name = b""
     try:
         while (length := message[offset]) != 0:

@@ -433,7 +433,7 @@ class LmdbZones:
         info = self._zones_by_apex.get(apex)
         return None if info is None else LmdbZone(self.store, txn, apex, info)
 
-    def has_in(self, apex: bytes, views: tuple[str, ...]) -> bool:
+    def has_in(self, apex: bytes, views: tuple[str, ...] | None) -> bool:
         info = self._zones_by_apex.get(apex)
         return info is not None and _exists_in(info, views)
 

@@ -75,7 +75,7 @@ class ViewReader:
     def forward_rules(self) -> RuleTable:
         return self._rules
 
-    def zones_in(self, views: ViewNames) -> ClientZones:
+    def zones_in(self, views: ViewNames | None) -> ClientZones:
         return ClientZones(self, views)
 
     def transfer_view(self, client: bytes, key: bytes) -> str:
@@ -128,7 +128,7 @@ class ViewReader:
 class ClientZones:
     """The zones as the clients of some views see them. It implements `aspen.dns.zones.zone.Zones`."""
 
-    def __init__(self, source: ViewReader, views: ViewNames) -> None:
+    def __init__(self, source: ViewReader, views: ViewNames | None) -> None:
         self._source = source
         self._zones = source.zones
         self._views = views
@@ -146,7 +146,7 @@ class ClientZones:
             if zone is None or not self.has(apex):
                 return None
             zone.keeps_apex = True
-            zone = first_variant(zone, self._views)
+            zone = first_variant(zone, self._views or ())
             indexes = self._source.indexes
             if indexes is not None and isinstance(zone, VariantZone):
                 zone = indexes.indexed(zone)
