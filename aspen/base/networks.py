@@ -163,8 +163,9 @@ def nested_entries(entries: Sequence[Entry]) -> list[tuple[int, list[Entry]]]:
 
 def position(address: bytes) -> int:
     """Return the place of a packed address on the number line."""
-    number = int.from_bytes(address, "big")
-    return number if len(address) == _IPV4_BYTES else _FIRST_IPV6 + number
+    if len(address) == _IPV4_BYTES:  # In compiled code, shifting is faster than `int.from_bytes`.
+        return address[0] << 24 | address[1] << 16 | address[2] << 8 | address[3]
+    return _FIRST_IPV6 + int.from_bytes(address, "big")
 
 
 def is_negated(text: str) -> bool:
@@ -186,9 +187,14 @@ def packed_address(address: Any) -> bytes:
     if isinstance(address, ProxyPeer):
         return UNKNOWN_ADDRESS
     try:
-        return ipaddress.ip_address(str(address[0]).partition("%")[0]).packed
+        return _packed_host(str(address[0]))
     except (ValueError, TypeError, IndexError):
         return UNKNOWN_ADDRESS
+
+
+@lru_cache(maxsize=4_096)
+def _packed_host(host: str) -> bytes:
+    return ipaddress.ip_address(host.partition("%")[0]).packed
 
 
 @lru_cache(maxsize=1_024)

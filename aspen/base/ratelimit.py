@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass
+from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
 from math import ceil
 from typing import Any, Final, Generic, TypeVar
@@ -101,7 +102,7 @@ def keep_latest(table: dict[T, V], key: T, value: V, max_size: int) -> None:
         del table[next(iter(table))]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Rate:
     """A sustained rate and a burst size. A rate of 0 means unlimited."""
 
@@ -171,6 +172,7 @@ def retry_after(wait_s: float) -> str:
     return str(max(1, ceil(wait_s)))
 
 
+@lru_cache(maxsize=4_096)
 def rate_limit_key(address: str) -> str:
     """Return the key under which an IP address is rate-limited.
 

@@ -38,4 +38,6 @@ def acknowledged_bytes(sock: socket.socket | None) -> int:
 
 def send_queue_bytes(sock: socket.socket) -> int:
     """For TCP, return the unacknowledged bytes. For a Unix socket, return the memory of unread messages."""
-    return int.from_bytes(ioctl(sock.fileno(), TIOCOUTQ, bytes(4)), sys.byteorder)
+    result = bytearray(4)  # With `bytes`, `ioctl` would raise and catch an exception internally.
+    ioctl(sock.fileno(), TIOCOUTQ, result)
+    return int.from_bytes(result, sys.byteorder)

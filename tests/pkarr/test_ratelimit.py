@@ -38,6 +38,7 @@ async def test_zero_rate_disables_the_limit(start):
     assert await retry_afters(await relay_with(start, per_s=0, burst=1), "a" * 20) == [0] * 20
 
 
+@pytest.mark.source
 async def test_least_recently_granted_client_is_evicted(turn_clock, start, monkeypatch):
     monkeypatch.setattr("aspen.base.ratelimit.RATE_LIMIT_PEERS", 3)
     relay = await relay_with(start, per_s=0.125, burst=1)
