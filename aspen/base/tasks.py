@@ -58,6 +58,12 @@ def start_task(coroutine: Coroutine[Any, Any, None], name: str) -> Callable[[], 
     return tasks.stop
 
 
+def settle(future: asyncio.Future[_T], result: _T) -> None:
+    """Set the result of a future, unless its task has been cancelled."""
+    if not future.cancelled():
+        future.set_result(result)
+
+
 async def wait_at_most(work: Awaitable[object], timeout_ms: int) -> bool:
     """Wait for `work`. If it takes too long, cancel it and return False."""
     try:

@@ -43,15 +43,15 @@ def udp_socket(server: Server, source: Server | None = None) -> socket.socket:
     try:
         sock.setblocking(False)
         if source is not None:
-            sock.bind(_socket_address(source))
-        sock.connect(_socket_address(server))
+            sock.bind(socket_address(source))
+        sock.connect(socket_address(server))
     except BaseException:
         sock.close()
         raise
     return sock
 
 
-def _socket_address(server: Server) -> tuple[Any, ...]:
+def socket_address(server: Server) -> tuple[Any, ...]:
     """Convert the scope of a link-local address to an interface index. This doesn't block."""
     if "%" not in server[0]:
         return server
@@ -67,13 +67,6 @@ async def udp_exchange(
 ) -> bytes:
     """Send a message once, and return the first datagram for which `is_response(datagram, message)` holds."""
     sock.send(message)
-    return await udp_response(sock, message, is_response, max_bytes)
-
-
-async def udp_response(
-    sock: socket.socket, message: bytes, is_response: Callable[[bytes, bytes], bool], max_bytes: int
-) -> bytes:
-    """Like `udp_exchange`, for a message that has already been sent."""
     while True:
         await readable(sock)
         with suppress(BlockingIOError):

@@ -152,8 +152,8 @@ DNS_FAILURE_LOG_MS: Final = 60_000
 # --- Queries that workers forward to the node process ---
 
 # The maximum number of forwarded queries in flight, and their sustained rate.
-DNS_FORWARDED: Final = 1_024
-DNS_FORWARDED_PER_S: Final = 5_000
+DNS_FORWARDED: int = 1_024
+DNS_FORWARDED_PER_S: float = 5_000
 # The maximum size of a forwarded query, including the client's address.
 DNS_FORWARD_BYTES: Final = 8_192
 # The buffer size of the channel between a worker and the node process.
@@ -164,28 +164,43 @@ DNS_FORWARD_BUFFER_BYTES: Final = 1_048_576
 # The maximum number of resolvers.
 DNS_UPSTREAM_RESOLVERS: Final = 8
 # The next resolver is asked if the current one has been silent for this long.
-DNS_UPSTREAM_NEXT_MS: Final = 800
+DNS_UPSTREAM_NEXT_MS: int = 800
 # An unanswered datagram is sent again at this interval.
-DNS_UPSTREAM_RESEND_MS: Final = 800
+DNS_UPSTREAM_RESEND_MS: int = 800
 # A question fails after this time, or as soon afterwards as every resolver has had its turn.
-DNS_UPSTREAM_TIMEOUT_MS: Final = 2_500
+DNS_UPSTREAM_TIMEOUT_MS: int = 2_500
+# The precision of these three times.
+DNS_UPSTREAM_TIMER_MS: Final = 10
 # A resolver that is silent or refuses queries is probed at this interval.
-DNS_UPSTREAM_PROBE_MS: Final = 2_000
+DNS_UPSTREAM_PROBE_MS: int = 2_000
 # After a question that came back from a resolver has timed out, that resolver's retries fail at once for this
 # long.
 DNS_UPSTREAM_LOOP_MS: Final = 1_000
 # The sustained rate and the burst size of the queries that one node forwards.
-DNS_UPSTREAM_PER_S: Final = 1_000
-DNS_UPSTREAM_BURST: Final = 600
+DNS_UPSTREAM_PER_S: float = 7_500
+DNS_UPSTREAM_BURST: int = 2_000
 # This part of the burst is reserved for clients that stay within the following rate and burst size.
-DNS_UPSTREAM_RESERVE: Final = 100
+DNS_UPSTREAM_RESERVE: Final = 300
 DNS_UPSTREAM_LIGHT_PER_S: Final = 50
 DNS_UPSTREAM_LIGHT_BURST: Final = 50
+# Above this rate and burst size, the node process drops the workers' datagrams instead of answering SERVFAIL.
+DNS_UPSTREAM_DATAGRAMS_PER_S: float = 15_000
+DNS_UPSTREAM_DATAGRAMS_BURST: int = 4_000
+# Above this rate, measured over the window, the node process reads queries and responses only at intervals.
+DNS_UPSTREAM_BATCH_PER_S: Final = 2_000
+DNS_UPSTREAM_BATCH_WINDOW_MS: Final = 50
+DNS_UPSTREAM_BATCH_MS: Final = 2
+# The maximum number of responses from one list of resolvers that an iteration of the event loop handles.
+DNS_UPSTREAM_BATCH_RESPONSES: Final = 256
 # While this much kernel memory is queued for the node process, a worker limits each client to that rate.
 # A typical query takes about 770 bytes.
-DNS_UPSTREAM_BACKLOG_BYTES: Final = 512 * 1_024
+DNS_UPSTREAM_BACKLOG_BYTES: Final = 768 * 1_024
 # The maximum number of queries that wait for a resolver. One client can have at most half of them.
-DNS_UPSTREAM_WAITING: Final = 512
+DNS_UPSTREAM_WAITING: int = 2_048
+# A waiting query has a socket for each resolver that it has asked. If the process may open fewer than this
+# many files for each, `DNS_UPSTREAM_WAITING` and `FORWARD_RULES_WAITING` shrink, down to the minimum.
+DNS_UPSTREAM_FILES_PER_SLOT: Final = 16
+DNS_UPSTREAM_WAITING_MIN: Final = 512
 # The maximum number of TCP connections to resolvers. This also limits how many large responses are parsed in
 # one iteration of the event loop.
 DNS_UPSTREAM_TCP_CONNECTIONS: Final = 32
@@ -200,7 +215,7 @@ DNS_UPSTREAM_CROSSINGS: Final = 4
 # The maximum number of forwarding rules.
 FORWARD_RULE_COUNT: Final = 256
 # The maximum number of queries that wait for the servers of all rules, besides `DNS_UPSTREAM_WAITING`.
-FORWARD_RULES_WAITING: Final = 384
+FORWARD_RULES_WAITING: int = 2_048
 # The health check names at most this many faulty servers of rules.
 FORWARD_REPORTED_FAULTS: Final = 8
 # How often storing a rule is attempted while other nodes keep changing the rules.
@@ -299,7 +314,8 @@ assert DNS_UDP_EDNS_BYTES <= DNS_UDP_RESOLVER_BYTES < DNS_UDP_LARGE_BYTES
 assert DNS_QUERY_BYTES + 1_024 < DNS_FORWARD_BYTES
 assert DNS_UPSTREAM_LIGHT_BURST < DNS_UPSTREAM_RESERVE < DNS_UPSTREAM_BURST
 # A query above the limits still has room to get its SERVFAIL.
-assert DNS_UPSTREAM_WAITING + FORWARD_RULES_WAITING < DNS_FORWARDED
+assert DNS_UPSTREAM_PER_S < DNS_UPSTREAM_DATAGRAMS_PER_S
+assert DNS_UPSTREAM_BURST < DNS_UPSTREAM_DATAGRAMS_BURST
 assert DNS_CHANGE_RING_SIZE % 4 == 0  # The status page works with halves and quarters of the ring.
 # A full report fits in a message, and so do the filters of all watches.
 assert QUERY_REPORT_SAMPLES * (QUERY_WATCH_REPLY_BYTES + DNS_NAME_BYTES + 128) < QUERY_MESSAGE_BYTES

@@ -3,33 +3,21 @@
 A worker can only read the replica. TSIG-signed messages (RFC 8945), dynamic updates (RFC 2136) and queries
 that need a consistent read must go to the node process. The worker passes on the datagram and the client's
 address over a socket pair. The node process replies through its own copy of the worker's socket, so the
-client sees a single server.
-
-If a queue is full, the datagram is dropped and the client will retry. At most `DNS_FORWARDED` requests are
-handled concurrently. For fairness, a request is also dropped if its client already occupies at least as many
-of these slots as are still free. A single client can therefore use at most half of them.
-
-Queries from the clients in `forward_for`, which may have to wait for a resolver (see `upstream`), have a
-second set of these limits. They can therefore never crowd out updates and transfers.
+client sees a single server (see `forwarded_queries`). If a queue is full, the datagram is dropped and the
+client will retry.
 """
 
 from __future__ import annotations
 
-import asyncio
 import socket
-import time
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
-from typing import Any, Final, NamedTuple, Protocol
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, NamedTuple
 
 import msgspec
-import structlog
 
 from aspen import limits
-from aspen.base.internal_errors import log_internal_error
-from aspen.base.ratelimit import ConcurrencyLimiter, Rate, RateLimiter, SharedRateLimiter, rate_limit_key
+from aspen.base.ratelimit import Rate, SharedRateLimiter
 from aspen.base.send_queue import send_queue_bytes
-from aspen.dns.answer.response_stats import ResponseTally
 from aspen.dns.answer.settings import Policy
 from aspen.dns.wire.message import (
     AXFR,
@@ -46,9 +34,8 @@ from aspen.dns.wire.tsig import read_tsig
 from aspen.errors import DnsWireError
 from aspen.nameserver.sockets import Ancillary
 
-log = structlog.get_logger("aspen.dns.forward")
-
-# Byte patterns that must occur in a message that is a transfer request or has a TSIG record.
+# Byte patterns that must occur in a message that is a transfer request or has a TSIG record. They are
+# searched with `find`, because `in` raises and catches an exception internally.
 _CLASS_IN: Final = b"\x00\x01"
 _AXFR_PATTERN: Final = AXFR.to_bytes(2, "big") + _CLASS_IN
 _TSIG_PATTERN: Final = TSIG.to_bytes(2, "big")
@@ -90,15 +77,12 @@ CONNECTION_CLOSED: Final = "the connection was closed"
 STOPPED_READING: Final = "the client stopped reading"
 
 
-class UpstreamHandler(Protocol):
-    """Answers the datagrams that may need a resolver."""
-
-    def accepts(self, query_untrusted: bytes, peer: Any) -> bool: ...
-
-    async def datagram(self, query_untrusted: bytes, peer: Any) -> bytes | None: ...
-
-
-_DECODER: Final = msgspec.msgpack.Decoder(ForwardedDatagram)
+_new_tuple: Final = tuple.__new__
+_ENCODER: Final = msgspec.msgpack.Encoder()
+_DECODER: Final = msgspec.msgpack.Decoder(
+    tuple[bytes, tuple[Any, ...], Ancillary, tuple[Any, ...] | None, int]
+)
+"""Decodes the fields of a `ForwardedDatagram`, whose own annotations don't survive compilation."""
 
 
 def needs_node(query_untrusted: bytes) -> bool:
@@ -113,9 +97,9 @@ def needs_node(query_untrusted: bytes) -> bool:
         return False
     if (query[FLAGS_OFFSET] & OPCODE_MASK) in _FORWARDED_OPCODES:
         return True
-    if _IXFR_PATTERN in query:
+    if query.find(_IXFR_PATTERN) >= 0:
         return _has_qtype(query, IXFR) or _is_signed(query)
-    return _TSIG_PATTERN in query and _is_signed(query)
+    return query.find(_TSIG_PATTERN) >= 0 and _is_signed(query)
 
 
 def _has_qtype(query: bytes, qtype: int) -> bool:
@@ -137,7 +121,7 @@ def _is_signed(query: bytes) -> bool:
 def is_signed_query(query_untrusted: bytes) -> bool:
     """Return True for an ordinary query with a TSIG record, but not for a transfer, an update or a NOTIFY."""
     query = query_untrusted
-    if len(query) < HEADER_BYTES or query[FLAGS_OFFSET] & OPCODE_MASK or _TSIG_PATTERN not in query:
+    if len(query) < HEADER_BYTES or query[FLAGS_OFFSET] & OPCODE_MASK or query.find(_TSIG_PATTERN) < 0:
         return False
     return _is_signed(query) and not (_has_qtype(query, AXFR) or _has_qtype(query, IXFR))
 
@@ -145,7 +129,7 @@ def is_signed_query(query_untrusted: bytes) -> bool:
 def needs_deferring(query_untrusted: bytes) -> bool:
     """Like `needs_node`, but for stream transports, where AXFR requests must be deferred as well."""
     query = query_untrusted
-    return needs_node(query) or (_AXFR_PATTERN in query and _has_qtype(query, AXFR))
+    return needs_node(query) or (query.find(_AXFR_PATTERN) >= 0 and _has_qtype(query, AXFR))
 
 
 def may_ask_upstream(policy: Policy, query_untrusted: bytes, client: bytes) -> bool:
@@ -184,10 +168,21 @@ def create_forward_sockets() -> tuple[socket.socket, socket.socket]:
 def forward_to_node(pair: socket.socket, datagram: ForwardedDatagram) -> bool:
     """Send a datagram from a worker to the node process. Return False if it was dropped."""
     try:
-        pair.send(msgspec.msgpack.encode(datagram), socket.MSG_DONTWAIT)
+        pair.send(_ENCODER.encode(datagram), socket.MSG_DONTWAIT)
     except OSError:  # The queue is full, or the node is shutting down.
         return False
     return True
+
+
+def receive_from_worker(pair: socket.socket) -> list[ForwardedDatagram]:
+    """Return a batch of the datagrams that are waiting at the node's end of a socket pair."""
+    messages = []
+    try:
+        for _ in range(limits.DNS_UDP_BATCH):
+            messages.append(pair.recv(limits.DNS_FORWARD_BYTES))
+    except OSError:  # BlockingIOError means that there are no more datagrams.
+        pass
+    return [_new_tuple(ForwardedDatagram, _DECODER.decode(message)) for message in messages]
 
 
 def is_node_behind(pair: socket.socket) -> bool:
@@ -196,103 +191,8 @@ def is_node_behind(pair: socket.socket) -> bool:
     The rate limit alone would then let one client fill the queue, which drops datagrams indiscriminately.
     At least half of the queue is left for light clients.
     """
+    queued_bytes = send_queue_bytes(pair)
+    if not queued_bytes:
+        return False
     buffer_bytes = pair.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)  # `net.core.wmem_max` may cap it.
-    return send_queue_bytes(pair) >= min(limits.DNS_UPSTREAM_BACKLOG_BYTES, buffer_bytes // 2)
-
-
-class _Lane:
-    """A handler, and the limits on the datagrams that it answers."""
-
-    def __init__(self, answer: DatagramHandler) -> None:
-        self.answer = answer
-        self.tasks: ConcurrencyLimiter[asyncio.Task[None]] = ConcurrencyLimiter(
-            total=limits.DNS_FORWARDED, per_client=limits.DNS_FORWARDED
-        )
-        """The queries currently being answered."""
-        self._rate_limiter = RateLimiter(Rate(limits.DNS_FORWARDED_PER_S, limits.DNS_FORWARDED), peers=1)
-        """Keeps a flood of queries from starving Raft, which runs on the same event loop."""
-
-    def has_room(self, client: str, now_s: float) -> bool:
-        free_slots = limits.DNS_FORWARDED - len(self.tasks)
-        # All clients share one token bucket. `take` returns the time to wait, which is 0 if a token is free.
-        return self.tasks.count(client) < free_slots and self._rate_limiter.take(None, now_s) == 0
-
-
-class ForwardedQueries:
-    """Receives forwarded queries in the node process, answers them, and sends the replies."""
-
-    def __init__(
-        self,
-        answer: DatagramHandler,
-        sockets: Sequence[tuple[socket.socket, Sequence[socket.socket]]] = (),
-        upstream: UpstreamHandler | None = None,
-    ) -> None:
-        """`sockets` has a tuple per worker: the node's end of the socket pair, and the worker's UDP sockets.
-
-        The sockets are read until `close` is called, but the caller remains responsible for closing them.
-        `answer` handles every datagram that `upstream` doesn't accept.
-        """
-        self._sockets = sockets
-        self._upstream = upstream
-        self._main_lane = _Lane(answer)
-        self._upstream_lane = _Lane(answer if upstream is None else upstream.datagram)
-        self._is_stopping = False
-        self.tally = ResponseTally()
-        self.dropped = 0
-        """The number of datagrams dropped because of the concurrency limit or the rate limit."""
-        for pair, udp in sockets:
-            asyncio.get_running_loop().add_reader(pair.fileno(), self._on_readable, pair, udp)
-
-    async def drain(self) -> None:
-        """Wait for the replies in progress. From now on, only queries are taken, as they change nothing."""
-        self._is_stopping = True
-        if tasks := [*self._main_lane.tasks, *self._upstream_lane.tasks]:
-            await asyncio.wait(tasks)
-
-    async def close(self) -> None:
-        loop = asyncio.get_running_loop()
-        for pair, _ in self._sockets:
-            if pair.fileno() >= 0:
-                loop.remove_reader(pair.fileno())
-        tasks = [*self._main_lane.tasks, *self._upstream_lane.tasks]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-
-    def submit(self, udp: socket.socket, forwarded: ForwardedDatagram) -> None:
-        """Answer a datagram in a background task, and reply through `udp`, the socket it arrived on."""
-        if self._is_stopping and forwarded.query[FLAGS_OFFSET] & OPCODE_MASK:
-            return
-        loop = asyncio.get_running_loop()
-        client = rate_limit_key(forwarded.client[0])
-        lane = self._main_lane
-        if self._upstream is not None and self._upstream.accepts(forwarded.query, forwarded.client):
-            lane = self._upstream_lane
-        if not lane.has_room(client, loop.time()):
-            self.dropped += 1
-            return
-        task = loop.create_task(self._reply(lane.answer, udp, forwarded))
-        lane.tasks.admit(task, client)
-        task.add_done_callback(lane.tasks.release)
-
-    def _on_readable(self, pair: socket.socket, udp: Sequence[socket.socket]) -> None:
-        for _ in range(limits.DNS_UDP_BATCH):
-            try:
-                data = pair.recv(limits.DNS_FORWARD_BYTES)
-            except OSError:  # BlockingIOError means that there are no more datagrams.
-                return
-            forwarded = _DECODER.decode(data)
-            self.submit(udp[forwarded.socket_index], forwarded)
-
-    async def _reply(self, answer: DatagramHandler, udp: socket.socket, forwarded: ForwardedDatagram) -> None:
-        started_ns = time.perf_counter_ns()
-        try:
-            reply = await answer(forwarded.query, forwarded.client)
-        except Exception:
-            log_internal_error(log, "forwarded_query_failed")
-            return
-        if reply is None:
-            return
-        self.tally.record(reply, time.perf_counter_ns() - started_ns)
-        with suppress(OSError):  # The client is unreachable or the buffer is full. UDP tolerates the loss.
-            udp.sendmsg((reply,), forwarded.source, socket.MSG_DONTWAIT, forwarded.proxy or forwarded.client)
+    return queued_bytes >= min(limits.DNS_UPSTREAM_BACKLOG_BYTES, buffer_bytes // 2)

@@ -29,10 +29,9 @@ from aspen.errors import invariant
 from aspen.nameserver.datagrams import Datagrams
 from aspen.nameserver.forward import (
     DatagramHandler,
-    ForwardedQueries,
-    UpstreamHandler,
     create_forward_sockets,
 )
+from aspen.nameserver.forwarded_queries import ForwardedQueries, UpstreamHandler
 from aspen.nameserver.query_samples import SampleChannel
 from aspen.nameserver.sockets import group_by_address
 from aspen.nameserver.udp_answers import UdpAnswers

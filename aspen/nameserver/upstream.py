@@ -15,25 +15,31 @@ may cross the boundary in both directions, so the reply is assembled in steps:
 
 The node process also runs Raft, so the rate and the number of waiting queries are limited. Nothing that a
 resolver returns is stored.
+
+The steps run in callbacks, so that an ordinary query needs no task. Rarely, the pipeline has to wait for a
+read barrier or the DHT. A task then gets its reply, and the interrupted step starts again.
 """
 
 from __future__ import annotations
 
+import asyncio
 import time
-from collections import Counter
 from collections.abc import Awaitable, Callable
 from enum import StrEnum
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from aspen import limits
 from aspen.base.networks import packed_address, unmapped
 from aspen.base.ratelimit import client_key
+from aspen.base.tasks import Tasks, settle
 from aspen.dns.answer.forward_rules import Rule
 from aspen.dns.answer.lookup import AnswerContext
-from aspen.dns.answer.respond import DnsTransport, Reply, size_limit
+from aspen.dns.answer.respond import DnsTransport, Reply, answer, size_limit
 from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.cache.responder import Responder
-from aspen.dns.resolvers import Question, ResolversFailed
+from aspen.dns.resolver_query import Question
+from aspen.dns.resolvers import Unanswered
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.dns.wire.message import (
     ANY,
@@ -41,6 +47,7 @@ from aspen.dns.wire.message import (
     EDE_OPTION,
     EDE_OTHER,
     FLAG_CD,
+    FLAG_RA,
     FLAG_RD,
     FLAG_TC,
     FLAGS_OFFSET,
@@ -68,16 +75,18 @@ from aspen.dns.wire.splice import (
 )
 from aspen.errors import DnsWireError
 from aspen.nameserver.dht_answers import mark_as_from_dht
-from aspen.nameserver.dht_fallback import answer_with_lookups, uses_external_data
+from aspen.nameserver.dht_fallback import UnknownKey, answer_with_lookups, uses_external_data
 from aspen.nameserver.forward import EDE_UPSTREAM_BUSY, may_ask_upstream, upstream_rate_limiter
+from aspen.nameserver.forwarded_queries import PendingReply
 from aspen.nameserver.udp_answers import UdpAnswers
-from aspen.nameserver.upstream_routes import TooManyWaiting, UpstreamRoutes
+from aspen.nameserver.upstream_routes import Route, UpstreamRoutes
 from aspen.telemetry.histogram import Histogram
 
 AnswerLocally = Callable[[bytes, DnsTransport, bytes], Awaitable[Reply]]
 """Runs the pipeline for a query from a packed address in `forward_for`, after any read barrier."""
 
 _EDE_CHAIN_TOO_LONG: Final = extended_error(EDE_OTHER, "the chain of aliases is too long, or is a loop")
+_NOTHING: Final = Response(Rcode.NOERROR, [], [])
 
 
 class UpstreamResult(StrEnum):
@@ -104,148 +113,245 @@ class _Failure(Exception):
         self.options = options
 
 
-class _Client(NamedTuple):
-    address: bytes
-    peer: Any
-    subnet_option: bytes
-    """Keeps a chain that returns to the cluster in the same views. Resolvers never get it."""
+class _MustWait(Exception):
+    """The pipeline needs a read barrier or the DHT to answer a request."""
+
+    def __init__(self, request: _Request) -> None:
+        super().__init__()
+        self.request = request
+
+
+class _Request:
+    """A client's query. `client` is its packed IP address, and `peer` its socket address."""
+
+    def __init__(self, query_untrusted: bytes, client: bytes, peer: Any, transport: DnsTransport) -> None:
+        self.query = query_untrusted
+        self.client = client
+        self.peer = peer
+        self.transport = transport
 
 
 class UpstreamAnswers:
     """Answers the queries that `may_ask_upstream` accepts and that can't be answered immediately."""
 
-    def __init__(self, routes: UpstreamRoutes, answer_locally: AnswerLocally) -> None:
+    def __init__(self, routes: UpstreamRoutes, context: AnswerContext, answer_locally: AnswerLocally) -> None:
         self._routes = routes
+        self._context = context
         self._answer_locally = answer_locally
         self._rate_limiter = upstream_rate_limiter()
-        self.results: Counter[UpstreamResult] = Counter()
+        self._tasks = Tasks()
+        self.results: dict[UpstreamResult, int] = dict.fromkeys(UpstreamResult, 0)
         self.latency = Histogram()
         """The time that answered queries have waited, in seconds."""
+
+    async def close(self) -> None:
+        await self._tasks.stop()
 
     async def answer(
         self, query_untrusted: bytes, client: bytes, peer: Any, transport: DnsTransport
     ) -> UpstreamReply:
         """Answer a query from `client`, a packed IP address. `peer` is the client's socket address."""
-        local = await self._look_up(query_untrusted, client, peer, transport)
-        if not local.upstream_name or local.message[FLAGS_OFFSET] & FLAG_TC:
+        request = _Request(query_untrusted, client, peer, transport)
+        local = await self._look_up(request)
+        if not _needs_resolver(local):
             return UpstreamReply(with_recursion_available(local.message), is_forwarded=False)
-        query = parse_query(query_untrusted)  # The pipeline has accepted it, so this doesn't raise.
-        question = Question(
-            local.upstream_name,
-            query.qtype,
-            dnssec_ok=query.edns is not None and query.edns.dnssec_ok,
-            checking_disabled=bool(query_untrusted[RCODE_OFFSET] & FLAG_CD),
-        )
-        started_s = time.monotonic()
-        own_options = b""
+        future: asyncio.Future[bytes | Exception] = asyncio.get_running_loop().create_future()
+        _Chain(self, request, local, partial(settle, future)).start()
+        result = await future
+        if isinstance(result, Exception):
+            raise result
+        return UpstreamReply(result, is_forwarded=True)
+
+    def _look_up_now(self, request: _Request) -> Reply | None:
+        """Run the pipeline. Return None if it needs a read barrier or the DHT."""
         try:
-            own = _parse_own(local)
-            own_options = own.options
-            if not self._rate_limiter.admit(client_key(peer), started_s):
+            reply = answer(request.query, self._context, request.transport, request.client, has_upstream=True)
+        except UnknownKey:
+            return None
+        return reply if reply is not None and reply.consistency == "stale" else None
+
+    async def _look_up(self, request: _Request) -> Reply:
+        """Run the pipeline, and wait for whatever it needs."""
+        return await answer_with_lookups(partial(self._attempt, request), request.peer)
+
+    async def _attempt(self, request: _Request) -> Reply:
+        reply = await self._answer_locally(request.query, request.transport, request.client)
+        if not uses_external_data():
+            return reply
+        limit = size_limit(parse_query(request.query).edns, request.transport)
+        return reply._replace(message=mark_as_from_dht(reply.message, limit))
+
+
+class _Chain:
+    """Completes a reply of the pipeline, whose aliases, if any, lead to an outside name."""
+
+    def __init__(
+        self,
+        owner: UpstreamAnswers,
+        request: _Request,
+        local: Reply,
+        on_done: Callable[[bytes | Exception], None],
+    ) -> None:
+        """`on_done` gets the reply or an internal error, such as an unreadable replica. It must not raise."""
+        self._owner = owner
+        self._request = request
+        self._local = local
+        self._on_done = on_done
+        self._client_key = client_key(request.peer)
+        self._started_s = time.monotonic()
+        self._query = query = parse_query(request.query)  # The pipeline has accepted it.
+        self._dnssec_ok = query.edns is not None and query.edns.dnssec_ok
+        self._response = _NOTHING
+        """The part of the reply that is settled."""
+        self._asked: list[bytes] = []
+        """The names that have gone to resolvers. The following attributes concern the last one."""
+        self._rule: Rule | None = None
+        self._route: Route | None = None
+        """The route in which the client holds a slot."""
+        self._cluster_replies: dict[bytes, Reply] = {}
+        """The pipeline's replies by query, which an interrupted step finds again."""
+
+    def start(self) -> None:
+        try:
+            self._response = _parse_own(self._local)
+            if not self._owner._rate_limiter.admit(self._client_key, self._started_s):
                 raise _Failure(UpstreamResult.LIMITED, EDE_UPSTREAM_BUSY)
-            asker = _Client(client, peer, local.subnet_option)
-            response = await self._follow(own, question, local.upstream_rule, asker)
-        except _Failure as failure:
-            self.results[failure.result] += 1
-            response = Response(Rcode.SERVFAIL, options=failure.options + own_options)
-        else:
-            self.results[UpstreamResult.ANSWERED] += 1
-            self.latency.observe(time.monotonic() - started_s)
-        message = write_reply(query_untrusted, query, response, size_limit(query.edns, transport))
-        return UpstreamReply(message, is_forwarded=True)
+            self._ask_resolvers(self._local)
+        except Exception as error:
+            self._fail(error)
 
-    async def _follow(
-        self, response: Response, question: Question, rule: Rule | None, client: _Client
-    ) -> Response:
-        """Complete `response`, whose aliases, if any, lead to the name in `question`. Raises `_Failure`."""
-        asked: set[bytes] = set()
-        while question.name not in asked and len(asked) < limits.DNS_UPSTREAM_CROSSINGS:
-            asked.add(question.name)
-            outside = await self._ask(question, rule, client)
-            outside_names, local = await self._find_crossing(outside, question, rule, client)
-            outside = await self._trusted_part(outside, question, rule, client)
-            if local is None:
-                return join(response, outside)
-            response = join(response, only_aliases(outside, outside_names))
-            held = _parse_own(local)
-            if held.rcode == Rcode.REFUSED:  # As in the pipeline, a zone's ACL just ends the chain.
-                return response
-            if held.rcode == Rcode.SERVFAIL:
-                raise _Failure(UpstreamResult.FAILED, _extended_errors(held))
-            response = join(response, held)
-            if not local.upstream_name:
-                return response
-            question = question._replace(name=local.upstream_name)
-            rule = local.upstream_rule
-        raise _Failure(UpstreamResult.FAILED, _EDE_CHAIN_TOO_LONG)
+    def _ask_resolvers(self, local: Reply) -> None:
+        """Ask for the name at which the pipeline has stopped. Raises `_Failure`."""
+        name = local.upstream_name
+        if name in self._asked or len(self._asked) >= limits.DNS_UPSTREAM_CROSSINGS:
+            raise _Failure(UpstreamResult.FAILED, _EDE_CHAIN_TOO_LONG)
+        self._release_slot()
+        route = self._owner._routes.route(local.upstream_rule)
+        if not route.take_slot(self._client_key):
+            raise _Failure(UpstreamResult.LIMITED, EDE_UPSTREAM_BUSY)
+        self._asked.append(name)
+        self._rule = local.upstream_rule
+        self._route = route
+        self._cluster_replies.clear()
+        checking_disabled = self._request.query[RCODE_OFFSET] & FLAG_CD != 0
+        question = Question(name, self._query.qtype, self._dnssec_ok, checking_disabled)
+        route.resolvers.ask(question, self._request.client, self._on_result)
 
-    async def _ask(self, question: Question, rule: Rule | None, client: _Client) -> Response:
+    def _on_result(self, result: Response | Unanswered) -> None:
         try:
-            return await self._routes.query(rule, question, client.address, client_key(client.peer))
-        except TooManyWaiting:
-            raise _Failure(UpstreamResult.LIMITED, EDE_UPSTREAM_BUSY) from None
-        except ResolversFailed as error:
-            servers = "resolvers" if rule is None else "servers of the forwarding rule"
-            options = extended_error(error.info_code, f"all {servers} failed: {error}")
-            raise _Failure(UpstreamResult.FAILED, options) from None
+            if not isinstance(result, Response):
+                servers = "resolvers" if self._rule is None else "servers of the forwarding rule"
+                options = extended_error(result.info_code, f"all {servers} failed: {result.reason}")
+                raise _Failure(UpstreamResult.FAILED, options)
+            local = self._append(result)
+            if local is not None and local.upstream_name:
+                self._ask_resolvers(local)
+            else:
+                self._owner.latency.observe(time.monotonic() - self._started_s)
+                self._finish(UpstreamResult.ANSWERED, self._response)
+        except _MustWait as wait:
+            self._owner._tasks.start(self._repeat_after(wait.request, result))
+        except Exception as error:
+            self._fail(error)
 
-    async def _find_crossing(
-        self, outside: Response, question: Question, rule: Rule | None, client: _Client
-    ) -> tuple[list[bytes], Reply | None]:
+    def _append(self, outside: Response) -> Reply | None:
+        """Add a resolver's response to the reply. If it leads back, add and return the cluster's part too.
+
+        Raises `_Failure`, or `_MustWait` before anything has changed.
+        """
+        chain = _alias_chain(outside, self._asked[-1], self._query.qtype)
+        outside_names, local = self._find_crossing(chain)
+        outside = self._trusted_part(outside, chain)
+        if local is None:
+            self._response = join(self._response, outside)
+            return None
+        self._response = join(self._response, only_aliases(outside, outside_names))
+        held = _parse_own(local)
+        if held.rcode == Rcode.REFUSED:  # As in the pipeline, a zone's ACL just ends the chain.
+            return None
+        if held.rcode == Rcode.SERVFAIL:
+            raise _Failure(UpstreamResult.FAILED, _extended_errors(held))
+        self._response = join(self._response, held)
+        return local
+
+    def _find_crossing(self, chain: list[bytes]) -> tuple[list[bytes], Reply | None]:
         """Search a resolver's chain of aliases for the first name that isn't that resolver's to answer.
 
         Return the names before it, and the cluster's reply for it. The reply is None if there is none.
         """
-        chain = _alias_chain(outside, question)
-        for position, target in enumerate(chain[1:], 1):
-            local = await self._ask_cluster(question._replace(name=target), client)
-            if local.upstream_name != target or local.upstream_rule != rule:
+        for position in range(1, len(chain)):
+            local = self._ask_cluster(chain[position], self._query.qtype, self._dnssec_ok)
+            if local.upstream_name != chain[position] or local.upstream_rule != self._rule:
                 return chain[:position], local
         return chain, None
 
-    async def _trusted_part(
-        self, outside: Response, question: Question, rule: Rule | None, client: _Client
-    ) -> Response:
+    def _trusted_part(self, outside: Response, chain: list[bytes]) -> Response:
         """Drop the records that don't belong to the answer, or that speak for one of the cluster's zones."""
-        chain = _alias_chain(outside, question)
-        domains = set()
-        for domain in claimed_domains(outside, chain)[: limits.DNS_UPSTREAM_CNAME_CHAIN]:
-            local = await self._ask_cluster(Question(domain, SOA), client)
-            if local.upstream_name == domain:
-                domains.add(domain)
-        trusted = relevant_part(outside, chain, question.rrtype, domains)
-        if rule is None or any(records.rrtype == SOA for records in trusted.authority):
+        claimed = claimed_domains(outside, chain)[: limits.DNS_UPSTREAM_CNAME_CHAIN]
+        domains = [domain for domain in claimed if self._ask_cluster(domain, SOA).upstream_name == domain]
+        trusted = relevant_part(outside, chain, self._query.qtype, domains)
+        if self._rule is None or trusted.has_authority(SOA):
             return trusted
         # The servers of a rule may have their own version of our zone, but speak only for the rule's domain.
         # Without any SOA record, their negative answers couldn't be cached (RFC 2308 §5).
-        return trusted._replace(authority=[*soa_moved_to(outside, rule.suffix), *trusted.authority])
+        return Response(
+            trusted.rcode, trusted.answer, soa_moved_to(outside, self._rule.suffix) + trusted.authority
+        )
 
-    async def _ask_cluster(self, question: Question, client: _Client) -> Reply:
-        query = build_query(0, question.name, question.rrtype, FLAG_RD, dnssec_ok=question.dnssec_ok)
-        query = add_option(query, client.subnet_option)
-        return await self._look_up(query, client.address, client.peer, DnsTransport.TCP)
+    def _ask_cluster(self, name: bytes, rrtype: int, dnssec_ok: bool = False) -> Reply:
+        """Raises `_MustWait`."""
+        query = build_query(0, name, rrtype, FLAG_RD, dnssec_ok=dnssec_ok)
+        if self._local.subnet_option:  # This keeps the chain in the same views. Resolvers never get it.
+            query = add_option(query, self._local.subnet_option)
+        reply = self._cluster_replies.get(query)
+        if reply is None:
+            request = _Request(query, self._request.client, self._request.peer, DnsTransport.TCP)
+            reply = self._owner._look_up_now(request)
+            if reply is None:
+                raise _MustWait(request)
+            self._cluster_replies[query] = reply
+        return reply
 
-    async def _look_up(self, query: bytes, client: bytes, peer: Any, transport: DnsTransport) -> Reply:
-        """Run the pipeline, and wait for any DHT lookups that it needs."""
+    async def _repeat_after(self, request: _Request, result: Response | Unanswered) -> None:
+        try:
+            self._cluster_replies[request.query] = await self._owner._look_up(request)
+        except Exception as error:
+            self._fail(error)
+        else:
+            self._on_result(result)
 
-        async def attempt() -> Reply:
-            reply = await self._answer_locally(query, transport, client)
-            if not uses_external_data():
-                return reply
-            limit = size_limit(parse_query(query).edns, transport)
-            return reply._replace(message=mark_as_from_dht(reply.message, limit))
+    def _fail(self, error: Exception) -> None:
+        if isinstance(error, _Failure):
+            options = error.options + self._response.options
+            self._finish(error.result, Response(Rcode.SERVFAIL, [], [], options=options))
+        else:
+            self._release_slot()
+            self._on_done(error)
 
-        return await answer_with_lookups(attempt, peer)
+    def _finish(self, result: UpstreamResult, response: Response) -> None:
+        self._release_slot()
+        self._owner.results[result] += 1
+        limit = size_limit(self._query.edns, self._request.transport)
+        self._on_done(write_reply(self._request.query, self._query, response, limit))
+
+    def _release_slot(self) -> None:
+        if self._route is not None:
+            self._route.release_slot(self._client_key)
+            self._route = None
 
 
-def _alias_chain(response: Response, question: Question) -> list[bytes]:
+def _needs_resolver(local: Reply) -> bool:
+    return local.upstream_name != b"" and not local.message[FLAGS_OFFSET] & FLAG_TC
+
+
+def _alias_chain(response: Response, name: bytes, rrtype: int) -> list[bytes]:
     """Return the queried name and the targets of its aliases. Raises `_Failure` if there are too many."""
-    if question.rrtype in (CNAME, ANY):  # For these types, the alias itself is the answer.
-        return [question.name]
-    targets = list(alias_targets(response, question.name))
+    if rrtype in (CNAME, ANY):  # For these types, the alias itself is the answer.
+        return [name]
+    targets = alias_targets(response, name)
     if len(targets) > limits.DNS_UPSTREAM_CNAME_CHAIN:
         raise _Failure(UpstreamResult.FAILED, _EDE_CHAIN_TOO_LONG)
-    return [question.name, *targets]
+    return [name, *targets]
 
 
 def _extended_errors(response: Response) -> bytes:
@@ -261,7 +367,7 @@ def _parse_own(reply: Reply) -> Response:
 
 
 class UpstreamDatagrams:
-    """Serves `UpstreamAnswers` over UDP, with DNS cookies and response rate limiting."""
+    """The `UpstreamHandler` that serves `UpstreamAnswers`, with DNS cookies and response rate limiting."""
 
     def __init__(
         self,
@@ -280,15 +386,36 @@ class UpstreamDatagrams:
     def accepts(self, query_untrusted: bytes, peer: Any) -> bool:
         return may_ask_upstream(self._policy, query_untrusted, packed_address(peer))
 
+    def start(self, query_untrusted: bytes, peer: Any, pending: PendingReply) -> bool:
+        request = _Request(query_untrusted, unmapped(packed_address(peer)), peer, DnsTransport.UDP)
+        local = self._upstream._look_up_now(request)
+        if local is None or not _needs_resolver(local):
+            return False
+        _Chain(self._upstream, request, local, lambda result: self._send(request, pending, result)).start()
+        return True
+
     async def datagram(self, query_untrusted: bytes, peer: Any) -> bytes | None:
-        """Return the reply to a datagram that `accepts` has accepted, or None if the rate limit drops it."""
         client = unmapped(packed_address(peer))
         reply = await self._upstream.answer(query_untrusted, client, peer, DnsTransport.UDP)
+        return self._finish(query_untrusted, client, reply.message, reply.is_forwarded)
+
+    def _send(self, request: _Request, pending: PendingReply, result: bytes | Exception) -> None:
+        try:
+            if not isinstance(result, bytes):
+                raise result
+            if pending.is_wanted:
+                pending.send(self._finish(request.query, request.client, result, is_forwarded=True))
+        except Exception:
+            pending.fail()
+
+    def _finish(self, query: bytes, client: bytes, reply: bytes, is_forwarded: bool) -> bytes | None:
+        """Return the datagram to send, or None if the rate limit drops it."""
         self.answers.use_cookies(self._cookies())
-        without_id = self.answers.finish_deferred(query_untrusted, reply.message, client)
-        if without_id is None:
+        message = self.answers.finish_deferred(query, reply, client)
+        if message is None:
             return None
-        message = with_recursion_available(without_id)
+        if not message[RCODE_OFFSET] & FLAG_RA:  # The rate limiter has replaced the reply.
+            message = with_recursion_available(message)
         if self.on_answer is not None:
-            self.on_answer(client, reply._replace(message=message))
+            self.on_answer(client, UpstreamReply(message, is_forwarded))
         return message

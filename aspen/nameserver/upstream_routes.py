@@ -7,89 +7,103 @@ pool, nor a client among the slots of a rule or of the general resolvers.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-from contextlib import contextmanager, nullcontext
-from typing import NamedTuple
+from collections.abc import Collection, Hashable
 
 from aspen import limits
-from aspen.base.ratelimit import ConcurrencyLimiter
 from aspen.dns.answer.forward_rules import Rule
-from aspen.dns.resolvers import Question, Resolvers
+from aspen.dns.resolver_query import Question
+from aspen.dns.resolvers import Resolvers
 from aspen.dns.wire.message import SOA
-from aspen.dns.wire.splice import Response
-
-
-class TooManyWaiting(Exception):
-    """There is no slot in which a query could wait."""
 
 
 class _Slots:
     def __init__(self, total: int) -> None:
-        self._total = total
-        self.taken: ConcurrencyLimiter[object] = ConcurrencyLimiter(total=total, per_client=total)
+        self.total = total
+        self.taken = 0
+        self._by_holder: dict[Hashable, int] = {}
 
-    @contextmanager
-    def occupied_by(self, holder: str) -> Iterator[None]:
-        if self.taken.count(holder) >= self._total - len(self.taken):
-            raise TooManyWaiting
-        slot = object()
-        self.taken.admit(slot, holder)
-        try:
-            yield
-        finally:
-            self.taken.release(slot)
+    def has_room_for(self, holder: Hashable) -> bool:
+        return self._by_holder.get(holder, 0) < self.total - self.taken
+
+    def add(self, holder: Hashable, change: int) -> None:
+        self.taken += change
+        if count := self._by_holder.get(holder, 0) + change:
+            self._by_holder[holder] = count
+        else:
+            del self._by_holder[holder]
 
 
-class _Route(NamedTuple):
-    resolvers: Resolvers
-    slots: _Slots
+class Route:
+    """The servers for some names. A client needs a slot before it may ask them."""
+
+    def __init__(
+        self, resolvers: Resolvers, slots: _Slots, pool: _Slots | None = None, pool_holder: Hashable = None
+    ) -> None:
+        """Each slot also occupies one in `pool`, in the name of `pool_holder`."""
+        self.resolvers = resolvers
+        self.slots = slots
+        self._pool = pool
+        self._pool_holder = pool_holder
+
+    def take_slot(self, client: str) -> bool:
+        """Return False if the client, as identified by `client_key`, can't have another slot."""
+        if not self.slots.has_room_for(client):
+            return False
+        if self._pool is not None:
+            if not self._pool.has_room_for(self._pool_holder):
+                return False
+            self._pool.add(self._pool_holder, 1)
+        self.slots.add(client, 1)
+        return True
+
+    def release_slot(self, client: str) -> None:
+        self.slots.add(client, -1)
+        if self._pool is not None:
+            self._pool.add(self._pool_holder, -1)
 
 
 class UpstreamRoutes:
-    """Sends each question to the servers of its rule, or to the general resolvers. Call `close` when done."""
+    """The routes to the servers of each rule, and to the general resolvers. Call `close` when done."""
 
-    def __init__(self, general: Resolvers) -> None:
-        self._general = _Route(general, _Slots(limits.DNS_UPSTREAM_WAITING))
-        self._by_rule: dict[Rule, _Route] = {}
-        self._rule_slots = _Slots(limits.FORWARD_RULES_WAITING)
+    def __init__(self, general: Resolvers, file_limit: int) -> None:
+        affordable = max(limits.DNS_UPSTREAM_WAITING_MIN, file_limit // limits.DNS_UPSTREAM_FILES_PER_SLOT)
+        self._general = Route(general, _Slots(min(limits.DNS_UPSTREAM_WAITING, affordable)))
+        self._by_rule: dict[Rule, Route] = {}
+        self._rule_slots = _Slots(min(limits.FORWARD_RULES_WAITING, affordable))
         self._retired_shared_count = 0
 
     @property
     def waiting_count(self) -> int:
-        return len(self._general.slots.taken) + len(self._rule_slots.taken)
+        return self._general.slots.taken + self._rule_slots.taken
 
     @property
     def shared_count(self) -> int:
-        routes = (self._general, *self._by_rule.values())
+        routes = [self._general, *self._by_rule.values()]
         return self._retired_shared_count + sum(route.resolvers.shared_count for route in routes)
 
     def used_rules(self) -> dict[Rule, Resolvers]:
         """Return the servers of the rules that have had a query."""
         return {rule: route.resolvers for rule, route in self._by_rule.items()}
 
-    async def query(self, rule: Rule | None, question: Question, client: bytes, holder: str) -> Response:
-        """Like `Resolvers.query`, but occupy a slot in the name of `holder`, or raise `TooManyWaiting`."""
-        route = self._general if rule is None else self._route(rule)
-        # Rules with the same servers fail together, so they count as one.
-        in_pool = nullcontext() if rule is None else self._rule_slots.occupied_by(str(rule.servers))
-        with in_pool, route.slots.occupied_by(holder):
-            return await route.resolvers.query(question, client)
-
-    def _route(self, rule: Rule) -> _Route:
+    def route(self, rule: Rule | None) -> Route:
+        if rule is None:
+            return self._general
         if rule not in self._by_rule:
             # The servers may know nothing but the suffix, so they can't be probed for the root.
             resolvers = Resolvers(rule.servers, probe=Question(rule.suffix, SOA))
-            self._by_rule[rule] = _Route(resolvers, _Slots(limits.FORWARD_RULES_WAITING // 2))
+            pool = self._rule_slots
+            # Rules with the same servers fail together, so they count as one.
+            self._by_rule[rule] = Route(resolvers, _Slots(pool.total // 2), pool, rule.servers)
         return self._by_rule[rule]
 
     async def keep_only(self, rules: Collection[Rule]) -> None:
         """Stop probing the servers of all other rules, unless a query is still waiting for them."""
         for rule, route in list(self._by_rule.items()):
-            if rule not in rules and not len(route.slots.taken):
+            if rule not in rules and not route.slots.taken:
                 del self._by_rule[rule]
                 self._retired_shared_count += route.resolvers.shared_count
                 await route.resolvers.close()
 
     async def close(self) -> None:
-        for route in (self._general, *self._by_rule.values()):
+        for route in [self._general, *self._by_rule.values()]:
             await route.resolvers.close()

@@ -17,7 +17,8 @@ from aspen.config.forwarding import forwarding_errors, parse_resolver
 from aspen.dns.answer.forward_rules import Rule
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.settings import DnsSettings
-from aspen.dns.resolvers import Outcome, Resolver, Resolvers
+from aspen.dns.resolver_query import Outcome, Resolver
+from aspen.dns.resolvers import Resolvers
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.errors import ConfigError
 from aspen.http.admin.health import Check, HealthState
@@ -27,6 +28,7 @@ from aspen.nameserver.upstream import UpstreamAnswers, UpstreamDatagrams, Upstre
 from aspen.nameserver.upstream_routes import UpstreamRoutes
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.forward_rules import FORWARD_RULES, compile_rule
+from aspen.telemetry.descriptors import file_limit
 from aspen.telemetry.metrics import counter, counters, gauge, gauges, histogram
 from aspen.zones.primary.handler import PrimaryHandler
 
@@ -53,11 +55,14 @@ class NodeUpstream:
         self._config = config
         self._resolvers = Resolvers([parse_resolver(text) for text in config.resolvers])
         self._cluster_settings = cluster_settings
-        self._routes = UpstreamRoutes(self._resolvers)
-        self.answers = UpstreamAnswers(self._routes, partial(primary.answer_query, has_upstream=True))
+        self._routes = UpstreamRoutes(self._resolvers, file_limit())
+        self.answers = UpstreamAnswers(
+            self._routes, context, partial(primary.answer_query, has_upstream=True)
+        )
         self.datagrams = UpstreamDatagrams(self.answers, context, settings, cookies)
 
     async def close(self) -> None:
+        await self.answers.close()
         await self._routes.close()
 
     async def retire_rules_forever(self) -> None:

@@ -18,6 +18,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from aspen.config import HttpsConfig
+from aspen.dns.resolvers import Resolvers
 from aspen.dns.wire.message import matches_query, parse_query
 from aspen.dns.wire.splice import (
     alias_targets,
@@ -29,6 +30,7 @@ from aspen.dns.wire.splice import (
     write_reply,
 )
 from aspen.errors import ConfigError, DnsWireError, NoLeader
+from aspen.nameserver.upstream_routes import UpstreamRoutes
 from tests.support.dns.dns_servers import (
     KEY_NAME,
     Pairs,
@@ -208,6 +210,19 @@ async def test_alias_in_a_consistent_zone_waits_for_the_leader(server):
     assert summary(await server.ask("out.strict.")) == "SERVFAIL RA"
 
 
+@pytest.mark.parametrize("tcp", [False, True])
+async def test_chain_into_a_consistent_zone_waits_for_the_leader(server, tcp):
+    async def no_leader(_consistency):
+        raise NoLeader("no leader")
+
+    await server.create_zone("host.corp.", "@ A 192.0.2.2", consistency="consistent")
+    assert summary(await server.ask("back.public.", tcp=tcp)) == "NOERROR RA host.corp. 192.0.2.2"
+    assert len(server.first.queries) == 1
+    server.node.proposer.barrier = no_leader
+    assert summary(await server.ask("back.public.", tcp=tcp)) == "SERVFAIL RA"
+    assert await metric(server, "aspen_dns_upstream_waiting") == 0
+
+
 async def test_dht_fallback_keeps_the_read_barrier(tmp_path):
     async def no_leader(_consistency):
         raise NoLeader("no leader")
@@ -381,6 +396,22 @@ async def test_silent_resolver_is_asked_last_until_it_recovers(server, monkeypat
     assert len(server.first.queries) == 2
 
 
+async def test_simultaneous_responses_count_once(server, monkeypatch):
+    set_limit(monkeypatch, "DNS_UPSTREAM_NEXT_MS", 10)
+    set_limit(monkeypatch, "DNS_UPSTREAM_TIMEOUT_MS", 60_000)
+    resolvers = (server.first, server.second)
+    server.first.is_silent = server.second.is_silent = True
+    asking = asyncio.create_task(server.ask("www.public."))
+    await eventually(lambda: server.second.queries)
+    for resolver in resolvers:
+        resolver.release()
+    assert summary(await asking) == PUBLIC
+    name = "aspen_dns_resolver_requests_total"
+    assert (
+        sum([await metric(server, name, resolver=each.address, result="answered") for each in resolvers]) == 1
+    )
+
+
 async def test_slow_resolver_can_still_answer(server, monkeypatch):
     set_limit(monkeypatch, "DNS_UPSTREAM_NEXT_MS", 10)
     set_limit(monkeypatch, "DNS_UPSTREAM_TIMEOUT_MS", 60_000)
@@ -523,11 +554,39 @@ async def test_one_client_gets_half_of_the_waiting_slots(tmp_path, monkeypatch):
         assert await metric(server, "aspen_dns_upstream_queries_total", result="limited") == 1
 
 
+@pytest.mark.parametrize(("file_limit", "slots"), [(1_024, 256), (16_384, 512), (65_536, 1_024)])
+async def test_waiting_slots_depend_on_the_file_limit(file_limit, slots):
+    route = UpstreamRoutes(Resolvers([]), file_limit).route(None)
+    assert sum(route.take_slot(INSIDE) for _ in range(2_000)) == slots
+
+
+async def test_datagrams_far_above_the_limit_are_dropped(tmp_path, monkeypatch):
+    set_limit(monkeypatch, "DNS_UPSTREAM_DATAGRAMS_PER_S", 0.001)
+    set_limit(monkeypatch, "DNS_UPSTREAM_DATAGRAMS_BURST", 1)
+    async with forwarder(tmp_path) as server:
+        assert summary(await server.ask("www.public.")) == PUBLIC
+        send_from_another_port(query_for("www.public."), (INSIDE, server.port))
+        await wait_for_metric(server, "aspen_dns_udp_forwarded_dropped_total", 1)
+        assert summary(await server.send(dns.update.UpdateMessage("corp."))) == "REFUSED"
+
+
+async def test_answers_are_the_same_in_batches(tmp_path, monkeypatch):
+    set_limit(monkeypatch, "DNS_UPSTREAM_BATCH_WINDOW_MS", 0)
+    set_limit(monkeypatch, "DNS_UPSTREAM_BATCH_PER_S", 0)
+    async with forwarder(tmp_path, workers=1) as server:
+        await server.node.proposer.propose(publication("out 60 CNAME www.public."))
+        for threshold in (0, 1e12, 0):  # The node switches to batches, and back.
+            set_limit(monkeypatch, "DNS_UPSTREAM_BATCH_PER_S", threshold)
+            replies = await asyncio.gather(*(server.ask(*question.split()) for question in ANSWERS))
+            assert list(map(summary, replies)) == [inside for inside, _ in ANSWERS.values()]
+        assert await metric(server, "aspen_dns_upstream_waiting") == 0
+
+
 def test_flooding_client_leaves_a_reserve_for_others():
     worker = Worker(Served(forward_for=("10.0.0.0/8",)), forwards=True, now_s=0.0)
     query = query_for("www.public.")
-    replies = [worker.ask_wire(query, bytes([10, 0, 0, 1])) for _ in range(1_000)]
-    assert replies.count(None) == 500
+    replies = [worker.ask_wire(query, bytes([10, 0, 0, 1])) for _ in range(2_000)]
+    assert replies.count(None) == 1_700
     assert summary(dns.message.from_wire(replies[-1])) == "SERVFAIL RA"
     assert worker.ask_wire(query, bytes([10, 0, 0, 2])) is None
 

@@ -313,7 +313,7 @@ def test_flood_causes_no_election(network):
     node = next((node for node in network.nodes if node.node_id == leader_id), network.nodes[0])
     term = node.status()["term"]
     log = network.folder / "flood.log"
-    command = network.dnsperf_command(node, per_s=10_000, seconds=scaled(3, nightly=60))
+    command = network.dnsperf_command(node, per_s=20_000, seconds=scaled(3, nightly=60))
     dnsperf = network.inner.start(*command, log=log)
     memory_kib = []
     while dnsperf.poll() is None:
@@ -329,7 +329,7 @@ def test_flood_causes_no_election(network):
 
 
 def test_flood_leaves_room_in_the_queue_of_a_stalled_node(network):
-    """At the rate limit, the flood would fill the queue between the worker and the node in three seconds."""
+    """The flood stays below the rate limit, but would fill the queue between the worker and the node."""
     node = network.nodes[2]
     query = dns.message.make_query("www.public.example", "A")
     with network.neighbour.open_socket(kind=socket.SOCK_DGRAM) as neighbour:

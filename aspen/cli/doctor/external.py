@@ -19,7 +19,8 @@ from aspen.cli.findings import DoctorFinding, ok, problem, skipped, warning
 from aspen.config import ClusterBootstrapConfig, parse_address
 from aspen.config.forwarding import parse_resolver
 from aspen.dns.client import DnsClient, DohDns, PlainDns
-from aspen.dns.resolvers import Question, Resolvers
+from aspen.dns.resolver_query import Question
+from aspen.dns.resolvers import Resolvers
 from aspen.dns.wire.message import NS, TXT
 from aspen.dns.wire.name import ROOT, name_from_text
 from aspen.errors import ConfigError, NetworkError, RelayError
