@@ -34,7 +34,7 @@ from aspen.base.networks import packed_address, unmapped
 from aspen.base.ratelimit import client_key
 from aspen.base.tasks import Tasks, settle
 from aspen.dns.answer.forward_rules import Rule
-from aspen.dns.answer.lookup import AnswerContext
+from aspen.dns.answer.lookup import AnswerContext, belongs_upstream, find_rule, locate
 from aspen.dns.answer.respond import DnsTransport, Reply, answer, size_limit
 from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.cache.responder import Responder
@@ -260,8 +260,13 @@ class _Chain:
         Raises `_Failure`, or `_MustWait` before anything has changed.
         """
         chain = _alias_chain(outside, self._asked[-1], self._query.qtype)
-        outside_names, local = self._find_crossing(chain)
-        outside = self._trusted_part(outside, chain)
+        domains = claimed_domains(outside, chain)[: limits.DNS_UPSTREAM_CNAME_CHAIN]
+        outside_names = chain
+        local: Reply | None = None
+        if self._may_concern_cluster(chain[1:], domains):
+            outside_names, local = self._find_crossing(chain)
+            domains = [domain for domain in domains if self._ask_cluster(domain, SOA).upstream_name == domain]
+        outside = self._trusted_part(outside, chain, domains)
         if local is None:
             self._response = join(self._response, outside)
             return None
@@ -274,6 +279,24 @@ class _Chain:
         self._response = join(self._response, held)
         return local
 
+    def _may_concern_cluster(self, targets: list[bytes], domains: list[bytes]) -> bool:
+        """Return False if all these names belong to the same servers. That saves a pipeline run for each."""
+        if not targets and not domains:
+            return False
+        source = self._owner._context.view_source
+        if source is None or self._local.subnet_option:
+            return True
+        table = source.begin()
+        try:
+            context = self._owner._context.seen_by(table.for_query(self._request.client, None, b""))
+            rrtype = self._query.qtype
+            for name in targets:
+                if _has_source(context, name, rrtype) or find_rule(context, name, rrtype) != self._rule:
+                    return True
+            return any(_has_source(context, domain, SOA) for domain in domains)
+        finally:
+            source.end()
+
     def _find_crossing(self, chain: list[bytes]) -> tuple[list[bytes], Reply | None]:
         """Search a resolver's chain of aliases for the first name that isn't that resolver's to answer.
 
@@ -285,10 +308,8 @@ class _Chain:
                 return chain[:position], local
         return chain, None
 
-    def _trusted_part(self, outside: Response, chain: list[bytes]) -> Response:
-        """Drop the records that don't belong to the answer, or that speak for one of the cluster's zones."""
-        claimed = claimed_domains(outside, chain)[: limits.DNS_UPSTREAM_CNAME_CHAIN]
-        domains = [domain for domain in claimed if self._ask_cluster(domain, SOA).upstream_name == domain]
+    def _trusted_part(self, outside: Response, chain: list[bytes], domains: list[bytes]) -> Response:
+        """Drop the records that don't belong to the answer, or that speak for other zones than `domains`."""
         trusted = relevant_part(outside, chain, self._query.qtype, domains)
         if self._rule is None or trusted.has_authority(SOA):
             return trusted
@@ -338,6 +359,11 @@ class _Chain:
         if self._route is not None:
             self._route.release_slot(self._client_key)
             self._route = None
+
+
+def _has_source(context: AnswerContext, name: bytes, rrtype: int) -> bool:
+    source = locate(context, name, rrtype)
+    return source is not None and not belongs_upstream(context, source, name, rrtype)
 
 
 def _needs_resolver(local: Reply) -> bool:
