@@ -511,3 +511,9 @@ async def test_validator_cache_survives_migration(member, bind, tmp_path):
             await member.secure()
             for name in ("a", "nope", "z", "nothing", "b.c.d"):
                 assert (await resolved(resolver, name_of(name), "A"))[1], name
+
+
+async def test_rrsig_query_below_a_dname_is_redirected(member):
+    await member.signed("old DNAME example.net.")
+    reply = member.server().ask(name_of("www.old"), "RRSIG")
+    assert [rrset.rdtype.name for rrset in reply.answer] == ["DNAME", "RRSIG", "CNAME"]

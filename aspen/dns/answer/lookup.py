@@ -822,12 +822,7 @@ class _Resolver:
         is_first_step = self._alias_count == 0
         next_name = self._resolve_in_zone(zone, name, canonical)
         if self._qtype == RRSIG:
-            # Each RRSIG has the TTL of the RRset that it covers (RFC 4034 §3).
-            resolution.answer[answer_start:] = [
-                Records(records.owner, RRSIG, original_ttl(rrsig), (rrsig,))
-                for records in resolution.answer[answer_start:]
-                for rrsig in records.rdatas
-            ]
+            resolution.answer[answer_start:] = _split_rrsigs(resolution.answer[answer_start:])
         if self._dnssec_ok:
             proofs = Proofs(signed, self._context.status.now_s)
             new_authority = resolution.authority[authority_start:]
@@ -1028,6 +1023,16 @@ class _Resolver:
             key_name = name[source.key_offset :]
             rdatas = [rdata for records in self.resolution.answer for rdata in records.rdatas]
             self._validity.copies_case |= any(key_name in rdata for rdata in rdatas)
+
+
+def _split_rrsigs(answer: list[Records]) -> Iterator[Records]:
+    """Give each RRSIG the TTL of the RRset that it covers (RFC 4034 §3). The answer may also have a DNAME."""
+    for records in answer:
+        if records.rrtype == RRSIG:
+            for rrsig in records.rdatas:
+                yield Records(records.owner, RRSIG, original_ttl(rrsig), (rrsig,))
+        else:
+            yield records
 
 
 def _expand_answer(answer: PrecomputedAnswer, name: bytes) -> list[Records]:
