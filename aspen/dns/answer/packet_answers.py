@@ -1,7 +1,7 @@
 """Precomputed DNS answers for a pkarr packet.
 
 A packet is read far more often than it is written, so its answers are serialized once, when it is stored.
-The result is an *answer block*: one byte string in which a query finds its answer with a single `bytes.find`.
+The result is an *answer block*: one byte string in which a query finds its answer without any decoding.
 Answer blocks are part of the replicated format, so every member must produce identical bytes.
 
 Layout
@@ -52,7 +52,7 @@ from typing import Final, NamedTuple
 
 from aspen.base.native import i64, mypyc_attr
 from aspen.dns.wire.message import CLASS_IN, CNAME, NS, read_u16
-from aspen.dns.wire.name import HEADER_BYTES, OCTETS, parents, relative_to
+from aspen.dns.wire.name import HEADER_BYTES, parents, relative_to
 from aspen.dns.wire.rdata import NAME
 from aspen.limits.format import (
     DNS_CNAME_CHAIN,
@@ -67,6 +67,8 @@ MARKER_OFFSET: Final = 1
 INDEX_OFFSET: Final = 3
 DEFAULT_MARKER: Final = b"\xff\xfe"
 ENTRY: Final = struct.Struct(">HBHH")  # The end of an index entry: count, outcome, start, end.
+_OWNER_OFFSET: Final = 3  # From the start of an entry. The other offsets are within `ENTRY`.
+_FIELDS_BYTES: Final = 7
 _OUTCOME_OFFSET: Final = 2
 _START_OFFSET: Final = 3
 _END_OFFSET: Final = 5
@@ -282,10 +284,15 @@ def find_answer(block: bytes, owner: bytes, rrtype: int) -> PrecomputedAnswer:
 
 def _find_entry(block: bytes, owner: bytes, rrtype: i64) -> i64:
     """Return the offset of the fields after an entry's type, or 0 if there is no such entry."""
-    marker = block[MARKER_OFFSET:INDEX_OFFSET]
-    start = b"%b%b%b%b%b" % (marker, OCTETS[len(owner)], owner, OCTETS[rrtype >> 8], OCTETS[rrtype & 0xFF])
-    offset = block.find(start, INDEX_OFFSET)
-    return 0 if offset < 0 else offset + len(start)
+    marker = read_u16(block, MARKER_OFFSET)
+    offset: i64 = INDEX_OFFSET
+    while offset < len(block) and read_u16(block, offset) == marker:
+        owner_start = offset + _OWNER_OFFSET
+        owner_end = owner_start + block[owner_start - 1]
+        if read_u16(block, owner_end) == rrtype and block[owner_start:owner_end] == owner:
+            return owner_end + _TYPE_BYTES
+        offset = owner_end + _TYPE_BYTES + _FIELDS_BYTES
+    return 0
 
 
 def find_any(block: bytes, owner: bytes) -> PrecomputedAnswer:
