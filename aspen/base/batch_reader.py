@@ -44,7 +44,7 @@ class BatchReader:
         self._count += self._read()
         now_s = self._loop.time()
         elapsed_s = now_s - self._counted_since_s
-        if elapsed_s < limits.DNS_UPSTREAM_BATCH_WINDOW_MS / 1_000:
+        if elapsed_s < limits.DNS_BATCH_WINDOW_MS / 1_000:
             return
         is_busy = self._count >= elapsed_s * limits.DNS_UPSTREAM_BATCH_PER_S
         self._count = 0

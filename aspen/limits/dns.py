@@ -146,6 +146,11 @@ DNS_BIND_MS: Final = 2_000
 DNS_UDP_BUFFER_BYTES: Final = 4 * 1_048_576
 # The maximum number of datagrams received or sent in one system call.
 DNS_UDP_BATCH: Final = 32
+# Above this rate, a worker pauses for this long after a small batch.
+DNS_UDP_BUSY_PER_S: Final = 50_000
+DNS_UDP_PAUSE_US: Final = 100
+# The period over which such rates are measured.
+DNS_BATCH_WINDOW_MS: Final = 50
 # A failure to read the local database is logged at most once in this interval.
 DNS_FAILURE_LOG_MS: Final = 60_000
 
@@ -186,10 +191,11 @@ DNS_UPSTREAM_LIGHT_BURST: Final = 50
 # Above this rate and burst size, the node process drops the workers' datagrams instead of answering SERVFAIL.
 DNS_UPSTREAM_DATAGRAMS_PER_S: float = 15_000
 DNS_UPSTREAM_DATAGRAMS_BURST: int = 4_000
-# Above this rate, measured over the window, the node process reads queries and responses only at intervals.
+# Above this rate, the node process reads queries and responses only at intervals.
 DNS_UPSTREAM_BATCH_PER_S: Final = 2_000
-DNS_UPSTREAM_BATCH_WINDOW_MS: Final = 50
 DNS_UPSTREAM_BATCH_MS: Final = 2
+# A worker that passes on queries at that rate pauses for this long after a small batch.
+DNS_UPSTREAM_PAUSE_US: Final = 1_000
 # The maximum number of responses from one list of resolvers that an iteration of the event loop handles.
 DNS_UPSTREAM_BATCH_RESPONSES: Final = 256
 # While this much kernel memory is queued for the node process, a worker limits each client to that rate.

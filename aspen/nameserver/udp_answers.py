@@ -134,6 +134,8 @@ class UdpAnswers:
         self.limiter = ResponseRateLimiter(rrl, processes)
         self.must_forward = False
         """True if the last query must be forwarded to the node process."""
+        self.upstream_count = 0
+        """The number of queries that were left for a resolver."""
         self._responses = ResponseTally()
         self._pending_rcodes = [0] * EXTENDED_RCODES
         """Reply counts by response code that have not been added to `_responses` yet."""
@@ -312,6 +314,7 @@ class UdpAnswers:
         is_behind = self._is_node_behind is not None and self._is_node_behind()
         prefix = client[:_CLIENT_PREFIX_BYTES]
         if self._upstream_limiter.admit(prefix, self._monotonic_s(), only_light=is_behind):
+            self.upstream_count += 1
             self.must_forward = True
             return None
         self.event_counts[WorkerMetric.UPSTREAM_LIMITED] += 1

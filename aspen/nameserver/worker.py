@@ -52,6 +52,7 @@ from aspen.nameserver.dht_fallback import ForwardingPacketSource
 from aspen.nameserver.forward import forward_to_node, is_node_behind
 from aspen.nameserver.members_file import read_nodes
 from aspen.nameserver.origin_keys import ReceivedKeys, signed_origins
+from aspen.nameserver.pacing import Pacer
 from aspen.nameserver.query_sampler import QuerySampler
 from aspen.nameserver.query_samples import WorkerChannel
 from aspen.nameserver.registry_reader import RegistryReader
@@ -180,6 +181,7 @@ class Worker:
         answers = self._answers
         shared_counters = self._status_page.words
         sampler = self._sampler
+        pacer = Pacer(len(self._sockets))
         filters_version = _NEVER_READ
         is_waiting_for_data = self._context.status.staleness is Staleness.NO_DATA
         self._counters.add(HEARTBEAT_COUNTER, 1)  # The first heartbeat signals that the worker is ready.
@@ -206,6 +208,8 @@ class Worker:
                 if now_s >= next_tick_s:
                     next_tick_s = now_s + _TICK_S
                     self._tick()
+                if pause_s := pacer.pause_s(len(sizes), answers.upstream_count, now_s):
+                    time.sleep(pause_s)
         finally:
             self._publish_counters()
             if self._store is not None:
