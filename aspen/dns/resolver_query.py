@@ -109,6 +109,9 @@ class Resolver:
         self.next_verification_s = 0.0
         """The monotonic time before which an error causes no further probe."""
 
+    def has_fault(self) -> bool:
+        return self.fault is not None
+
     def set_fault(self, fault: Outcome | None) -> None:
         if fault is self.fault:
             return

@@ -204,9 +204,9 @@ class Resolvers:
         Logging from here limits a flapping resolver to two log events in each probe interval.
         """
         log.warning("resolver_failed", resolver=resolver.text, reason=str(resolver.fault))
-        while resolver.fault is not None:
+        while resolver.has_fault():
             await asyncio.sleep(limits.DNS_UPSTREAM_PROBE_MS / 1_000)
-            if resolver.fault is not None:
+            if resolver.has_fault():
                 await self._probe(resolver)
         resolver.is_being_probed = False
         log.info("resolver_recovered", resolver=resolver.text)

@@ -378,6 +378,13 @@ def test_strangers_subnet_is_ignored(served, transport):
     assert echoed(reply) == []
 
 
+@pytest.mark.parametrize("transport", TRANSPORTS)
+def test_reply_without_edns_may_contain_the_options_code(served, transport):
+    """The header ends with a zero byte, and the first label's length is 8. The sampler reads the reply."""
+    query = dns.message.make_query(f"absent-8.{WWW}", "TXT")
+    assert served.ask(query, transport, STRANGER).rcode() == dns.rcode.NXDOMAIN
+
+
 def test_subnet_never_meets_a_cached_reply(served):
     """The option ends with two zero bytes, like a query without options."""
     query = query_for(WWW, subnet("11.0.0.0/24"))

@@ -26,6 +26,7 @@ from aspen.dns.wire.message import (
     OPT_VERSION_OFFSET,
     add_option,
     find_opt,
+    find_option,
     option,
     read_options,
 )
@@ -117,7 +118,9 @@ def echoed_subnet(reply: bytes) -> Subnet | None:
     if SUBNET_PATTERN not in reply:
         return None
     opt_start, opt_end, _ = find_opt(reply)
-    data = dict(read_options(reply[opt_start + OPT_FIXED_BYTES : opt_end])).get(SUBNET_OPTION)
+    if not opt_start:
+        return None
+    data = find_option(reply[opt_start + OPT_FIXED_BYTES : opt_end], SUBNET_OPTION)
     if data is None or len(data) < _FIXED.size:
         return None
     family, prefix_bits, _scope_bits = _FIXED.unpack_from(data)
