@@ -74,13 +74,15 @@ DNS_TCP_DEFERRED: Final = 16
 DNS_CACHE_BYTES: int = 28 * 1_048_576
 # A larger reply is not cached.
 DNS_CACHE_ENTRY_BYTES: Final = 16_384
-# A UDP worker reads the packets and keys behind its cached replies again after this time.
+# A UDP worker reads the packets behind its cached replies again after this time.
 DNS_CACHE_LIFE_MS: Final = 5_000
 # The size of the ring buffer that notifies workers of changed pkarr packets. If it overflows, the workers
 # read all packets again.
 DNS_CHANGE_RING_SIZE: Final = 4_096
 # The maximum number of zones and parent names that the reply cache remembers. A zone counts twice.
 DNS_ZONE_LOOKUPS: Final = 24_576
+# This many zones in one snapshot keep a cursor and the decoded records of their apex.
+DNS_REUSED_READERS: Final = 128
 # The maximum number of Client Subnet options whose views are remembered.
 DNS_CACHED_SUBNETS: Final = 4_096
 # A worker keeps the names of a variant in memory once it has had this many lookups for each of its records.
@@ -204,9 +206,10 @@ DNS_UPSTREAM_BACKLOG_BYTES: Final = 768 * 1_024
 # The maximum number of queries that wait for a resolver. One client can have at most half of them.
 DNS_UPSTREAM_WAITING: int = 2_048
 # A waiting query has a socket for each resolver that it has asked. If the process may open fewer than this
-# many files for each, `DNS_UPSTREAM_WAITING` and `FORWARD_RULES_WAITING` shrink, down to the minimum.
-DNS_UPSTREAM_FILES_PER_SLOT: Final = 16
+# many files for each, `DNS_UPSTREAM_WAITING` and `FORWARD_RULES_WAITING` shrink, down to their minimums.
+DNS_UPSTREAM_FILES_PER_SLOT: Final = 20
 DNS_UPSTREAM_WAITING_MIN: Final = 512
+FORWARD_RULES_WAITING_MIN: Final = 384
 # The maximum number of TCP connections to resolvers. This also limits how many large responses are parsed in
 # one iteration of the event loop.
 DNS_UPSTREAM_TCP_CONNECTIONS: Final = 32

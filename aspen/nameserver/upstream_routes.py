@@ -66,10 +66,12 @@ class UpstreamRoutes:
     """The routes to the servers of each rule, and to the general resolvers. Call `close` when done."""
 
     def __init__(self, general: Resolvers, file_limit: int) -> None:
-        affordable = max(limits.DNS_UPSTREAM_WAITING_MIN, file_limit // limits.DNS_UPSTREAM_FILES_PER_SLOT)
-        self._general = Route(general, _Slots(min(limits.DNS_UPSTREAM_WAITING, affordable)))
+        affordable = file_limit // limits.DNS_UPSTREAM_FILES_PER_SLOT
+        general_slots = min(limits.DNS_UPSTREAM_WAITING, max(limits.DNS_UPSTREAM_WAITING_MIN, affordable))
+        rule_slots = min(limits.FORWARD_RULES_WAITING, max(limits.FORWARD_RULES_WAITING_MIN, affordable))
+        self._general = Route(general, _Slots(general_slots))
         self._by_rule: dict[Rule, Route] = {}
-        self._rule_slots = _Slots(min(limits.FORWARD_RULES_WAITING, affordable))
+        self._rule_slots = _Slots(rule_slots)
         self._retired_shared_count = 0
 
     @property

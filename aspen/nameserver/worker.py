@@ -310,7 +310,7 @@ class Worker:
         self._answers.tick()
         self._ticks += 1
         if self._options.settings.packet_ttl_strict or self._ticks % _CACHE_LIFE_TICKS == 0:
-            self._answers.responder.changes.expire()  # Nobody reports changed keys, or packets that expire.
+            self._answers.responder.changes.expire()  # Nobody reports the packets that expire.
         if self._sampler is not None:
             self._samples.send_backlog()
         self._reload_members()

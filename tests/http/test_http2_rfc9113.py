@@ -7,11 +7,11 @@ import random
 
 import hpack
 import pytest
+from aiohttp import web
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 from structlog.testing import capture_logs
 
-from aspen.http.server.connection import SingleRequestConnection
 from aspen.limits import (
     HTTP2_HEADER_BLOCK_BYTES,
     HTTP2_IDLE_FRAMES,
@@ -152,7 +152,7 @@ async def test_long_response_headers_use_continuation(peer, monkeypatch):
 
 async def test_finished_request_is_freed_without_the_garbage_collector(peer):
     def count_requests() -> int:
-        return sum(type(each) is SingleRequestConnection for each in gc.get_objects())
+        return sum(type(each) is web.BaseRequest for each in gc.get_objects())
 
     gc.collect()
     gc.disable()

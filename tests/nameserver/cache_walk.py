@@ -357,7 +357,6 @@ class Edits:
         key = self._rng.choice((b"dns/a", b"dns/b", b"dns/a/b", b"dns/*"))
         value = b"%d" % self._site.index
         self._site.apply(KvDelete((key,)) if self._rng.random() < 0.3 else KvSet(((key, value),)))
-        self._site.worker.responder.changes.expire()  # A worker sees keys only after its periodic expiry.
 
     async def _change_members(self) -> None:
         self._site.set_members(*self._rng.sample(CLIENTS, self._rng.choice((0, 1, 1))))

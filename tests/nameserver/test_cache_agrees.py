@@ -54,8 +54,7 @@ async def test_commit_during_a_batch_does_not_mix_two_snapshots(tmp_path):
 FAULTS = {
     "old zone": ("dns.cache.dependencies.OnZone.holds", True),
     "old packet": ("dns.cache.dependencies.OnPacket.holds", True),
-    "old service": ("dns.cache.dependencies._OnRegistry.holds", True),
-    "old key": ("dns.cache.dependencies.OnKeys.holds", True),
+    "old service or key": ("dns.cache.dependencies._OnKeyValue.holds", True),
     "unnoticed child zone": ("state.zones.view_reader.ViewReader.layout_version", 0),
     "ignored ACL": ("dns.answer.validity.Validity.limit_to_clients", None),
     "expired signature": ("dns.answer.validity.Validity.expire_at", None),

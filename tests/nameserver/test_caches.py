@@ -2,7 +2,9 @@
 
 import asyncio
 import random
+import sys
 import threading
+import time
 from contextlib import closing
 
 import pytest
@@ -15,7 +17,6 @@ from aspen.limits import (
     DNS_ZONE_LOOKUPS,
 )
 from aspen.nameserver.udp_answers import WorkerMetric
-from aspen.state.kv.commands import KvSet
 from aspen.state.store.status_page import StatusPage
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneDelete, ZoneUpdate
 from tests.nameserver.counting_member import Member
@@ -27,6 +28,7 @@ from tests.support.dns.dns_servers import (
     Worker,
     largest_table_size,
     long_texts,
+    publication,
     queries_for,
     query_for,
 )
@@ -128,6 +130,17 @@ def test_remembered_parents_are_bounded():
         assert 0 < worker.remembered_names() <= DNS_ZONE_LOOKUPS + depth
 
 
+def test_uncached_queries_leave_nothing_in_the_snapshot():
+    member = Member(zones=1)
+    query = query_for("www.z0.example.", rdclass="ANY")
+    blocks = []
+    for _ in range(2):
+        for _ in range(1_000):
+            assert member.answers.reply_to(query, bytes(4))
+        blocks.append(sys.getallocatedblocks())
+    assert blocks[1] - blocks[0] < 1_000
+
+
 def test_cached_replies_expire(served):
     worker = Worker(served)
     query = query_for(IROH, "TXT")
@@ -139,23 +152,24 @@ def test_cached_replies_expire(served):
 
 
 async def test_worker_notices_a_change_that_nobody_reports(replica):
-    query = query_for("port.kv.aspen.local", "TXT")
-    async with replica.workers(kv_prefix="dns/") as (_, port):
+    query = query_for(IROH, "A")
+    async with replica.workers() as (_, port):
 
         async def has_answer():
             return bool((await exchange(port, query)).answer)
 
         assert not await has_answer()
-        OneMember(replica.store).apply(KvSet(((b"dns/port", b"80"),)))
+        member = OneMember(replica.store)
+        member.time_ms = time.time_ns() // 1_000_000
+        member.apply(publication("_iroh 30 A 192.0.2.1", timestamp_us=2))
         await eventually(has_answer, "the cached reply has expired")
 
 
 @pytest.mark.parametrize("origins", [("aspen.local",), ("aspen.local", "kv.aspen.local")])
-def test_cached_kv_lookups_expire(origins):
+def test_changed_keys_are_served_at_once(origins):
     store = Pairs()
     worker = Worker(Served(store=store, origins=origins, kv_prefix="dns/"))
     for store.pairs in ({}, {b"dns/port": b"1"}, {b"dns/port": b"2"}, {b"dns/*": b"3"}, {}):
-        worker.responder.changes.expire()
         worker.assert_matches_pipeline(query_for("port.kv.aspen.local.", "TXT"))
 
 

@@ -16,9 +16,9 @@ import dns.tsig
 import dns.update
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
+from structlog.testing import capture_logs
 
 from aspen.config import HttpsConfig
-from aspen.dns.resolvers import Resolvers
 from aspen.dns.wire.message import matches_query, parse_query
 from aspen.dns.wire.splice import (
     alias_targets,
@@ -30,7 +30,6 @@ from aspen.dns.wire.splice import (
     write_reply,
 )
 from aspen.errors import ConfigError, DnsWireError, NoLeader
-from aspen.nameserver.upstream_routes import UpstreamRoutes
 from tests.support.dns.dns_servers import (
     KEY_NAME,
     Pairs,
@@ -49,6 +48,7 @@ from tests.support.dns.forwarding import (
     forwarder,
     send_from_another_port,
     summary,
+    waiting_slots_per_client,
 )
 from tests.support.dns.packets import Z32
 from tests.support.e2e.ports import free_port
@@ -396,6 +396,18 @@ async def test_silent_resolver_is_asked_last_until_it_recovers(server, monkeypat
     assert len(server.first.queries) == 2
 
 
+async def test_resolver_that_recovers_between_probes_stays_monitored(server, monkeypatch):
+    set_limit(monkeypatch, "DNS_UPSTREAM_PROBE_MS", 500)
+    set_limit(monkeypatch, "DNS_UPSTREAM_NEXT_MS", 50)
+    server.first.is_silent = server.second.is_silent = True
+    with capture_logs() as logs:
+        asking = asyncio.create_task(server.ask("www.public."))
+        await eventually(lambda: server.second.held, "the first resolver has had its turn")
+        server.first.release()
+        assert summary(await asking) == PUBLIC
+        await eventually(lambda: any(entry["event"] == "resolver_recovered" for entry in logs))
+
+
 async def test_simultaneous_responses_count_once(server, monkeypatch):
     set_limit(monkeypatch, "DNS_UPSTREAM_NEXT_MS", 10)
     set_limit(monkeypatch, "DNS_UPSTREAM_TIMEOUT_MS", 60_000)
@@ -554,10 +566,9 @@ async def test_one_client_gets_half_of_the_waiting_slots(tmp_path, monkeypatch):
         assert await metric(server, "aspen_dns_upstream_queries_total", result="limited") == 1
 
 
-@pytest.mark.parametrize(("file_limit", "slots"), [(1_024, 256), (16_384, 512), (65_536, 1_024)])
+@pytest.mark.parametrize(("file_limit", "slots"), [(1_024, 256), (20_480, 512), (65_536, 1_024)])
 async def test_waiting_slots_depend_on_the_file_limit(file_limit, slots):
-    route = UpstreamRoutes(Resolvers([]), file_limit).route(None)
-    assert sum(route.take_slot(INSIDE) for _ in range(2_000)) == slots
+    assert waiting_slots_per_client(file_limit) == slots
 
 
 async def test_datagrams_far_above_the_limit_are_dropped(tmp_path, monkeypatch):
@@ -571,7 +582,7 @@ async def test_datagrams_far_above_the_limit_are_dropped(tmp_path, monkeypatch):
 
 
 async def test_answers_are_the_same_in_batches(tmp_path, monkeypatch):
-    set_limit(monkeypatch, "DNS_UPSTREAM_BATCH_WINDOW_MS", 0)
+    set_limit(monkeypatch, "DNS_BATCH_WINDOW_MS", 0)
     set_limit(monkeypatch, "DNS_UPSTREAM_BATCH_PER_S", 0)
     async with forwarder(tmp_path, workers=1) as server:
         await server.node.proposer.propose(publication("out 60 CNAME www.public."))

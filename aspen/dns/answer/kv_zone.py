@@ -10,6 +10,7 @@ A stored zone at or below `kv.<origin>` takes precedence.
 
 from __future__ import annotations
 
+from copy import copy
 from typing import Final, Protocol
 
 from aspen.dns.wire.message import NS, SOA, TXT
@@ -45,8 +46,13 @@ class KvSubtree:
         ]
         self.zone = MemoryZone(self.apex, records)
         """A zone for the subtree, which contains only copies of the origin's SOA and NS records."""
-        self._store = store
+        self.store = store
         self._prefix = prefix
+
+    def reading_from(self, store: KvSource) -> KvSubtree:
+        subtree = copy(self)
+        subtree.store = store
+        return subtree
 
     def apply_layer(self, zone: ZoneReader, owner: bytes, node: Node | None) -> Node | None:
         """Add the keys as a `Layer`. They replace any other records below `kv.<origin>`.
@@ -61,10 +67,10 @@ class KvSubtree:
         key = self._prefix + b"/".join(reversed(split_labels(relative + b"\x00")))
         if len(key) > KV_KEY_BYTES:
             return None
-        value = self._store.value(key)
+        value = self.store.value(key)
         if value is None:
             # A prefix of other keys is an empty non-terminal.
-            return {} if self._store.any_under(key + b"/") else None
+            return {} if self.store.any_under(key + b"/") else None
         if len(value) > DNS_KV_TEXT_BYTES:
             return {}
         return {TXT: RRset(DNS_KV_TTL_S, (character_strings(value),))}

@@ -722,7 +722,6 @@ class _Resolver:
             validity.add_apex(source.origin.name)
         else:
             validity.add_apex(source.apex)
-            validity.reads_keys |= source.reads_kv_store and not source.lists_services
             if self._qtype == DS and canonical == source.apex:  # A new parent zone would answer instead.
                 validity.add_apex(ROOT)
 

@@ -357,7 +357,7 @@ def _resolve_and_write(
             return _empty_reply(request, Rcode.SERVFAIL, _EDE_BEHIND)
         withholding.trim_additional()
         validity.limit_to_name()
-        validity.reads_keys = True
+        validity.reads_settings = True
     options = _reply_options(query, context, resolution.rcode)
     if validity.reach is Reach.PACKETS and status.staleness is not Staleness.FRESH:
         validity.limit_to_name()  # The options depend on the response code.

@@ -42,8 +42,8 @@ class Validity:
         self.reach = Reach.NAME
         self.apexes: list[bytes] = []
         """The zones and pkarr origins that were read. The root stands for a name that is in none of them."""
-        self.reads_keys = False
-        """True if the reply depends on keys under `kv.<origin>`, or on settings such as an ALIAS."""
+        self.reads_settings = False
+        """True if the reply depends on the cluster's settings, such as its ALIAS records."""
         self.clients: Networks | None = None
         """The clients that the ACLs of all those zones admit, or None if there are no ACLs."""
         self.until_s = FOREVER_S

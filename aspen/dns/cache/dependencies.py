@@ -1,7 +1,7 @@
 """Decides whether the data behind a cached reply is still the same.
 
 A change doesn't search the cache. It only advances a logical clock, `Changes`. A *dependency* remembers the
-version of one zone, packet or service, and when it last compared that with the replica. It compares them
+version of one zone, packet, service or key, and when it last compared that with the replica. It does so
 again at its next use after something of its kind has changed. All replies from a zone share one dependency,
 so a change in another zone costs them a single read.
 """
@@ -9,15 +9,18 @@ so a change in another zone costs them a single read.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Callable, Iterable
+from typing import Final, TypeVar
 
 from aspen.dns.answer.cluster_records import PacketSource
+from aspen.dns.answer.kv_zone import KvSource
 from aspen.dns.answer.origin import Origin
 from aspen.dns.answer.service_names import Instances, Registry
 from aspen.dns.answer.views import ViewSource
 from aspen.dns.zones.zone import Zones
 from aspen.limits import DNS_CHANGE_RING_SIZE
+
+T = TypeVar("T")
 
 KEY_PREFIX_BYTES: Final = 8
 """A changed packet is reported by this many leading bytes of its public key."""
@@ -30,13 +33,13 @@ class Changes:
         self.now = 0
         self.zones_at = 0
         self.expired_at = 0
-        """The time at which all packets and keys last had to be read again."""
+        """The time at which all packets and settings last had to be read again."""
         self.any_packet_at = 0
         self._packets_at: dict[bytes, int] = {}
         """The packets that have changed since `expired_at`, by the prefix of their key."""
 
     def expire(self) -> None:
-        """Note that any packet, and any key of the key-value store, may have changed."""
+        """Note that any packet or setting may have changed."""
         self.now += 1
         self.expired_at = self.now
         self.any_packet_at = self.now
@@ -108,8 +111,8 @@ class OnZone(Dependency):
         return self._version is not None
 
 
-class OnKeys(Dependency):
-    """The key-value store and the settings. They have no version, so this holds until the next expiry."""
+class OnSettings(Dependency):
+    """The cluster's settings. They have no version, so this holds until the next expiry."""
 
     def __init__(self, now: int) -> None:
         self._read_at = now
@@ -136,26 +139,20 @@ class OnPacket(Dependency):
         return True
 
 
-class _OnRegistry(Dependency):
-    """The instances of one service or, if `service` is None, whether there is any service.
+class _OnKeyValue(Dependency):
+    """One read of the key-value store or its services. Changes aren't reported, so every batch repeats it."""
 
-    Changes aren't reported, but the registry has its own short-lived cache, so every batch asks it.
-    """
-
-    def __init__(self, registry: Registry, service: bytes | None, version: object, now: int) -> None:
-        self._registry = registry
-        self._service = service
-        self._version = version
+    def __init__(
+        self, read: Callable[..., object], arguments: tuple[bytes, ...], result: object, now: int
+    ) -> None:
+        self._read = read
+        self._arguments = arguments
+        self._version = _version_of(result)
         self._checked_at = now
-
-    def _read(self) -> object:
-        return (
-            self._registry.any() if self._service is None else self._registry.instances(self._service).version
-        )
 
     def holds(self, changes: Changes) -> bool:
         if self._checked_at < changes.now:
-            if self._read() != self._version:
+            if _version_of(self._read(*self._arguments)) != self._version:
                 return False
             self._checked_at = changes.now
         return True
@@ -164,8 +161,12 @@ class _OnRegistry(Dependency):
         return True
 
 
+def _version_of(result: object) -> object:
+    return result.version if isinstance(result, Instances) else hash(result)
+
+
 Reads = dict[object, Dependency]
-"""The packets and services that the pipeline has read for the current query, in the order of first use."""
+"""The packets, services and keys that the pipeline has read for the current query, in order."""
 
 
 class TrackedPackets:
@@ -182,24 +183,40 @@ class TrackedPackets:
         return block
 
 
-class TrackedRegistry:
-    """A `Registry` that adds each read to `reads`."""
-
-    def __init__(self, registry: Registry, reads: Reads, changes: Changes) -> None:
-        self._registry = registry
+class _TrackedKeyValue:
+    def __init__(self, reads: Reads, changes: Changes) -> None:
         self._reads = reads
         self._changes = changes
 
+    def _track(self, read: Callable[..., T], *arguments: bytes) -> T:
+        result = read(*arguments)
+        self._reads.setdefault((read, arguments), _OnKeyValue(read, arguments, result, self._changes.now))
+        return result
+
+
+class TrackedRegistry(_TrackedKeyValue):
+    """A `Registry` that adds each read to `reads`."""
+
+    def __init__(self, registry: Registry, reads: Reads, changes: Changes) -> None:
+        super().__init__(reads, changes)
+        self._registry = registry
+
     def instances(self, service: bytes) -> Instances:
-        instances = self._registry.instances(service)
-        self._add(service, instances.version)
-        return instances
+        return self._track(self._registry.instances, service)
 
     def any(self) -> bool:
-        has_any = self._registry.any()
-        self._add(None, has_any)
-        return has_any
+        return self._track(self._registry.any)
 
-    def _add(self, service: bytes | None, version: object) -> None:
-        dependency = _OnRegistry(self._registry, service, version, self._changes.now)
-        self._reads.setdefault((_OnRegistry, service), dependency)
+
+class TrackedKeys(_TrackedKeyValue):
+    """A `KvSource` that adds each read to `reads`."""
+
+    def __init__(self, store: KvSource, reads: Reads, changes: Changes) -> None:
+        super().__init__(reads, changes)
+        self._store = store
+
+    def value(self, key: bytes) -> bytes | None:
+        return self._track(self._store.value, key)
+
+    def any_under(self, prefix: bytes) -> bool:
+        return self._track(self._store.any_under, prefix)

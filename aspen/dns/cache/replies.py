@@ -34,7 +34,7 @@ from aspen.base.z32 import KEY_CHARS, decode_key
 from aspen.dns.answer.lookup import AnswerContext, find_in_packet
 from aspen.dns.answer.packet_answers import Outcome
 from aspen.dns.answer.validity import Reach, Validity
-from aspen.dns.cache.dependencies import Both, Changes, Dependency, OnKeys, OnPacket, Reads
+from aspen.dns.cache.dependencies import Both, Changes, Dependency, OnPacket, OnSettings, Reads
 from aspen.dns.cache.entries import READ_OVERHEAD_BYTES, Entries, Entry
 from aspen.dns.cache.frames import Frame, Nsec3Frame, cut_nsec3_frame, signed_zone
 from aspen.dns.cache.groups import Group, NameGroups
@@ -211,11 +211,11 @@ class ReplyCache:
         frame = _cut_frame(lookup, entry, reply, reach)
         if frame is not None:
             self._put(lookup.group_key, frame)
-        if validity.reads_keys:
-            entry.dependency = Both(entry.dependency, OnKeys(self._changes.now))
+        if validity.reads_settings:
+            entry.dependency = Both(entry.dependency, OnSettings(self._changes.now))
         for dependency in reads.values():
             entry.dependency = Both(entry.dependency, dependency)
-        entry.size += READ_OVERHEAD_BYTES * (len(reads) + len(validity.apexes) - 1 + validity.reads_keys)
+        entry.size += READ_OVERHEAD_BYTES * (len(reads) + len(validity.apexes) - 1 + validity.reads_settings)
         entry.turns = validity.turns
         self._put(key, entry, validity.turn)
 

@@ -2,7 +2,7 @@
 
 Each process has one `Responder`, which all of its transports share. They add their own framing, cookies and
 padding afterwards. The responder observes most changes by itself, at the start of each batch of queries.
-Only packets and keys have no cheap version, so it either reads them again or is told (see `Changes`).
+Only packets and settings have no cheap version, so it either reads them again or is told (see `Changes`).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.respond import DnsTransport, Reply, Request, answer, answer_request, size_limit
 from aspen.dns.answer.service_names import ServiceNames
 from aspen.dns.answer.views import NO_VIEWS
-from aspen.dns.cache.dependencies import Changes, Reads, TrackedPackets, TrackedRegistry
+from aspen.dns.cache.dependencies import Changes, Reads, TrackedKeys, TrackedPackets, TrackedRegistry
 from aspen.dns.cache.groups import Landmarks, NameGroups
 from aspen.dns.cache.replies import Lookup, ReplyCache
 from aspen.dns.wire.message import EXPIRE_OPTION, FLAG_RD, FLAGS_OFFSET, ID_BYTES, NSID_OPTION, Query
@@ -44,7 +44,7 @@ class Responder:
     """Call `answer` for each message of a batch, and then `end_batch`, without yielding in between."""
 
     def __init__(self, context: AnswerContext, *, is_notified: bool = False) -> None:
-        """Set `is_notified` if the caller reports packets and keys to `changes`.
+        """Set `is_notified` if the caller reports packets and settings to `changes`.
 
         Otherwise, each batch reads those that it needs. Without a view source in `context`, no zone may be
         created or deleted.
@@ -211,14 +211,23 @@ class Responder:
             self._forget_names()
         groups = self._groups.get(views)
         if groups is None:
-            context = self.context.seen_by(self.view_table.selections[views])
-            context = context._replace(packets=TrackedPackets(context.packets, self._reads, self.changes))
-            if context.services is not None:
-                registry = TrackedRegistry(context.services.registry, self._reads, self.changes)
-                context = context._replace(services=ServiceNames(registry))
+            context = self._tracked(self.context.seen_by(self.view_table.selections[views]))
             groups = NameGroups(context, self.context.view_source, self._landmarks, self.changes)
             self._groups[views] = groups
         return groups
+
+    def _tracked(self, context: AnswerContext) -> AnswerContext:
+        """Return a copy that notes in `_reads` which packets, services and keys the pipeline reads."""
+        reads = self._reads
+        changes = self.changes
+        packets = TrackedPackets(context.packets, reads, changes)
+        subtrees = [
+            each.reading_from(TrackedKeys(each.store, reads, changes)) for each in context.kv_subtrees
+        ]
+        services = context.services
+        if services is not None:
+            services = ServiceNames(TrackedRegistry(services.registry, reads, changes))
+        return context._replace(packets=packets, kv_subtrees=subtrees, services=services)
 
     def _run_pipeline(self, request: Request, lookup: Lookup) -> bytes:
         self._reads.clear()

@@ -212,8 +212,8 @@ def _attributed(operation: Operation, handler: Handler) -> Handler:
 
     A public handler names the actor itself if it writes. Reads of keys are spared the cost.
     """
-    reads_keys = operation.right in _KEY_PERMISSIONS and operation.method == "GET"
-    if operation.right is Permission.PUBLIC or reads_keys:
+    reads_settings = operation.right in _KEY_PERMISSIONS and operation.method == "GET"
+    if operation.right is Permission.PUBLIC or reads_settings:
         return handler
     channel = ChangeChannel.POWERDNS if operation.right is Permission.POWERDNS else ChangeChannel.HTTP
     channel_name = channel.value

@@ -102,8 +102,8 @@ class LmdbZone:
         self._nsec3_id = nsec3_half(self.signatures_id) if presigned is None else presigned.nsec3_id
         self._nsec3param = b"" if presigned is None else presigned.nsec3param
         self._chain_prefix = b""
-        self.keeps_apex = False
-        """Set this on a reader for many queries, each of which starts its search at the apex."""
+        self.is_reused = False
+        """Set this on a reader for many queries. It then keeps a cursor and the apex's records."""
         self._apex_node: Node | None = None
         self._cursor: Any = None
         self.variants = info.variants
@@ -135,7 +135,7 @@ class LmdbZone:
         relative = relative_to(owner, self.apex)
         if relative is None:
             return None
-        if relative or not self.keeps_apex:
+        if relative or not self.is_reused:
             return read_node(self._txn, self._rrsets, self._prefix, relative)
         if self._apex_node is None:
             self._apex_node = read_node(self._txn, self._rrsets, self._prefix, relative)
@@ -154,6 +154,8 @@ class LmdbZone:
 
     def _shared_cursor(self) -> Any:
         """Return a cursor for a single search. Opening one would take as long as the search itself."""
+        if not self.is_reused:
+            return self._txn.cursor(self._rrsets)
         if self._cursor is None:
             self._cursor = self._txn.cursor(self._rrsets)
         return self._cursor

@@ -12,6 +12,7 @@ from typing import Final
 from aspen.dns.answer.forward_rules import NO_RULES, RuleTable
 from aspen.dns.answer.views import NO_VIEWS, ViewNames, ViewTable
 from aspen.errors import invariant
+from aspen.limits import DNS_REUSED_READERS
 from aspen.state.store.environment import Txn, pairs_under
 from aspen.state.zones.catalog_apex import CATALOG_APEX
 from aspen.state.zones.catalog_copy import CatalogCopy
@@ -40,6 +41,8 @@ class ViewReader:
         self._txn: Txn | None = None
         self._readers: list[dict[bytes, LmdbZone]] = []
         """The caches of zone readers that refer to the transaction."""
+        self._readers_by_views: dict[ViewNames | None, dict[bytes, LmdbZone]] = {}
+        self.reader_count = 0
         self.catalog = b""
         """The apex of the catalog zone, if there is one."""
         self.zones_version: object = None
@@ -66,6 +69,7 @@ class ViewReader:
     def release(self) -> None:
         """End the transaction, by dropping all references to it."""
         self._txn = None
+        self.reader_count = 0
         while self._readers:
             self._readers.pop().clear()
 
@@ -76,7 +80,7 @@ class ViewReader:
         return self._rules
 
     def zones_in(self, views: ViewNames | None) -> ClientZones:
-        return ClientZones(self, views)
+        return ClientZones(self, views, self._readers_by_views.setdefault(views, {}))
 
     def transfer_view(self, client: bytes, key: bytes) -> str:
         """Return the view that a transfer or an update uses, or an empty string for the zone itself."""
@@ -113,6 +117,7 @@ class ViewReader:
         if is_new_store or settings != self._settings or rule_settings != self._rule_settings:
             stored = [(name.decode(), value) for name, value in settings]
             self._table = ViewTable(VIEW_DEFINITIONS.decode_all(stored))
+            self._readers_by_views.clear()
             self._settings = settings
             rules = [FORWARD_RULES.codec.decode(value) for _, value in rule_settings]
             self._rules = RuleTable([compile_rule(rule) for rule in rules])
@@ -128,11 +133,11 @@ class ViewReader:
 class ClientZones:
     """The zones as the clients of some views see them. It implements `aspen.dns.zones.zone.Zones`."""
 
-    def __init__(self, source: ViewReader, views: ViewNames | None) -> None:
+    def __init__(self, source: ViewReader, views: ViewNames | None, readers: dict[bytes, LmdbZone]) -> None:
         self._source = source
         self._zones = source.zones
         self._views = views
-        self._readers: dict[bytes, LmdbZone] = {}
+        self._readers = readers
         """The zone readers for the current transaction, keyed by apex."""
 
     def find(self, name: bytes) -> LmdbZone | None:
@@ -145,7 +150,8 @@ class ClientZones:
             zone = self._zones.get_in(self._source.transaction(), apex)
             if zone is None or not self.has(apex):
                 return None
-            zone.keeps_apex = True
+            self._source.reader_count += 1
+            zone.is_reused = self._source.reader_count <= DNS_REUSED_READERS
             zone = first_variant(zone, self._views or ())
             indexes = self._source.indexes
             if indexes is not None and isinstance(zone, VariantZone):

@@ -259,11 +259,11 @@ class Replica:
         return msgspec.json.encode(WorkerOptions(settings=DnsSettings(), **paths, **numbers)).decode()
 
     @asynccontextmanager
-    async def workers(self, host="127.0.0.1", count=1, rrl=None, kv_prefix=None, **options: Any):
+    async def workers(self, host="127.0.0.1", count=1, rrl=None, **options: Any):
         """Yield worker processes and their port. Queries queue on the socket until the workers have
         started."""
         sockets = bind_udp(host, 0, count)
-        settings = DnsSettings(rrl=RrlSettings(**rrl or {}), kv_prefix=kv_prefix)
+        settings = DnsSettings(rrl=RrlSettings(**rrl or {}))
         udp = UdpWorkers(self.data_dir, sockets, settings, self.page_path, **options)
         await udp.start()
         try:

@@ -14,7 +14,9 @@ import dns.rcode
 import dns.rdatatype
 import dns.zonefile
 
+from aspen.dns.resolvers import Resolvers
 from aspen.nameserver.sockets import bind_udp_and_tcp
+from aspen.nameserver.upstream_routes import UpstreamRoutes
 from aspen.node import Node
 from aspen.state.zones.commands import ZoneStatus
 from tests.support.dns.dns_zones import creation
@@ -172,3 +174,8 @@ def summary(reply: dns.message.Message) -> str:
 def send_from_another_port(datagram: bytes, address: Any) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         sock.sendto(datagram, address)
+
+
+def waiting_slots_per_client(file_limit: int) -> int:
+    route = UpstreamRoutes(Resolvers([]), file_limit).route(None)
+    return sum(route.take_slot(INSIDE) for _ in range(2_000))
