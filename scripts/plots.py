@@ -143,7 +143,7 @@ BARS: Final = {
     "relay_renewal_rps": "pkarr renewals over TLS",
     "storm_single_10x_goodput_rps": "PUTs in a reconnect storm",
     "relay_dns_qps": "DNS queries",
-    "dns_million_qps": "DNS queries",
+    "dns_million_qps": "DNS queries for pkarr names",
     "dns_nsec3_nxdomain_qps": "NSEC3 denials",
     "signing_50000_with_nsec3_s": "Signing a zone",
     "put_3node_rps": "Writes on three nodes",
