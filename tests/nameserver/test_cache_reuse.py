@@ -200,6 +200,17 @@ def test_full_cache_admits_a_name_that_repeats(monkeypatch):
     assert [worker.is_hit(query_for("new.moved.test")) for _ in range(3)] == [False, False, True]
 
 
+def test_full_cache_admits_a_frame_for_names_that_never_repeat(monkeypatch):
+    monkeypatch.setattr(limits, "DNS_CACHE_BYTES", 20_000)
+    worker = Worker(Served(zones=[zone_from_text("test.", "moved DNAME example.")]))
+    for query in numbered("r#.moved.test", 100):
+        worker.ask_wire(query)
+    *first, last = (query_for(f"{encode_key(bytes([number] * 32))}.aspen.local") for number in range(5))
+    for query in first:
+        worker.ask_wire(query)
+    assert worker.skips_pipeline(last)
+
+
 async def test_denied_client_causes_no_dht_lookup():
     governor = zone_from_text("aspen.local", "", query_acl=("10.0.0.0/8",), include_generated=True)
     packets = Served(IROH_AND_OTHERS).records.packets

@@ -203,14 +203,20 @@ class ReplyCache:
             key = lookup.gap_key
         elif group is not None and reach is group.reach and reach is not Reach.STORED:
             key = lookup.group_key
-        if not self.entries.admits(key):
+        admits_entry = self.entries.admits(key)
+        # A frame is admitted by its own key, because the names that need it may never repeat.
+        admits_frame = reach in (Reach.STORED, Reach.PACKETS, Reach.GAP) and self.entries.admits(
+            lookup.group_key
+        )
+        if not admits_entry and not admits_frame:
             return
         header = reply[ID_BYTES:HEADER_BYTES]
         sections = reply[lookup.query.question_end :]
         entry = Entry(header, sections, _on_zones(lookup, validity), validity.clients, validity.until_s)
-        frame = _cut_frame(lookup, entry, reply, reach)
-        if frame is not None:
+        if admits_frame and (frame := _cut_frame(lookup, entry, reply, reach)) is not None:
             self._put(lookup.group_key, frame)
+        if not admits_entry:
+            return
         if validity.reads_settings:
             entry.dependency = Both(entry.dependency, OnSettings(self._changes.now))
         for dependency in reads.values():
