@@ -152,7 +152,7 @@ DNS_UDP_BATCH: Final = 32
 DNS_UDP_BUSY_PER_S: Final = 50_000
 DNS_UDP_PAUSE_US: Final = 100
 # The period over which such rates are measured.
-DNS_BATCH_WINDOW_MS: Final = 50
+DNS_BATCH_WINDOW_MS: int = 50
 # A failure to read the local database is logged at most once in this interval.
 DNS_FAILURE_LOG_MS: Final = 60_000
 
@@ -194,7 +194,7 @@ DNS_UPSTREAM_LIGHT_BURST: Final = 50
 DNS_UPSTREAM_DATAGRAMS_PER_S: float = 15_000
 DNS_UPSTREAM_DATAGRAMS_BURST: int = 4_000
 # Above this rate, the node process reads queries and responses only at intervals.
-DNS_UPSTREAM_BATCH_PER_S: Final = 2_000
+DNS_UPSTREAM_BATCH_PER_S: int = 2_000
 DNS_UPSTREAM_BATCH_MS: Final = 2
 # A worker that passes on queries at that rate pauses for this long after a small batch.
 DNS_UPSTREAM_PAUSE_US: Final = 1_000
