@@ -17,7 +17,9 @@ from aspen.dns.cache.dependencies import Dependency
 _ENTRY_OVERHEAD_BYTES: Final = 368
 """The memory of an entry's objects and of its slots in the tables, measured on 64-bit CPython."""
 READ_OVERHEAD_BYTES: Final = 320
-"""The same for each further zone, packet, service or key that an entry depends on."""
+"""The same for each packet, service or key that an entry depends on."""
+ZONE_OVERHEAD_BYTES: Final = 128
+"""The same for each zone after the first."""
 _SAMPLES: Final = 5
 _STRIDE: Final = 1_000_003
 """A prime above the number of entries. Steps of this size visit all of them, but not in order of age."""

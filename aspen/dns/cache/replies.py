@@ -35,7 +35,7 @@ from aspen.dns.answer.lookup import AnswerContext, find_in_packet
 from aspen.dns.answer.packet_answers import Outcome
 from aspen.dns.answer.validity import Reach, Validity
 from aspen.dns.cache.dependencies import Both, Changes, Dependency, OnPacket, OnSettings, Reads
-from aspen.dns.cache.entries import READ_OVERHEAD_BYTES, Entries, Entry
+from aspen.dns.cache.entries import READ_OVERHEAD_BYTES, ZONE_OVERHEAD_BYTES, Entries, Entry
 from aspen.dns.cache.frames import Frame, Nsec3Frame, cut_nsec3_frame, signed_zone
 from aspen.dns.cache.groups import Group, NameGroups
 from aspen.dns.dnssec.nsec3 import hash_name
@@ -221,7 +221,8 @@ class ReplyCache:
             entry.dependency = Both(entry.dependency, OnSettings(self._changes.now))
         for dependency in reads.values():
             entry.dependency = Both(entry.dependency, dependency)
-        entry.size += READ_OVERHEAD_BYTES * (len(reads) + len(validity.apexes) - 1 + validity.reads_settings)
+        entry.size += READ_OVERHEAD_BYTES * (len(reads) + validity.reads_settings)
+        entry.size += ZONE_OVERHEAD_BYTES * (len(validity.apexes) - 1)
         entry.turns = validity.turns
         self._put(key, entry, validity.turn)
 
