@@ -17,6 +17,7 @@ from aspen.dns.answer.rotation import Rotation
 from aspen.dns.answer.settings import Staleness
 from aspen.dns.cache.responder import Outcome, Responder
 from aspen.dns.dnssec.online import OnlineSigning
+from aspen.dns.resolvers import Resolvers
 from aspen.dns.wire.cookies import (
     CLIENT_BYTES,
     COOKIE_OPTION,
@@ -41,6 +42,7 @@ from aspen.nameserver.origin_keys import OriginKeys
 from aspen.nameserver.registry_reader import RegistryReader
 from aspen.nameserver.udp_answers import UdpAnswers
 from aspen.nameserver.upstream import UpstreamAnswers
+from aspen.nameserver.upstream_routes import UpstreamRoutes
 from aspen.state.kv.reader import LmdbKvSource
 from aspen.state.packets.table import LmdbRecords, PacketClock, SnapshotRecords
 from aspen.state.zones.reader import LmdbZones, SharedSnapshotZones
@@ -209,7 +211,7 @@ class WorkerProcess(Process):
 def _connection(responder: Responder, padding: Padding) -> MessageAnswers:
     """The handlers for deferred queries only have to exist, because they are never called."""
     answers = MessageAnswers(responder, padding, defer=Mock())
-    answers.upstream = UpstreamAnswers.__new__(UpstreamAnswers)
+    answers.upstream = UpstreamAnswers(UpstreamRoutes(Resolvers([]), 1_024), responder.context, Mock())
     answers.cookies = lambda: COOKIES
     return answers
 
