@@ -9,15 +9,15 @@ from __future__ import annotations
 import os
 import sys
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from aspen.cli.cluster.health import joining_reason, peer_transport
 from aspen.cli.common import DEFAULT_ADDR, Nodes, print_table
 from aspen.cli.config import ConfigFile, load_node_config, validate_config
 from aspen.cli.doctor.passed_checks import PASSED_CHECKS
+from aspen.cli.doctor.peers import connection_findings, joining_findings
 from aspen.cli.failures import Exit
 from aspen.cli.findings import (
     MARKS,
@@ -42,10 +42,6 @@ if TYPE_CHECKING:
 
 _IDENTIFYING_SETTINGS: Final = frozenset({"data_dir", "node_id"})
 """If one of these is set, the configuration describes a specific node."""
-_JOINING_HINT: Final = (
-    "start the other nodes with the same cluster secret, and allow UDP to quic_port between them; "
-    "without multicast, list them in bootstrap_nodes"
-)
 _HEALTHY: Final = "is healthy"
 """The message of every passed health check in JSON and in a pipe, where scripts may match it."""
 
@@ -215,8 +211,8 @@ async def _check_node(
             except ClientError as error:
                 finding = problem("node", f"{addr} is not an Aspen node: {error}", "correct --addr")
                 return False, None, [finding]
-            if reason := joining_reason(health):
-                findings.append(problem("joining", f"{addr}: {reason}", _JOINING_HINT))
+            if joining := joining_findings(addr, health):
+                findings += joining
                 is_running = True
                 continue
             status, running_findings = await _check_running_node(client, health)
@@ -330,56 +326,6 @@ _HEALTH_HINTS: Final = {
 }
 _MEMBER_CHECKS: Final = frozenset({"membership", "members", "leader", "replica"})
 """Health checks that only a cluster member can pass."""
-_Advice = Mapping[str, tuple[str, str]]
-"""Maps the reason code of a rejected connection or announcement to an explanation and a hint."""
-_CONNECTION_ADVICE: Final[_Advice] = {
-    "wrong_cookie": (
-        "a peer has a different cluster secret",
-        "set the same secret on all nodes (`aspen config show --origin` shows where it comes from)",
-    ),
-    "wrong_key": (
-        "the node at a peer's address has an unexpected identity key",
-        "correct `peers` or the address; if you changed a key, see docs/how-to/rotate-secrets.md",
-    ),
-    "node_id_claimed": (
-        "two nodes use the same node ID",
-        "give every node its own node_id, and never copy a data directory to a second node",
-    ),
-    "duplicate": (
-        "two processes use the same identity key",
-        "stop the clone (`duplicate_identity` in the log has its address), and join it as a new node",
-    ),
-    "foreign_cluster": (
-        "a node of another cluster has the same cluster secret",
-        "use a different secret for each cluster",
-    ),
-    "removed": (
-        "a removed node keeps connecting",
-        "stop it, or delete its data directory and add it as a new member",
-    ),
-    "version": (
-        "a peer uses a different protocol version",
-        "if this persists, run the same version of Aspen on all nodes",
-    ),
-    "not_admitted": (
-        "a node that is not a member tried to connect",
-        "add it with `aspen cluster add-learner`",
-    ),
-    "too_many": (
-        "the connection limit was exceeded",
-        "check the node's log to see which nodes are connecting",
-    ),
-}
-_SEVERE_CODES: Final = ("wrong_cookie", "node_id_claimed")
-"""Reason codes that are reported as problems rather than warnings. `wrong_key` is only a warning, because it
-also occurs briefly after a node has rotated its key."""
-_GOSSIP_ADVICE: Final[_Advice] = {
-    "stale": ("announcements were too old: a clock is behind", "enable NTP on all nodes"),
-    "future": ("announcements were dated in the future: a clock is ahead", "enable NTP on all nodes"),
-    "topic": ("announcements arrived from another cluster", "use a different secret for each cluster"),
-    "node_id": ("two keys announced the same node ID", "give every node its own node_id"),
-    "signature": ("announcements had invalid signatures", "find out which peer forwards them"),
-}
 
 
 def node_findings(
@@ -401,13 +347,7 @@ def node_findings(
         yield from health_findings({**health, "checks": local_checks})
         return
     yield from health_findings(health)
-    yield from peer_findings(status, peers)
-    yield from rejection_findings(
-        "refused", status.get("refusals", {}), status.get("recent_refusals"), _CONNECTION_ADVICE
-    )
-    yield from rejection_findings(
-        "gossip", peers.get("refused", {}), peers.get("recent_refusals"), _GOSSIP_ADVICE
-    )
+    yield from connection_findings(status, peers)
 
 
 def health_findings(health: responses.HealthResponse) -> Iterator[DoctorFinding]:
@@ -445,71 +385,3 @@ def _health_hint(name: str, reason: str, health: responses.HealthResponse) -> st
     if name == "replica" and "disk" in unhealthy:
         return "fix the problem under `disk` first; the node then catches up by itself"
     return usual_hint
-
-
-def peer_findings(status: responses.ClusterStatus, peers: responses.PeersStatus) -> Iterator[DoctorFinding]:
-    """Check that the node can reach every other member."""
-    peers_by_id = {peer["endpoint_id"]: peer for peer in peers.get("peers", ())}
-    other_members = [m for m in status.get("members", ()) if m["endpoint_id"] != status.get("endpoint_id")]
-    for member in other_members:
-        peer = peers_by_id.get(member["endpoint_id"])
-        name = f"node {member['node_id']}"
-        if peer is not None and peer["path"] != "none":
-            rtts = [connection["rtt_ms"] for connection in peer["connections"]]
-            rtt = f", {min(rtts):.1f} ms" if rtts else ""
-            yield ok("peers", f"{name} is reachable: {peer['path']}, {peer_transport(peer)}{rtt}")
-            yield from _outdated_address_findings(member, peer)
-            continue
-        addresses = [entry["address"] for entry in peer["addresses"]] if peer else member["addresses"]
-        if addresses:
-            hint = "make sure that it is running and that firewalls allow UDP to quic_port in both directions"
-            yield problem("peers", f"{name} is unreachable at {', '.join(addresses)}", hint)
-        else:
-            yield problem("peers", f"{name}: no address is known", "add one to `peers`, or use a ticket")
-    if other_members and not peers.get("neighbours"):
-        hint = "check iroh.enable_gossip, and `peers` above"
-        yield warning("gossip", "this node has no gossip neighbours", hint)
-    elif other_members:
-        yield ok("gossip", f"{peers['neighbours']} neighbours")
-
-
-def _outdated_address_findings(
-    member: responses.MemberStatus, peer: responses.PeerStatus
-) -> Iterator[DoctorFinding]:
-    """Warn if a connected member uses none of the IP addresses that the membership lists for it."""
-    from aspen.config import is_address, parse_address
-
-    def hosts(addresses: Iterable[str]) -> set[str]:
-        return {parse_address("address", address)[0] for address in addresses}
-
-    listed = hosts(member["addresses"])
-    remotes = [connection.get("address", "") for connection in peer["connections"]]
-    connected = [remote for remote in remotes if remote and "://" not in remote]  # A NAT relay has a URL.
-    announced = [each["address"] for each in peer["addresses"] if "gossip" in each.get("sources", ())]
-    if not listed or not connected or not all(map(is_address, listed)):
-        return
-    if listed.isdisjoint(hosts([*connected, *announced])):
-        node_id = member["node_id"]
-        current = connected[0]
-        yield warning(
-            "peers",
-            f"node {node_id} is connected from {current}, but is listed at {', '.join(member['addresses'])}",
-            f"if it has moved, run `aspen cluster add-learner {node_id}@{member['endpoint_id']}@{current}`, "
-            "which changes only its address",
-        )
-
-
-def rejection_findings(
-    topic: str, counts: Mapping[str, int], recent_codes: Collection[str] | None, advice: _Advice
-) -> Iterator[DoctorFinding]:
-    """`recent_codes` is None for an older node, which doesn't say whether its rejections have ended."""
-    for code, count in sorted(counts.items()):
-        if not count or code not in advice:
-            continue
-        total = f"{code}, {count} times since startup"
-        if recent_codes is None or code in recent_codes:
-            meaning, hint = advice[code]
-            make_finding = problem if code in _SEVERE_CODES else warning
-            yield make_finding(topic, f"{meaning} ({total})", hint)
-        else:
-            yield ok(topic, f"none in the last minute ({total})")
