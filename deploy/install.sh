@@ -6,7 +6,7 @@
 #   PREFIX      installation prefix                                      [/usr/local]
 #   DESTDIR     staging directory, for building a package                [none]
 #   PYTHON      Python interpreter, version 3.11 or newer                [python3]
-#   EXTRAS      optional dependencies, separated by commas               [acme]
+#   EXTRAS      optional dependencies, separated by commas               [acme,notifications]
 #   WHEEL_FILE  a wheel of Aspen to install instead of building one      [none]
 #   BYTECODE    `no` if a package compiles the bytecode on installation  [yes]
 #   PIP_ARGS    extra arguments for pip, such as --no-index --find-links=… for an offline installation
@@ -24,7 +24,7 @@ source_dir="$(cd "$(dirname "$0")/.." && pwd)"
 prefix="${PREFIX:-/usr/local}"
 destdir="${DESTDIR:-}"
 python="${PYTHON:-python3}"
-extras="${EXTRAS-acme}"
+extras="${EXTRAS-acme,notifications}"
 home="$prefix/lib/aspen"
 share="$prefix/share/aspen"
 doc="$prefix/share/doc/aspen"

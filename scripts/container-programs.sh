@@ -48,7 +48,8 @@ if [[ ! wheels/.downloaded -nt ../../constraints.txt || ! wheels/.downloaded -nt
 import pathlib, tomllib
 file = tomllib.loads(pathlib.Path("../../pyproject.toml").read_text())
 project = file["project"]
-print(*file["build-system"]["requires"], *project["dependencies"], *project["optional-dependencies"]["acme"], sep="\n")
+extras = project["optional-dependencies"]
+print(*file["build-system"]["requires"], *project["dependencies"], *extras["acme"], *extras["notifications"], sep="\n")
 EOF
   rm -rf wheels
   ../../.venv/bin/pip download --quiet --dest wheels --python-version 3.11 --only-binary :all: \

@@ -23,7 +23,7 @@ echo "Building the wheel. The first build takes several minutes."
 PIP_CONSTRAINT=$PWD/constraints.txt PIP_BUILD_CONSTRAINT=$PWD/constraints.txt \
   "$folder/bin/pip" wheel --quiet --no-deps --wheel-dir "$build/wheel" .
 wheel=$(echo "$build"/wheel/*.whl)
-"$folder/bin/pip" install --quiet ${PINNED:+--constraint constraints.txt} "$wheel[acme]"
+"$folder/bin/pip" install --quiet ${PINNED:+--constraint constraints.txt} "$wheel[acme,notifications]"
 "$folder/bin/pip" freeze --all --exclude aspen-dns >"$build/wheel/newest.txt"
 names=$(sed 's/==.*//; s/[-_.]/[-_.]/g' "$build/wheel/newest.txt" | paste -sd '|')
 grep -viE "^($names)==" constraints.txt >"$build/wheel/tools.txt"

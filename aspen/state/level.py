@@ -34,7 +34,7 @@ from aspen.state.zones import commands as zones
 from aspen.state.zones.change import Wrapper, unwrap
 
 FIRST_LEVEL: Final = 1
-LEVEL: Final = 9
+LEVEL: Final = 10
 """The feature level of this version. Raise it when adding a new level to `LEVELS`."""
 LEVELS: Final[dict[type[Command], int]] = {
     zones.ZoneEdit: 2,
@@ -111,6 +111,8 @@ DELEGATION_LEVEL: Final = 9
 SUPPLIED_SECRETS_LEVEL: Final = 9
 """From this level on, users may supply token secrets. An older member would treat a request with such a token
 that has been revoked like one without a token."""
+NOTIFICATIONS_LEVEL: Final = 10
+"""From this level on, there may be destinations for notifications. An older leader would send nothing."""
 AUDIT_LEVEL: Final = LEVELS[Audited]
 """From this level on, changes are recorded in the audit log."""
 SIGNING_ALGORITHM_LEVELS: Final = {10: 7, 14: 7}

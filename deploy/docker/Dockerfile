@@ -17,7 +17,7 @@ ENV ASPEN_BUILD_VERSION=$VERSION
 # `make release` names a wheel here, which it has already compiled.
 ARG PACKAGE=.
 RUN python -m venv /usr/local/lib/aspen \
-    && /usr/local/lib/aspen/bin/pip install "${PACKAGE}[acme]"
+    && /usr/local/lib/aspen/bin/pip install "${PACKAGE}[acme,notifications]"
 
 FROM python:3.11-slim-bookworm
 COPY --from=build /usr/local/lib/aspen /usr/local/lib/aspen

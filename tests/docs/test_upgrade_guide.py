@@ -181,7 +181,7 @@ def test_switch_to_the_debian_package_and_back(request, site):
 
 
 def test_table_of_versions_matches_the_releases():
-    rows = re.findall(r"^\| (\d+\.\d+\.\d+) \| (\d+) \| (\d+) \|", LEVELS_PAGE, re.MULTILINE)
+    rows = re.findall(r"^\| (\d+\.\d+\.\d+|Unreleased) \| (\d+) \| (\d+) \|", LEVELS_PAGE, re.MULTILINE)
     documented = {(name, int(level), int(schema)) for name, level, schema in rows}
     assert documented >= {(each.name, each.level, each.schema) for each in RELEASES if "." in each.name}
     assert max(level for _, level, _ in documented) == LEVEL

@@ -55,6 +55,6 @@ def test_dependencies_and_their_lowest_versions_are_pinned():
     extras = settings["project"]["optional-dependencies"]
     for requirement in needed + extras["test"] + settings["build-system"]["requires"]:
         assert re.match(r"[\w.-]+", requirement)[0].lower() in pinned("constraints.txt")
-    for requirement in needed + extras["acme"]:
+    for requirement in needed + extras["acme"] + extras["notifications"]:
         name, lowest = re.match(r"([a-z0-9-]+)>=([0-9.]+)", requirement).groups()
         assert f"{pinned('constraints-lowest.txt')[name]}.".startswith(f"{lowest}."), requirement
