@@ -257,7 +257,8 @@ OPTION_HINTS: Final = {
     },
     "node run": {
         "dev": "Use `aspen dev`.",
-        "bind|advertise|listen-peer-urls|initial-advertise-peer-urls": "Use --host and --quic-port.",
+        "bind|listen-peer-urls": "Use --host and --quic-port.",
+        "advertise|initial-advertise-peer-urls": "Use --advertise-addr HOST[:PORT].",
         "client|http-port|listen-client-urls|advertise-client-urls": "Use --http-addr HOST:PORT.",
         "bootstrap|initial-cluster": "Use --init, with --peers for the other members.",
         "bootstrap-expect": "Use --auto-cluster N.",

@@ -37,12 +37,14 @@ from aspen.config.client_addresses import (
 )
 from aspen.config.forwarding import forwarding_errors, forwarding_warnings
 from aspen.config.listen_addresses import (
+    MAX_NAME_CHARS,
     address_list_errors,
     advertised_address,
     distinct_hosts,
     host_list_errors,
     is_loopback_only,
     parse_addresses,
+    parse_advertised,
     split_entries,
 )
 from aspen.config.sso import SsoConfig, sso_errors
@@ -87,7 +89,7 @@ TIMINGS: Final = ("heartbeat_interval_ms", "election_timeout_min_ms", "election_
 _PROFILE_TIMINGS: Final = {Profile.DEFAULT: (500, 1_500, 3_000), Profile.LAN: (50, 150, 300)}
 
 
-class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
+class ClusterBootstrapConfig(msgspec.Struct, kw_only=True, dict=True):
     """The configuration of a node, as passed to `bootstrap_node`."""
 
     node_id: NodeId = 0
@@ -102,8 +104,9 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     `aspen-node` if the node is assigned its ID when it joins."""
     host: str = NOT_GIVEN
     """Address to listen on for DNS and QUIC. By default, DNS listens on 127.0.0.1, and QUIC listens on all
-    addresses. QUIC is safe to expose, because peers must authenticate with the cluster secret. If you give
-    several addresses, separated by commas, DNS listens on each, and QUIC on the first that isn't loopback."""
+    IPv4 addresses, and on IPv6 too if the machine or a configured peer has no IPv4. QUIC is safe to expose,
+    because peers must authenticate with the cluster secret. If you give several addresses, separated by
+    commas, DNS listens on each, and QUIC on the first that isn't loopback."""
     cluster_secret: str = ""
     """The shared secret with which nodes authenticate each other. It must be the same on every node and has
     no default."""
@@ -149,6 +152,9 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     """Address to listen on for QUIC, if different from `host`."""
     quic_port: sections.Port = DEFAULT_QUIC_PORT
     """UDP port for connections between nodes. 0 selects any free port."""
+    advertise_addr: str | None = None
+    """One or more addresses at which other nodes reach this one, as `host` or `host:port`. Set it if they
+    differ from the listener's, as behind 1:1 NAT. The port defaults to `quic_port`."""
     raft_tcp: bool = True
     """Replicate over TCP where possible, which uses less CPU time than QUIC. The node listens for TCP
     connections from members on the same port number as `quic_port`, if that port is free."""
@@ -217,6 +223,9 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
     cookie_file: str | None = None
     cookie_accepted: list[str] = []
 
+    # Without an annotation, this is an ordinary attribute instead of a field, and so not a setting.
+    _is_host_unset = False
+
     def __post_init__(self) -> None:
         for old, new in RENAMED_SETTINGS.items():
             setattr(self, new, _merge_renamed(old, getattr(self, old), getattr(self, new)))
@@ -224,6 +233,7 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
         self.control_backend = ControlBackend(self.control_backend)
         self.log_format = LogFormat(self.log_format)
         self.log_level = LogLevel(self.log_level)
+        self._is_host_unset = not (self.host or self.quic_host)
         if not self.quic_host:
             hosts = split_entries(str(self.host or ALL_ADDRESSES))  # `validate` reports a wrong type.
             self.quic_host, _port = advertised_address([(host, self.quic_port) for host in hosts])
@@ -350,6 +360,15 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
             for text in self.iroh.bootstrap_nodes
         )
 
+    @property
+    def has_default_quic_host(self) -> bool:
+        """Whether neither `host` nor `quic_host` was set, which leaves the address family to the node."""
+        return self._is_host_unset and self.quic_host == ALL_ADDRESSES
+
+    def advertised_addresses(self, default_port: int) -> tuple[Address, ...]:
+        """Return the entries of `advertise_addr`, if any. Raises `ConfigError` if one is invalid."""
+        return parse_advertised(self.advertise_addr, default_port) if self.advertise_addr else ()
+
     def validate(self) -> list[str]:
         """Check the configuration and return warnings. Raises `ConfigError` listing all invalid settings."""
         return check(self)
@@ -364,7 +383,9 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True):
             if new in changes:
                 # Change both names, because `__post_init__` rejects them if their values differ.
                 changes[old] = changes[new]
-        return msgspec.structs.replace(self, **changes)
+        copy = msgspec.structs.replace(self, **changes)
+        copy._is_host_unset = self._is_host_unset and changes.keys().isdisjoint({"host", "quic_host"})
+        return copy
 
 
 @cache
@@ -411,7 +432,6 @@ def _merge_aliases(setting: str, value: Any, default: Any, *alias_values: Any) -
 # Most messages start with the name of the setting, which `limit_per_setting` uses to group them.
 
 _MIN_TOKEN_CHARS: Final = 16
-_MAX_NAME_CHARS: Final = 253
 _MAX_LABEL_CHARS: Final = 63
 _BASE64URL: Final = re.compile(r"[A-Za-z0-9_-]+={0,2}")
 
@@ -566,6 +586,7 @@ def _listen_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
         yield from host_list_errors("dns_server.https_config.host", dns.https_config.host or "")
     if "," in config.quic_host:
         yield 'quic_host takes a single address: for both IPv4 and IPv6, use "::"'
+    yield from _errors_from("", config.advertised_addresses, DEFAULT_QUIC_PORT)
     yield from address_list_errors("http_addr", config.http_addr)
     if config.admin_addr is None:
         return
@@ -687,6 +708,9 @@ def _warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
 
 def _discovery_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
     iroh = config.iroh
+    advertises_ipv6 = any(":" in host for host, _port in config.advertised_addresses(DEFAULT_QUIC_PORT))
+    if advertises_ipv6 and is_address(config.quic_host) and ":" not in config.quic_host:
+        yield 'advertise_addr has an IPv6 address: set quic_host = "::", so that the node always listens on IPv6'
     if iroh.dns_discovery_url is not None and not iroh.enable_dns_discovery:
         yield "iroh.dns_discovery_url has no effect: iroh.enable_dns_discovery is off"
     if iroh.pkarr_relays and not (iroh.enable_pkarr and iroh.enable_pkarr_relay):
@@ -838,7 +862,7 @@ def _ignored_setting_warnings(
 
 def _is_domain_name(text: str) -> bool:
     labels = text.split(".") if text != "." else []
-    return len(text) <= _MAX_NAME_CHARS and all(_is_label(label) for label in labels)
+    return len(text) <= MAX_NAME_CHARS and all(_is_label(label) for label in labels)
 
 
 def _is_label(label: str) -> bool:

@@ -1,4 +1,4 @@
-"""The settings that name one or more addresses to listen on.
+"""The settings that name one or more addresses to listen on or to advertise.
 
 Each of them is a string, in which commas separate the addresses. A TOML file may use an array instead.
 """
@@ -7,18 +7,26 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from ipaddress import ip_address
 from itertools import combinations
 from typing import Final
 
 from aspen import limits
 from aspen.base.addresses import describe_overlap, includes_host
-from aspen.config.values import is_address, is_loopback, parse_address, short_repr
+from aspen.config.values import (
+    is_address,
+    is_loopback,
+    parse_address,
+    parse_host_and_optional_port,
+    short_repr,
+)
 from aspen.errors import ConfigError
 from aspen.identity import Address
 
 LISTEN_SETTINGS: Final = frozenset(
     {
         "host",
+        "advertise_addr",
         "http_addr",
         "admin_addr",
         "dns_server.host",
@@ -26,6 +34,7 @@ LISTEN_SETTINGS: Final = frozenset(
         "dns_server.https_config.host",
     }
 )
+MAX_NAME_CHARS: Final = 253
 HOST_NAME: Final = re.compile(r"([\w-]{1,63}\.)*(?!\d+\.?$)[\w-]{1,63}\.?", re.ASCII)
 """Matches a host name. Its last label must not be numeric (RFC 1123 §2.1), which excludes `192.0.2.444`."""
 
@@ -38,6 +47,30 @@ def split_entries(text: str) -> tuple[str, ...]:
 def parse_addresses(setting: str, text_untrusted: str) -> tuple[Address, ...]:
     """Parse a list of `host:port`. Raises `ConfigError`."""
     return tuple(parse_address(setting, entry) for entry in split_entries(text_untrusted))
+
+
+def parse_advertised(text_untrusted: str, default_port: int) -> tuple[Address, ...]:
+    """Parse `advertise_addr`. Raises `ConfigError`."""
+    entries = split_entries(text_untrusted)
+    if len(entries) > limits.ADDRESSES_PER_PEER:
+        raise ConfigError(
+            f"advertise_addr: at most {limits.ADDRESSES_PER_PEER} addresses are allowed, but got {len(entries)}"
+        )
+    addresses = [parse_host_and_optional_port("advertise_addr", entry, default_port) for entry in entries]
+    for host, _port in addresses:
+        if not _can_be_dialed(host):
+            raise ConfigError(
+                f"advertise_addr: {short_repr(host)} is not an address or a host name that other nodes can dial"
+            )
+    return tuple(dict.fromkeys(addresses))
+
+
+def _can_be_dialed(host: str) -> bool:
+    if not is_address(host):
+        return len(host) <= MAX_NAME_CHARS and HOST_NAME.fullmatch(host) is not None
+    address = ip_address(host)
+    needs_interface = address.version == 6 and address.is_link_local
+    return not (address.is_unspecified or address.is_multicast or needs_interface)
 
 
 def is_loopback_only(addresses: Iterable[Address]) -> bool:

@@ -58,9 +58,11 @@ def security_report(
 
 
 def _describe_peers(config: ClusterBootstrapConfig) -> str:
-    requirement = " (required by iroh.enable_pkarr)" if config.iroh.enable_pkarr else ""
+    notes = " (required by iroh.enable_pkarr)" if config.iroh.enable_pkarr else ""
     address = f"{config.quic_host}:{config.quic_port}"
-    return f"at {address}, authenticated by identity key and cluster secret, encrypted by QUIC{requirement}"
+    if config.has_default_quic_host:
+        notes += "; also on IPv6 if this machine or a peer has no IPv4"
+    return f"at {address}, authenticated by identity key and cluster secret, encrypted by QUIC{notes}"
 
 
 def _describe_cluster_secret(config: ClusterBootstrapConfig, describe_source: DescribeSource) -> str:

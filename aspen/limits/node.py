@@ -92,6 +92,9 @@ SERVICE_EXTEND_MS: Final = 5_000
 # Maximum total extension for a start or a stop.
 SERVICE_MAX_EXTENSION_MS: Final = 1_800_000
 # Maximum number of addresses in one setting, such as `host` or `http_addr`.
+PEER_FAMILY_LOOKUP_MS: Final = 1_000
+"""How long a starting node waits for its peers' host names to resolve, to learn whether it needs IPv6."""
+
 LISTEN_ADDRESSES: Final = 16
 # Maximum total extension while waiting for a listen address to be assigned to the machine.
 ADDRESS_MAX_EXTENSION_MS: Final = 120_000

@@ -3,6 +3,8 @@
 The membership may list an address that the node doesn't listen on for two reasons. The node may have moved,
 or an operator may have entered a host name or the public address of a NAT, which must stay. To tell these
 cases apart, the node keeps a file with the listed addresses at which it has listened. It replaces only those.
+
+A node with `advertise_addr` counts as listening at exactly those addresses, and adds any that aren't listed.
 """
 
 from __future__ import annotations
@@ -20,8 +22,9 @@ from aspen.base.files import read_bounded, replace_file
 from aspen.config import format_address, is_address
 from aspen.errors import ControlPlaneError
 from aspen.identity import Address
-from aspen.net.local_addresses import has_default_route, is_local_address, reachable_addresses
+from aspen.net.local_addresses import has_default_route, is_local_address
 from aspen.node.base import NodeBase
+from aspen.node.peer_addresses import published_addresses
 
 log = structlog.get_logger("aspen.node")
 
@@ -68,8 +71,8 @@ class OwnAddresses:
         member = node.consensus.roster.by_endpoint(node.identity.endpoint_id)
         if member is None or node.consensus.removed:
             return
-        if any(map(self._is_lost, member.addresses)):
-            if self._is_network_up():
+        if self._is_outdated(member.addresses):
+            if self._advertised or self._is_network_up():
                 await node.control.update_addresses(member.node_id, self._replace_lost)
                 log.info("member_address_updated", former=[*map(format_address, member.addresses)])
             return  # The change of the membership triggers the next check.
@@ -78,11 +81,18 @@ class OwnAddresses:
             await asyncio.to_thread(replace_file, self._file, msgspec.json.encode(own))
             self._recorded = own
 
+    @property
+    def _advertised(self) -> tuple[Address, ...]:
+        return self._node.config.advertised_addresses(self._node.quic_address[1])
+
+    def _is_outdated(self, listed: tuple[Address, ...]) -> bool:
+        return any(map(self._is_lost, listed)) or not set(self._advertised).issubset(listed)
+
     def _replace_lost(self, listed: tuple[Address, ...]) -> tuple[Address, ...]:
-        kept = tuple(address for address in listed if not self._is_lost(address))
-        if kept == listed:
+        if not self._is_outdated(listed):
             return listed
-        addresses = dict.fromkeys((*reachable_addresses(self._node.quic_address), *kept))
+        kept = [address for address in listed if not self._is_lost(address)]
+        addresses = dict.fromkeys((*published_addresses(self._node.config, self._node.quic_address), *kept))
         return tuple(addresses)[: limits.ADDRESSES_PER_PEER]
 
     def _is_network_up(self) -> bool:
@@ -102,6 +112,8 @@ class OwnAddresses:
         return address in self._recorded and not self._listens_at(address)
 
     def _listens_at(self, address: Address) -> bool:
+        if self._advertised:
+            return address in self._advertised
         host, port = address
         bound_host, bound_port = self._node.quic_address
         # With `quic_port = 0`, the port is different after every restart, which doesn't count as a move.

@@ -23,8 +23,8 @@ from aspen.errors import AspenError
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
-from aspen.net.local_addresses import reachable_addresses
 from aspen.node.base import NodeBase, Part
+from aspen.node.peer_addresses import published_addresses
 from aspen.pkarr.client import DhtSource, PkarrRelayClient, PkarrTarget, Publisher, Resolver
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import EndpointInfo, parse_address
@@ -286,7 +286,9 @@ class PkarrDiscovery(Part):
     def _records(self) -> Sequence[str]:
         iroh = self.node.config.iroh
         direct_addresses = (
-            reachable_addresses(self.node.quic_address) if iroh.include_pkarr_direct_addresses else ()
+            published_addresses(self.node.config, self.node.quic_address)
+            if iroh.include_pkarr_direct_addresses
+            else ()
         )
         return EndpointInfo(
             tuple(ip_addresses_only(direct_addresses)), tuple(dict.fromkeys(iroh.relays))

@@ -39,6 +39,27 @@ def test_quic_prefers_an_address_that_peers_can_reach(load, host, quic_host):
     assert load(host=host).quic_host == quic_host
 
 
+def test_every_source_takes_advertised_addresses(load):
+    for config in (
+        load('advertise_addr = ["203.0.113.1", "ns1.example:17300"]'),
+        load(environment={"ASPEN_ADVERTISE_ADDR": "203.0.113.1, ns1.example:17300"}),
+        load(advertise_addr="203.0.113.1,ns1.example:17300"),
+    ):
+        config.validate()
+        assert config.advertised_addresses(7301) == (("203.0.113.1", 7301), ("ns1.example", 17300))
+
+
+def test_advertising_ipv6_from_an_ipv4_listener_gets_a_warning(load):
+    assert "advertise_addr" in str(load(advertise_addr="2001:db8::1").validate())
+    assert "advertise_addr" not in str(load(advertise_addr="2001:db8::1", quic_host="::").validate())
+
+
+def test_an_explicit_wildcard_is_not_the_default(load):
+    assert load().replace(quic_port=1).has_default_quic_host
+    for config in (load(host="0.0.0.0"), load(quic_host="0.0.0.0"), load().replace(quic_host="0.0.0.0")):
+        assert not config.replace(quic_port=1).has_default_quic_host
+
+
 def test_https_binds_each_host_of_http_once(load):
     config = load(http_addr="127.0.0.1:81,[::1]:81,[::1]:82,0.0.0.0:82")
     config.validate()
@@ -62,6 +83,12 @@ def test_https_binds_each_host_of_http_once(load):
         ('dns_server.host = [""]', "one or more non-empty strings"),
         ("host = [1]", "one or more non-empty strings"),
         (f"host = {[f'192.0.2.{n}' for n in range(17)]}", "at most 16 addresses are allowed, but got 17"),
+        ('advertise_addr = "0.0.0.0"', "advertise_addr: '0.0.0.0' is not an address or a host name that"),
+        ('advertise_addr = "192.0.2.444"', "that other nodes can dial"),
+        ('advertise_addr = "fe80::1"', "that other nodes can dial"),
+        ('advertise_addr = "192.0.2.1:0"', "is not a host or host:port"),
+        ('advertise_addr = "http://192.0.2.1"', "is not a host or host:port"),
+        (f"advertise_addr = {[f'192.0.2.{n}' for n in range(17)]}", "at most 16 addresses"),
         ('quic_host = "192.0.2.1,::1"', "quic_host takes a single address"),
         ('admin_addr = ["127.0.0.1:81", "[2001:db8::1]:81"]', "admin_addr [2001:db8::1]:81 is not loopback"),
         (

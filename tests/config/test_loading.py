@@ -418,7 +418,7 @@ def test_authentication_cannot_be_disabled():
         (f'http_addr = "0.0.0.0:8080"\nadmin_token = "{TOKEN}"', {}, "admin", "all clients of 0.0.0.0:8080, with the token; over plain HTTP others can read the token"),
         ('http_addr = "0.0.0.0:8080"', {"ASPEN_ADMIN_ADDR": ""}, "admin", "not served: http_addr is open to the network, and there is no admin_token"),
         ('http_addr = "0.0.0.0:8080"\nadmin_addr = "127.0.0.1:8081"', {}, "admin", "this machine at 127.0.0.1:8081, without a token: root, the node's user, members of sudo and wheel"),
-        ("[iroh]\nenable_pkarr = true", {}, "peers", "at 0.0.0.0:7300, authenticated by identity key and cluster secret, encrypted by QUIC (required by iroh.enable_pkarr)"),
+        ("[iroh]\nenable_pkarr = true", {}, "peers", "at 0.0.0.0:7300, authenticated by identity key and cluster secret, encrypted by QUIC (required by iroh.enable_pkarr); also on IPv6 if this machine or a peer has no IPv4"),
         ("[iroh]\nenable_mdns = false\nenable_gossip = false", {}, "announced", "nowhere"),
         ("[dns_server]\nenable = false", {}, "dns", "off"),
         (f'admin_token = "{TOKEN}"\n[dns_server.https_config]\nhost = "::"', {}, "admin", "all clients of [::]:8443 (HTTPS) and this machine at 127.0.0.1:8080, with the token"),

@@ -16,7 +16,7 @@ import socket
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import structlog
 
@@ -27,6 +27,11 @@ from aspen.config import ClusterBootstrapConfig, is_address, is_loopback
 from aspen.config.listen_addresses import HOST_NAME, split_entries
 
 log = structlog.get_logger("aspen.cli")
+
+FLOATING_ADDRESS_HINT: Final = (
+    "if the address floats between machines, listen on a wildcard address (0.0.0.0 or ::) instead, "
+    "or set the sysctl net.ipv4.ip_nonlocal_bind=1 (net.ipv6.ip_nonlocal_bind=1 for IPv6)"
+)
 
 
 class ListenHost(NamedTuple):
@@ -112,7 +117,12 @@ async def wait_for_addresses(
     next_log_s = started_s
     while missing := await asyncio.to_thread(missing_addresses, hosts):
         if missing != last_logged or time.monotonic() >= next_log_s:
-            log.warning("waiting_for_address", reason=missing, local_addresses=_local_addresses())
+            log.warning(
+                "waiting_for_address",
+                reason=missing,
+                local_addresses=_local_addresses(),
+                hint=FLOATING_ADDRESS_HINT,
+            )
             last_logged = missing
             next_log_s = time.monotonic() + limits.ADDRESS_LOG_MS / 1_000
         if show_status is not None:

@@ -89,6 +89,10 @@ def run(
         option("FILE", "File containing the admin token. Tokens on further lines are also accepted."),
     ] = None,
     quic_port: Annotated[int | None, option(help="UDP port for connections between nodes. [7300]")] = None,
+    advertise_addr: Annotated[
+        str | None,
+        option("HOST[:PORT]", "Address at which other nodes reach this one. Use commas for several."),
+    ] = None,
     peers: Annotated[
         list[str] | None,
         option("ID@ENDPOINT[@HOST:PORT]", "Another member. Repeat the option or use commas for several."),
@@ -444,6 +448,7 @@ def _announce_start(node: Node, config: ClusterBootstrapConfig, show_joining: bo
     log = structlog.get_logger("aspen.cli")
     dns = _format_listener(node.dns_address)
     http = _format_listener(node.http.address)
+    quic_host = node.quic_address[0] if config.has_default_quic_host else config.quic_host
     dns_addresses = [] if node.dns is None else node.dns.addresses
     log.info(
         "node_started",
@@ -454,7 +459,7 @@ def _announce_start(node: Node, config: ClusterBootstrapConfig, show_joining: bo
         dns_addresses=[format_address(address) for address in dns_addresses],
         http_addresses=[format_address(address) for address in node.http.addresses],
         https_addresses=[format_address(address) for address in node.http.https_addresses],
-        quic=f"{config.quic_host}:{node.quic_address[1]}",
+        quic=f"{quic_host}:{node.quic_address[1]}",
         data_dir=str(config.data_path),
     )
     if show_joining:
