@@ -33,6 +33,7 @@ from aspen.errors import AspenError, ClientError, ClientOutcomeUnknown, ClientUn
 if TYPE_CHECKING:
     from aspen.client import NodeClient
     from aspen.client.calls import KvCalls, NodeCalls
+    from aspen.client.idempotency import KeySequence
     from aspen.client.zones import NodeZones
 
 T = TypeVar("T")
@@ -129,37 +130,38 @@ class Nodes(Output):
         entries = [entry.strip() for text in addr or () for entry in text.split(",")]
         self.explicit_addrs = [entry for entry in entries if entry]
         """The addresses from --addr or ASPEN_ADDR. Empty if the default is used."""
-        self.addrs = self.explicit_addrs or [DEFAULT_ADDR]
+        self.listed_addrs = self.explicit_addrs or [DEFAULT_ADDR]
+
+    @cached_property
+    def addrs(self) -> list[str]:
+        """The addresses in the order in which to try them, starting with the first node that responds.
+
+        A request's own timeout is a poor way to notice a node that hangs. It can be many minutes, and it
+        leaves the outcome of a write unknown. A node that is only slow stays in the list as the last resort.
+        """
+        listed = self.listed_addrs
+        if len(listed) == 1:
+            return listed
+        first = next((index for index, addr in enumerate(listed) if _responds(addr)), 0)
+        return listed[first:] + listed[:first]
 
     @cached_property
     def token(self) -> str | None:
         """The token to send. It defaults to the admin token of the installed node, if that is the target."""
-        return self.explicit_token or Nodes.find_default_token(self.addrs)
+        return self.explicit_token or Nodes.find_default_token(self.listed_addrs)
 
-    def call(self, action: Callable[[NodeCalls], Awaitable[T]]) -> T:
+    def call(self, action: Callable[[NodeCalls], Awaitable[T]], *, repeatable: bool = False) -> T:
         """Run `action` with a blocking client for the first available node.
 
-        If a node is unavailable, the action is retried on the next node, unless the action has already sent
-        a write. The client blocks instead of suspending, so `action` runs without an event loop.
+        The client blocks instead of suspending, so `action` runs without an event loop. A `repeatable` action
+        can safely run twice without an idempotency key, so it moves on after any outage.
         """
         from aspen.client.plain import BlockingNodeClient, finish
 
-        return finish(
-            self._with_failover(lambda addr: nullcontext(BlockingNodeClient(addr, token=self.token)), action)
-        )
+        def open_client(addr: str) -> AbstractAsyncContextManager[NodeCalls]:
+            return nullcontext(BlockingNodeClient(addr, token=self.token))
 
-    def call_repeatable(self, action: Callable[[NodeCalls], Awaitable[T]]) -> T:
-        """Like `call`, for an action that can run twice without a key. It moves on after any outage."""
-        from aspen.client.plain import BlockingNodeClient, finish
-
-        failures: list[ClientError] = []
-        for addr in self.addrs:
-            try:
-                return finish(action(BlockingNodeClient(addr, token=self.token)))
-            except (ClientUnavailable, ClientOutcomeUnknown) as error:
-                failures.append(error)
-        unknown = [failure for failure in failures if isinstance(failure, ClientOutcomeUnknown)]
-        raise unknown[0] if unknown else _all_unavailable(failures)
+        return finish(self._with_failover(open_client, action, repeatable=repeatable))
 
     def call_zones(self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
         """Like `call`, but pass the zone API to `action`."""
@@ -220,17 +222,38 @@ class Nodes(Output):
         self,
         open_client: Callable[[str], AbstractAsyncContextManager[C]],
         action: Callable[[C], Awaitable[T]],
+        *,
+        repeatable: bool = False,
     ) -> T:
-        failures: list[ClientUnavailable] = []
+        """Rerun the action on the next node if it has sent no write, or one with a key and no known outcome.
+
+        The rerun must send the same request. So give each write an action of its own, and make the reads that
+        it depends on in an earlier one.
+        """
+        keys = self._write_keys()
+        answered = keys.answered
+        failures: list[ClientError] = []
         for addr in self.addrs:
             async with open_client(addr) as client:
                 try:
                     return await action(client)
-                except ClientUnavailable as error:
-                    if client.has_written:  # Rerunning the action could apply its write twice.
+                except ClientError as error:
+                    if repeatable:
+                        moves_on = isinstance(error, ClientUnavailable | ClientOutcomeUnknown)
+                    else:
+                        moves_on = keys.answered == answered and _may_rerun(error, client, keys)
+                    if not moves_on:
                         raise
+                    keys.rewind(error)
                     failures.append(error)
-        raise _all_unavailable(failures)
+            self.addrs = [*self.addrs[1:], addr]  # Later requests shouldn't wait for this node again.
+        raise keys.unresolved or _all_unavailable(failures)
+
+    def _write_keys(self) -> KeySequence:
+        """Return the idempotency keys of the command's writes. Here, no write takes one."""
+        from aspen.client.idempotency import KeySequence
+
+        return KeySequence(None)
 
 
 class FailoverNodes(Nodes):
@@ -260,35 +283,12 @@ class FailoverNodes(Nodes):
                 raise
             self.show({ALREADY_APPLIED: True}, error)
 
-    async def _with_failover(
-        self,
-        open_client: Callable[[str], AbstractAsyncContextManager[C]],
-        action: Callable[[C], Awaitable[T]],
-    ) -> T:
-        """Also rerun the action if its first write has a key and an unknown outcome.
-
-        The rerun must send the same request. So give each write an action of its own, and make the reads that
-        it depends on in an earlier one.
-        """
+    def _write_keys(self) -> KeySequence:
         from aspen.client.idempotency import current_keys
 
         keys = current_keys()
         assert keys is not None  # The command runs inside `scope`.
-        answered = keys.answered
-        failures: list[ClientError] = []
-        for addr in self.addrs:
-            async with open_client(addr) as client:
-                try:
-                    return await action(client)
-                except ClientError as error:
-                    has_key = isinstance(error, ClientOutcomeUnknown) and error.idempotency_key is not None
-                    is_unsent = isinstance(error, ClientUnavailable) and not client.has_written
-                    if keys.answered != answered or not (has_key or is_unsent or keys.unresolved):
-                        raise
-                    keys.rewind(error)
-                    failures.append(error)
-            self.addrs = [*self.addrs[1:], addr]  # Later requests shouldn't wait for this node again.
-        raise keys.unresolved or _all_unavailable(failures)
+        return keys
 
 
 class WritingNodes(FailoverNodes):
@@ -305,6 +305,27 @@ class WritingNodes(FailoverNodes):
     ) -> None:
         super().__init__(as_json, addr, token)
         self.idempotency_key = idempotency_key
+
+
+def _responds(addr: str) -> bool:
+    """Return True if a server answers promptly, with any status."""
+    from aspen.client.plain import BlockingNodeClient, finish
+    from aspen.limits import CLIENT_PROBE_MS
+    from aspen.operations.admin import HEALTHZ
+
+    client = BlockingNodeClient(addr, timeout_ms=CLIENT_PROBE_MS)
+    try:
+        finish(client.exchange("GET", client.base.path + HEALTHZ.path, None, None, None, None))
+    except ClientUnavailable:
+        return False
+    return True
+
+
+def _may_rerun(error: ClientError, client: NodeCalls, keys: KeySequence) -> bool:
+    """Return True if the action that raised `error` can't apply a write twice by running again."""
+    has_key = isinstance(error, ClientOutcomeUnknown) and error.idempotency_key is not None
+    is_unsent = isinstance(error, ClientUnavailable) and not client.has_written
+    return has_key or is_unsent or keys.unresolved is not None
 
 
 def _all_unavailable(failures: Sequence[ClientError]) -> ClientError:

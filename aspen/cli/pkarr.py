@@ -219,7 +219,7 @@ def _republish(remotes: RemoteOptions, nodes: Nodes, sign: SignPacket) -> str:
         if remotes.is_selected:
             _, problems = _send_to_remotes(remotes, sign)
         else:
-            nodes.call_repeatable(lambda client: publish_to_node(client, sign))
+            nodes.call(lambda client: publish_to_node(client, sign), repeatable=True)
     except (errors.ClientError, errors.NetworkError) as error:
         is_denied = isinstance(error, errors.ClientError) and error.code == "denied"
         return f"the relay refuses to publish: {error}" if is_denied else str(error)
@@ -388,7 +388,7 @@ def _publish_and_report(
             api_host = client.base.host or "127.0.0.1"
             return await publish_to_node(client, sign), api_host, await _dns_status(client)
 
-        packet, host, dns_status = nodes.call_repeatable(action)
+        packet, host, dns_status = nodes.call(action, repeatable=True)
         dig = _dig_command(packet.z32, parsed[0], host, dns_status)
         text = f"published; query any node for it:\n  {dig}"
     else:
@@ -396,7 +396,7 @@ def _publish_and_report(
 
         packet = sign(_NO_STORED_TIMESTAMP)
         out.write_bytes(packet.payload)
-        url = parse_url(nodes.addrs[0])
+        url = parse_url(nodes.listed_addrs[0])
         dig = _dig_command(packet.z32, parsed[0], url.host, dns_status=None)
         curl = f"curl -X PUT --data-binary @{out} {url}/pkarr/{packet.z32}"
         text = f"written to {out}; publish it with:\n  {curl}"
@@ -413,7 +413,7 @@ def delete(remotes: RemoteOptions, nodes: Nodes, key: KeyFile) -> None:
     if remotes.is_selected:
         publish_to_remotes(remotes, sign, nodes)
         return
-    packet = nodes.call_repeatable(lambda client: publish_to_node(client, sign))
+    packet = nodes.call(lambda client: publish_to_node(client, sign), repeatable=True)
     nodes.show({**_packet_json(packet), "deleted": True}, f"deleted all records of {packet.z32}")
 
 

@@ -178,7 +178,7 @@ class ClusterCalls(KvCalls):
 
 
 async def responsive_node(client: NodeCalls | ClusterCalls) -> NodeCalls:
-    """Return the node for a request that can't fail over, such as a stream."""
+    """Switch to a node that responds, and return it. A stream or a long job needs that before it starts."""
     if not isinstance(client, ClusterCalls):
         return client
     await client.call("GET", admin.HEALTHZ.path)

@@ -91,6 +91,10 @@ class NodeZones:
 
     async def _call(self, operation: Operation, *zone: str, **options: Any) -> Any:
         """Send an operation. `zone` is empty for operations that have no zone name in their path."""
+        if options.get("timeout_ms"):
+            await responsive_node(
+                self._client
+            )  # The timeout of a long job would notice a hung node too late.
         try:
             return await self._client.perform(operation, Json, *zone, **options)
         except ClientError as error:

@@ -8,6 +8,9 @@ from typing import Final
 CLIENT_CONNECT_MS: Final = 3_000
 CLIENT_REQUEST_MS: Final = 10_000
 
+# Of several nodes, a command tries last those that don't answer a probe within this time.
+CLIENT_PROBE_MS: Final = 2_000
+
 # A stream is considered broken after this long without data.
 CLIENT_IDLE_TIMEOUT_MS: Final = 30_000
 
