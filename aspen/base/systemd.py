@@ -19,6 +19,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, MutableMapping
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from aspen.errors import ConfigError
@@ -29,6 +30,18 @@ SOCKET_NAMES: Final = ("dns", "http", "admin", "https", "dot", "doq")
 _TCP_NAMES: Final = frozenset(SOCKET_NAMES) - {"doq"}
 _UDP_NAMES: Final = frozenset({"dns", "doq"})
 _US_PER_MS: Final = 1_000
+UNIT_DIRECTORIES: Final = (
+    "/etc/systemd/system",
+    "/run/systemd/system",
+    "/usr/local/lib/systemd/system",
+    "/usr/lib/systemd/system",
+)
+
+
+def unit_file(name: str) -> Path | None:
+    """Return the file that defines a unit, if it is installed. systemd uses the first that it finds."""
+    candidates = (Path(directory, name) for directory in UNIT_DIRECTORIES)
+    return next((file for file in candidates if os.path.isfile(file)), None)
 
 
 def passed_descriptors(environment: Mapping[str, str], pid: int) -> list[tuple[int, str]]:

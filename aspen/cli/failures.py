@@ -131,7 +131,7 @@ def _hint(error: AspenError) -> str:
     """Return advice on how to fix the error, or an empty string."""
     match error:
         case ClientError(code="unreachable"):
-            return "Start a node with `aspen dev`, or select another one with --addr or ASPEN_ADDR."
+            return f"{_how_to_start()}, or select another node with --addr or ASPEN_ADDR."
         case ClientError(code="limit_mismatch"):
             return "Pass the same -n everywhere. To change it, first let all holders and waiters finish."
         case ClientError(code="key_exists"):
@@ -179,6 +179,14 @@ def _hint(error: AspenError) -> str:
                 "yet. Repeat the command only if applying it twice does no harm."
             )
     return ""
+
+
+def _how_to_start() -> str:
+    from aspen.base.systemd import unit_file
+
+    if unit_file("aspen.service") is not None:
+        return "Check the node's service with `systemctl status aspen`"
+    return "Start a node with `aspen dev`"
 
 
 def _describe_current(entry: dict[str, Any] | None) -> str:

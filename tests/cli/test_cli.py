@@ -169,8 +169,16 @@ def test_unreachable_node_fails_over_to_the_next(fake_node, closed, monkeypatch)
             run(f"{line} {addresses}")
 
 
-def test_error_lists_all_unreachable_addresses(closed):
+def test_advice_for_a_stopped_node_names_its_unit_if_it_has_one(closed, tmp_path, monkeypatch):
+    monkeypatch.setattr("aspen.base.systemd.UNIT_DIRECTORIES", [tmp_path])
     assert "aspen dev" in run(f"kv put k v --addr {closed}", 4)
+    (tmp_path / "aspen.service").touch()
+    advice = run(f"health --addr {closed}", 4)
+    assert "systemctl status aspen" in advice
+    assert "aspen dev" not in advice
+
+
+def test_error_lists_all_unreachable_addresses(closed):
     with socket.socket() as second:
         second.bind(("127.0.0.1", 0))
         other = f"127.0.0.1:{second.getsockname()[1]}"

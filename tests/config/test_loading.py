@@ -458,7 +458,7 @@ def test_security_report_explains_negated_networks(acl, clients):
 
 def test_security_report_includes_enabled_socket_units(tmp_path, monkeypatch):
     units = shutil.copytree(Path(__file__).parents[2] / "deploy/systemd", tmp_path / "units")
-    monkeypatch.setattr("aspen.cli.node.installed._UNIT_DIRECTORIES", [units])
+    monkeypatch.setattr("aspen.base.systemd.UNIT_DIRECTORIES", [units])
     monkeypatch.setattr("aspen.cli.node.installed._query_systemctl", lambda _unit: {})
     config = tmp_path / "node.toml"
     config.write_text('host = "127.0.0.1"\n[dns_server.https_config]\ndot_port = 8853\n')

@@ -15,6 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from aspen.base import systemd
 from aspen.base.files import describe_os_error
 from aspen.cli.command import build_command
 from aspen.errors import AspenError
@@ -24,12 +25,6 @@ _SYSTEMCTL_TIMEOUT_S: Final = 10
 _PROPERTIES: Final = "ExecStart,Environment,EnvironmentFiles,User,WorkingDirectory,ActiveState,TriggeredBy"
 _LISTEN_ADDRESS: Final = re.compile(r"(?:(?P<host>.+):)?(?P<port>[0-9]+)(?:%.+)?")
 """A port, with an optional address and interface (systemd.socket(5))."""
-_UNIT_DIRECTORIES: Final = (
-    "/etc/systemd/system",
-    "/run/systemd/system",
-    "/usr/local/lib/systemd/system",
-    "/usr/lib/systemd/system",
-)
 
 
 class Unit(NamedTuple):
@@ -83,7 +78,7 @@ def _socket_units(service: str) -> Iterator[dict[str, list[str]]]:
     requested = " ".join(_read_unit_files(service).get("Sockets", ())).split()
     triggers = " ".join(_query_systemctl(service).get("TriggeredBy", ())).split()
     active = [name for name in triggers if _query_systemctl(name).get("ActiveState") == ["active"]]
-    enabled = [link.name for each in _UNIT_DIRECTORIES for link in Path(each).glob("*.wants/*.socket")]
+    enabled = [link.name for each in systemd.UNIT_DIRECTORIES for link in Path(each).glob("*.wants/*.socket")]
     for name in dict.fromkeys([*requested, *active, *enabled]):
         with suppress(PermissionError):  # Another service's units may be private.
             properties = _read_unit_files(name)
@@ -161,12 +156,12 @@ def _read_unit_files(unit: str) -> dict[str, list[str]]:
     """Return the unit's properties from its files, for an image or container without a running systemd."""
     instance = Path(unit).stem.partition("@")[2]
     template = re.sub("@.*[.]", "@.", unit)  # `aspen@a.service` is defined by `aspen@.service`.
-    candidates = [Path(directory, template) for directory in _UNIT_DIRECTORIES]
-    files = [file for file in candidates if file.is_file()][:1]  # systemd uses the first file that it finds.
+    main_file = systemd.unit_file(template)
+    files = [] if main_file is None else [main_file]
     # Drop-in files apply in the order of their names. If two directories have a file of the same name, the
-    # directory that comes first in `_UNIT_DIRECTORIES` wins.
+    # directory that comes first in the list wins.
     drop_ins = {}
-    for directory in reversed(_UNIT_DIRECTORIES):
+    for directory in reversed(systemd.UNIT_DIRECTORIES):
         for file in Path(directory).glob(f"{template}.d/*.conf"):
             drop_ins[file.name] = file
     files += [drop_ins[name] for name in sorted(drop_ins)]
