@@ -473,7 +473,8 @@ class ZoneError(StatusError):
 
     `rule` is the machine-readable name of the violated rule. `record` is the offending record as it was
     submitted, and `line` is its line number in a zone file (0 if it didn't come from one). `mistakes` lists
-    all errors found in a zone file. `field` is the name of an invalid setting, or `data` for a record's data.
+    all errors found in a zone file. `field` is the name of an invalid setting, `data` for a record's data,
+    or `view` if it is a variant's view that doesn't exist.
     """
 
     NotFound: ClassVar[type[ZoneError]] = _subclass("no_such_zone", 404)
@@ -638,16 +639,18 @@ class ClientError(AspenError):
     """A request to a node failed.
 
     `status` is the HTTP status, or 0 if there was no response. `code` is the `error` field of the JSON
-    response. For a rejected zone file, `mistakes` lists its errors as JSON objects.
+    response. For a rejected zone file, `mistakes` lists its errors as JSON objects. `field` names the input
+    that is invalid or doesn't exist, if the node says which.
     """
 
     def __init__(
-        self, status: int, code: str, reason: str, *, mistakes: Sequence[dict[str, Any]] = ()
+        self, status: int, code: str, reason: str, *, mistakes: Sequence[dict[str, Any]] = (), field: str = ""
     ) -> None:
         super().__init__(reason)
         self.status = status
         self.code = code
         self.mistakes = mistakes
+        self.field = field
 
 
 class ClientNotFound(ClientError):

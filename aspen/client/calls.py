@@ -36,6 +36,9 @@ from aspen.limits import (
     ZONE_SEARCH_MS,
 )
 from aspen.operations import (
+    NO_SUCH_ROUTE,
+    UNKNOWN_PARAMETER,
+    UNKNOWN_PATH,
     Idempotency,
     Operation,
     admin,
@@ -97,9 +100,9 @@ _SUB_PATH: Final = re.compile(r"(/(?!\.\.?(/|$))([\w.~+@:=-]|%[0-9A-F]{2})+)*", 
 # The ends of URLs that people copy from the dashboard or from other clients. They belong to the node itself.
 _OWN_PATH: Final = re.compile(r"/(ui|v1|pkarr|dns-query)$")
 # The reasons with which a node answers 404 for a route that it lacks. It may take the path for a pkarr key.
-_UNKNOWN_ROUTE: Final = ("no such route", "unknown path", "there is nothing at this path")
+_UNKNOWN_ROUTE: Final = (NO_SUCH_ROUTE, UNKNOWN_PATH, "there is nothing at this path")
 # The reasons with which a node rejects a query parameter, a field or a field's value that it doesn't know.
-_UNKNOWN_INPUT: Final = r"(?:unknown parameter|unknown field|Invalid enum value) ['`]?([^'`\s]*)"
+_UNKNOWN_INPUT: Final = rf"(?:{UNKNOWN_PARAMETER}|unknown field|Invalid enum value) ['`]?([^'`\s]*)"
 # The error codes for operations that a node is too old for, by route. All others have the code `unsupported`.
 _TOO_OLD_CODES: Final = {
     **dict.fromkeys((bulk.PASTE.route, bulk.COPY.route, bulk.REPLACE_ADDRESS.route), "no_bulk_changes"),
@@ -168,6 +171,7 @@ class _ErrorBody(msgspec.Struct):
     revision: int = 0
     current: dict[str, Any] | None = None
     stored_timestamp_us: int = 0
+    field: str = ""
     mistakes: list[dict[str, Any]] = []
 
 
@@ -186,7 +190,7 @@ def response_error(status: int, body: bytes, is_write: bool, path: str = "") -> 
     code = details.error
     reason = details.reason or details.error
     if status == 404 and code in _NOT_FOUND_CODES:
-        return errors.ClientNotFound(status, code, reason)
+        return errors.ClientNotFound(status, code, reason, field=details.field)
     if code == "compare_failed":
         return errors.ClientCompareFailed(status, code, reason, current=details.current)
     if code == "older":
@@ -202,7 +206,7 @@ def response_error(status: int, body: bytes, is_write: bool, path: str = "") -> 
         # After an unrecognized server error, a write may or may not have been applied.
         error_class = errors.ClientOutcomeUnknown if is_write else errors.ClientUnavailable
         return error_class(status, code, reason)
-    return errors.ClientError(status, code, reason, mistakes=details.mistakes)
+    return errors.ClientError(status, code, reason, mistakes=details.mistakes, field=details.field)
 
 
 # --- older nodes ------------------------------------------------------------------------------

@@ -21,6 +21,7 @@ from aspen.dns.dnssec.records import RRSIG
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.zones.acl import OPEN_UPDATES
+from aspen.dns.zones.import_remark import ALIAS_DIFFERS, ANNOTATIONS_DIFFER
 from aspen.dns.zones.record_input import DEFAULT_SOA_TIMERS
 from aspen.dns.zones.zone import ZoneSettings, soa_timers
 from aspen.errors import AspenError, ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
@@ -305,9 +306,10 @@ class ZoneMover:
         result = await zones.import_zone(self._name, chunks, presigned=self._zone.presigned, **options)
         # The variants are imported later, so warnings about them are premature.
         remarks = (remark for remark in result.get("warnings", ()) if "zone" not in remark)
-        for warning in map(_format_remark, remarks):
+        for remark in remarks:
+            warning = _format_remark(remark)
             if warning not in self._report.problems:
-                self._report.add(Finding(_consequence_of(warning), warning))
+                self._report.add(Finding(_consequence_of(remark), warning))
 
     async def _update_signing(self) -> None:
         """Bring a zone that the cluster already signs up to date. Its keys are never replaced."""
@@ -497,11 +499,19 @@ def _is_copy(details: responses.ZoneDetails) -> bool:
     return bool(_primaries(details) or details.get("presigned"))
 
 
-def _consequence_of(warning: str) -> Consequence:
+def _consequence_of(warning: responses.ImportRemark) -> Consequence:
     """Classify a warning of an import. The comparison finds all other records that an import changes."""
-    if warning.startswith(("the ALIAS at ", "the zone keeps its ALIAS ")):
+    rule = warning.get("rule") or _rule_of_released_text(warning["reason"])
+    if rule == ALIAS_DIFFERS:
         return Consequence.DIFFERENT_ANSWERS
-    return Consequence.NOTE if "disabled records" in warning else Consequence.LINT
+    return Consequence.NOTE if rule == ANNOTATIONS_DIFFER else Consequence.LINT
+
+
+def _rule_of_released_text(reason: str) -> str:
+    """Nodes up to 0.4.0 send these warnings without a rule."""
+    if reason.startswith(("the ALIAS at ", "the zone keeps its ALIAS ")):
+        return ALIAS_DIFFERS
+    return ANNOTATIONS_DIFFER if "disabled records" in reason else ""
 
 
 def _format_remark(remark: Mapping[str, Any]) -> str:

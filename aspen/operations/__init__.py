@@ -26,6 +26,12 @@ EVENT_STREAM: Final = "text/event-stream"
 API_KEY: Final = "X-API-Key"
 """The name of the header in which PowerDNS clients send their token."""
 
+# Clients of all versions recognize a node that lacks a feature by these beginnings of an error's reason.
+# Unlike other messages, they are part of the protocol.
+NO_SUCH_ROUTE: Final = "no such route"
+UNKNOWN_PATH: Final = "unknown path"
+UNKNOWN_PARAMETER: Final = "unknown parameter"
+
 # JSON Schemas for bodies that aren't JSON.
 BINARY: Final = {"type": "string", "format": "binary"}
 TEXT: Final = {"type": "string"}

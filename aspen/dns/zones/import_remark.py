@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from aspen.errors import Message
+
+ALIAS_DIFFERS: Final = "alias-differs"
+"""The rule of a warning that the zone's ALIAS records end up different from the file's."""
+ANNOTATIONS_DIFFER: Final = "comments-differ"
+"""The rule of a warning that comments or disabled records were skipped, kept or removed."""
 
 
 class ImportRemark(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -20,7 +20,7 @@ from aspen.errors import HttpError
 from aspen.http.server.connection import Exchange, get_exchange
 from aspen.http.server.service import Request
 from aspen.limits import HTTP_BODY_BYTES_PER_S, HTTP_QUERY_PARAMETERS
-from aspen.operations import NUMBER_MAX, Parameter
+from aspen.operations import NUMBER_MAX, UNKNOWN_PARAMETER, Parameter
 from aspen.state.ports import Proposer
 
 Query = dict[str, Any]
@@ -87,7 +87,7 @@ def parse_query_string(
             if ignore_unknown:
                 continue
             known = ", ".join(sorted(parsers)) or "none"
-            raise bad_query(f"unknown parameter {name[:40]!r} (known: {known})")
+            raise bad_query(f"{UNKNOWN_PARAMETER} {name[:40]!r} (known: {known})")
         if name in parameters:
             raise bad_query(f"the parameter {name!r} is given twice")
         parameters[name] = unquote(raw_value.replace("+", " "))  # `+` is a space in forms

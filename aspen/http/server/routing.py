@@ -37,6 +37,7 @@ from aspen.http.server.sso import User
 from aspen.limits import RESPONSE_SMALL_BYTES
 from aspen.operations import (
     CONSISTENCY,
+    NO_SUCH_ROUTE,
     READ_BY_HANDLER,
     SIZED_BY_HANDLER,
     Body,
@@ -347,7 +348,7 @@ class Router:
         """Set this before adding routes that write."""
         self.answer_if_unchanged: AnswerIfUnchanged | None = None
         """Set this before adding routes that write."""
-        self.no_route_error: Callable[[], HttpError] = lambda: HttpError(404, "not_found", "no such route")
+        self.no_route_error: Callable[[], HttpError] = lambda: HttpError(404, "not_found", NO_SUCH_ROUTE)
         """Returns the error for a path that no route matches."""
         self._routes: dict[Operation, Route] = {}
         self._exact: dict[str, Resource] = {}

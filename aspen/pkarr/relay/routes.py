@@ -28,7 +28,7 @@ from aspen.http.server.put_fast_path import FastPut
 from aspen.http.server.request import freshness_headers, read_body
 from aspen.http.server.routing import Call, FastPutCallback, Handler, Router
 from aspen.http.server.service import Request
-from aspen.operations import pkarr
+from aspen.operations import UNKNOWN_PATH, pkarr
 from aspen.operations.pkarr import RELAY_PAYLOAD, SIGNED_PACKET
 from aspen.pkarr.core.krpc import InvalidItem
 from aspen.pkarr.core.packet import MESSAGE_START, SignedPacket, order, parse_key
@@ -265,7 +265,7 @@ def _at_root_path(handler: Handler) -> Handler:
 
     async def handle(call: Call, segment: str) -> object:
         if "/" in segment or (len(segment) < _KEY_LIKE_CHARS and call.request.method != "PUT"):
-            reason = f"unknown path (a pkarr key has {KEY_CHARS} characters)"
+            reason = f"{UNKNOWN_PATH} (a pkarr key has {KEY_CHARS} characters)"
             return problem(404, "not_found", reason)
         return await handler(call, segment)
 

@@ -9,7 +9,7 @@ from aspen.base.tasks import Pace
 from aspen.dns.wire.message import CNAME
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.dormant_marks import DormantMark
-from aspen.dns.zones.import_remark import ImportRemark
+from aspen.dns.zones.import_remark import ALIAS_DIFFERS, ImportRemark
 from aspen.dns.zones.record_input import RecordChange, read_alias
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone_file import ZoneFileRecord
@@ -45,9 +45,8 @@ async def imported_aliases(
             del edit.after[owner]
     if edit.after:
         names = ", ".join(map(name_to_text, sorted(edit.after)))
-        warnings.append(
-            ImportRemark(0, f"the zone keeps its ALIAS at {names}, which the import doesn't mention")
-        )
+        reason = f"the zone keeps its ALIAS at {names}, which the import doesn't mention"
+        warnings.append(ImportRemark(0, reason, ALIAS_DIFFERS))
     first_targets: dict[bytes, str] = {}
     async for [alias] in Pace().batches(aliases, 1):
         owner = name_from_text(alias.name).lower()
@@ -67,7 +66,7 @@ async def imported_aliases(
         except InputError as error:
             if exact:
                 raise
-            warnings.append(ImportRemark(0, f"the ALIAS at {alias.name} was skipped: {error}"))
+            warnings.append(ImportRemark(0, f"the ALIAS at {alias.name} was skipped: {error}", ALIAS_DIFFERS))
     edit.inherit_unchanged()
     warnings += _already_approved(edit, marks)
     if aliases and not exact:
@@ -83,6 +82,7 @@ def _already_approved(edit: AliasEdit, marks: Mapping[bytes, DormantMark]) -> It
                 mark.line,
                 f"the ALIAS at {name_to_text(owner)} is already active, so it may still publish private "
                 "addresses: delete it, and import the file again",
+                ALIAS_DIFFERS,
             )
 
 
@@ -97,7 +97,9 @@ def _skip_excess(zones: LmdbZones, edit: AliasEdit) -> list[ImportRemark]:
     warnings = []
     for owner in new[-excess:]:
         del edit.after[owner]
-        warnings.append(ImportRemark(0, f"the ALIAS at {name_to_text(owner)} was skipped: {error}"))
+        warnings.append(
+            ImportRemark(0, f"the ALIAS at {name_to_text(owner)} was skipped: {error}", ALIAS_DIFFERS)
+        )
     return warnings
 
 

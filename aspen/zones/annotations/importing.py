@@ -22,7 +22,7 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import Annotation, StoredComment, annotated_type, read_annotation, record_id
 from aspen.dns.zones.entry_checks import DNSSEC_TYPES, check_placement
 from aspen.dns.zones.import_checks import ImportValidator
-from aspen.dns.zones.import_remark import ImportRemark
+from aspen.dns.zones.import_remark import ANNOTATIONS_DIFFER, ImportRemark
 from aspen.dns.zones.record_input import RecordChange, read_change
 from aspen.dns.zones.rules import check_record
 from aspen.dns.zones.zone import Node
@@ -146,7 +146,7 @@ class ImportedAnnotations:
                 f"the comments or disabled records on {self._skipped_lines} lines were skipped: an RRset can "
                 f"have {limits.ANNOTATION_BYTES} bytes of them, and a zone {limits.ANNOTATION_ZONE_BYTES}"
             )
-            warnings.append(ImportRemark(self._first_skipped_line, reason))
+            warnings.append(ImportRemark(self._first_skipped_line, reason, ANNOTATIONS_DIFFER))
         with zones.reading(self._apex) as zone:
             if zone is not None:
                 warnings += await self._merge(zones, zone)
@@ -164,8 +164,11 @@ class ImportedAnnotations:
         except LevelTooLow:
             if self._is_explicit:
                 raise
-            reason = "comments and disabled records were skipped: import the file again once every member "
-            warnings.append(ImportRemark(0, reason + "has been upgraded to a version that supports them"))
+            reason = (
+                "comments and disabled records were skipped: import the file again once every member "
+                "has been upgraded to a version that supports them"
+            )
+            warnings.append(ImportRemark(0, reason, ANNOTATIONS_DIFFER))
         return warnings
 
     async def stage_comments(self, zones: LmdbZones) -> None:
@@ -218,7 +221,7 @@ class ImportedAnnotations:
             reasons.append(f"the zone keeps comments or disabled records that the file lacks, at {kept}")
         if lost.count:
             reasons.append(f"the import removes or replaces comments or disabled records at {lost}")
-        return [ImportRemark(0, reason) for reason in reasons]
+        return [ImportRemark(0, reason, ANNOTATIONS_DIFFER) for reason in reasons]
 
     def _inherit(self, new: Annotation, old: Annotation) -> None:
         # If the comments are the same, keep their order too, which an export doesn't preserve.

@@ -66,7 +66,7 @@ def require_view(zones: LmdbZones, apex: bytes, view: str) -> None:
     has_variant = info is not None and info.variant(view) is not None
     if view and not has_variant and not VIEW_DEFINITIONS.exists(LmdbSettings(zones.store), view):
         raise ZoneError.NotFound(
-            with_advice(f"there is no view {view}", f": create it with `aspen view set {view}`")
+            with_advice(f"there is no view {view}", f": create it with `aspen view set {view}`"), field="view"
         )
 
 

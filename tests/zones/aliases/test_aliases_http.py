@@ -82,6 +82,7 @@ async def test_alias_cannot_coexist_with_a_cname(zone_node):
     file = b"@ SOA ns1 h 1 2 3 4 5\n@ NS ns1\nns1 A 192.0.2.53\nb CNAME ns1\n"
     warnings = (await zone_node.send("POST", ZONE + "/import", file)).json["warnings"]
     assert "keeps its ALIAS at c.example.com., which" in str(warnings)
+    assert "'rule': 'alias-differs'" in str(warnings)
     assert await record_fields(zone_node, "b") == ["CNAME"]
     cname = named("c.example.com.", CNAME, "example.com.")
     await zone_node.propose(ZoneUpdate(APEX, (), (delete("c.example.com."), add(cname))))
