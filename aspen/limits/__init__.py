@@ -67,8 +67,8 @@ assert 2 * DISK_REPORT_MS < NET_MEMBER_TIMEOUT_MS
 assert REPLACE_POLL_MS < SNAPSHOT_DISK_FULL_MS
 assert NET_DIAL_MS + SNAPSHOT_SUPERSEDE_MS < SNAPSHOT_REQUEST_TIMEOUT_MS
 # A client must receive the node's timeout error before its own timeout expires.
-assert RAFT_PROPOSE_MS < CLIENT_REQUEST_MS
-# A write that has just begun must get its response before a stopping node closes the connection.
+assert max(RAFT_PROPOSE_MS, RAFT_READ_MS) + RAFT_EXTRA_WAIT_MS < CLIENT_REQUEST_MS
+# An ordinary write that has just begun must get its response before a stopping node closes the connection.
 assert RAFT_PROPOSE_MS < SHUTDOWN_MS
 assert SHUTDOWN_LEADER_TRANSFER_MS + SHUTDOWN_MS + 2 * TLS_CLOSE_MS + DNS_WORKER_STOP_MS < SHUTDOWN_FORCED_MS
 assert AUTOMATIC_IDEMPOTENCY_KEYS <= KV_REQUESTS // 2

@@ -110,6 +110,12 @@ ADDRESS_BOOK_PEERS: Final = 1_024
 
 # When this much is queued for one peer, further messages are dropped.
 NET_SEND_BACKLOG_BYTES: Final = 32 * 1_048_576
+# When more than this is unacknowledged, urgent frames such as heartbeats overtake it.
+NET_CONGESTED_BYTES: Final = 16_384
+# Only a frame of up to this size can overtake, because it must fit in one datagram.
+NET_URGENT_FRAME_BYTES: Final = 1_024
+# At most this many such datagrams wait for the congestion window. After that, the oldest is dropped.
+NET_URGENT_FRAMES: Final = 64
 # The receive window of a connection limits the data that has been received but not yet processed.
 NET_RECEIVE_WINDOW_BYTES: Final = 16 * 1_048_576
 # A connection may have this many open streams, in addition to the one that carries Raft frames.
@@ -149,6 +155,12 @@ NET_ACK_DELAY_MS: Final = 5
 NET_TCP_RECORD_BYTES: Final = 65_536
 # At most this much is read from a connection in one event loop iteration.
 NET_TCP_READ_BYTES: Final = 65_536
+# TCP gets at least this many round trips to recover from packet loss before a connection counts as broken.
+NET_TCP_RECOVERY_ROUND_TRIPS: Final = 16
+# When a connection breaks, at most this much is resent over QUIC. Raft resends the entries that are missing.
+NET_TCP_RESEND_BYTES: Final = 65_536
+# A stream that delivers nothing for this long is abandoned, so that its transfer can resume over QUIC.
+NET_TCP_STALL_MS: Final = 5_000
 # The backoff between TCP connection attempts doubles from the minimum to the maximum.
 NET_TCP_RETRY_MIN_MS: Final = 500
 NET_TCP_RETRY_MAX_MS: Final = 60_000

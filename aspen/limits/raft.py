@@ -61,6 +61,16 @@ RAFT_HELD_BYTES: int = 64 * 1_048_576
 # A write times out after this long. If it was already proposed by then, it may or may not be committed.
 RAFT_PROPOSE_MS: Final = 4_000
 
+# The time limits of writes and reads allow for an election timeout of up to this long. With a longer one,
+# they grow by twice the difference, because an election with a split vote takes two timeouts.
+RAFT_USUAL_ELECTION_MS: Final = 3_000
+
+# A write also gets the time that its command needs to cross a link of this speed.
+RAFT_SLOW_LINK_BYTES_PER_MS: Final = 50
+
+# Together, these two rules add at most this much, so that a node responds before its client gives up.
+RAFT_EXTRA_WAIT_MS: Final = 5_000
+
 # A write that has waited this long for a leader is proposed only if its client is still connected.
 RAFT_CLIENT_RECHECK_MS: Final = 100
 
@@ -242,4 +252,4 @@ assert SNAPSHOT_CHUNK_BYTES + KV_VALUE_BYTES + KV_KEY_BYTES < SNAPSHOT_FRAME_BYT
 assert KV_VALUE_BYTES + KV_KEY_BYTES < KV_COMMAND_BYTES < RAFT_ENTRY_BYTES
 assert ZONE_STAGE_BYTES < ZONE_UPDATE_BYTES < ZONE_STEP_BYTES < RAFT_ENTRY_BYTES
 assert RAFT_PROPOSAL_BATCH_BYTES + RAFT_ENTRY_BYTES < RAFT_FRAME_BYTES
-assert RAFT_PROPOSE_MS < 5_000  # Clients get a response within five seconds.
+assert RAFT_PROPOSE_MS < 5_000  # By default, a small write gets a response within five seconds.

@@ -23,7 +23,13 @@ from aspen.base.internal_errors import log_internal_error
 from aspen.base.z32 import encode_key
 from aspen.errors import HandshakeError
 from aspen.identity import EndpointId
-from aspen.limits import NET_CONNECTIONS, NET_DIAL_MS, NET_DUPLICATE_RETRY_MS, RAFT_FRAME_BYTES
+from aspen.limits import (
+    NET_CONNECTIONS,
+    NET_DIAL_MS,
+    NET_DUPLICATE_RETRY_MS,
+    NET_TCP_RESEND_BYTES,
+    RAFT_FRAME_BYTES,
+)
 from aspen.net.connection import NodeConnection
 from aspen.net.driver import State
 from aspen.net.handshake import REFUSAL_CODES, Admit, AuthenticatedPeer, Hello
@@ -60,6 +66,8 @@ class Service:
     may_repeat: Callable[[bytes], bool] = lambda frame: False
     """Returns True for a frame that is safe to deliver twice. When a TCP connection breaks, such frames are
     resent if they were not acknowledged."""
+    is_urgent: Callable[[bytes], bool] = lambda frame: False
+    """Returns True for a frame that should overtake the others on a congested link. It may then be lost."""
     needs_secret: bool = True
     """Whether peers must authenticate with the cluster secret in addition to their identity key."""
     on_frame: Callable[[AuthenticatedPeer, bytes], None] = _ignore
@@ -314,11 +322,11 @@ class Channel:
             stream.close()
 
     def on_tcp_lost(self, connection: NodeConnection, unacknowledged: bytes) -> None:
-        """Fall back to QUIC after a TCP failure. Resend the frames that are safe to repeat."""
-        frames = FrameReader(RAFT_FRAME_BYTES).feed(unacknowledged)
+        """Fall back to QUIC after a TCP failure. Resend the first frames, if they are safe to repeat."""
+        frames = FrameReader(RAFT_FRAME_BYTES).feed(unacknowledged[:NET_TCP_RESEND_BYTES])
         repeatable = [frame for frame in frames if self._service.may_repeat(frame)]
         if repeatable and connection.state is State.OPEN:
-            connection.send(repeatable)
+            connection.send(repeatable, self._service.is_urgent)
             self._driver.mark_dirty(connection)
         link = self._outbound_link(connection)
         if link is not None and link.connection is connection:
@@ -373,5 +381,5 @@ class Channel:
                 self._flush(link)
 
     def _flush(self, link: Link) -> None:
-        if (connection := link.flush()) is not None:
+        if (connection := link.flush(self._service.is_urgent)) is not None:
             self._driver.mark_dirty(connection)

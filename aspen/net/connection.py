@@ -7,6 +7,10 @@ Once the connection is open, the dialler sends frames on its first unidirectiona
 more bidirectional streams, which carry frames in both directions (`Streams`). Data on any other stream closes
 the connection.
 
+On a slow link, one large frame delays those behind it by seconds. During congestion, *urgent* frames
+such as heartbeats therefore take another path. If the backlog is on TCP, they use the idle QUIC stream. If it
+is on that stream, they travel as DATAGRAM frames (RFC 9221), provided that the peer's version accepts those.
+
 Some protocols admit peers that don't know the cluster secret. Such a peer may use only bidirectional streams,
 and its receive window stays small.
 """
@@ -48,6 +52,11 @@ class FrameSender(Protocol):
     @property
     def backlog_bytes(self) -> int: ...
 
+    def is_congested(self, added_bytes: int) -> bool: ...
+
+    def start(self) -> None:
+        """Begin to transmit. Until then, `send` only buffers its data."""
+
     def send(self, data: bytes) -> None: ...
 
     def close(self) -> None: ...
@@ -87,7 +96,13 @@ class NodeConnection(Connection):
         self.frames_received: list[bytes] = []
         self.streams = Streams(quic, lambda: mark_dirty(self))
         self.tcp: FrameSender | None = None
-        """The TCP connection that carries frames instead of QUIC, if any. `aspen.net.tcp` sets this."""
+        """The TCP connection that carries frames instead of QUIC, if any."""
+        self.has_stalled_tcp_stream = False
+        """Whether the next stream must use QUIC. `aspen.net.tcp` sets this."""
+        self._stream_bytes = 0
+        """The number of bytes written to `FRAME_STREAM`."""
+        self._tcp_starts_at: int | None = None
+        """If set, `tcp` starts to transmit once that many of those bytes have been acknowledged."""
         self._credentials = credentials
         timeout_ms = limits.NET_HANDSHAKE_MS if listener_id is None else limits.NET_DIAL_MS
         self._handshake_deadline = now + timeout_ms / 1000
@@ -111,14 +126,52 @@ class NodeConnection(Connection):
         """Whether the peer claims to belong to a different cluster."""
         return self._handshake is not None and self._handshake.is_other_cluster
 
-    def send(self, frames: list[bytes]) -> bool:
-        """Queue frames on an open outbound connection. Return True if they were queued for QUIC, not TCP."""
+    def send(self, frames: list[bytes], is_urgent: Callable[[bytes], bool]) -> bool:
+        """Queue frames on an open outbound connection. Return True if any were queued for QUIC, not TCP."""
+        in_order = frames
+        if self._is_congested(sum(map(len, frames))):
+            in_order = []
+            for frame in frames:
+                if len(frame) <= limits.NET_URGENT_FRAME_BYTES and is_urgent(frame):
+                    self._send_urgent(frame)
+                else:
+                    in_order.append(frame)
+        if self.tcp is None:
+            self._send_on_stream(in_order)
+            return True
+        if in_order:
+            self.tcp.send(encode_frames(in_order))
+        return len(in_order) < len(frames)
+
+    def _is_congested(self, added_bytes: int) -> bool:
+        if self.tcp is not None and self._tcp_starts_at is None:
+            return self.tcp.is_congested(added_bytes)
+        return self.backlog_bytes() + added_bytes > limits.NET_CONGESTED_BYTES
+
+    def _send_urgent(self, frame: bytes) -> None:
+        is_stream_congested = self.quic.unacknowledged_bytes(FRAME_STREAM) > limits.NET_CONGESTED_BYTES
+        if is_stream_congested and self.quic.peer_accepts_datagrams:
+            self.quic.send_datagram_frame(frame)
+        else:
+            self._send_on_stream([frame])
+
+    def _send_on_stream(self, frames: list[bytes]) -> None:
         data = encode_frames(frames)
-        if self.tcp is not None:
-            self.tcp.send(data)
-            return False
+        self._stream_bytes += len(data)
         self.quic.send_stream_data(FRAME_STREAM, data)
-        return True
+
+    def switch_to_tcp(self, tcp: FrameSender) -> None:
+        """Send further frames over TCP. To stay in order, they wait for those that QUIC still carries."""
+        self.tcp = tcp
+        self._tcp_starts_at = self._stream_bytes
+        self._start_tcp_if_due()
+
+    def _start_tcp_if_due(self) -> None:
+        if self.tcp is None or self._tcp_starts_at is None:
+            return
+        if self._stream_bytes - self.quic.unacknowledged_bytes(FRAME_STREAM) >= self._tcp_starts_at:
+            self._tcp_starts_at = None
+            self.tcp.start()
 
     def backlog_bytes(self) -> int:
         tcp_bytes = 0 if self.tcp is None else self.tcp.backlog_bytes
@@ -176,10 +229,15 @@ class NodeConnection(Connection):
         except HandshakeError as error:
             self.refuse(error.code, str(error))
         self.streams.after_events()
+        self._start_tcp_if_due()
 
     def _handle_event(self, event: events.QuicEvent, now: float) -> None:
         if isinstance(event, events.StreamDataReceived):
             self._handle_stream_data(event.stream_id, event.data, event.end_stream)
+        elif isinstance(event, events.DatagramFrameReceived):
+            if not self._accepts_frames:
+                raise HandshakeError("malformed", "an unexpected DATAGRAM frame")
+            self.frames_received.append(event.data)
         elif isinstance(event, events.HandshakeCompleted):
             self._start_handshake(event.alpn_protocol or "")
         elif isinstance(event, events.StreamReset | events.StopSendingReceived):
@@ -221,8 +279,11 @@ class NodeConnection(Connection):
     def _needs_secret(self) -> bool:
         return self._credentials[self.alpn].cluster_secrets is not None
 
+    @property
+    def _accepts_frames(self) -> bool:
+        return self.state is State.OPEN and not self.dialled and self._needs_secret
+
     def _handle_stream_data(self, stream_id: int, data_untrusted: bytes, ended: bool) -> None:
-        is_open = self.state is State.OPEN
         if self._is_data_stream(stream_id):
             self.streams.on_data(stream_id, data_untrusted, ended)
         elif ended:
@@ -235,7 +296,7 @@ class NodeConnection(Connection):
                 self.authenticated_peer = self._handshake.peer
                 if self._needs_secret:
                     self.quic.mark_authenticated()
-        elif stream_id == FRAME_STREAM and is_open and not self.dialled and self._needs_secret:
+        elif stream_id == FRAME_STREAM and self._accepts_frames:
             self.frames_received += self._reader.feed(data_untrusted)
         else:
             raise HandshakeError("malformed", "data on an unexpected stream")

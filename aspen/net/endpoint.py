@@ -131,7 +131,9 @@ class Endpoint(Driver[NodeConnection]):
 
     async def start(self, host: str, port: int) -> tuple[str, int]:
         """Bind the UDP port, start serving and return the bound address. Raises `OSError`."""
-        self._bound_address = self.listen(udp.open_udp(host, port))
+        sock = udp.open_udp(host, port)
+        self._bound_address = self.listen(sock)
+        self._tcp.dial_from(sock.getsockname())
         self._ping_idle_connections()
         return self._bound_address
 
@@ -221,6 +223,7 @@ class Endpoint(Driver[NodeConnection]):
     def _create_pipe(
         self, alpn: list[str], address: SocketAddress, ids: tuple[bytes | None, bytes | None], **settings: Any
     ) -> ExtendedQuicConnection:
+        settings["max_datagram_frame_size"] = limits.NET_DATAGRAM_BYTES
         if udp.is_loopback(address):
             settings["max_datagram_size"] = self._loopback_datagram_bytes
         timeout_s = self._idle_s * _TIMEOUT_FRACTION

@@ -214,12 +214,12 @@ class Link:
         connection = self.connection
         return connection is not None and connection.tcp is not None
 
-    def flush(self) -> NodeConnection | None:
+    def flush(self, is_urgent: Callable[[bytes], bool]) -> NodeConnection | None:
         """Pass the queued frames to the connection. Return the connection if it needs a QUIC flush."""
         connection = self.connection
         if not self.queued_frames or connection is None or connection.state is not State.OPEN:
             return None
-        uses_quic = connection.send(self.queued_frames)
+        uses_quic = connection.send(self.queued_frames, is_urgent)
         self.drop_queued_frames()
         return connection if uses_quic else None
 

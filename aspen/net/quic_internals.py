@@ -256,6 +256,17 @@ class ExtendedQuicConnection(QuicConnection):
         stream = self._streams.get(stream_id)
         return 0 if stream is None else len(stream.sender._buffer)
 
+    @property
+    def peer_accepts_datagrams(self) -> bool:
+        """Whether the peer has offered to receive DATAGRAM frames (RFC 9221 §3) that fill a packet."""
+        return (self._remote_max_datagram_frame_size or 0) >= limits.NET_DATAGRAM_BYTES
+
+    def send_datagram_frame(self, data: bytes) -> None:
+        """Queue a DATAGRAM frame, which is sent before any stream data. aioquic's queue is unbounded."""
+        if len(self._datagrams_pending) >= limits.NET_URGENT_FRAMES:
+            self._datagrams_pending.popleft()
+        super().send_datagram_frame(data)
+
     def transmission_check(self, stream_id: int) -> Callable[[], bool]:
         """Return a test for whether an open stream's data has been transmitted. It outlasts the stream."""
         sender = self._streams[stream_id].sender
@@ -336,7 +347,7 @@ class ExtendedQuicConnection(QuicConnection):
             return False
         if self._probe_pending or self._handshake_done_pending or self._retire_connection_ids:
             return False
-        if self._receive_window.sent != self._receive_window.value:
+        if self._datagrams_pending or self._receive_window.sent != self._receive_window.value:
             return False
         for stream in self._streams.values():
             if not stream.sender.buffer_is_empty or stream.sender.reset_pending:

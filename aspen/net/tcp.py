@@ -11,6 +11,9 @@ QUIC connection, only the dialler sends frames. The TCP connection is closed alo
 If the TCP connection fails while the QUIC connection is still open, the dialler falls back to QUIC at once.
 It first resends the unacknowledged frames that are safe to deliver twice (`Service.may_repeat`). Frames can
 be reordered or lost in the process, which Raft tolerates. TCP is then retried with exponential backoff.
+
+A path that silently drops large packets (RFC 2923 §2.1) lets TCP connect, but not transfer anything. QUIC's
+packets are small enough for any path. So if a stream stalls, the dialler ends it and opens the next on QUIC.
 """
 
 from __future__ import annotations
@@ -18,11 +21,13 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
+import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from functools import partial
+from ipaddress import ip_address
 from typing import Protocol
 
 import structlog
@@ -68,34 +73,55 @@ class TcpSender:
     """The dialler's end of a TCP connection, which sends frames.
 
     When the connection breaks, it closes and calls `on_lost` with all data that the peer's kernel hasn't
-    acknowledged.
+    acknowledged. Data that stays unacknowledged for `overdue_s` is a sign of congestion.
     """
 
     def __init__(
-        self, sock: socket.socket, encryptor: RecordEncryptor, on_lost: Callable[[bytes], None]
+        self,
+        sock: socket.socket,
+        encryptor: RecordEncryptor,
+        on_lost: Callable[[bytes], None],
+        overdue_s: float,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._socket = sock
         self._encryptor = encryptor
         self._on_lost = on_lost
+        self._overdue_s = overdue_s
+        self._is_started = False
         self._unsent = bytearray()
         """Data that did not fit in the kernel's send buffer. `Link.try_enqueue` limits its size."""
         self._written_bytes = 0
-        self._unacknowledged: deque[tuple[int, bytes]] = deque()
-        """For each unacknowledged write, the offset in the TCP stream at which it ends, and its plaintext."""
+        self._unacknowledged: deque[tuple[int, float, bytes]] = deque()
+        """For each unacknowledged write: where in the TCP stream it ends, its time and its plaintext."""
+        self._acknowledged_bytes = 0
         self._loop.add_reader(sock.fileno(), self._on_readable)
 
     @property
     def backlog_bytes(self) -> int:
         return len(self._unsent)
 
+    def is_congested(self, added_bytes: int) -> bool:
+        """Return True if a frame would be delayed after `added_bytes` more. Call this before each `send`."""
+        self._forget_acknowledged()
+        if self._written_bytes - self._acknowledged_bytes + added_bytes > limits.NET_CONGESTED_BYTES:
+            return True
+        if not self._unacknowledged:
+            return False
+        _, written_s, _ = self._unacknowledged[0]
+        return self._loop.time() - written_s > self._overdue_s
+
+    def start(self) -> None:
+        self._is_started = True
+        if self._unsent:
+            self._loop.add_writer(self._socket.fileno(), self._on_writable)
+
     def send(self, data: bytes) -> None:
         """Send as much as the kernel accepts now, and buffer the rest."""
         ciphertext = self._encryptor.encrypt(data)
-        self._forget_acknowledged()
         self._written_bytes += len(ciphertext)
-        self._unacknowledged.append((self._written_bytes, data))
-        if self._unsent:
+        self._unacknowledged.append((self._written_bytes, self._loop.time(), data))
+        if self._unsent or not self._is_started:
             self._unsent += ciphertext
             return
         try:
@@ -112,8 +138,8 @@ class TcpSender:
     def _forget_acknowledged(self) -> None:
         if self._unacknowledged:
             queued = send_queue_bytes(self._socket)
-            acknowledged = self._written_bytes - len(self._unsent) - queued
-            while self._unacknowledged and self._unacknowledged[0][0] <= acknowledged:
+            self._acknowledged_bytes = self._written_bytes - len(self._unsent) - queued
+            while self._unacknowledged and self._unacknowledged[0][0] <= self._acknowledged_bytes:
                 self._unacknowledged.popleft()
 
     def close(self) -> None:
@@ -128,7 +154,7 @@ class TcpSender:
         if self._socket.fileno() >= 0:
             self._forget_acknowledged()
             self.close()
-            self._on_lost(b"".join(data for _, data in self._unacknowledged))
+            self._on_lost(b"".join(data for _, _, data in self._unacknowledged))
 
     def _on_writable(self) -> None:
         try:
@@ -208,7 +234,15 @@ class TcpStream:
 
     kind = streams.KIND_FRAMES
 
-    def __init__(self, sock: socket.socket, encryptor: RecordEncryptor, decryptor: RecordDecryptor) -> None:
+    def __init__(
+        self,
+        sock: socket.socket,
+        encryptor: RecordEncryptor,
+        decryptor: RecordDecryptor,
+        on_stall: Callable[[], None] | None = None,
+    ) -> None:
+        """With `on_stall`, `receive` calls it and fails if nothing arrives for `NET_TCP_STALL_MS`."""
+        self._on_stall = on_stall
         self._loop = asyncio.get_running_loop()
         self._socket = sock
         self._encryptor = encryptor
@@ -234,7 +268,7 @@ class TcpStream:
     async def receive(self) -> bytes | None:
         while not self._frames:
             try:
-                data_untrusted = await self._loop.sock_recv(self._socket, limits.NET_TCP_READ_BYTES)
+                data_untrusted = await self._read()
                 self._received_bytes += len(data_untrusted)
                 self._frames.extend(self._reader.feed(self._decryptor.decrypt(data_untrusted)))
             except (HandshakeError, OSError) as error:
@@ -242,6 +276,17 @@ class TcpStream:
             if not data_untrusted:
                 raise ConnectionError("the TCP connection was closed")
         return self._frames.popleft()
+
+    async def _read(self) -> bytes:
+        reading = self._loop.sock_recv(self._socket, limits.NET_TCP_READ_BYTES)
+        if self._on_stall is None:
+            return await reading
+        try:
+            async with asyncio.timeout(limits.NET_TCP_STALL_MS / 1000):
+                return await reading
+        except TimeoutError:
+            self._on_stall()
+            raise ConnectionError("no data arrived in time") from None
 
     def moved_bytes(self) -> int:
         return self._received_bytes + acknowledged_bytes(self._socket)
@@ -265,14 +310,15 @@ class TcpConnections:
     ) -> None:
         """Create the manager. `get_channel` returns the channel for an ALPN name.
 
-        A connection counts as broken if the peer takes longer than `ack_timeout_ms` to acknowledge data. If
-        the timeout is 0, this node does not dial TCP connections at all.
+        A connection counts as broken if the peer takes longer than `ack_timeout_ms` to acknowledge data. A
+        distant peer gets more time. If the timeout is 0, this node does not dial TCP connections at all.
         """
         self._get_channel = get_channel
         self._refusals = refusals
         self._ack_timeout_ms = ack_timeout_ms
         self._is_enabled = ack_timeout_ms > 0
         self._listener: socket.socket | None = None
+        self._source: SocketAddress | None = None
         self._offers: dict[bytes, tuple[NodeConnection, Offer, bytes]] = {}
         """Maps the token of each unused offer to the QUIC connection, the offer and the stream type.
 
@@ -288,6 +334,11 @@ class TcpConnections:
         self._tasks = Tasks()
 
     # --- for the endpoint -------------------------------------------------------------------------
+
+    def dial_from(self, address: SocketAddress) -> None:
+        """Make connections leave from the host of `address`, as the QUIC socket's datagrams do."""
+        host, _, *ipv6_fields = address
+        self._source = None if ip_address(host).is_unspecified else (host, 0, *ipv6_fields)
 
     def listen(self, address: SocketAddress, family: int) -> None:
         """Accept connections at `address`. Raises `OSError` if the port is in use."""
@@ -329,7 +380,11 @@ class TcpConnections:
         """Open a stream to the peer of an outbound connection. Raises `HandshakeError` or `OSError`."""
         if not self._can_use_tcp(connection):
             raise ConnectionError("TCP is disabled, or the peer is behind a NAT relay")
-        stream = TcpStream(*await self._dial(connection, streams.KIND_TCP_STREAM))
+        if connection.has_stalled_tcp_stream:
+            connection.has_stalled_tcp_stream = False
+            raise ConnectionError("the previous TCP stream stalled")
+        sock, encryptor, decryptor = await self._dial(connection, streams.KIND_TCP_STREAM)
+        stream = TcpStream(sock, encryptor, decryptor, on_stall=partial(_on_stream_stalled, connection))
         return self._register_stream(connection, stream)
 
     def _register_stream(self, connection: NodeConnection, stream: TcpStream) -> TcpStream:
@@ -369,7 +424,8 @@ class TcpConnections:
             self._get_channel(connection.alpn).on_tcp_lost(connection, unacknowledged)
             failed.set()
 
-        connection.tcp = TcpSender(sock, encryptor, on_lost)
+        overdue_s = self._ack_timeout_ms / 2 / 1000
+        connection.switch_to_tcp(TcpSender(sock, encryptor, on_lost, overdue_s))
         opened_s = loop.time()
         await failed.wait()
         return loop.time() - opened_s
@@ -388,7 +444,10 @@ class TcpConnections:
             try:
                 sock.setblocking(False)
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                sock.setsockopt(socket.IPPROTO_TCP, TCP_USER_TIMEOUT, self._ack_timeout_ms)
+                recovery_ms = round(limits.NET_TCP_RECOVERY_ROUND_TRIPS * connection.quic.rtt_s * 1000)
+                sock.setsockopt(socket.IPPROTO_TCP, TCP_USER_TIMEOUT, max(self._ack_timeout_ms, recovery_ms))
+                if self._source is not None:
+                    sock.bind(self._source)
                 await loop.sock_connect(sock, (host, offer.port, *ipv6_fields))
                 await loop.sock_sendall(sock, offer.token + encryptor.encrypt(b""))
                 decryptor.check_empty(await _read_exactly(sock, EMPTY_RECORD_BYTES))
@@ -488,6 +547,20 @@ class TcpConnections:
 
     def _refuse(self, address: SocketAddress, error: HandshakeError) -> None:
         self._refusals.record(error.code, str(error), peer=describe(address), dialled=False)
+
+
+def _on_stream_stalled(connection: NodeConnection) -> None:
+    """Use QUIC for the next stream, unless the peer has fallen silent there too."""
+    silent_ms = (time.monotonic() - connection.last_received_at) * 1000
+    # A live peer answers several pings during a stall. One that died was last heard when the stall began.
+    if silent_ms < 0.8 * limits.NET_TCP_STALL_MS:
+        connection.has_stalled_tcp_stream = True
+        log.warning(
+            "tcp_stream_stalled",
+            node_id=connection.authenticated_peer.node_id,
+            address=describe(connection.address),
+            hint="continuing over QUIC; the path may be dropping large packets, so check its MTU",
+        )
 
 
 async def _request_offer(connection: NodeConnection, kind: bytes) -> Offer:

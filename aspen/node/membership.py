@@ -180,8 +180,9 @@ class Membership(Part):
         if not consensus.roster.members:
             return "waiting for the leader to send the log"
         is_member = consensus.roster.member(node_id) is not None
-        if is_member and driver.applied_index >= driver.raw.commit_index:
+        commit_index = max(driver.raw.commit_index, consensus.shell.leader_commit_index)
+        if is_member and driver.applied_index >= commit_index:
             self._caught_up = True
         if self._caught_up:
             return f"caught up: node {node_id} is a learner in a cluster of {voters} voters"
-        return f"learner: {driver.applied_index} of {driver.raw.commit_index} entries applied"
+        return f"learner: {driver.applied_index} of {commit_index} entries applied"

@@ -72,6 +72,7 @@ class Network(Part):
             admit=self.admit,
             uses_tcp=True,
             may_repeat=lambda frame: frame.startswith(_NOT_RAFT) or self.transport.may_repeat(frame),
+            is_urgent=self._is_urgent,
             on_frame=self._on_frame,
             on_unreachable=lambda endpoint_id: self.transport.peer_unreachable(endpoint_id),
             on_refused=consensus.on_refused,
@@ -115,6 +116,11 @@ class Network(Part):
         self.transport.connect_to(
             [*consensus.known_peers, *(member.node_id for member in consensus.roster.members)]
         )
+
+    def _is_urgent(self, frame: bytes) -> bool:
+        if frame.startswith(_NOT_RAFT):
+            return frame.startswith((CLOCK_FRAME, LAG_FRAME, CURRENCY_FRAME))
+        return self.transport.is_urgent(frame)
 
     def _on_frame(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
         if frame_untrusted.startswith(_NOT_RAFT):

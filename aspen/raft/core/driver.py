@@ -264,6 +264,7 @@ def member_config(**settings: Any) -> RaftConfig:
         pre_vote=True,
         leader_lease=True,
         step_down_on_removal=True,
+        empty_repeated_probes=True,
         **settings,
     )
 
@@ -351,9 +352,10 @@ class Driver:
         self.removal = RemovalStatus(
             endpoint_id, roster, self.election_timeout_s, shell.now_s, shell.log, self._removed
         )
-        self.proposals = PendingProposals(incarnation)
+        election_ms = round(1_000 * self.election_timeout_s)
+        self.proposals = PendingProposals(incarnation, election_ms)
         self._held = HeldProposals()
-        self.reads = PendingReads(incarnation)
+        self.reads = PendingReads(incarnation, election_ms)
         self.commits = CommitTimes(shell.boot_s)
         self.leaders = LeaderTimes(shell.boot_s)
 

@@ -32,6 +32,13 @@ Batch = Sequence[tuple[bytes, bytes]]
 """The (request ID, command) of each proposal."""
 
 
+def _extra_wait_ms(election_ms: int, size_bytes: int = 0) -> int:
+    """Return what a long election timeout and a large command add to the time limit of a request."""
+    for_election_ms = 2 * max(0, election_ms - limits.RAFT_USUAL_ELECTION_MS)
+    for_transfer_ms = size_bytes // limits.RAFT_SLOW_LINK_BYTES_PER_MS
+    return min(for_election_ms + for_transfer_ms, limits.RAFT_EXTRA_WAIT_MS)
+
+
 @dataclass(slots=True)
 class _Proposal:
     command: bytes
@@ -53,8 +60,12 @@ class _Proposal:
 class PendingProposals:
     """This node's proposals by request ID. Each waits first for a leader, and then to be applied."""
 
-    def __init__(self, incarnation: bytes) -> None:
-        """`incarnation` is the prefix of all request IDs. It must be different each time the node starts."""
+    def __init__(self, incarnation: bytes, election_ms: int = 0) -> None:
+        """`incarnation` is the prefix of all request IDs. It must be different each time the node starts.
+
+        `election_ms` is the longest election timeout.
+        """
+        self._election_ms = election_ms
         self._incarnation = incarnation
         self._counter = 0
         self._pending: dict[bytes, _Proposal] = {}
@@ -223,11 +234,14 @@ class PendingProposals:
         return repeated
 
     def expire(self, now_s: float, reason: str | None = None) -> None:
-        """Fail the proposals that have timed out. `reason` says why there is no leader, if that is known."""
-        cutoff_s = now_s - limits.RAFT_PROPOSE_MS / 1000
+        """Fail the proposals that have timed out. `reason` says why there is no leader, if that is known.
+
+        They time out in order, so a small write that is queued behind a large one shares its extra time.
+        """
         expired = []
         for request_id, proposal in self._pending.items():
-            if proposal.since_s > cutoff_s:
+            limit_ms = limits.RAFT_PROPOSE_MS + _extra_wait_ms(self._election_ms, len(proposal.command))
+            if proposal.since_s > now_s - limit_ms / 1000:
                 break
             expired.append(request_id)
         for request_id in expired:
@@ -269,7 +283,8 @@ class PendingReads:
     during a round are batched into the next one. Each round is identified by a unique *context*.
     """
 
-    def __init__(self, incarnation: bytes) -> None:
+    def __init__(self, incarnation: bytes, election_ms: int = 0) -> None:
+        self._election_ms = election_ms
         self._incarnation = incarnation
         self._counter = 0
         self._open: deque[tuple[float, Waiter]] = deque()
@@ -324,7 +339,7 @@ class PendingReads:
 
     def expire(self, now_s: float, reason: str | None = None) -> None:
         """Fail the reads that have timed out, and retry a round whose messages were probably lost."""
-        cutoff_s = now_s - limits.RAFT_READ_MS / 1000
+        cutoff_s = now_s - (limits.RAFT_READ_MS + _extra_wait_ms(self._election_ms)) / 1000
         while self._open and (self._open[0][0] <= cutoff_s or self._open[0][1].done()):
             _give_up(self._open.popleft()[1], reason)
         if self.waiting and self.waiting[0].done():

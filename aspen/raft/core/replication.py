@@ -89,14 +89,26 @@ def maybe_send_entries(raft: RaftState, to: int) -> bool:
     return _maybe_send_append(raft, to, raft.progress[to], prepared={}, send_if_empty=False)
 
 
+def repeat_probe(raft: RaftState, to: int) -> None:
+    """Repeat an unanswered probe without its entries, which may still be crossing a slow link."""
+    progress = raft.progress[to]
+    _maybe_send_append(raft, to, progress, prepared={}, send_if_empty=True, omit_entries=True)
+    progress.probe_sent = progress.state is ReplicationState.PROBE  # A snapshot may have been sent instead.
+
+
 def _maybe_send_append(
-    raft: RaftState, to: int, progress: Progress, prepared: _Prepared, *, send_if_empty: bool
+    raft: RaftState,
+    to: int,
+    progress: Progress,
+    prepared: _Prepared,
+    *,
+    send_if_empty: bool,
+    omit_entries: bool = False,
 ) -> bool:
     if progress.paused:
         return False
-    if progress.state is ReplicationState.REPLICATE and progress.inflights.full:
-        # The window is full, so send only an empty append. Its response reopens the window even if all
-        # appends in flight were lost.
+    if omit_entries or progress.inflights.full:
+        # Send only an empty append. Its response resumes replication even if all appends in flight were lost.
         if not send_if_empty:
             return False
         try:

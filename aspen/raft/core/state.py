@@ -173,6 +173,8 @@ class RaftConfig:
     disable_proposal_forwarding: bool = False
     disable_conf_change_validation: bool = False
     step_down_on_removal: bool = False
+    empty_repeated_probes: bool = False
+    """Repeat an unanswered probe without its entries. etcd-raft sends them again after every heartbeat."""
 
     def __post_init__(self) -> None:
         if not 0 < self.node_id < LOCAL_APPLY_THREAD:

@@ -57,6 +57,7 @@ from aspen.raft.core.replication import (
     maybe_commit,
     maybe_send_entries,
     reduce_uncommitted,
+    repeat_probe,
     send_append,
 )
 from aspen.raft.core.state import ProposalDropped, RaftConfig, RaftState, ReadOnlyOption, ReadState, Role
@@ -275,10 +276,13 @@ def _step_back(raft: RaftState, message: Message, progress: Progress) -> None:
 
 def _handle_heartbeat_response(raft: RaftState, message: Message, progress: Progress) -> None:
     progress.recent_active = True
+    is_probe_unanswered = progress.state is ReplicationState.PROBE and progress.probe_sent
     progress.probe_sent = False
     # If messages were lost, the response to this append resumes replication. In PROBE the append is the next
     # probe, and in REPLICATE with a full window it is empty.
-    if progress.match < raft.log.last_index or progress.state is ReplicationState.PROBE:
+    if is_probe_unanswered and raft.config.empty_repeated_probes:
+        repeat_probe(raft, message.sender)
+    elif progress.match < raft.log.last_index or progress.state is ReplicationState.PROBE:
         send_append(raft, message.sender)
     if message.context:
         raft.reads.answer(message.sender, message.context)

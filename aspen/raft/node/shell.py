@@ -85,6 +85,8 @@ class NodeShell:
         self._tick_timer: asyncio.TimerHandle | None = None
         self.last_message_ms: dict[int, int] = {}
         """The time of each peer's last message on the driver's clock, by node ID."""
+        self.leader_commit_index = 0
+        """The commit index in the latest append. The core's own never exceeds the entries that it has."""
         # These attributes implement methods of the `Shell` protocol.
         self.now_s = time.monotonic  # uvloop's clock has only millisecond resolution.
         self.boot_s = seconds_since_boot
@@ -183,7 +185,9 @@ class NodeShell:
             return
         self._commit_notices.on_message(message)
         self._call_or_halt(self.driver.receive, message)
-        if message.type is MessageType.APP_RESP and not message.reject:
+        if message.type is MessageType.APP:
+            self.leader_commit_index = message.commit
+        elif message.type is MessageType.APP_RESP and not message.reject:
             self._call_or_halt(self.offers.on_acknowledged, message.sender, message.index)
 
     def _handle_disk_report(self, report: Message) -> None:

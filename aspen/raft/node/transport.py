@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import Protocol
+from typing import Final, Protocol
 
 import structlog
 
@@ -18,6 +18,21 @@ from aspen.raft.core.messages import Message, MessageType, decode_message, encod
 from aspen.raft.node.snapshots import SnapshotStream
 
 log = structlog.get_logger("aspen.raft.transport")
+
+_URGENT: Final = frozenset(
+    {
+        MessageType.HEARTBEAT,
+        MessageType.HEARTBEAT_RESP,
+        MessageType.PRE_VOTE,
+        MessageType.PRE_VOTE_RESP,
+        MessageType.VOTE,
+        MessageType.VOTE_RESP,
+        MessageType.READ_INDEX,
+        MessageType.READ_INDEX_RESP,
+    }
+)
+"""The messages that establish and confirm leadership. Appends stay in order, because a follower rejects one
+that arrives early, and the leader then sends everything in flight again."""
 
 
 class AuthenticatedPeer(Protocol):
@@ -132,6 +147,10 @@ class RaftTransport:
     def may_repeat(self, frame: bytes) -> bool:
         """Return True if the endpoint may resend `frame`. A duplicated proposal would be applied twice."""
         return decode_message(frame).type is not MessageType.PROP
+
+    def is_urgent(self, frame: bytes) -> bool:
+        """Return True if `frame` should overtake the entries that are queued on a slow link."""
+        return decode_message(frame).type in _URGENT
 
     def peer_unreachable(self, endpoint_id: bytes) -> None:
         """Report an unreachable member. This is the endpoint's `on_unreachable` callback."""
