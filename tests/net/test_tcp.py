@@ -120,6 +120,74 @@ async def test_only_repeatable_unacknowledged_frames_are_resent(pair):
     assert b.inbox.empty()
 
 
+async def test_large_backlog_is_left_for_raft_to_resend(pair):
+    a, b = pair
+    await a.tcp_breaks_after(a.deliver_to(b, b"again: small", b"again: large" * 100_000))
+    await a.wait_unreachable(b)
+    assert a.send(b, b"last")
+    assert [await b.next_frame() for _ in range(2)] == [b"again: small", b"last"]
+
+
+async def test_connections_leave_from_the_configured_address(start_peer):
+    _, b = await connect_over_tcp(start_peer, "127.0.0.2", "127.0.0.2")
+    assert b.tcp_socket().getpeername()[0] == "127.0.0.2"  # The kernel would choose 127.0.0.1.
+
+
+@pytest.mark.parametrize("backlog", [bytes(100_000), b"overdue"], ids=["large", "overdue"])
+async def test_urgent_frame_overtakes_a_backlog_on_tcp(pair, backlog):
+    a, b = pair
+    await a.deliver_to(b)
+    with a.tcp_stalled(is_overdue=backlog == b"overdue"):
+        assert a.send(b, backlog)
+        assert a.send(b, b"ordinary", b"urgent")
+        assert await b.next_frame() == b"urgent"
+    assert [await b.next_frame() for _ in range(2)] == [backlog, b"ordinary"]
+
+
+async def test_urgent_frame_stays_on_an_idle_tcp_connection(wire, pair):
+    a, b = pair
+    carried = len(wire.carried)
+    await a.deliver_to(b, b"urgent")
+    assert len(wire.carried) > carried
+
+
+@pytest.mark.parametrize("is_old_peer", [False, True])
+async def test_urgent_frame_overtakes_a_backlog_on_quic_unless_the_peer_is_old(a, b, is_old_peer):
+    await a.add_peer(b).deliver_to(b)
+    if is_old_peer:
+        a.connection.quic._remote_max_datagram_frame_size = None
+    large = bytes(2_000_000)
+    assert a.send(b, large)
+    a.channel.flush_links()
+    assert a.send(b, b"ordinary", b"urgent")
+    received = [await b.next_frame() for _ in range(3)]
+    assert received.index(b"urgent") == (1 if is_old_peer else 0)
+    assert received[2] == b"ordinary"
+
+
+async def test_new_tcp_connection_does_not_overtake_the_frames_on_quic(wire, pair):
+    a, b = pair
+    wire.is_open = False
+    wire.cut()
+    await a.uses_tcp(False)
+    large = bytes(100_000)
+    with a.frame_stream_stalled():
+        assert a.send(b, large)
+        wire.is_open = True
+        await a.uses_tcp()
+        assert a.send(b, b"later", b"urgent")
+        assert await b.next_frame() == b"urgent"
+    assert [await b.next_frame() for _ in range(2)] == [large, b"later"]
+
+
+async def test_datagram_frame_is_refused_before_authentication(b, raw_client):
+    client = await raw_client(b)
+    client.quic.send_datagram_frame(b"urgent")
+    client.protocol.transmit()
+    assert await client.closed_by_peer() == "malformed"
+    assert b.inbox.empty()
+
+
 async def test_quic_is_used_without_a_tcp_listener_or_the_setting(start_peer, a, b):
     tcp_peer = await start_peer(3, tcp_timeout_ms=SILENCE_MS)
     with socket.socket() as taken:

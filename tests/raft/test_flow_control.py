@@ -1,5 +1,7 @@
 """Pipelining limits (thesis §10.2.1), and how a stalled follower recovers."""
 
+import pytest
+
 from aspen.raft.core.log import ENTRY_OVERHEAD_BYTES
 from aspen.raft.core.messages import Entry, Message, MessageType
 from aspen.raft.core.progress import ReplicationState
@@ -56,6 +58,30 @@ def test_heartbeat_response_triggers_empty_append_on_full_window():
     answer(raw, empty, T.APP_RESP, index=3, reject=True, reject_hint=1, log_term=1)
     (resent,) = appends(raw)
     assert [entry.index for entry in resent.entries] == [2, 3, 4, 5]
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_entries_of_a_probe_are_sent_again_only_if_they_were_lost(is_lost):
+    raw = replicating(empty_repeated_probes=True)
+    raw.propose(b"dropped")
+    take(raw)
+    raw.report_unreachable(2)
+    hear(raw, T.HEARTBEAT_RESP, 2, term=1)
+    assert [(m.index, len(m.entries)) for m in appends(raw)] == [(1, 1)]
+    for _ in range(2):
+        hear(raw, T.HEARTBEAT_RESP, 2, term=1)
+        raw.propose(b"later")
+        assert [(m.index, m.entries) for m in appends(raw)] == [(1, ())]
+    hear(raw, T.APP_RESP, 2, term=1, index=1 if is_lost else 2)
+    assert [entry.index for m in appends(raw) for entry in m.entries] == ([2, 3, 4] if is_lost else [3, 4])
+
+
+def test_full_window_stays_paused_after_a_heartbeat_response():
+    raw = replicating(max_inflight_messages=1, empty_repeated_probes=True)
+    raw.propose(b"x")
+    tell(raw, T.HEARTBEAT_RESP, 2, term=1)
+    raw.propose(b"y")
+    assert appends(raw) == []
 
 
 def test_large_append_is_split_at_the_size_limit():

@@ -63,6 +63,28 @@ async def test_unproposed_write_fails_with_no_leader(proposals):
     assert proposals.take(0) == []  # and it never will be
 
 
+@pytest.mark.parametrize(
+    ("election_ms", "limit_s"), [(300, 4), (3_000, 4), (4_000, 6), (6_000, 9), (60_000, 9)]
+)
+async def test_time_limits_follow_the_election_timeout(election_ms, limit_s):
+    proposals = Proposals(INCARNATION, election_ms)
+    reads = Reads(INCARNATION, election_ms)
+    for pending, future in ((proposals, proposals.ask(b"command")), (reads, reads.ask())):
+        pending.expire(limit_s - 0.001)
+        assert not future.done()
+        pending.expire(limit_s)
+        assert isinstance(future.exception(), NoLeader)
+
+
+@pytest.mark.parametrize(("size_bytes", "limit_s"), [(100_000, 6), (1_048_576, 9)])
+async def test_large_write_and_those_behind_it_get_more_time(proposals, size_bytes, limit_s):
+    futures = [proposals.ask(bytes(size_bytes)), proposals.ask(b"small")]
+    proposals.expire(limit_s - 0.001)
+    assert len(proposals) == 2
+    proposals.expire(limit_s)
+    assert [type(future.exception()) for future in futures] == [NoLeader, NoLeader]
+
+
 async def test_unconfirmed_write_has_unknown_outcome(proposals):
     future = proposals.ask(b"command")
     proposals.proposed(proposals.take(0), 1, 0)

@@ -62,6 +62,16 @@ def test_a_member_with_a_new_incarnation_has_restarted(transport, endpoint):
     assert endpoint.on_restarted.mock_calls == [call(2)]
 
 
+def test_heartbeats_may_overtake_but_appends_and_proposals_may_not(transport):
+    def is_urgent(kind, **fields):
+        return transport.is_urgent(encode_message(Message(kind, to=2, sender=1, **fields)))
+
+    assert is_urgent(MessageType.HEARTBEAT)
+    assert is_urgent(MessageType.HEARTBEAT_RESP)
+    assert not is_urgent(MessageType.APP)
+    assert not is_urgent(MessageType.PROP, entries=(Entry(),))
+
+
 def test_only_forwarded_proposals_must_not_be_repeated(transport):
     for kind in (MessageType.PROP, MessageType.APP, MessageType.APP_RESP, MessageType.HEARTBEAT):
         entries = (Entry(),) if kind is MessageType.PROP else ()

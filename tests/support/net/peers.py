@@ -9,7 +9,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
 from functools import partial
 from types import SimpleNamespace
 from unittest.mock import Mock, patch
@@ -107,6 +107,7 @@ class Peer:
             "alpn": RAFT,
             "admit": lambda peer: None if peer.cluster_id == cluster_id else "foreign_cluster",
             "may_repeat": lambda frame: frame.startswith(b"again"),
+            "is_urgent": lambda frame: frame == b"urgent",
             "on_frame": lambda peer, frame: self.inbox.put_nowait((peer, frame)),
             "on_unreachable": self.unreachable.put_nowait,
             "on_stream": self._hold,
@@ -239,6 +240,21 @@ class Peer:
         with patch("aspen.net.tcp.send_queue_bytes", return_value=2**30):
             await sending
             sender.give_up()
+
+    @contextmanager
+    def tcp_stalled(self, *, is_overdue: bool):
+        """Transmit nothing over TCP during the block. With `is_overdue`, all data counts as old at once."""
+        sender = self.connection.tcp
+        with patch.multiple(sender, _is_started=False, _overdue_s=-1 if is_overdue else 3_600):
+            yield
+        sender.start()
+
+    @contextmanager
+    def frame_stream_stalled(self):
+        """Transmit nothing on the QUIC stream for frames during the block."""
+        with patch.object(self.connection.quic._streams[FRAMES], "is_blocked", True):
+            yield
+        self.endpoint.mark_dirty(self.connection)
 
     async def request_tcp_offer(self) -> Offer:
         """Request a TCP offer as a member would, and return it unused."""

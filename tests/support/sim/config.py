@@ -33,4 +33,5 @@ def raft_config(node: Node) -> RaftConfig:
         leader_lease=lease is Lease.LEADER,
         disable_proposal_forwarding=not profile.forwarding,
         step_down_on_removal=True,
+        empty_repeated_probes=node.world.seed % 2 == 1,
     )
