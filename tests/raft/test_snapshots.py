@@ -24,9 +24,9 @@ def snap(raw: RawNode, item: Snapshot) -> list[Message]:
     return tell(raw, T.SNAP, 2, term=5, snapshot=item)
 
 
-def compacted_leader() -> RawNode:
+def compacted_leader(**settings: object) -> RawNode:
     """Return a leader whose log starts after index 3 and that is sending a snapshot to an empty follower."""
-    raw = lone_leader(log=entries(1, 1, 1), compacted=3)
+    raw = lone_leader(log=entries(1, 1, 1), compacted=3, **settings)
     tell(raw, T.HEARTBEAT_RESP, 2)
     tell(raw, T.APP_RESP, 2, index=raw.raft.progress[2].next - 1, reject=True)
     return raw
@@ -107,6 +107,14 @@ def test_probing_resumes_after_snapshot_report_and_response(failed, next_index):
     assert (progress.state, progress.next, progress.paused) == (State.PROBE, next_index, True)
     hear(raw, T.HEARTBEAT_RESP, 2)
     assert [m.type for m in take(raw)] == [T.SNAP if failed else T.APP]
+
+
+def test_repeated_probe_becomes_a_snapshot_if_its_entry_was_compacted():
+    raw = compacted_leader(empty_repeated_probes=True)
+    raw.report_snapshot(2, failed=True)
+    hear(raw, T.HEARTBEAT_RESP, 2)
+    assert [m.type for m in take(raw)] == [T.SNAP]
+    assert not raw.raft.progress[2].probe_sent
 
 
 @pytest.mark.parametrize(("index", "state"), [(4, State.REPLICATE), (3, State.SNAPSHOT)])

@@ -6,6 +6,8 @@
 | REPLICATE | the follower acknowledges appends | pipelined appends, up to the in-flight window |
 | SNAPSHOT | the follower needs compacted entries | a snapshot, then nothing until it has arrived |
 
+An unanswered probe is repeated after each heartbeat response (see `RaftConfig.empty_repeated_probes`).
+
 A majority of n voters is n // 2 + 1. A joint configuration requires a majority of both sets of voters (§6).
 An empty set of voters counts as agreeing to every decision. A simple configuration can therefore be treated
 as a joint configuration whose second set is empty.
