@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
+import sys
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final
 
 from aspen.base.z32 import encode_key
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Consistency, Nodes, WritingNodes, print_table, progress
+from aspen.cli.common import Consistency, Nodes, WritingNodes, print_table, printable, progress
 from aspen.cli.durations import duration, format_age
 from aspen.limits import PKARR_LIST_DEFAULT, PKARR_LIST_MAX
 
@@ -60,7 +61,7 @@ def list_packets(
     limit: Annotated[int, option("N", "Maximum number of packets.", min=1)] = PKARR_LIST_DEFAULT,
     consistency: Consistency = "consistent",
 ) -> None:
-    """List the stored packets, with their size and the time since they were last published."""
+    """List the stored packets, with their size and age. A terminal also shows their first records."""
     import msgspec
 
     async def read_page(start: str | None, count: int, client: NodeCalls) -> PacketPage:
@@ -91,6 +92,14 @@ def list_packets(
 
 
 def _print_packets(packets: list[PacketSummary]) -> None:
+    if packets and sys.stdout.isatty():
+        for packet in packets:
+            print(f"{packet.key}  {format_age(packet.age_ms)}, {packet.size_bytes} bytes, {packet.state}")
+            for record in packet.records:
+                print(f"  {printable(record)}")
+            if packet.has_more_records:
+                print("  ...")
+        return
     rows = [(each.key, format_age(each.age_ms), str(each.size_bytes), each.state) for each in packets]
     print_table(None, ("key", "age", "bytes", "state"), rows, no_wrap=("key",))
 

@@ -35,12 +35,15 @@ _WINDOWS: Final = {300: "5m", 3_600: "1h", 86_400: "24h"}
 _TITLES: Final = {
     "names": "Names",
     "clients": "Clients",
-    "failing": "Failing names",
+    "errors": "Failing names",
+    "nonexistent": "Names that don't exist",
+    "failing": "Names that fail or don't exist",
     "zones": "Zones",
     "types": "Types",
     "rcodes": "Response codes",
     "views": "Views",
 }
+_PIPED_LISTS: Final = ("names", "clients", "failing", "zones", "types", "rcodes", "views")
 _EMPTY_KEYS: Final = {"clients": "(unknown)", "zones": "(no zone)", "views": "(no view)"}
 _SOURCES: Final = {"packet": "pkarr packet", "kv": "key-value store", "none": "no zone"}
 _GAP: Final = "   "
@@ -167,13 +170,17 @@ def _format_count(count: int, is_estimate: bool) -> str:
     return f"~{count:,}" if is_estimate else f"{count:,}"
 
 
+def _with_name(client: str, name: str) -> str:
+    return f"{client} ({name.removesuffix('.')})" if name else client
+
+
 def _accuracy(is_estimate: bool) -> Literal["estimate", "exact"]:
     return "estimate" if is_estimate else "exact"
 
 
 def _print_rows(result: TopQueries) -> None:
     rows = [("total", str(result.total), _accuracy(result.is_estimate), "-", "")]
-    for name in _TITLES:
+    for name in _PIPED_LISTS:
         ranking: QueryRanking = getattr(result, name)
         accuracy = _accuracy(ranking.is_estimate)
         rows += [(name, str(row.count), accuracy, row.key or "-", row.rcode) for row in ranking.rows]
@@ -186,6 +193,8 @@ def _print_overview(result: TopQueries) -> None:
     since = _format_time(result.since_s)
     print(f"{total} {noun} on {_describe_coverage(result.members)} since {since}")
     rankings: dict[str, QueryRanking] = {name: getattr(result, name) for name in _TITLES}
+    if result.errors.rows or result.nonexistent.rows:  # An older node has only the combined list.
+        del rankings["failing"]
     if not any(row.key for row in result.views.rows):
         del rankings["views"]
     blocks = [_block(name, ranking, result.total) for name, ranking in rankings.items() if ranking.rows]
@@ -205,7 +214,8 @@ def _block(name: str, ranking: QueryRanking, total: int) -> list[str]:
     for count, row in zip(counts, ranking.rows, strict=True):
         share = row.count / max(total, row.count, 1)
         detail = f"{row.rcode:<8}" if row.rcode else f"{share:>4.0%}"
-        lines.append(printable(f"  {count:>{width}} {detail}  {row.key or _EMPTY_KEYS.get(name, '')}"))
+        label = _with_name(row.key, row.client_name) or _EMPTY_KEYS.get(name, "")
+        lines.append(printable(f"  {count:>{width}} {detail}  {label}"))
     return lines
 
 
@@ -314,7 +324,7 @@ def _piped_line(query: AnsweredQuery) -> str:
 def _terminal_entry(query: AnsweredQuery, columns: int) -> str:
     """Describe a query in one line if there is room, and otherwise put the answer on a second one."""
     moment = time.strftime("%H:%M:%S", time.gmtime(query.time_ms // 1_000))
-    client = query.client or _EMPTY_KEYS["clients"]
+    client = _with_name(query.client, query.client_name) or _EMPTY_KEYS["clients"]
     question = printable(f"{moment}  {client}  {query.name} {query.type}")
     failure = "" if query.rcode == "NOERROR" else query.rcode
     answer = printable(", ".join(filter(None, (failure, _answers(query)))) or "no records")

@@ -493,6 +493,8 @@ class QueryAnswered(TypedDict):
     message: str
     response: dict[str, Any]
     steps: list[LookupStep]
+    address: str
+    has_views: bool
 
 
 class ForwardDetails(TypedDict):

@@ -106,6 +106,9 @@ PKARR_CACHE_MAX_MS: Final = 86_400_000
 # The default and the maximum number of packets in a page of the listing.
 PKARR_LIST_DEFAULT: Final = 100
 PKARR_LIST_MAX: Final = 1_000
+# A listing shows this many records of each packet, and this many characters of each record.
+PKARR_LIST_RECORDS: Final = 6
+PKARR_LIST_RECORD_CHARS: Final = 200
 # A page ends after this time, however few packets have matched its filters.
 PKARR_LIST_SCAN_MS: Final = 100
 # The listing reads this many rows in one step, between which other requests are served.

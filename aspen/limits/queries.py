@@ -7,6 +7,10 @@ from typing import Final
 # The default and the maximum number of rows in each ranking.
 QUERY_TOP_DEFAULT: Final = 10
 QUERY_TOP_MAX: Final = 100
+# The names of this many clients are looked up in one step, between which other requests are served.
+QUERY_CLIENT_NAMES_SLICE: Final = 16
+# The room in each time bucket for the names that are asked with another type than A.
+QUERY_NAME_TYPES_BYTES: Final = 32 * 1_024
 # A member that doesn't answer a request within this time is reported as left out.
 QUERY_MEMBER_TIMEOUT_MS: Final = 3_000
 # A node works on at most this many summaries of its statistics at once.

@@ -241,7 +241,9 @@ class NodeDns(Part):
         """Return the route behind `aspen dig --as`, whose answers appear in no metrics and no query log."""
         answers = MessageAnswers(self.responder, defer=self.defer)
         answers.upstream = None if self._upstream is None else self._upstream.answers
-        return QueryAsRoute(answers, self.primary, self.node.tsig_keys, self.node.config.dns_server.resolvers)
+        config = self.node.config
+        clients = ClientAddressResolver(config.proxy_networks)
+        return QueryAsRoute(answers, self.primary, self.node.tsig_keys, config.dns_server.resolvers, clients)
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         yield CookieSecretRotation(self.node.proposer, self.node.settings)

@@ -151,7 +151,7 @@ WATCH_KEY: Final = _public(
 
 
 class PacketSummary(msgspec.Struct, frozen=True):
-    """A stored packet, without its records."""
+    """A stored packet, with a preview of its records."""
 
     key: str
     state: str
@@ -164,6 +164,9 @@ class PacketSummary(msgspec.Struct, frozen=True):
     """The time since `last_seen_ms`."""
     size_bytes: int
     """The size of the signed payload."""
+    records: tuple[str, ...] = ()
+    """The first records, such as `www A 192.0.2.1`. Names are relative to the key. `...` marks a cut."""
+    has_more_records: bool = False
 
 
 class PacketPage(msgspec.Struct, frozen=True):

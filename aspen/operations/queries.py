@@ -36,6 +36,10 @@ class QueryCount(msgspec.Struct, frozen=True):
     example_client: str = ""
     """For a name, a client with the same zone and views as most of its queries. It may not have asked for
     this name. It is empty if none is known, and for a reader without `zone:*`."""
+    usual_type: str = ""
+    """For a name that is seldom asked with the type A, its most frequent type, if that is known."""
+    client_name: str = ""
+    """For a client, its PTR record in the cluster's zones, if the reader may read that."""
 
 
 class QueryRanking(msgspec.Struct, frozen=True):
@@ -74,6 +78,10 @@ class TopQueries(msgspec.Struct, frozen=True, kw_only=True):
     rcodes: QueryRanking = QueryRanking()
     failing: QueryRanking = QueryRanking()
     """The names whose response code wasn't NOERROR."""
+    errors: QueryRanking = QueryRanking()
+    """The names whose response code was neither NOERROR nor NXDOMAIN."""
+    nonexistent: QueryRanking = QueryRanking()
+    """The names whose response code was NXDOMAIN."""
     members: tuple[QueryMember, ...]
 
 
@@ -83,6 +91,8 @@ class AnsweredQuery(msgspec.Struct, frozen=True, kw_only=True):
     time_ms: int
     node_id: int
     client: str
+    client_name: str = ""
+    """The client's PTR record in the cluster's zones, if the reader may read that."""
     transport: str
     name: str
     type: str

@@ -84,7 +84,7 @@ QUERY_AS: Final = _views(
     answer=_TYPES + "QueryAnswered",
     errors={404: "No TSIG key has this name."},
     parameters=(
-        Parameter("address", "The client's IP address."),
+        Parameter("address", "The client's IP address, or `self` for the one that this request comes from."),
         Parameter("key", "The name of the TSIG key that the client signs with."),
         Parameter("dns", "An unsigned DNS query in base64url.", bytes),
         Parameter("name", "A domain name."),

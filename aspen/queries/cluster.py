@@ -12,7 +12,7 @@ from aspen import limits
 from aspen.base.tasks import Tasks, wait_at_most
 from aspen.errors import InputError, Overloaded
 from aspen.operations.queries import AnsweredQuery, QueryEvent, QueryMember, TopQueries
-from aspen.queries.core.summary import Batch, Reader, Selection, Summary, WatchFilter, merge
+from aspen.queries.core.summary import Batch, Reader, Selection, Summary, WatchFilter, merge, split_failing
 from aspen.queries.exchange import Absence, Exchange, OpenWatch, PollWatch, Summarize, new_id
 
 Members = Mapping[int, str]
@@ -33,6 +33,8 @@ async def gather_top(exchange: Exchange, members: Members, question: Summarize, 
     if summaries:
         merged = merge(list(summaries.values()), limit)
         fields = msgspec.to_builtins(merged)
+        errors, nonexistent = split_failing(list(summaries.values()), limit)
+        fields |= msgspec.to_builtins({"errors": errors, "nonexistent": nonexistent})
         described = tuple(_with_period(member, summaries.get(member.node_id), merged) for member in described)
     fields["window"] = question.window
     fields["exact_per_s"] = limits.QUERY_EXACT_PER_S

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 import lmdb
 from aiohttp import web
+from msgspec.structs import replace
 
 from aspen import limits
 from aspen.dns.wire.name import name_to_text
@@ -23,6 +24,7 @@ from aspen.http.server.sse import Batches, ServerSentEvent, event_stream
 from aspen.http.server.stall_guard import StallGuard
 from aspen.operations import queries as operations
 from aspen.operations.queries import QueryEvent, TopQueries
+from aspen.queries.client_names import ClientNames
 from aspen.queries.cluster import ClusterWatch, Members, gather_top
 from aspen.queries.core.summary import Grant, Reader, Selection, WatchFilter
 from aspen.queries.exchange import Exchange, Summarize
@@ -51,7 +53,10 @@ class QueryRoutes:
     async def top(self, call: Call) -> TopQueries:
         await self._require_support()
         question = Summarize(call.query["window"], self._selection(call), _reader(call.caller))
-        return await gather_top(self.exchange, self._selected_members(call), question, call.query["limit"])
+        top = await gather_top(self.exchange, self._selected_members(call), question, call.query["limit"])
+        names = await ClientNames(self.zones, call.caller).find(row.key for row in top.clients.rows)
+        rows = tuple(replace(row, client_name=names.get(row.key, "")) for row in top.clients.rows)
+        return replace(top, clients=replace(top.clients, rows=rows))
 
     async def watch(self, call: Call) -> web.StreamResponse:
         await self._require_support()
@@ -71,9 +76,8 @@ class QueryRoutes:
         try:
             with self._watch_slots.hold(reader):
                 await watch.start()
-                return await event_stream(
-                    call, _events(watch), never_stalled, lambda _: _named(watch.progress())
-                )
+                events = _events(watch, ClientNames(self.zones, call.caller))
+                return await event_stream(call, events, never_stalled, lambda _: _named(watch.progress()))
         finally:
             await watch.close()
 
@@ -145,9 +149,14 @@ def _grants(caller: Caller) -> tuple[Grant, ...] | None:
     return tuple(Grant(name_to_text(apex), variant) for apex, variant in granted_zones(caller))
 
 
-async def _events(watch: ClusterWatch) -> Batches:
+async def _events(watch: ClusterWatch, client_names: ClientNames) -> Batches:
     while True:
-        yield (_named(await watch.next_event()),)
+        event = await watch.next_event()
+        names: dict[str, str] = {}
+        with suppress(StorageError, lmdb.Error):  # The store is switching to a new environment.
+            names = await client_names.find(query.client for query in event.queries)
+        queries = tuple(replace(query, client_name=names.get(query.client, "")) for query in event.queries)
+        yield (_named(replace(event, queries=queries)),)
 
 
 def _named(event: QueryEvent) -> ServerSentEvent:

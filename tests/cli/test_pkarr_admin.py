@@ -8,7 +8,7 @@ import pytest
 
 from aspen.base.z32 import decode_key
 from aspen.client import NodeClient
-from tests.support.cli.runner import Exit, aspen
+from tests.support.cli.runner import Exit, aspen, on_terminal
 from tests.support.e2e.forked import ForkedAspen
 from tests.support.real_node import node_in_thread, set_limit, url_of
 from tests.support.waiting import wait_until
@@ -40,6 +40,20 @@ def listed(*options) -> list[str]:
 
 def records(key: str) -> list[str]:
     return [" ".join(line.replace(key, "KEY").split()) for line in pkarr("resolve", key)["records"]]
+
+
+def test_listing_previews_the_records(node):
+    key = publish(
+        "key", "@ A 192.0.2.1", f"long TXT {'x' * 250}", *(f"host{n} A 192.0.2.2" for n in range(5))
+    )
+    (packet,) = pkarr("list")["packets"]
+    assert packet["records"][:3] == ["@ A 192.0.2.1", f'long TXT "{"x" * 190}...', "host0 A 192.0.2.2"]
+    assert (len(packet["records"]), packet["has_more_records"]) == (6, True)
+    assert on_terminal("pkarr", "list").splitlines()[1:] == [
+        f"  {line}" for line in (*packet["records"], "...")
+    ]
+    header, row = aspen("pkarr", "list").stdout.splitlines()
+    assert (header, row.split()[0]) == ("key\tage\tbytes\tstate", key)
 
 
 @pytest.mark.parametrize("scan_ms", [0, 60_000])

@@ -52,8 +52,9 @@ def test_top_marks_estimates_and_fits_the_terminal(monkeypatch):
         exact_per_s=300,
         members=ONE,
         names=QueryRanking((QueryCount("www.test.", 1_500), QueryCount("\x1b.test.", 20)), is_estimate=True),
-        clients=QueryRanking((QueryCount("10.0.0.7", 2_000),)),
+        clients=QueryRanking((QueryCount("10.0.0.7", 2_000, client_name="pc.lan."),)),
         failing=QueryRanking((QueryCount(long_name, 9, "REFUSED"),)),
+        errors=QueryRanking((QueryCount(long_name, 9, "REFUSED"),)),
         zones=QueryRanking((QueryCount("", 2_000),)),
     )
     monkeypatch.setattr("aspen.client.calls.NodeCalls.queries_top", AsyncMock(return_value=top))
@@ -61,7 +62,7 @@ def test_top_marks_estimates_and_fits_the_terminal(monkeypatch):
         "2,000 queries on 1 of 2 members since 1970-01-01 00:00:00 UTC",
         "",
         "Names                       Clients",
-        "  ~1,500  75%  www.test.      2,000 100%  10.0.0.7",
+        "  ~1,500  75%  www.test.      2,000 100%  10.0.0.7 (pc.lan)",
         r"     ~20   1%  \x1b.test.",
         "",
         "Failing names",
@@ -92,7 +93,9 @@ def eventful_watch(monkeypatch):
         attempts.append(filters)
         if len(attempts) > 1:
             raise ClientError(403, "no_right", "the token is revoked")
-        yield QueryEvent(max_per_s=100, members=BOTH, queries=(QUERY, FORWARDED))
+        yield QueryEvent(
+            max_per_s=100, members=BOTH, queries=(replace(QUERY, client_name="pc.lan."), FORWARDED)
+        )
         yield QueryEvent(max_per_s=100, members=ONE)
         yield QueryEvent(max_per_s=100, members=ONE, skipped=1_200, is_estimate=True)
         yield QueryEvent(max_per_s=100, members=BOTH)
@@ -105,7 +108,7 @@ def eventful_watch(monkeypatch):
 @pytest.mark.usefixtures("eventful_watch")
 def test_watch_says_what_was_answered_and_what_it_missed(capsys):
     assert on_terminal("queries", "watch", code=Exit.FAILED).splitlines() == [
-        "00:00:01  10.0.0.7  www.example.com. A",
+        "00:00:01  10.0.0.7 (pc.lan)  www.example.com. A",
         "          -> A 10.0.0.5  (example.com..internal, node 2, udp)",
         r"00:00:01  10.0.0.7  \x1b.lan. A -> NXDOMAIN  (forwarded, node 2, udp)",
     ]

@@ -105,7 +105,14 @@ def test_counts_are_exact_at_a_low_rate(cluster):
         assert counts(top["clients"]) == {HOST: 24, "127.0.0.9": 3}
         assert counts(top["types"]) == {"A": 24, "TXT": 3}
         assert top["failing"]["rows"] == [
-            {"key": "missing.low.test.", "count": 3, "rcode": "NXDOMAIN", "example_client": HOST}
+            {
+                "key": "missing.low.test.",
+                "count": 3,
+                "rcode": "NXDOMAIN",
+                "example_client": HOST,
+                "usual_type": "TXT",
+                "client_name": "",
+            }
         ]
         over_time = sum((Counter(step["rcodes"]) for step in top["series"]), Counter())
         assert over_time == counts(top["rcodes"]) == {"NOERROR": 24, "NXDOMAIN": 3}

@@ -18,6 +18,7 @@ from tests.support.waiting import eventually, wait_until
 
 ADMIN = "the-admin-token-of-these-tests"
 INSIDER = "127.1.0.7"
+CLASSLESS = "0-63.0.0.127.in-addr.arpa"
 TRAFFIC = {
     "public.a.test.": HOST,
     "variant.a.test.": INSIDER,
@@ -54,6 +55,12 @@ def site(tmp_path_factory):
         site.run("zone create a.test --ns ns.example.")
         site.run("zone create b.test --ns ns.example.")
         site.run("record set variant.a.test..internal A 10.0.0.1")
+        for zone in ("127.in-addr.arpa", CLASSLESS, "names.test"):
+            site.run(f"zone create {zone} --ns ns.example.")
+        site.run("record set 7.0.1.127.in-addr.arpa CNAME pointer.names.test.")
+        site.run("record set pointer.names.test PTR public.example.")
+        site.run("record set pointer.names.test..internal PTR private.example.")
+        site.run(f"record set 1.{CLASSLESS} PTR classless.example.")
         for name, source in TRAFFIC.items():
             dns.query.tcp(dns.message.make_query(name, "A"), HOST, 30, site.node.dns_address[1], source)
         wait_until(lambda: site.get("top").json["total"] == len(TRAFFIC))
@@ -81,6 +88,21 @@ def site(tmp_path_factory):
 def test_reader_sees_the_selected_queries_of_its_zones(site, resources, parameters, labels):
     top = site.get(f"top?{parameters}", site.token(f"queries {resources}")).json
     assert [row["key"].partition(".")[0] for row in top["names"]["rows"]] == labels.split()
+
+
+@pytest.mark.parametrize(
+    ("resources", "names"),
+    [
+        ("zone:*", ["classless.example.", "private.example."]),
+        ("zone:127.in-addr.arpa zone-only:names.test", ["", "public.example."]),
+        ("zone:127.in-addr.arpa", ["", ""]),
+        ("zone:names.test", ["", ""]),
+    ],
+)
+async def test_clients_are_named_from_readable_zones(site, resources, names):
+    async with NodeClient(site.url, token=site.token(f"queries zone:a.test {resources}")) as client:
+        rows = (await client.queries_top(zone="a.test")).clients.rows
+    assert [(row.key, row.client_name) for row in rows] == list(zip((HOST, INSIDER), names, strict=True))
 
 
 def test_zone_token_learns_nothing_about_other_zones_and_views(site):

@@ -12,7 +12,7 @@ from aspen import limits
 from aspen.dns.wire.name import name_from_text
 from aspen.nameserver.query_sampler import Thinner
 from aspen.queries.core.statistics import Statistics
-from aspen.queries.core.summary import RANKINGS, Grant, Ranking, Row, Scope, Selection, merge
+from aspen.queries.core.summary import RANKINGS, Grant, Ranking, Row, Scope, Selection, merge, split_failing
 from aspen.queries.core.table import Table
 from aspen.queries.core.text import ClientPrefixes
 from tests.support.real_node import set_limit
@@ -55,7 +55,7 @@ def test_small_company_is_counted_exactly():
     for window in ("24h", "1h", "5m"):
         summary = summary_of(statistics, window, START + 70)
         assert counts(summary.names) == dict.fromkeys(names, 2) | {names[7]: 3}
-        assert summary.failing.rows == (Row(names[7], 1, "NXDOMAIN", "0.0.3.31"),)
+        assert summary.failing.rows == (Row(names[7], 1, "NXDOMAIN", "0.0.3.31", "AAAA"),)
         assert counts(summary.types) == {"A": 8_000, "AAAA": 1}
         assert (summary.total, len(summary.clients.rows), estimated(summary)) == (8_001, 801, set())
     busy_steps = {point.start_s - START: point.rcodes for point in summary.series if point.rcodes}
@@ -142,6 +142,25 @@ def test_ranking_from_an_overfull_sum_is_right_unless_it_is_marked(monkeypatch):
             if not ranking.is_estimate:
                 assert list(counts(ranking).values()) == sorted(expected.values(), reverse=True)[:limit]
     assert marks == {False, True}
+
+
+def test_name_has_a_usual_type_unless_it_is_often_asked_for_addresses():
+    asked = {"_iroh.corp.": [16, 16], "browsed.corp.": [1, 28, 28, 65], "corp.": [1, 15, 15, 15, 16]}
+    statistics = counted(*(query(name, qtype=qtype) for name, types in asked.items() for qtype in types))
+    rows = merge([summary_of(statistics)], 10).names.rows
+    assert {row.key: row.usual_type for row in rows} == {
+        "_iroh.corp.": "TXT",
+        "browsed.corp.": "",
+        "corp.": "MX",
+    }
+
+
+def test_missing_names_do_not_crowd_out_errors():
+    missing = [query(f"{number}.corp", rcode=NXDOMAIN) for number in range(200)]
+    statistics = counted(*missing, *missing, query(qtype=15, rcode=2))
+    errors, nonexistent = split_failing([summary_of(statistics)], 1)
+    assert errors == Ranking((Row("www.corp.", 1, "SERVFAIL", "10.0.0.1", "MX"),))
+    assert counts(nonexistent) == {"0.corp.": 2}
 
 
 def test_example_client_comes_from_the_scope_and_node_that_asked_most():

@@ -11,6 +11,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Mapping
+from itertools import islice
 from typing import Any
 
 from aspen import limits
@@ -81,11 +82,24 @@ class PacketListing:
             await pace.throttle()
 
     def _summarize(self, record: PacketRecord, age_ms: int) -> PacketSummary:
+        key = encode_key(record.public_key)
+        answers = format_answers(record.message)
+        records = tuple(_preview(answer, key) for answer in islice(answers, limits.PKARR_LIST_RECORDS))
         return PacketSummary(
-            key=encode_key(record.public_key),
+            key=key,
             state="expired" if self._retention.is_expired(record, self._clock) else "live",
             timestamp_us=record.timestamp_us,
             last_seen_ms=record.received_at_ms,
             age_ms=age_ms,
             size_bytes=len(record.payload),
+            records=records,
+            has_more_records=any(answers),
         )
+
+
+def _preview(answer: str, key: str) -> str:
+    owner, _ttl, _class, type_and_data = answer.split(" ", 3)
+    name = "@" if owner == f"{key}." else owner.removesuffix(f".{key}.")
+    text = f"{name} {type_and_data}"
+    room = limits.PKARR_LIST_RECORD_CHARS
+    return text if len(text) <= room else f"{text[:room]}..."

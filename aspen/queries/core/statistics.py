@@ -23,6 +23,7 @@ import msgspec
 
 from aspen import limits
 from aspen.dns.text.presentation import type_name
+from aspen.dns.wire.message import A, Rcode
 from aspen.dns.wire.name import name_to_text
 from aspen.queries.core.summary import Point, Ranking, Row, Scope, Selection, Summary, Window
 from aspen.queries.core.table import Contents, Table
@@ -42,7 +43,11 @@ _LAYOUTS: Final[dict[Window, _Layout]] = {
     "24h": _Layout(86_400, 3_600, 1_800),
 }
 # The tables of a bucket. The key of a name or a step ends with a byte for the response code.
-_NAMES, _CLIENTS, _TYPES, _STEPS, _NODE_TYPES, _NODE_STEPS = _TABLES = range(6)
+_NAMES, _CLIENTS, _TYPES, _STEPS, _NODE_TYPES, _NODE_STEPS, _NAME_TYPES = _TABLES = range(7)
+_TYPE_BYTES: Final = 2
+"""A key of `_NAME_TYPES` is a type other than A, followed by a key of `_NAMES`."""
+_USUAL_TYPE_SHARE: Final = 0.75
+"""Browsers ask for A, AAAA and HTTPS together. Only above this share do other types say more than A."""
 _NO_SCOPE: Final = b""
 _SUM_CAPACITY: Final = 2
 """The tables that add up a window are this many times as large as those of a bucket."""
@@ -61,6 +66,8 @@ def _encode_scope(scope: Scope) -> bytes:
 def _capacity_bytes(table: int) -> int:
     if table in (_NODE_TYPES, _NODE_STEPS):
         return limits.QUERY_NODE_TABLE_BYTES
+    if table == _NAME_TYPES:
+        return limits.QUERY_NAME_TYPES_BYTES
     return limits.QUERY_NAME_TABLE_BYTES if table == _NAMES else limits.QUERY_TABLE_BYTES
 
 
@@ -127,12 +134,15 @@ class Statistics:
         """Count some queries. Pass `is_complete=False` if there have been others."""
         self.advance(now_s)
         names = []
+        name_types = []
         clients = []
         # These have few values, so it pays to add them up before they go into the tables of each window.
         kinds: dict[tuple[bytes, int, int], int] = {}
         for scope, name, qtype, rcode, client, weight in queries:
             encoded = _encode_scope(scope)
             names.append(((encoded, name + rcode.to_bytes()), weight))
+            if qtype != A:
+                name_types.append(((encoded, qtype.to_bytes(_TYPE_BYTES) + name + rcode.to_bytes()), weight))
             clients.append(((encoded, self._prefixes.shorten(client)), weight))
             kind = (encoded, qtype, rcode)
             kinds[kind] = kinds.get(kind, 0) + weight
@@ -140,9 +150,9 @@ class Statistics:
         for ring in self._rings.values():
             ring.current.is_estimate |= is_estimate
             tables = ring.current.tables
-            for table, samples in ((tables[_NAMES], names), (tables[_CLIENTS], clients)):
+            for table, samples in ((_NAMES, names), (_NAME_TYPES, name_types), (_CLIENTS, clients)):
                 for key, weight in samples:
-                    table.add(key, weight, 1)
+                    tables[table].add(key, weight, 1)
             for (encoded, qtype, rcode), count in kinds.items():
                 step = bytes((ring.step(now_s), rcode))
                 tables[_TYPES].add((encoded, qtype.to_bytes(2)), count, count)
@@ -241,11 +251,16 @@ class _Totals:
         most_lost = self._sums[_NAMES].most_lost
         names, failing = _split_names(self._sums.pop(_NAMES))
         yield
+        leaders: list[bytes] = []
+        # Names that don't exist are listed apart from the errors, so each kind has its own leaders.
+        errors = {key: count for key, count in failing.items() if key[-1] != Rcode.NXDOMAIN}
+        for counts in (names, failing, errors):
+            leaders += _descending(counts)[: limits.QUERY_TOP_MAX]
+            yield
+        types = yield from self._other_types(buckets, leaders)
         scopes: dict[bytes, Counter[bytes]] = {}
         if self._selection.grants is None:  # Examples would tell a restricted reader who shares a view.
-            for counts in (names, failing):
-                scopes |= {key: Counter() for key in _descending(counts)[: limits.QUERY_TOP_MAX]}
-                yield
+            scopes = {key: Counter() for key in leaders}
         names = dict.fromkeys(names, 0)
         failing = dict.fromkeys(failing, 0)
         rcodes = set()
@@ -262,12 +277,15 @@ class _Totals:
                             scopes[key][scope] += count
         clients = yield from self._example_clients(buckets, scopes)
 
+        def row(key: bytes, count: int, name: bytes, rcode: str) -> Row:
+            client = prefixes.to_text(clients.get(key, b""))
+            return Row(name_to_text(name), count, rcode, client, _usual_type(types.get(key), count))
+
         def name_row(key: bytes, count: int) -> Row:
-            return Row(name_to_text(key), count, example_client=prefixes.to_text(clients.get(key, b"")))
+            return row(key, count, name=key, rcode="")
 
         def failing_row(key: bytes, count: int) -> Row:
-            client = prefixes.to_text(clients.get(key, b""))
-            return Row(name_to_text(key[:-1]), count, rcode_name(key[-1]), client)
+            return row(key, count, name=key[:-1], rcode=rcode_name(key[-1]))
 
         is_estimate = _NAMES in self._estimated_tables
         most_lost_failing = most_lost if any(rcodes) else 0
@@ -275,6 +293,20 @@ class _Totals:
             "names": (yield from _rank(names, name_row, limit, is_estimate, most_lost * len(rcodes))),
             "failing": (yield from _rank(failing, failing_row, limit, is_estimate, most_lost_failing)),
         }
+
+    def _other_types(
+        self, buckets: list[_PackedBucket], keys: list[bytes]
+    ) -> Generator[None, None, dict[bytes, Counter[int]]]:
+        """Count the types other than A for each key, which is a name with or without a response code."""
+        types: dict[bytes, Counter[int]] = {key: Counter() for key in keys}
+        for bucket in buckets:
+            yield
+            for items in self._read(bucket, _NAME_TYPES).values():
+                for item, count in items.items():
+                    for key in (item[_TYPE_BYTES:-1], item[_TYPE_BYTES:]):
+                        if key in types:
+                            types[key][int.from_bytes(item[:_TYPE_BYTES])] += count
+        return types
 
     def _example_clients(
         self, buckets: list[_PackedBucket], scopes: Mapping[bytes, Counter[bytes]]
@@ -311,6 +343,12 @@ def _split_names(table: Table) -> tuple[dict[bytes, int], dict[bytes, int]]:
     for key, count in by_rcode.items():
         names[key[:-1]] += count
     return names, {key: count for key, count in by_rcode.items() if key[-1]}
+
+
+def _usual_type(other_types: Counter[int] | None, count: int) -> str:
+    if other_types is None or other_types.total() <= _USUAL_TYPE_SHARE * count:
+        return ""
+    return type_name(max(sorted(other_types), key=other_types.__getitem__))
 
 
 def _descending(counts: Mapping[bytes, int]) -> list[bytes]:

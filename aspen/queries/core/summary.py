@@ -76,6 +76,8 @@ class Row(msgspec.Struct, frozen=True, omit_defaults=True):
     """The response code of a failing name. A name has a row for each of its codes."""
     example_client: str = ""
     """For a leading name, a busy client of the scope that has most of its queries."""
+    usual_type: str = ""
+    """For a leading name that is seldom asked with the type A, its most frequent type."""
 
 
 class Ranking(msgspec.Struct, frozen=True):
@@ -172,13 +174,25 @@ def merge(summaries: Sequence[Summary], limit: int) -> Summary:
     )
 
 
+def split_failing(summaries: Sequence[Summary], limit: int) -> tuple[Ranking, Ranking]:
+    """Rank the names that got an error, and those that don't exist."""
+
+    def part(ranking: Ranking, is_nxdomain: bool) -> Ranking:
+        rows = tuple(row for row in ranking.rows if (row.rcode == "NXDOMAIN") == is_nxdomain)
+        return msgspec.structs.replace(ranking, rows=rows)
+
+    errors = (part(summary.failing, is_nxdomain=False) for summary in summaries)
+    nonexistent = (part(summary.failing, is_nxdomain=True) for summary in summaries)
+    return _merge_rankings(errors, limit), _merge_rankings(nonexistent, limit)
+
+
 def _merge_rankings(rankings: Iterable[Ranking], limit: int) -> Ranking:
     """Add up rankings. The result is an estimate if the rows that they omit could have changed it."""
     counts: Counter[tuple[str, str]] = Counter()
     # A key may have up to `omitted_count` more queries in each ranking that doesn't list it.
     all_omitted = 0
     ruled_out: Counter[tuple[str, str]] = Counter()
-    examples: dict[tuple[str, str], tuple[int, str]] = {}
+    examples: dict[tuple[str, str], tuple[int, str, str]] = {}
     is_estimate = False
     for ranking in rankings:
         is_estimate |= ranking.is_estimate
@@ -186,14 +200,16 @@ def _merge_rankings(rankings: Iterable[Ranking], limit: int) -> Ranking:
         for row in ranking.rows:
             counts[row.key, row.rcode] += row.count
             ruled_out[row.key, row.rcode] += ranking.omitted_count
-            if row.example_client:  # The node with the highest count provides the example.
-                example = (row.count, row.example_client)
+            if row.example_client or row.usual_type:  # The node with the highest count provides both.
+                example = (row.count, row.example_client, row.usual_type)
                 examples[row.key, row.rcode] = max(example, examples.get((row.key, row.rcode), example))
     top = dict(nsmallest(limit, counts.items(), key=lambda item: (-item[1], item[0])))
     others = (count + all_omitted - ruled_out[key] for key, count in counts.items() if key not in top)
     omitted_count = max([all_omitted, *others])
     is_estimate |= len(top) < limit and omitted_count > 0
     is_estimate |= any(ruled_out[key] < all_omitted or count < omitted_count for key, count in top.items())
-    clients = {key: client for key, (_, client) in examples.items()}
-    rows = tuple(Row(key, count, rcode, clients.get((key, rcode), "")) for (key, rcode), count in top.items())
-    return Ranking(rows, is_estimate, omitted_count)
+    rows = []
+    for (key, rcode), count in top.items():
+        _, client, usual_type = examples.get((key, rcode), (0, "", ""))
+        rows.append(Row(key, count, rcode, client, usual_type))
+    return Ranking(tuple(rows), is_estimate, omitted_count)

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_address
 from typing import Final, Literal, NamedTuple, TypeVar
 
 import msgspec
@@ -26,10 +26,6 @@ from aspen.base.tasks import Pace
 from aspen.dns.answer.lookup import Verdict, search
 from aspen.dns.text.reverse import (
     Address,
-    enclosing_name,
-    is_classless,
-    name_in_zone,
-    network_of,
     parse_address,
     reverse_name,
 )
@@ -43,6 +39,7 @@ from aspen.errors import InputError, OutcomeUnknown, ProposalError, ZoneError, w
 from aspen.state.idempotency.attempt import note_partial_failure
 from aspen.state.idempotency.continuation import Continuation
 from aspen.state.zones.audiences import Audiences
+from aspen.state.zones.classless import classless_names
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.aliases.edit import AliasEdit
 from aspen.zones.draft.draft import ZoneDraft
@@ -350,7 +347,7 @@ class PtrRecords:
             return self._follow(name_from_text(reverse_name(address)), source)
         except _NoPtrPossible:
             # Usually the provider hosts the CNAME records, and this cluster has only the classless zone.
-            name = self._classless_name(address)
+            name = next(classless_names(self._zones, address), None)
             zone = None if name is None else self._find_zone(name, source)
             if name is None or zone is None or zone.apex != name[1 + name[0] :]:
                 raise
@@ -375,16 +372,6 @@ class PtrRecords:
             if len(name) > limits.DNS_NAME_BYTES:
                 break
         raise _NoPtrPossible("delegated", "the CNAME or DNAME records of the reverse name lead nowhere")
-
-    def _classless_name(self, address: Address) -> bytes | None:
-        if address.version != 4:
-            return None
-        parent = name_from_text(enclosing_name(ip_network(address).supernet(new_prefix=24)))
-        for zone_name in map(name_to_text, self._zones.below(parent)):
-            network = network_of(zone_name)
-            if network and is_classless(network) and (name := name_in_zone(address, zone_name)):
-                return name_from_text(name)
-        return None
 
 
 def _mentioned_addresses(apex: bytes, changes: Iterable[RecordChange]) -> tuple[Collection[bytes], Addresses]:

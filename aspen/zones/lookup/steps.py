@@ -165,7 +165,11 @@ class _Narrator(NamedTuple):
             yield from self._unused_rule(hop)
         if source is None:
             if hop.outside is None:
-                yield "unanswered", "", f"{name} is in none of the client's zones, and isn't forwarded"
+                text = f"{name} is in none of the client's zones, and isn't forwarded"
+                forwarded_clients = self.context.policy.upstream_clients
+                if forwarded_clients is None or self.client not in forwarded_clients:
+                    text += ", because the client isn't in dns_server.forward_for"
+                yield "unanswered", "", text
             return
         if isinstance(source, PacketLocation):
             packet = name_to_text(hop.name[source.key_offset :])

@@ -18,6 +18,7 @@ from aspen.dns.wire.name import HEADER_BYTES, ROOT, name_to_text
 from aspen.dns.zones.views import ViewDefinition, parse_address
 from aspen.errors import DnsWireError, HttpError, InputError
 from aspen.http.dns.doh import build_query_from_parameters, decode_dns_parameter, response_to_json
+from aspen.http.server.forwarded import ClientAddressResolver
 from aspen.http.server.request import Query, bad_query
 from aspen.http.server.routing import Call, Router
 from aspen.nameserver.connection_answers import MessageAnswers
@@ -91,6 +92,10 @@ class QueryAnswered(msgspec.Struct):
     """The same response in the format of `/resolve`."""
     steps: list[LookupStep]
     """What has led to the response, in order."""
+    address: str
+    """The client's address. It is empty if only a key was given."""
+    has_views: bool
+    """Whether the cluster has any views."""
 
 
 class ViewRoutes:
@@ -137,12 +142,18 @@ class QueryAsRoute:
     """Answers a query with the code that serves real clients, so that ACLs and forwarding apply too."""
 
     def __init__(
-        self, answers: MessageAnswers, primary: PrimaryHandler, keys: TsigKeys, resolvers: Sequence[str]
+        self,
+        answers: MessageAnswers,
+        primary: PrimaryHandler,
+        keys: TsigKeys,
+        resolvers: Sequence[str],
+        clients: ClientAddressResolver,
     ) -> None:
         self._answers = answers
         self._primary = primary
         self._keys = keys
         self._resolvers = resolvers
+        self._clients = clients
 
     async def get(self, call: Call) -> QueryAnswered:
         parameters = call.query
@@ -150,9 +161,10 @@ class QueryAsRoute:
             raise bad_query("either address or key is required")
         query = _read_query(parameters)
         key = self._existing_key(parameters["key"]) if "key" in parameters else b""
-        host = parse_address(parameters["address"]) if "address" in parameters else ""
+        host = self._read_address(call) if "address" in parameters else ""
         client = ip_address(host).packed if host else UNKNOWN_ADDRESS
-        matches = _find_matches(self._answers.context.read_views(), client, key)
+        table = self._answers.context.read_views()
+        matches = _find_matches(table, client, key)
         message = await self._answer(query, client, (host, 0), key)
         # The metrics and the health checks name the resolvers to the same readers.
         resolvers = self._resolvers if call.caller.may_read("cluster") else ()
@@ -162,7 +174,11 @@ class QueryAsRoute:
 
         # The answer has already waited for the DHT.
         steps = await answer_with_lookups(describe, (host, 0), wait_ms=0)
-        return QueryAnswered(matches, message, response_to_json(message), steps)
+        return QueryAnswered(matches, message, response_to_json(message), steps, host, not table.is_empty)
+
+    def _read_address(self, call: Call) -> str:
+        text = call.query["address"]
+        return self._clients.from_request(call.request) if text == "self" else parse_address(text)
 
     async def _answer(self, query: bytes, client: bytes, peer: tuple[str, int], key: bytes) -> bytes:
         if key:

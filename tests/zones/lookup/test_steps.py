@@ -64,3 +64,11 @@ async def test_resolvers_are_named_only_to_readers_of_the_cluster(tmp_path):
             token = (await site.send("PUT", f"tokens/{name}", {"read": rights}))["token"]
             result = await site.send("GET", path, Authorization=f"Bearer {token}")
             assert result["steps"][-1]["text"].endswith(ending)
+
+
+async def test_caller_can_ask_as_itself(tmp_path):
+    async with split_site(tmp_path) as site:
+        result = await site.explain("self", "example.net")
+        refused = await site.explain(OUTSIDER, "example.net")
+    assert (result["address"], result["has_views"]) == ("127.0.0.1", True)
+    assert refused["steps"][-1]["text"].endswith("the client isn't in dns_server.forward_for")

@@ -72,6 +72,10 @@ LEAKS = {
         {"queries.routes._grants": _always(None)},
         {http_probes.query_statistics: "A 10.20.0.1"},
     ),
+    "clients are named from private reverse zones": Leak(
+        {"queries.client_names.ClientNames._may_read": _always(True)},
+        {http_probes.query_statistics: "secret-client.lan"},
+    ),
     "errors name private zones": Leak(
         {"http.permissions.may_know": _always(True)},
         {http_probes.token_reads: "may not read zone:secret.lan"},

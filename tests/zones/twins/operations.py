@@ -9,6 +9,7 @@ import dns.asyncquery
 import dns.message
 import dns.opcode
 import dns.rcode
+import dns.reversename
 import dns.update
 
 from tests.support.dns.name_servers import NameServer
@@ -30,6 +31,7 @@ SIGNED = "example.com"
 PLAIN = "example.net"
 REVERSE = "100.51.198.in-addr.arpa"
 PUBLIC_ZONES = (SIGNED, PLAIN, REVERSE)
+CLIENTS_ZONE = "127.in-addr.arpa"
 CATALOG = "catalog.test"
 VIEW_ONLY_ZONES = (f"secret.{SIGNED}", f"secret.{PLAIN}", "secret.lan", "www.public")
 SECONDARY_ZONE = "secret-ad.lan"
@@ -69,6 +71,7 @@ class Operator:
         for twin in self.twins:
             await self._create_public_data(twin)
         await self._create_private_data()
+        await self._name_outsider()
         await self._restrict_origins()
         await self._rotate_update_key()
         await self._copy_private_data()
@@ -128,9 +131,10 @@ class Operator:
         await self._change(twin, SIGNED, "set", "www", "A", "192.0.2.1")
         await self._change(twin, SIGNED, "set", "@", "ALIAS", f"www.{SIGNED}.")
         await self._change(twin, PLAIN, "set", "link", "CNAME", f"dc1.secret.{SIGNED}.")
+        await self._create_reverse_zone(twin, CLIENTS_ZONE, "client.public.")
         resources = [f"zone-only:{zone}" for zone in PUBLIC_ZONES]
         twin.token = (await twin.admin("PUT", "/v1/tokens/web", {"write": resources}))["token"]
-        readable = ["queries", f"zone-only:{SIGNED}", f"zone-only:{PLAIN}"]
+        readable = ["queries", f"zone-only:{SIGNED}", f"zone-only:{PLAIN}", f"zone-only:{CLIENTS_ZONE}"]
         twin.queries_token = (await twin.admin("PUT", "/v1/tokens/queries", {"read": readable}))["token"]
         await self._note_serials(twin)
 
@@ -158,6 +162,18 @@ class Operator:
             await full.admin("POST", "/v1/forwards", rule)
         check = {"check": f"tcp:{full.dns_port}", "addresses": [HOST], "every_ms": 60_000}
         await full.admin("PUT", "/v1/checks/secret-service", check)
+
+    async def _name_outsider(self) -> None:
+        """In the statistics, this private name must neither replace the public one nor hide it."""
+        await self._create_reverse_zone(
+            self.full, f"2.{CLIENTS_ZONE}", "secret-client.lan.", views=["internal"]
+        )
+
+    async def _create_reverse_zone(self, twin: Twin, zone: str, outsider_name: str, **settings: Any) -> None:
+        owner = str(dns.reversename.from_address(OUTSIDER))
+        records = [{"name": owner, "type": "PTR", "ttl": 60, "data": [outsider_name]}]
+        new = {"name": zone, "nameservers": ["ns.public."], "records": records, "settings": settings}
+        await twin.admin("POST", "/v1/zones", new)
 
     async def _restrict_origins(self) -> None:
         await self.full.admin("POST", f"/v1/zones/{VIEW_ORIGIN}/dnssec", {})
