@@ -54,7 +54,7 @@ export function signIn(wasRejected = false) {
     isSignInDeclined = answer === null;
     if (isSignInDeclined) return;
     token = answer.token;
-    storeToken(token);
+    storeToken(token, answer.staysSignedIn);
   });
   return pendingSignIn;
 }

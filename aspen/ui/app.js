@@ -51,12 +51,19 @@ const MOVED_PAGES = new Map([
 ]);
 
 const main = document.querySelector("main");
+const nav = document.getElementById("nav");
 let pageController = new AbortController();
 let openedIdentity = null;
 
 function go(hash) {
   if (location.hash === hash) openPage(true);
   else location.hash = hash;
+}
+
+/** On a phone, the navigation bar scrolls sideways. */
+function centerCurrentLink() {
+  const link = nav.querySelector("[aria-current]");
+  if (link) nav.scrollLeft = link.offsetLeft - (nav.clientWidth - link.clientWidth) / 2;
 }
 
 async function openPage(takesFocus) {
@@ -72,7 +79,8 @@ async function openPage(takesFocus) {
   let digit = 0;
   const link = ([{ title, shortcut = ++digit }, href]) =>
     h("a", { href, "aria-current": title === page?.title && "page", "data-shortcut": shortcut }, title);
-  show(document.getElementById("nav"), navPages.map(link));
+  show(nav, navPages.map(link));
+  centerCurrentLink();
 
   openedIdentity = JSON.stringify(identity);
   pageController.abort();

@@ -49,7 +49,7 @@ const KINDS = {
   comment: ["Comments", ["Name", "Type", "Comment", "Zone"], recordLink],
   service: ["Services", ["Instance", "Health", "Address", "Service"], (hit) => `#/services?q=${hit.within}`],
   key: ["Key-value", ["Key", "", "Value"], ({ within }) => `#/keys/${folder(within)}?key=${within}`],
-  packet: ["Packets", ["Name", "Type", "Value", "Public key"], (hit) => `#/packets/${hit.within}`],
+  packet: ["pkarr packets", ["Name", "Type", "Value", "Public key"], (hit) => `#/packets/${hit.within}`],
 };
 
 export async function mount(root, { signal, query, go }) {

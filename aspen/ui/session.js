@@ -49,18 +49,20 @@ function removeKeys(isSelected) {
   });
 }
 
+/** Return this tab's own token, or else the one that all tabs share. */
 export function loadToken() {
   try {
-    return sessionStorage.getItem(TOKEN_KEY);
+    return sessionStorage.getItem(TOKEN_KEY) ?? localStorage.getItem(TOKEN_KEY);
   } catch {
     return null;
   }
 }
 
-/** Keep a token until the tab is closed. */
-export function storeToken(token) {
+/** Keep a token until the tab is closed or, with `staysSignedIn`, for all tabs until the user signs out. */
+export function storeToken(token, staysSignedIn) {
   try {
-    sessionStorage.setItem(TOKEN_KEY, token);
+    sessionStorage.removeItem(TOKEN_KEY);
+    (staysSignedIn ? localStorage : sessionStorage).setItem(TOKEN_KEY, token);
   } catch {
     // Storage is unavailable, so the token lasts until the page is reloaded.
   }
@@ -107,9 +109,12 @@ export function startSession({ principal, user, admin, created_s: createdS }) {
   session.dispatchEvent(new Event("start"));
 }
 
-/** Record that the node no longer accepts a token. */
+/** Record that the node no longer accepts a token. New tabs then don't try it. */
 export function noteRejectedToken(token) {
   isOwnerTokenRejected ||= token !== null && token === ownerToken;
+  forEachStorage((storage) => {
+    if (storage === localStorage && storage.getItem(TOKEN_KEY) === token) storage.removeItem(TOKEN_KEY);
+  });
 }
 
 function renewSession(prefix) {

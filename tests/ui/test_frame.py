@@ -96,6 +96,7 @@ def test_membership_changes(browser, tmp_path, request):
         page.locator(".pulse").click()
         shows(page, f"The member {lost_name} is not current. It is unreachable.")
         shows(page, f"The queries of {lost_name} are missing.")
+        shows(page, f"Node {own.node_id} ({own_name}) made leader")
         look(page, "overview-member")
         link(page, "Open members").click()
         choose(page, f"Actions for {lost_name}", "Remove")
@@ -190,7 +191,21 @@ def test_sign_in_keeps_the_token_out_of_urls(browser, tmp_path, request):
         shows(page, "the only member")
         page.reload()
         shows(page, "the only member")
+
+        tab = page.context.new_page()
+        tab.goto(page.url)
+        expect(tab.get_by_role("dialog")).to_contain_text("aspen token create")
+        expect(tab.get_by_text("Loading…")).to_be_hidden()
+        tab.get_by_label("Stay signed in").check()
+        enter(tab.get_by_label("Token", exact=True), TOKEN)
+        shows(tab, "the only member")
+        tab.close()
+        tab = page.context.new_page()
+        tab.goto(page.url)
+        shows(tab, "the only member")
+
         choose(page, "admin", "Sign out")
+        shows(tab, "Signed out")
         expect(dialog).to_be_visible()
         assert not [url for url in urls if "tests" in url]
         assert page.evaluate("[localStorage.length, sessionStorage.length]") == [0, 0]

@@ -14,8 +14,8 @@ from playwright.sync_api import Page, expect
 
 from tests.support.cli.listeners import listening
 from tests.support.dns.name_servers import NameServer
-from tests.support.e2e.browser import WIDE, button, cells, enter, link, look, rows, shows, visit
-from tests.support.e2e.clients import HOST
+from tests.support.e2e.browser import NARROW, WIDE, button, cells, enter, link, look, rows, shows, visit
+from tests.support.e2e.clients import HOST, sign
 from tests.support.real_node import node_in_thread, url_of
 from tests.support.waiting import wait_until
 
@@ -51,7 +51,7 @@ def ui_node(tmp_path, dns_settings):
     with NameServer({("dc1.office.lan.", "A"): ["203.0.113.200"]}, ".") as resolver:
         forwarding = {"resolvers": (resolver.address,), "forward_for": ("127.16.0.0/12",)}
         with node_in_thread(
-            tmp_path, node_name="ns1", check_local=True, dns=forwarding | dns_settings
+            tmp_path, node_name="ns1", check_local=True, trusted_proxies=[HOST], dns=forwarding | dns_settings
         ) as thread:
             node = thread.node
             yield SimpleNamespace(addr=url_of(node), dns_port=node.dns.address[1], recorder=node.dns.queries)
@@ -76,6 +76,15 @@ def create_zones(page: Page) -> None:
         send(page, "POST", "/v1/zones", name=zone, nameservers=["ns.example.net."], settings={"views": views})
         changes = [{"op": "set", "name": host, "type": "A", "data": ["192.0.2.1"]} for host in hosts]
         send(page, "POST", f"/v1/zones/{zone}/records", changes=changes)
+    name_clients(page, "20.127.in-addr.arpa", {"11.0": "reception", "12.0": "laptop-ana", "40.3": "printer"})
+
+
+def name_clients(page: Page, zone: str, hosts: dict[str, str]) -> None:
+    records = [
+        {"name": name, "type": "PTR", "ttl": 60, "data": [f"{host}.office.lan."]}
+        for name, host in hosts.items()
+    ]
+    send(page, "POST", "/v1/zones", name=zone, nameservers=["ns.example.net."], records=records)
 
 
 def simulate_five_minutes(page: Page, ui_node) -> int:
@@ -120,7 +129,10 @@ def test_overview_shows_traffic_and_failing_servers(page, ui_node):
         expect(page.locator(".totals dd").first).to_have_text(f"{total:,}")
         summary = send(page, "GET", "/v1/queries/top")
         assert cells(page, "Top names")[0] == ["www.shop.example", str(summary["names"]["rows"][0]["count"])]
-        assert cells(page, "Top clients")[0][0] == STAFF
+        assert cells(page, "Top clients")[0][0].split() == [STAFF, "reception.office.lan"]
+        assert {row[0].split()[1] for row in cells(page, "Failing names")} == {"REFUSED"}
+        refused = sum(row["count"] for row in summary["errors"]["rows"])
+        expect(page.locator(".totals dd").last).to_have_text(f"{round(100 * refused / total, 1):g}%")
         for row in summary["rcodes"]["rows"]:
             shows(page, f"{row['key']} {row['count']:,}")
         expect(page.get_by_role("list", name="Recent changes")).to_contain_text("shop.example")
@@ -138,7 +150,7 @@ def test_overview_shows_traffic_and_failing_servers(page, ui_node):
     expect(link(page, "Day")).to_have_attribute("aria-current", "true")
     link(page, "dc1.office.lan").click()
     shows(page, f"{STAFF} is in the view internal")
-    shows(page, "an example from the view that asked most")
+    shows(page, "this client is an example")
 
     reload_once_failing(2)
     link(page, "1 service down").click()
@@ -171,6 +183,33 @@ def test_failing_name_is_explained_for_a_client_that_it_fails_for(page, ui_node)
     look(page, "queries-lookup-differs")
 
 
+def test_lookup_asks_the_question_that_was_meant(page, ui_node):
+    name_clients(page, "2.0.192.in-addr.arpa", {"21": "four"})
+    name_clients(page, "8.b.d.0.1.0.0.2.ip6.arpa", {"a" + ".0" * 23: "six"})
+    packet = sign("user-data=hello")
+    page.request.put(ui_node.addr + packet.path, data=packet.payload, fail_on_status_code=True)
+    ask(ui_node, "2.0.192.in-addr.arpa", "NS")
+    visit(page, "queries")
+    rows(page, "Top names").get_by_role("link").click()
+    assert cells(page, "Answer")[0][1:3] == ["NS", "ns.example.net."]
+    expect(page.locator("main")).not_to_contain_text("view")
+
+    token = send(page, "PUT", "/v1/tokens/reader", read=["zone:*"])["token"]
+    page.set_extra_http_headers({"X-Forwarded-For": STRANGER, "Authorization": f"Bearer {token}"})
+    page.reload()
+    page.get_by_label("Client address").clear()
+    for question, answer in (
+        ("192.0.2.21", "four.office.lan."),
+        ("2001:DB8::a", "six.office.lan."),
+        (f"_iroh.{packet.z32}.aspen.local", "user-data=hello"),
+        ("example.org", "the client isn't in dns_server.forward_for"),
+    ):
+        enter(page.get_by_label("Domain name"), question)
+        shows(page, answer)
+    shows(page, f"The client is {STRANGER}. That is your browser’s address")
+    look(page, "queries-lookup-self")
+
+
 def test_live_view_offers_no_lookup_for_a_transfer(page, ui_node):
     visit(page, "queries/live")
     expect(page.locator("h2 .aside")).to_have_text("live")
@@ -195,6 +234,7 @@ def test_live_view_follows_queries_and_explains_them(page, ui_node):
         ["dc1.office.lan", "A", "A 203.0.113.200", "forwarded"],
         ["www.shop.example", "A", "A 192.0.2.1", "shop.example"],
     ]
+    assert cells(page, "Live queries")[2][4] == f"reception.office.lan {STAFF}, tcp, internal"
     look(page, "queries-live")
 
     button(page, "Pause").click()
@@ -218,6 +258,8 @@ def test_live_view_follows_queries_and_explains_them(page, ui_node):
 
     visit(page, "queries/live?zone=missing.example")
     shows(page, "Could not load the queries")
+    if page.viewport_size["width"] == NARROW:
+        button(page, "Filters (1)").click()
     page.get_by_label("Zone").clear()
     enter(page.get_by_label("Client or network"), "127.30.0.0/16")
     expect(state).to_have_text("live")
@@ -230,6 +272,8 @@ def test_live_view_follows_queries_and_explains_them(page, ui_node):
     wait_until(lambda: ask_and_count() > 230, "more queries have arrived than the page keeps")
     expect(rows(page, "Live queries").filter(has_text=STAFF)).to_have_count(0)
     expect(rows(page, "Live queries")).to_have_count(200)
+    expect(rows(page, "Live queries").nth(4)).to_be_in_viewport(ratio=1)
+    look(page, "queries-live-busy")
 
 
 @pytest.mark.parametrize("page_width", [WIDE])

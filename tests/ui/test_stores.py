@@ -216,6 +216,7 @@ def test_packets_are_listed_and_filtered(page, ui_node, own):
     enter(page.get_by_label("Text or address"), f"listed-{own}-07")
     expect(listed).to_have_count(1)
     expect(listed).to_have_attribute("href", f"#/packets/{packets[7].z32}")
+    assert cells(page, "Stored packets")[0][:2] == [packets[7].z32, f'_iroh TXT "user-data=listed-{own}-07"']
     look(page, "stored-packets")
     page.get_by_label("Published", exact=True).select_option("Over a day ago")
     button(page, "Filter").click()
@@ -226,6 +227,7 @@ def test_a_packet_is_decoded_and_its_key_denied(page, ui_node):
     packet = sign("relay=https://ui.example./", more=("@ A 192.0.2.7", "note TXT \\<b\\>bold\\</b\\>"))
     ui_node.put(packet)
     visit(page, "packets")
+    link(page, "Recent changes").click()
     expect(link(page.get_by_role("table", name="Recent changes"), packet.z32)).to_be_visible()
     enter(page.get_by_label("Public key"), "too short")
     shows(page, "A public key has 52 characters")

@@ -5,6 +5,7 @@ import { button, diffList } from "../changes.js";
 import { emptyState, errorState, h, heading, loadingState, note, refocus, show } from "../dom.js";
 import { Filters } from "../filters.js";
 import { formatCount, formatDateTime, stripDot, toSentence, visibleText } from "../format.js";
+import { live } from "../live.js";
 import { mayRead, readableResources } from "../rights.js";
 
 export const title = "Audit log";
@@ -92,7 +93,12 @@ function entryDiff({ number, removed, added, omitted }) {
   return show(element, diffList(lines.slice(0, PREVIEW_LINES - 1), label), more);
 }
 
-export const entryTitle = ({ summary }) => toSentence(visibleText(summary)).replace(/\.$/, "");
+/** The log knows members only by their IDs, so a member that is still in the cluster gets its name here. */
+export function entryTitle({ topic, name, summary }) {
+  const member = topic === "member" && live.status?.members.find((each) => String(each.node_id) === name);
+  const text = member?.name ? summary.replace(name, () => `${name} (${member.name})`) : summary;
+  return toSentence(visibleText(text)).replace(/\.$/, "");
+}
 
 function entryItem(entry, query) {
   const narrowTo = (name, value) => {

@@ -19,7 +19,7 @@ const TOP_ROWS = 6;
 const RECENT_CHANGES = 5;
 const CHANGES_REFRESH_MS = 15_000;
 
-/** @param {{at_ms: number, by: string, zone: string, summary: string}} entry */
+/** @param {Record<"by" | "zone" | "topic" | "name" | "summary", string> & {at_ms: number}} entry */
 function changeItem(entry) {
   const zone = stripDot(entry.zone);
   const place = zone !== "" && [" in ", h("a", { href: withQuery("#/audit", { zone }) }, visibleText(zone))];
@@ -58,7 +58,7 @@ export function mount(root, context) {
     mayReadQueries() && windowLinks("#/overview", context.query),
   ];
   const queries = mayReadQueries()
-    ? summaryPanel(context, [["names", "clients", "failing"]], TOP_ROWS)
+    ? summaryPanel(context, [["names", "clients", "errors"]], TOP_ROWS)
     : readableResources("zone").length > 0 && note("To see queries here, you need the permission “queries”.");
   show(
     root,

@@ -1,4 +1,4 @@
-// The Packets page, which lists, looks up and decodes pkarr packets and shows a feed of recent changes.
+// The pkarr page, which lists, looks up and decodes pkarr packets and shows a feed of recent changes.
 
 import { json, watch } from "../api.js";
 import { button } from "../changes.js";
@@ -12,7 +12,7 @@ import {
   errorState,
   h,
   heading,
-  truncatedId,
+  tabLinks,
 } from "../dom.js";
 import { announce, loadingState, show, table } from "../dom.js";
 import { field, fieldError, form, input } from "../form.js";
@@ -22,9 +22,9 @@ import { tabs } from "../keys/tabs.js";
 import { live } from "../live.js";
 import { mayWrite } from "../rights.js";
 import { denyList } from "./denied.js";
-import { storedPackets } from "./stored.js";
+import { keyLink, storedPackets } from "./stored.js";
 
-export const title = "Packets";
+export const title = "pkarr";
 
 export const PUBLIC_KEY = /\b[ybndrfg8ejkmcpqxot1uwisza345h769]{51}[yo]\b/;
 const RECORD_COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"], ["TTL", "number"]];
@@ -33,6 +33,10 @@ const CHANGE_COLUMNS = [["Key"], ["Change"], ["Signed", "number"]];
 // The feed starts this many Raft log entries in the past.
 const FEED_BACKLOG_ENTRIES = 5_000;
 const FEED_ROWS = 25;
+const TABS = [
+  ["Stored packets", "#/packets"],
+  ["Recent changes", "#/packets?tab=changes"],
+];
 const STATES = {
   live: ["well", "Its records are served in DNS."],
   expired: ["warn", "The packet was not republished in time and will be removed."],
@@ -71,18 +75,20 @@ export function mount(root, { signal, rest, query, go }) {
     }
   };
   const denied = denyList(key, signal, lookUp);
-  const state = "DNS records signed and published with a public key (pkarr).";
+  const state = "DNS records signed and published with a public key.";
   const readOnlyNote =
     !mayWrite("packets") && " You have read-only access. Denying a key requires write permission.";
+  const showsChanges = query.get("tab") === "changes";
+  const [, currentTab] = TABS[showsChanges ? 1 : 0];
   show(
     root,
     heading(title, [state, readOnlyNote]),
     finder,
     denied.statusPanel,
     result,
-    !key && storedPackets(query, signal, go),
+    !key && tabLinks("Packet lists", TABS, currentTab),
+    !key && (showsChanges ? changeFeed(signal) : storedPackets(query, signal, go)),
     denied.listPanel,
-    changeFeed(signal),
   );
   if (key) lookUp();
   else if (rest) finder.requestSubmit();
@@ -145,7 +151,7 @@ function recordTable(fields, key) {
 
 function changeFeed(signal) {
   const cells = ({ name, key, timestamp_us: timestampUs }) => [
-    truncatedId(key, `#/packets/${key}`),
+    keyLink(key),
     badge(name === "stored" ? "well" : "off", name),
     timestampUs !== undefined && formatDateTime(timestampUs / 1_000),
   ];

@@ -2,14 +2,14 @@
 
 import { json } from "../api.js";
 import { button } from "../changes.js";
-import { badge, emptyState, errorState, h, loadingState, note, show, table, truncatedId } from "../dom.js";
+import { badge, emptyState, errorState, h, loadingState, note, show, table } from "../dom.js";
 import { field, form, input } from "../form.js";
-import { formatAge, formatCount, pluralize } from "../format.js";
+import { formatAge, pluralize, visibleText } from "../format.js";
 
-/** @typedef {{ key: string, state: string, age_ms: number, size_bytes: number }} Packet */
+/** @typedef {{ key: string, state: string, age_ms: number, records: string[], has_more_records: boolean }} Packet */
 /** @typedef {{ packets: Packet[], next: string | null, scanned: number }} Listing */
 
-const COLUMNS = [["Key"], ["State"], ["Last published", "number"], ["Bytes", "number"]];
+const COLUMNS = [["Key"], ["Records", "wrap"], ["State", "minor"], ["Last published", "number"]];
 const PAGE_SIZE = 25;
 const MAX_REQUESTS_PER_PAGE = 50; // A request ends early if few packets match.
 const HOUR_MS = 3_600_000;
@@ -66,13 +66,17 @@ async function extend(listing, query, signal) {
   return { packets, next, scanned };
 }
 
+/** @param {string} key */
+export const keyLink = (key) => h("a", { class: "mono public-key", href: `#/packets/${key}` }, key);
+
 /** @param {Packet} packet */
 function cells(packet) {
+  const lines = [...packet.records, ...(packet.has_more_records ? ["…"] : [])];
   return [
-    truncatedId(packet.key, `#/packets/${packet.key}`),
+    keyLink(packet.key),
+    lines.map((line) => h("p", { class: "mono record" }, visibleText(line))),
     badge(packet.state === "live" ? "well" : "warn", packet.state),
     formatAge(packet.age_ms),
-    formatCount(packet.size_bytes),
   ];
 }
 
@@ -110,5 +114,5 @@ export function storedPackets(query, signal, go) {
   }
 
   start();
-  return h("section", null, h("h2", null, "Stored packets"), filterForm(query, go), results);
+  return h("section", null, h("h2", { class: "hidden" }, "Stored packets"), filterForm(query, go), results);
 }

@@ -1,11 +1,25 @@
 // The Lookup tab, which shows the answer that a client gets, and why. The question is in the URL.
 
 import { json } from "../api.js";
-import { announce, badge, emptyState, errorState, h, loadingState, note, show, table } from "../dom.js";
+import { memberName } from "../cluster/changes.js";
+import {
+  announce,
+  aside,
+  badge,
+  emptyState,
+  errorState,
+  h,
+  loadingState,
+  note,
+  show,
+  table,
+} from "../dom.js";
 import { withQuery } from "../filters.js";
 import { field, fieldError, form, input, select } from "../form.js";
 import { stripDot, visibleText } from "../format.js";
+import { live } from "../live.js";
 import { mayRead } from "../rights.js";
+import { reverseName } from "../zones/addresses.js";
 import { addressType, asciiName, isReverseZone, zonePage } from "../zones/hosts.js";
 import { formatTtl } from "../zones/records/values.js";
 import { callout, zoneLabel } from "../zones/wording.js";
@@ -16,7 +30,7 @@ import { LIVE_PAGE, mayReadQueries } from "./selection.js";
 
 export const LOOKUP_PAGE = "#/queries/lookup";
 
-const DEFAULT_CLIENT = "127.0.0.1";
+const AUTOMATIC = "Automatic";
 /** The record types to offer, with their numbers, by which the response identifies them. */
 const TYPES = {
   A: 1,
@@ -30,6 +44,8 @@ const TYPES = {
   SOA: 6,
   HTTPS: 65,
   CAA: 257,
+  TLSA: 52,
+  SVCB: 64,
   DNAME: 39,
   DS: 43,
   DNSKEY: 48,
@@ -49,7 +65,8 @@ const RCODES = ["NOERROR", "FORMERR", "SERVFAIL", "NXDOMAIN", "NOTIMP", "REFUSED
 const COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"], ["TTL", "minor"]];
 /** @type {Record<string, string>} */
 const ASSUMPTIONS = {
-  example: "The lists don’t record who asked, so this client is an example from the view that asked most.",
+  example: "The lists don’t record who asked, so this client is an example.",
+  self: "That is your browser’s address, as the node sees it.",
   network: "Client addresses are shortened, so this is the answer for the first address of the network.",
 };
 
@@ -73,6 +90,24 @@ export function nameLink(name, { client = "", type, rcode, assumed }) {
     assumed: address && (assumed ?? (prefixLength && "network")),
   };
   return h("a", { href: withQuery(LOOKUP_PAGE, question) }, text);
+}
+
+/**
+ * Choose the type that a name is meant for, by the conventions for labels with an underscore (RFC 8552).
+ * @param {string} name
+ */
+function likelyType(name) {
+  if (isReverseZone(name)) return "PTR";
+  if (/^_\d+\._(tcp|udp)\./.test(name)) return "TLSA";
+  if (/^_[^.]+\._(tcp|udp|tls)\./.test(name)) return "SRV";
+  return /^_|\._domainkey\./.test(name) ? "TXT" : "A";
+}
+
+/** Name the member that has answered, because another one may have other resolvers. */
+function localMemberName() {
+  const status = /** @type {{node_id: number, members: {node_id: number}[]} | null} */ (live.status);
+  const member = status?.members.find((each) => each.node_id === status.node_id);
+  return member ? memberName(member) : "this node";
 }
 
 /**
@@ -134,17 +169,22 @@ function stepItem({ kind, name, subject, text }) {
  */
 function questionForm(question, go) {
   const name = input({ class: "mono", placeholder: "www.example.com", value: question.name });
-  const type = select([...new Set([...Object.keys(TYPES), question.type])]);
-  type.value = question.type;
-  const address = input({ class: "mono", value: question.client });
+  const type = select([...new Set([AUTOMATIC, ...Object.keys(TYPES), question.type || AUTOMATIC])]);
+  type.value = question.type || AUTOMATIC;
+  const address = input({ class: "mono", placeholder: "This browser", value: question.client });
   const run = async () => {
     const client = address.value.trim();
-    if (!name.value.trim()) throw fieldError(name, "Enter a domain name");
-    if (!addressType(client)) throw fieldError(address, "Enter an IPv4 or IPv6 address");
+    if (!name.value.trim()) throw fieldError(name, "Enter a domain name or an IP address");
+    if (client && !addressType(client)) throw fieldError(address, "Enter an IPv4 or IPv6 address");
     const entered = name.value === question.name ? question.name : asciiName(name.value);
-    go(withQuery(LOOKUP_PAGE, { name: entered, type: type.value, client }));
+    const isAutomatic = type.value === AUTOMATIC || addressType(entered);
+    go(withQuery(LOOKUP_PAGE, { name: entered, type: isAutomatic ? "" : type.value, client }));
   };
-  const fields = [field("Domain name", name), field("Type", type), field("Client address", address)];
+  const fields = [
+    field("Domain name or IP address", name),
+    field("Type", type),
+    field("Client address", address),
+  ];
   const element = form(fields, h("button", { class: "primary" }, "Look up"), run);
   element.className = "lookup-question";
   return element;
@@ -155,25 +195,31 @@ function questionForm(question, go) {
  * @param {import("./page.js").Context} context
  */
 export async function mount(root, { signal, query, go }) {
-  const name = query.get("name") ?? "";
-  const type = query.get("type") || (isReverseZone(name) ? "PTR" : "A");
-  const client = query.get("client") || DEFAULT_CLIENT;
-  const purpose =
-    "See the answer that a client gets, and the view, zone, rule or resolver that it comes from.";
+  const entered = {
+    name: query.get("name") ?? "",
+    type: query.get("type") ?? "",
+    client: query.get("client") ?? "",
+  };
+  const name = addressType(entered.name) ? reverseName(entered.name) : entered.name;
+  const type = entered.type || likelyType(name.toLowerCase());
+  const purpose = "See the answer that a client gets, and where it comes from.";
   const result = h("div", null, name ? loadingState() : emptyState("Look up a name", purpose));
-  show(root, questionForm({ name, type, client }, go), result);
+  show(root, questionForm(entered, go), result);
   if (!name) return;
   try {
-    const route = withQuery("/v1/query-as", { address: client, name, type });
-    const { views, response, steps = [] } = await json(route, { signal });
-    const assumption = ASSUMPTIONS[query.get("assumed") ?? ""];
+    const route = withQuery("/v1/query-as", { address: entered.client || "self", name, type });
+    const { address, has_views: hasViews, views, response, steps: allSteps } = await json(route, { signal });
+    const steps = /** @type {Step[]} */ (allSteps).filter(({ kind }) => hasViews || kind !== "view");
+    const client = hasViews ? describeViews(address, views) : `The client is ${address}.`;
+    const title = h("h2", null, "Answer", aside(`type ${type}, from ${localMemberName()}`));
+    const assumption = ASSUMPTIONS[entered.client ? (query.get("assumed") ?? "") : "self"];
     const watchLink = mayReadQueries() && h("a", { href: withQuery(LIVE_PAGE, { name }) }, "Watch who asks");
     const stepList = h("ol", { class: "lookup-steps", "aria-label": "Steps" }, steps.map(stepItem));
     show(
       result,
       mismatchWarning(query.get("rcode"), response.Status),
-      h("section", null, h("h2", null, "Answer"), answer(response)),
-      note(describeViews(client, views), " ", assumption, " ", watchLink),
+      h("section", null, title, answer(response)),
+      note(client, " ", assumption, " ", watchLink),
       steps.length > 0 && h("section", null, h("h2", null, "How the answer was found"), stepList),
     );
     announce(result.textContent);

@@ -2,11 +2,11 @@
 // members that are left out.
 
 import { memberName } from "../cluster/changes.js";
-import { emptyState, errorState, h } from "../dom.js";
+import { emptyState, errorState, h, note } from "../dom.js";
 import { toSentence } from "../format.js";
 import { live } from "../live.js";
 import { mayRead, readableResources } from "../rights.js";
-import { callout, formatRelativeTime } from "../zones/wording.js";
+import { formatRelativeTime } from "../zones/wording.js";
 
 /**
  * @typedef {object} Member
@@ -72,10 +72,9 @@ export function missingMembers(members) {
     .filter((member) => member.state !== "ok" || member.is_partial)
     .map((member) => {
       const name = distinctName(member, members);
-      if (!member.is_partial)
-        return callout("warn", `The queries of ${name} are missing.`, toSentence(member.reason));
+      if (!member.is_partial) return note(`The queries of ${name} are missing. `, toSentence(member.reason));
       const started = formatRelativeTime(member.since_s * 1_000);
-      return callout("warn", `Any earlier queries to ${name} are missing.`, `It started ${started}.`);
+      return note(`Any earlier queries to ${name} are missing. It started ${started}.`);
     });
 }
 

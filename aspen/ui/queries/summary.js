@@ -18,7 +18,8 @@ import {
   TOP_PAGE,
 } from "./selection.js";
 
-/** @typedef {{key: string, count: number, rcode: string, example_client: string}} Row */
+/** @typedef {"key" | "rcode" | "example_client" | "usual_type" | "client_name"} TextField */
+/** @typedef {Record<TextField, string> & {count: number}} Row */
 /** @typedef {keyof typeof LISTS} ListName */
 /**
  * @typedef {object} Totals
@@ -43,7 +44,8 @@ const DEFAULT_WINDOW = "5m";
 const LISTS = {
   names: ["Top names", "Name", "name", "no name"],
   clients: ["Top clients", "Client", "client", "unknown"],
-  failing: ["Failing names", "Name", "name", "no name"],
+  errors: ["Failing names", "Name", "name", "no name"],
+  nonexistent: ["Names that don’t exist", "Name", "name", "no name"],
   zones: ["Zones", "Zone", "zone", "in no zone"],
   views: ["Views", "View", "view", "in no view"],
   types: ["Types", "Type", "type", "unknown"],
@@ -69,7 +71,10 @@ export function windowLinks(page, query) {
 /** @param {Summary} summary */
 function totals({ total, series, since_s: sinceS, step_s: stepS, is_estimate: isEstimate }) {
   const mark = isEstimate ? "≈" : "";
-  const answered = series.reduce((count, { rcodes }) => count + (rcodes.NOERROR ?? 0), 0);
+  const answered = series.reduce(
+    (count, { rcodes }) => count + (rcodes.NOERROR ?? 0) + (rcodes.NXDOMAIN ?? 0),
+    0,
+  );
   // The last step is in progress. The browser's clock, which may be wrong, only says how far.
   const lastS = series.at(-1)?.start_s ?? sinceS;
   const nowS = Math.min(Math.max(Date.now() / 1_000, lastS), lastS + stepS);
@@ -87,8 +92,8 @@ function totals({ total, series, since_s: sinceS, step_s: stepS, is_estimate: is
  * @param {Row} row
  * @param {URLSearchParams} query
  */
-function keyLink(filter, { key, rcode, example_client: client }, query) {
-  if (filter === "name") return nameLink(key, { client, rcode, assumed: "example" });
+function keyLink(filter, { key, rcode, example_client: client, usual_type: type }, query) {
+  if (filter === "name") return nameLink(key, { client, type, rcode, assumed: "example" });
   const selection = selectionOf(query);
   const href =
     filter in selection
@@ -112,10 +117,11 @@ function topList(name, summary, query) {
   const [title, keyTitle, filter, emptyKey] = LISTS[name];
   const { rows, is_estimate: isEstimate } = summary[name];
   const cells = rows.map((row) => {
-    const { key, count, rcode } = row;
+    const { key, count, rcode, client_name: clientName } = row;
+    const detail = name === "errors" ? rcode : visibleText(stripDot(clientName));
     const label = key ? keyLink(filter, row, query) : h("i", { class: "quiet" }, emptyKey);
     return [
-      [shareBar(count / rows[0].count), h("span", null, label, rcode !== "" && aside(rcode))],
+      [shareBar(count / rows[0].count), h("span", null, label, detail !== "" && aside(detail))],
       (isEstimate ? "≈" : "") + formatCount(count),
     ];
   });
@@ -153,7 +159,7 @@ export function summaryPanel({ signal, query }, groups, limit) {
   const window = windowOf(query);
   const route = withQuery("/v1/queries/top", { ...selectionOf(query), window, limit });
   const chart = new QueryChart();
-  const notices = h("div", null, loadingState());
+  const notices = h("div", { class: "query-notices" }, loadingState());
   const figures = h("div");
   const lists = h("div");
   const results = h(
@@ -165,6 +171,7 @@ export function summaryPanel({ signal, query }, groups, limit) {
 
   /** @param {Summary} summary */
   const draw = (summary) => {
+    if (!summary.errors) throw new Error("the node runs an older version than this page");
     update(notices, missingMembers(summary.members));
     results.hidden = !countReporting(summary.members);
     if (results.hidden) return;
@@ -183,6 +190,6 @@ export function summaryPanel({ signal, query }, groups, limit) {
     update(notices, queriesError(error));
   };
   const { refreshMs } = WINDOWS[window] ?? WINDOWS[DEFAULT_WINDOW]; // The node rejects an unknown window.
-  live.repeat(refreshMs, () => json(route, { signal }).then(draw, drawError), signal);
+  live.repeat(refreshMs, () => json(route, { signal }).then(draw).catch(drawError), signal);
   return h("div", null, notices, results);
 }

@@ -8,7 +8,8 @@ import { summaryPanel, windowLinks } from "./summary.js";
 const MAX_ROWS = 20;
 /** @type {import("./summary.js").ListName[][]} */
 const GROUPS = [
-  ["names", "clients", "failing"],
+  ["names", "clients"],
+  ["errors", "nonexistent"],
   ["zones", "views", "types", "rcodes"],
 ];
 

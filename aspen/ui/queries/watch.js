@@ -19,7 +19,7 @@ import {
 
 /**
  * @typedef {Record<"client" | "transport" | "name" | "type" | "rcode" | "source" | "zone" | "variant" | "view", string>
- *   & {time_ms: number, node_id: number, answers: string[], has_more_answers: boolean}} Query
+ *   & {time_ms: number, node_id: number, client_name: string, answers: string[], has_more_answers: boolean}} Query
  */
 /**
  * @typedef {object} Batch
@@ -36,8 +36,8 @@ const COLUMNS = [
   ["Type"],
   ["Answer", "wrap"],
   ["Source", "named"],
-  ["Client", "named"],
-  ["Node", "named"],
+  ["Client", "minor"],
+  ["Node", "minor"],
   ["Time", "minor"],
 ];
 /** @type {Record<string, string>} */
@@ -51,10 +51,16 @@ function describeSource({ source, zone, variant }) {
 
 /** @param {Query} query */
 function answerCell({ rcode, answers, has_more_answers: hasMore }) {
-  const text = visibleText([...answers, ...(hasMore ? ["…"] : [])].join(", "));
-  const records = h("span", { class: "mono" }, text);
+  const lines = [...answers, ...(hasMore ? ["…"] : [])];
+  const records = lines.map((line) => h("p", { class: "mono record" }, visibleText(line)));
   if (rcode !== "NOERROR") return [badge(rcode === "SERVFAIL" ? "bad" : "warn", rcode), " ", records];
-  return text ? records : h("span", { class: "quiet" }, "no records");
+  return lines.length ? records : h("span", { class: "quiet" }, "no records");
+}
+
+/** @param {Query} query */
+function clientCell({ client, client_name: name, transport, view }) {
+  const details = [name && client, transport, view].filter(Boolean).join(", ");
+  return [name ? visibleText(stripDot(name)) : client || "unknown", aside(details)];
 }
 
 /** @param {Query & {node: string}} query */
@@ -64,7 +70,7 @@ function cells(query) {
     query.type,
     answerCell(query),
     describeSource(query),
-    [query.client || "unknown", aside([query.transport, query.view].filter(Boolean).join(", "))],
+    clientCell(query),
     query.node,
     formatClock(query.time_ms),
   ];
@@ -86,6 +92,19 @@ function filterControls(filters) {
 }
 
 /**
+ * Return a button that unfolds the filters, which would fill the screen of a phone.
+ * @param {HTMLElement} form
+ * @param {number} activeCount
+ */
+function filterToggle(form, activeCount) {
+  form.classList.add("folded");
+  const onclick = () => toggle.setAttribute("aria-expanded", !form.classList.toggle("folded"));
+  const label = activeCount ? `Filters (${activeCount})` : "Filters";
+  const toggle = h("button", { class: "narrow-only", "aria-expanded": "false", onclick }, label);
+  return toggle;
+}
+
+/**
  * @param {HTMLElement} root
  * @param {import("./page.js").Context} context
  */
@@ -95,7 +114,7 @@ export function mount(root, context) {
   const values = Object.fromEntries(controls.map(([, { name, value }]) => [name, value]));
   const placeholder = emptyState("No queries yet", "Matching queries appear here as they are answered.");
   const feed = new Feed("Live queries", COLUMNS, MAX_ROWS, cells, placeholder);
-  const notices = h("div");
+  const notices = h("div", { class: "query-notices" });
   const tally = note();
   const toggle = h("button", { onclick: () => (watching.signal.aborted ? start() : pause()) });
   let watching = new AbortController();
@@ -113,11 +132,13 @@ export function mount(root, context) {
     if (queries.length) feed.add(queries.map((query) => ({ ...query, node: names.get(query.node_id) })));
     feed.element.hidden = !received && !countReporting(members);
     update(notices, missingMembers(members));
+    const limits = `Each node sends up to ${data.max_per_s} per second, and the newest ${MAX_ROWS} stay here.`;
     update(
       tally,
       `${pluralize(received, "query", "queries")} received, `,
       h("span", { class: skipped > 0 && "warn" }, `${isEstimate ? "≈" : ""}${formatCount(skipped)} skipped`),
-      `. Each node sends up to ${data.max_per_s} per second, and the newest ${MAX_ROWS} stay here.`,
+      ". ",
+      h("span", { class: !skipped && "wide-only" }, limits),
     );
   }
 
@@ -149,7 +170,8 @@ export function mount(root, context) {
 
   root.className = "live-queries";
   feed.container.before(tally);
-  show(context.buttons, toggle);
-  show(root, filters.form(controls), notices, feed.element);
+  const form = filters.form(controls);
+  show(context.buttons, filterToggle(form, Object.values(values).filter(Boolean).length), toggle);
+  show(root, form, notices, feed.element);
   start();
 }

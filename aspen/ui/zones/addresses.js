@@ -25,6 +25,13 @@ export function parseAddress(text) {
   return type && `6${toBits(ipv6Groups(text), 16)}`;
 }
 
+/** Return the name of a valid address's PTR record. */
+export function reverseName(text) {
+  if (addressType(text) === "A") return `${text.split(".").reverse().join(".")}.in-addr.arpa`;
+  const nibbles = ipv6Groups(text).flatMap((group) => [...group.toString(16).padStart(4, "0")]);
+  return `${nibbles.reverse().join(".")}.ip6.arpa`;
+}
+
 /** Parse a network in CIDR notation or a single address, or return null. */
 export function parseNetwork(text) {
   const [, addressText, prefixLength] = /^(.*?)(?:\/(\d{1,3}))?$/.exec(text);
