@@ -8,16 +8,19 @@ a NAT relay.
 from __future__ import annotations
 
 import asyncio
-import socket
 from pathlib import Path
 
+from aspen.base.dial_outcomes import Outcome
+from aspen.config import is_address
 from aspen.discovery.lookups import AddressCache
 from aspen.errors import AspenError
-from aspen.identity import Address
+from aspen.identity import Address, EndpointId, Identity
 from aspen.limits import NET_DIAL_MS
-from aspen.net.endpoint import ALPN_RAFT
-from aspen.net.probe_key import probe_key
-from aspen.raft.core.roster import Member, Roster
+from aspen.net import udp
+from aspen.net.address_book import AddressBook
+from aspen.net.endpoint import Endpoint
+from aspen.net.local_addresses import is_local_address
+from aspen.raft.core.roster import Roster
 from aspen.raft.node.recovery import has_majority
 
 
@@ -26,10 +29,19 @@ async def require_lost_majority(data_dir: Path, node_id: int, roster: Roster) ->
     started."""
     cached_addresses = AddressCache(data_dir).read()
     others = [member for member in roster.members if member.node_id != node_id]
-    probes = [_is_running(roster, member, cached_addresses.get(member.endpoint_id, ())) for member in others]
-    results = await asyncio.gather(*probes)
-    running = [member for member, is_running in zip(others, results, strict=True) if is_running]
     stopped = [member for member in roster.members if member.node_id == node_id]
+    targets = {
+        address
+        for member in others
+        for address in (*member.addresses, *cached_addresses.get(member.endpoint_id, ()))
+    }
+    # The members' firewalls may admit only this node's listed addresses, so probe from those too.
+    own_hosts = {host for member in stopped for host, _port in member.addresses if is_address(host)}
+    wildcard = "::" if is_local_address("::") else "0.0.0.0"  # noqa: S104  any source address
+    sources = {wildcard, *filter(is_local_address, own_hosts)}
+    results = await asyncio.gather(*(_find_keys(source, targets) for source in sources))
+    found = [roster.by_endpoint(key) for keys in results for key in keys]
+    running = [member for member in others if member in found]
     if running and has_majority(roster, [member.endpoint_id for member in (*running, *stopped)]):
         running_ids = ", ".join(str(member.node_id) for member in running)
         raise AspenError(
@@ -38,19 +50,24 @@ async def require_lost_majority(data_dir: Path, node_id: int, roster: Roster) ->
         )
 
 
-async def _is_running(roster: Roster, member: Member, cached_addresses: tuple[Address, ...]) -> bool:
-    """Return True if a process with the member's key responds at any of its known addresses."""
-    resolved = await asyncio.gather(*map(_resolve, {*member.addresses, *cached_addresses}))
-    addresses = {address for results in resolved for address in results}
-    keys = await asyncio.gather(*(probe_key(address, ALPN_RAFT) for address in addresses))
-    return any(key is not None and roster.by_endpoint(key) == member for key in keys)
+async def _find_keys(source_host: str, targets: set[Address]) -> set[EndpointId]:
+    """Return the keys of the nodes that respond at the targets."""
+    endpoint = Endpoint(
+        identity=Identity.generate(), cluster_secrets=None, address_book=AddressBook(), is_starting=True
+    )
+    bound = await endpoint.start(source_host, 0)
+    try:
+        resolved = await asyncio.gather(*(_resolve(bound, target) for target in targets))
+        addresses = {address for results in resolved for address in results}
+        return {key for key in await asyncio.gather(*map(endpoint.probe_key, addresses)) if key is not None}
+    finally:
+        await endpoint.close()
 
 
-async def _resolve(address: Address) -> list[Address]:
+async def _resolve(bound: Address, host: Address) -> list[udp.SocketAddress]:
     """Resolve a host to its IP addresses. Return an empty list if that fails or times out."""
     try:
-        async with asyncio.timeout(NET_DIAL_MS / 1000):
-            results = await asyncio.get_running_loop().getaddrinfo(*address, type=socket.SOCK_DGRAM)
-    except (OSError, UnicodeError):
+        resolved = await asyncio.wait_for(udp.resolve(bound, host), NET_DIAL_MS / 1000)
+    except TimeoutError:
         return []
-    return [(str(socket_address[0]), address[1]) for *_, socket_address in results]
+    return [] if isinstance(resolved, Outcome) else resolved

@@ -11,9 +11,9 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-import socket
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -21,6 +21,7 @@ import msgspec
 import structlog
 
 from aspen import limits
+from aspen.base.dial_outcomes import Outcome
 from aspen.base.files import DECODE_ERRORS
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.z32 import decode_key, encode_key
@@ -30,6 +31,8 @@ from aspen.dns.wire.message import CLASS_IN, SRV, TXT, WireRecord, read_records
 from aspen.dns.wire.name import ROOT, name_from_text, name_to_text, read_name
 from aspen.errors import IdentityError, NetworkError
 from aspen.identity import Address
+from aspen.net import udp
+from aspen.net.endpoint import Endpoint
 from aspen.pkarr.client import DnsSource
 from aspen.pkarr.core.records import parse_address, txt_strings
 
@@ -189,10 +192,7 @@ class BootstrapHosts:
     name = "bootstrap"
 
     _hosts: Sequence[Address]
-    _probe_key: Callable[[Address], Awaitable[bytes | None]]
-    _connected_addresses: Callable[[], set[Address]]
-    """Returns the addresses of connected nodes, which do not need to be probed."""
-    _own_id: bytes
+    _endpoint: Endpoint
     _add_address: AddAddress
 
     def __post_init__(self) -> None:
@@ -204,30 +204,42 @@ class BootstrapHosts:
     async def probe(self, hosts: Sequence[Address], source: str) -> bool:
         """Probe every address of these hosts for its key, and return True if any address is new.
 
-        Raises `NetworkError` if none of the hosts can be resolved.
+        Raises `NetworkError` if none of the hosts has an address that this node can dial.
         """
-        resolved = await asyncio.gather(*(_resolve(host) for host in hosts))
-        candidates = dict.fromkeys(address for addresses in resolved for address in addresses)
-        if not candidates and hosts:
+        results = await asyncio.gather(*(self._probe_host(host, source) for host in hosts))
+        if hosts and all(is_new is None for is_new in results):
             raise NetworkError("unresolved", f"no address for {', '.join(host for host, _ in hosts)}")
-        connected = self._connected_addresses()
-        targets = [address for address in candidates if address not in connected][: limits.LOOKUP_NODES]
-        return any(await asyncio.gather(*(self._probe_address(address, source) for address in targets)))
+        return any(results)
 
-    async def _probe_address(self, address: Address, source: str) -> bool:
-        async with self._probe_slots:
-            endpoint_id = await self._probe_key(address)
-        if endpoint_id is None or endpoint_id == self._own_id:  # The bootstrap hosts may include this node.
-            return False
-        return self._add_address(endpoint_id, address, source)
+    async def _probe_host(self, host: Address, source: str) -> bool | None:
+        """Record the host's failures. Return whether an address is new, or None if it has no usable one."""
+        record = partial(self._endpoint.address_book.record_host, host, source)
+        # A silent resolver is reported early, but its answer is still used if one arrives.
+        overdue = asyncio.get_running_loop().call_later(
+            limits.LOOKUP_OVERDUE_MS / 1_000, record, {host: Outcome.UNRESOLVED}
+        )
+        try:
+            resolved = await udp.resolve(self._endpoint.bound_address, host)
+        finally:
+            overdue.cancel()
+        if isinstance(resolved, Outcome):
+            record({host: resolved})
+            return None
+        connected = {connection.address for connection in self._endpoint.connections()}
+        targets = [target for target in resolved if udp.host_and_port(target) not in connected]
+        silent: dict[Address, Outcome] = {}
 
+        async def probe(target: udp.SocketAddress) -> bool:
+            async with self._probe_slots:
+                endpoint_id = await self._endpoint.probe_key(target)
+            if endpoint_id is None:
+                silent[udp.host_and_port(target)] = Outcome.NO_ANSWER
+                return False
+            return self._add_address(endpoint_id, udp.host_and_port(target), source)
 
-async def _resolve(host: Address) -> list[Address]:
-    try:
-        results = await asyncio.get_running_loop().getaddrinfo(*host, type=socket.SOCK_DGRAM)
-    except (OSError, UnicodeError):
-        return []
-    return [(str(address[0]), int(address[1])) for _, _, _, _, address in results]
+        are_new = await asyncio.gather(*map(probe, targets[: limits.LOOKUP_NODES]))
+        record(silent)
+        return any(are_new)
 
 
 @dataclass(eq=False)

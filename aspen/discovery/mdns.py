@@ -77,6 +77,8 @@ class Mdns:
     """Returns the address that the QUIC endpoint is bound to."""
     _has_missing_nodes: Callable[[], bool] = lambda: True
     """Returns True if queries should be frequent. The default suits a node that has no cluster yet."""
+    _on_other_secret: Callable[[Address], None] = lambda _: None
+    """Called with the address of each node that has a different cluster tag."""
 
     def __post_init__(self) -> None:
         self._name = f"{encode_key(self._endpoint_id)}.{SERVICE}"
@@ -92,6 +94,8 @@ class Mdns:
         """Run multicast DNS on each link, and restart it whenever the machine's addresses change."""
         while True:
             links = self._links()
+            if not links:
+                log.info("mdns_needs_ipv4", hint="list the other nodes in iroh.bootstrap_nodes")
             tasks = Tasks()
             try:
                 for interface, addresses in links.items():
@@ -192,13 +196,14 @@ class Mdns:
         try:
             endpoint_id = decode_key(name[:_LABEL_CHARS])
             info = AsyncServiceInfo(service_type, name)
-            if not await info.async_request(zeroconf, MDNS_LOOKUP_MS):
+            if not await info.async_request(zeroconf, MDNS_LOOKUP_MS) or not info.port:
                 return
             tags = {cluster_tag(topic).encode() for topic in self._topics()}
-            if info.properties.get(b"cluster") not in tags or not info.port:
-                return
             for host in info.parsed_scoped_addresses(IPVersion.V4Only):
-                self._address_book.add(endpoint_id, (host, info.port), SOURCE)
+                if info.properties.get(b"cluster") in tags:
+                    self._address_book.add(endpoint_id, (host, info.port), SOURCE)
+                else:
+                    self._on_other_secret((host, info.port))
         except IdentityError:
             log.debug("mdns_service_ignored", name=name, reason="the name is not an endpoint ID")
         finally:

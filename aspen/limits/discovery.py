@@ -86,6 +86,16 @@ LOOKUP_MISSING: Final = 16
 LOOKUP_NODES: Final = 64
 # At most this many addresses are probed concurrently to learn the key of the node behind them.
 LOOKUP_PROBES: Final = 16
+# A bootstrap host's name is reported as unresolved if the resolver is silent for this long.
+LOOKUP_OVERDUE_MS: Final = 4_000
+# A node keeps the failures of this many hosts whose key it doesn't know.
+ADDRESS_BOOK_HOSTS: Final = 256
+# Such a failure is forgotten unless the next poll repeats it.
+ADDRESS_FAILURE_LIFE_MS: Final = LOOKUP_REFRESH_MS + LOOKUP_MS
+# A failing address is logged if two checks at this interval both find it failing.
+ADDRESS_FAILURE_CHECK_MS: Final = 1_000
+# One error message lists at most this many failing addresses.
+ADDRESS_FAILURES_SHOWN: Final = 16
 # The configuration may list at most this many bootstrap nodes and DNS discovery origins.
 BOOTSTRAP_NODES: Final = 64
 DNS_DISCOVERY_ORIGINS: Final = 8

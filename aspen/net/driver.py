@@ -2,7 +2,7 @@
 
 This module has two base classes. `Connection` handles the QUIC events of one connection, and `Driver` creates
 connections and is notified when they close. They are subclassed for the protocols between nodes
-(`aspen.net.endpoint`), for DNS over QUIC and for `aspen.net.probe_key`.
+(`aspen.net.endpoint`) and for DNS over QUIC.
 
 All work happens in event loop callbacks: the socket becomes readable, a timer fires, or data is queued. Each
 callback ends with one flush, so the data queued in one loop iteration is sent in that iteration, in as few
@@ -236,11 +236,13 @@ class Driver(ABC, Generic[C]):
         self._dirty: dict[C, None] = {}
         self._flush_scheduled = False
         self.family = socket.AF_INET
+        self.bound_address: Address = ("", 0)
         self._socket: socket.socket | None = None
         self._buffer = memoryview(bytearray(_DATAGRAM_MAX_BYTES))
 
+    @abstractmethod
     def _accept(self, address: SocketAddress, now: float, ids: tuple[bytes, bytes | None]) -> C | None:
-        """Create a connection for a new client. Only servers override this.
+        """Create a connection for a new client.
 
         `ids` contains the client's original connection ID and, after a Retry, the ID that the Retry assigned.
         """
@@ -274,7 +276,8 @@ class Driver(ABC, Generic[C]):
         sock.setblocking(False)
         self._loop.add_reader(sock.fileno(), lambda: self._receive_batch(self._read(sock)))
         host, port = sock.getsockname()[:2]
-        return host, port
+        self.bound_address = host, port
+        return self.bound_address
 
     def stop(self) -> None:
         for connection in self.tracked:

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from aspen import limits
+from aspen.base.dial_outcomes import Outcome
 from aspen.base.tasks import Tasks
 from aspen.errors import invariant
 from aspen.identity import Address, ClusterSecrets, EndpointId, Identity
@@ -40,6 +41,11 @@ ALPN_TICKET: Final = "aspen-ticket/1"
 # `NET_IDLE_MS`, which leaves a margin so that a dead peer is always detected within `NET_IDLE_MS`.
 _PING_FRACTION: Final = 1 / 6
 _TIMEOUT_FRACTION: Final = 2 / 3
+_REFUSAL_OUTCOMES: Final = {
+    "wrong_cookie": Outcome.OTHER_SECRET,
+    "foreign_cluster": Outcome.OTHER_CLUSTER,
+    "wrong_key": Outcome.OTHER_KEY,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +68,20 @@ class ConnectionStatus:
     """Whether frames to the peer are sent over TCP."""
     silent_s: float
     """Seconds since the last datagram arrived. Idle connections are pinged about every two seconds."""
+
+
+class _KeyProbe(NodeConnection):
+    """A dial that goes only as far as TLS, which reveals the listener's key."""
+
+    def __init__(self, quic: ExtendedQuicConnection, address: SocketAddress, now: float) -> None:
+        super().__init__(quic, address, now, credentials={}, mark_dirty=lambda _: None, listener_id=b"")
+        self.key: EndpointId | None = None
+        self.done = asyncio.Event()
+
+    def _start_handshake(self, alpn: str) -> None:
+        self.alpn = alpn
+        self.key = self.quic.certified_key
+        self.done.set()
 
 
 class Endpoint(Driver[NodeConnection]):
@@ -95,7 +115,8 @@ class Endpoint(Driver[NodeConnection]):
             retry_above=limits.NET_RETRY_ABOVE,
         )
         self._identity = identity
-        self._address_book = address_book
+        self.own_id = identity.endpoint_id
+        self.address_book = address_book
         self._cluster_secrets = cluster_secrets
         self._is_starting = is_starting
         self._certificate_and_key = make_certificate(identity)
@@ -122,8 +143,8 @@ class Endpoint(Driver[NodeConnection]):
         tcp = self._tcp if service.uses_tcp else None
         self._credentials[alpn] = Credentials(self._identity, secrets, service.hello, service.admit)
         dial = partial(self._dial, alpn)
-        dialler = Dialler(alpn, self, dial, self._address_book, self._relays, Tasks(), service.on_unreachable)
-        self._channels[alpn] = Channel(service, dialler, self._identity.endpoint_id, tcp)
+        dialler = Dialler(alpn, self, dial, self.address_book, self._relays, Tasks(), service.on_unreachable)
+        self._channels[alpn] = Channel(service, dialler, self.own_id, tcp)
         return self._channels[alpn]
 
     def channel(self, alpn: str) -> Channel:
@@ -132,14 +153,14 @@ class Endpoint(Driver[NodeConnection]):
     async def start(self, host: str, port: int) -> tuple[str, int]:
         """Bind the UDP port, start serving and return the bound address. Raises `OSError`."""
         sock = udp.open_udp(host, port)
-        self._bound_address = self.listen(sock)
+        self.listen(sock)
         self._tcp.dial_from(sock.getsockname())
         self._ping_idle_connections()
-        return self._bound_address
+        return self.bound_address
 
     def accept_tcp(self) -> None:
         """Accept TCP connections on the same address and port. Raises `OSError` if the port is in use."""
-        self._tcp.listen(self._bound_address, self.family)
+        self._tcp.listen(self.bound_address, self.family)
 
     async def close(self) -> None:
         for channel in self._channels.values():
@@ -177,6 +198,23 @@ class Endpoint(Driver[NodeConnection]):
         """Notify the channels that a new NAT relay is available."""
         for channel in self._channels.values():
             channel.relays_changed()
+
+    async def probe_key(self, address: SocketAddress) -> EndpointId | None:
+        """Return the key of the node at an address, or None if no node responds in time.
+
+        The result is only a hint: the node is then dialled with that key, and both sides authenticate.
+        """
+        if not self.has_room:
+            return None
+        # Any protocol will do. Every running node serves Raft, and a new one may serve what this one does.
+        quic = self._create_pipe(sorted({ALPN_RAFT, *self._channels}), address, ids=(None, None))
+        probe = _KeyProbe(quic, address, self.now())
+        self.connect(probe)
+        try:
+            await probe.done.wait()
+        finally:
+            self.drop(probe)
+        return probe.key
 
     def is_connected_to(self, endpoint_id: EndpointId) -> bool:
         """Return True if there is an authenticated connection with the given node."""
@@ -248,6 +286,7 @@ class Endpoint(Driver[NodeConnection]):
     def _dispatch(self, connection: NodeConnection) -> None:
         if connection.has_moved:
             connection.has_moved = False
+            self._record_disconnections(connection.authenticated_peer.endpoint_id)
             self.channel(connection.alpn).on_moved(connection)
         if connection.frames_received:
             frames = connection.frames_received
@@ -259,17 +298,50 @@ class Endpoint(Driver[NodeConnection]):
     def _on_removed(self, connection: NodeConnection) -> None:
         connection.streams.on_connection_lost("the connection was lost")
         self._tcp.on_quic_removed(connection)
+        if isinstance(connection, _KeyProbe):
+            connection.done.set()
+        elif connection.peer is not None:
+            self._record_disconnections(connection.peer.endpoint_id)
         # If no protocol was negotiated while this node is starting, the peer may have requested one that is
         # not served yet. Stay silent, because the peer would take a close for a refusal.
         connection.is_muted = self._is_starting and not connection.alpn
 
     def _on_closed(self, connection: NodeConnection) -> None:
+        if isinstance(connection, _KeyProbe):
+            return
+        self._record_failed_dial(connection)
         # The code `probing` only asks the peer to retry (`duplicates`), so it does not count as a refusal.
         if connection.refusal is not None and connection.refusal[0] != "probing":
             peer = udp.describe(connection.address)
             self._refusals.record(*connection.refusal, peer=peer, dialled=connection.dialled)
         if connection.alpn in self._channels:  # It may have closed before negotiating a protocol.
             self.channel(connection.alpn).on_closed(connection)
+
+    def _record_failed_dial(self, connection: NodeConnection) -> None:
+        peer_id = connection.listener_id
+        if peer_id is None or connection.was_opened:
+            return
+        address = udp.host_and_port(connection.address)
+        if address in self._addresses_in_use(peer_id):
+            return  # The address works for another protocol.
+        outcome = Outcome.NO_ANSWER
+        if connection.refusal is not None:
+            code, _reason = connection.refusal
+            outcome = _REFUSAL_OUTCOMES.get(code, Outcome.REFUSED)
+        self.address_book.record(peer_id, address, outcome)
+
+    def _record_disconnections(self, peer_id: EndpointId) -> None:
+        in_use = self._addresses_in_use(peer_id)
+        for entry in self.address_book.known(peer_id):
+            if entry.outcome is Outcome.CONNECTED and in_use.isdisjoint((entry.address, *entry.resolved)):
+                self.address_book.record(peer_id, entry.address, Outcome.DISCONNECTED)
+
+    def _addresses_in_use(self, peer_id: EndpointId) -> set[Address]:
+        return {
+            udp.host_and_port(connection.address)
+            for connection in self.tracked
+            if connection.peer is not None and connection.peer.endpoint_id == peer_id
+        }
 
     def _flush(self) -> None:
         for channel in self._channels.values():

@@ -28,6 +28,7 @@ from typing import Final
 import structlog
 
 from aspen import limits
+from aspen.base.dial_outcomes import Outcome
 from aspen.base.happy_eyeballs import DIAL_NEXT_S, interleave_families
 from aspen.base.tasks import Tasks
 from aspen.base.z32 import encode_key
@@ -36,7 +37,14 @@ from aspen.identity import Address, EndpointId
 from aspen.net.address_book import AddressBook
 from aspen.net.connection import NodeConnection
 from aspen.net.driver import Driver, State
-from aspen.net.udp import Relays, SocketAddress, relay_address, resolve, to_socket_address
+from aspen.net.udp import (
+    Relays,
+    SocketAddress,
+    dialable_address,
+    host_and_port,
+    relay_address,
+    resolve,
+)
 
 log = structlog.get_logger("aspen.net")
 
@@ -400,7 +408,8 @@ class Dialler:
     def _dial(self, link: Link, addresses: Sequence[Address]) -> None:
         link.transition(LinkEvent.DIAL)
         for address in addresses:
-            if (resolved := to_socket_address(self.driver.family, address)) is not None:
+            if (resolved := dialable_address(self.driver.bound_address, address)) is not None:
+                self.address_book.set_resolved(link.endpoint_id, address, [host_and_port(resolved)])
                 link.untried_addresses.append(resolved)
             else:
                 link.lookups[address] = self.tasks.start(self._resolve(link, address))
@@ -408,11 +417,15 @@ class Dialler:
         self._dial_next(link)
 
     async def _resolve(self, link: Link, address: Address) -> None:
-        lookup = asyncio.to_thread(resolve, self.driver.family, address)
+        lookup = resolve(self.driver.bound_address, address)
         try:
             resolved = await asyncio.wait_for(lookup, limits.NET_DIAL_MS / 1000)
         except TimeoutError:
+            resolved = Outcome.UNRESOLVED
+        if isinstance(resolved, Outcome):
+            self.address_book.record(link.endpoint_id, address, resolved)
             resolved = []
+        self.address_book.set_resolved(link.endpoint_id, address, [*map(host_and_port, resolved)])
         del link.lookups[address]
         dialled = [connection.address for connection in link.direct]
         new_addresses = [candidate for candidate in resolved if candidate not in dialled]

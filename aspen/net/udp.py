@@ -6,6 +6,7 @@ relay client instead of the socket. TLS runs end to end between the two nodes, s
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import ipaddress
 import socket
@@ -13,6 +14,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
+from aspen.base.dial_outcomes import Outcome
 from aspen.identity import Address, EndpointId
 from aspen.limits import NET_SOCKET_BUFFER_BYTES
 
@@ -39,15 +41,38 @@ def open_udp(host: str, port: int) -> socket.socket:
 
 
 def to_socket_address(family: int, address: Address) -> SocketAddress | None:
-    """Convert an IP address and port to a socket address. Return None if the host is a name."""
-    results = resolve(family, address, socket.AI_NUMERICHOST)
+    """Convert an IP address and port to a socket address. Return None for a name, or for IPv6 on IPv4."""
+    flags = socket.AI_NUMERICHOST
+    if family == socket.AF_INET6:
+        flags |= socket.AI_V4MAPPED | socket.AI_ALL
+    results = look_up(address, family, flags)
     return results[0] if results else None
 
 
-def resolve(family: int, address: Address, flags: int = 0) -> list[SocketAddress]:
+def dialable_address(bound: Address, address: Address) -> SocketAddress | None:
+    """Like `to_socket_address`, but only if a socket that is bound to `bound` can send to the result."""
+    bound_host, _port = bound
+    is_ipv6 = ":" in bound_host
+    if is_ipv6 and bound_host != "::" and ":" not in address[0]:
+        return None  # Only the wildcard address serves both families.
+    return to_socket_address(socket.AF_INET6 if is_ipv6 else socket.AF_INET, address)
+
+
+async def resolve(bound: Address, host: Address) -> list[SocketAddress] | Outcome:
+    """Return the addresses of a host that a socket bound to `bound` can dial, or why there are none."""
+    if (literal := dialable_address(bound, host)) is not None:
+        return [literal]
+    results = await asyncio.to_thread(look_up, host, socket.AF_UNSPEC)
+    if not results:
+        return Outcome.UNRESOLVED
+    candidates = (dialable_address(bound, host_and_port(result)) for result in results)
+    if dialable := [address for address in candidates if address is not None]:
+        return dialable
+    return Outcome.NEEDS_IPV4 if ":" in bound[0] else Outcome.NEEDS_IPV6
+
+
+def look_up(address: Address, family: int, flags: int = 0) -> list[SocketAddress]:
     """Return all socket addresses of a host. This can block on DNS, so call it in a thread."""
-    if family == socket.AF_INET6:
-        flags |= socket.AI_V4MAPPED | socket.AI_ALL
     try:
         results = socket.getaddrinfo(*address, family=family, type=socket.SOCK_DGRAM, flags=flags)
     except (OSError, UnicodeError):

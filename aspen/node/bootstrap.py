@@ -4,8 +4,8 @@
 
 `AutoCluster` implements `auto_cluster`, in which nodes that share only the cluster secret bootstrap a cluster
 together. The protocol is in `aspen.discovery.core.bootstrap`; this module runs it on the node's QUIC port.
-Nodes find each other through multicast DNS, `bootstrap_nodes`, `peers`, and addresses that other nodes pass
-on.
+Nodes find each other through the usual sources (`aspen.discovery.sources`), and pass on the addresses that
+they know.
 
 One node proposes the initial membership, and the others promise to wait for that proposal. A node persists
 its promise in `<data_dir>/founding.json`, so it can be restarted at any time.
@@ -24,7 +24,6 @@ import structlog
 
 from aspen import limits
 from aspen.base.files import DECODE_ERRORS, read_bounded, replace_file
-from aspen.base.tasks import start_task
 from aspen.base.z32 import encode_key
 from aspen.cluster.rejoin import find_archived_data
 from aspen.cluster.replacement import was_replaced
@@ -39,26 +38,24 @@ from aspen.discovery.core.bootstrap import (
     encode,
 )
 from aspen.discovery.core.gossip import Peer
-from aspen.discovery.core.join import Ticket
-from aspen.discovery.lookups import BootstrapHosts, PollSource, poll_sources
-from aspen.discovery.mdns import Mdns
-from aspen.errors import ConfigError, InputError, JoinError
-from aspen.identity import Identity
+from aspen.discovery.sources import Sources, create_dht_client
+from aspen.errors import ConfigError, InputError
+from aspen.identity import ClusterSecrets, Identity
 from aspen.net.address_book import AddressBook
 from aspen.net.channel import Service
 from aspen.net.endpoint import ALPN_BOOTSTRAP
 from aspen.net.handshake import AuthenticatedPeer
-from aspen.net.probe_key import probe_key
 from aspen.node.join import (
     JoinClient,
     Report,
+    check_ticket,
     clusterless_hello_factory,
     format_peer,
     gossip_topics,
-    serve_single_protocol,
     without_repeats,
 )
 from aspen.node.joining_http import JoiningHttp
+from aspen.node.peering import Peering
 from aspen.raft.core.roster import NO_CLUSTER, Roster
 from aspen.raft.node.cluster import Consensus
 from aspen.raft.node.storage import RaftStorage
@@ -76,12 +73,11 @@ _STUCK_AFTER_MS: Final = 3 * limits.BOOTSTRAP_PROPOSAL_TIMEOUT_MS
 
 
 class AutoCluster:
-    def __init__(
-        self, config: ClusterBootstrapConfig, identity: Identity, report: Report, publish: Report
-    ) -> None:
+    def __init__(self, peering: Peering, report: Report, publish: Report) -> None:
         """`publish` is as for `JoinClient`. Raises `ConfigError` if `founding.json` is damaged."""
-        self._config = config
-        self._identity = identity
+        config = peering.config
+        self._peering = peering
+        self._own_id = peering.endpoint.own_id
         self._report = report
         self._publish = publish
         self._report_if_changed = without_repeats(report)
@@ -94,67 +90,29 @@ class AutoCluster:
         # A rejoining node must never bootstrap a new cluster. Nodes only bootstrap together if they expect
         # the same cluster size, so it claims the maximum size, which the others aren't expected to use.
         self._cluster_size = limits.RAFT_MEMBERS if self._is_rejoining else config.auto_cluster
-        self._core = BootstrapCore(identity.endpoint_id, self._cluster_size, config.node_id, self._record)
-        self._book = AddressBook()
-        former_peers = map(parse_peer, joined.peers) if joined else ()
-        for peer in (*config.manual_peers, *former_peers):
-            if peer.address is not None:
-                self._book.add(peer.endpoint_id, peer.address, "manual")
-        self._topics = gossip_topics(config)
+        self._core = BootstrapCore(self._own_id, self._cluster_size, config.node_id, self._record)
+        self._book = peering.book
+        if joined is not None:
+            peering.add_peers(map(parse_peer, joined.peers))
         self._has_outcome = asyncio.Event()
 
-    async def run(self) -> tuple[Joined, int]:
-        """Wait until a cluster exists. Return this node's membership and the QUIC port that its peers know.
-
-        Raises `JoinError` or `ConfigError`.
-        """
+    async def run(self) -> Joined:
+        """Wait until a cluster exists, and return this node's membership. Raises `JoinError`."""
         service = Service(
             alpn=ALPN_BOOTSTRAP,
             hello=clusterless_hello_factory(),
             admit=lambda _: None,  # Accept every node that knows the cluster secret.
             on_frame=self._on_frame,
         )
-        async with AsyncExitStack() as stack:
-            serving = serve_single_protocol(self._config, self._identity, service, self._book)
-            self._channel, bound_address = await stack.enter_async_context(serving)
-            if self._config.iroh.enable_mdns:
-                mdns = Mdns(
-                    self._identity.endpoint_id, lambda: self._topics, self._book, lambda: bound_address
-                )
-                stack.push_async_callback(start_task(mdns.run(), "multicast DNS"))
-            if self._config.bootstrap_addresses:
-                stack.push_async_callback(start_task(self._probe_bootstrap_nodes(), "lookups"))
-            await self._run_protocol()
+        self._channel = self._peering.endpoint.serve(service)
+        await self._run_protocol()
         outcome = self._core.outcome
         if isinstance(outcome, ClusterExists):
             self._report(f"found the existing cluster {outcome.cluster_id.hex()}: requesting to join")
-            client = JoinClient(self._config, self._identity, self._report, self._publish)
-            return await client.join(self._build_ticket(outcome).encode())
+            client = JoinClient(self._peering, self._report, self._publish)
+            return await client.join(outcome.cluster_id, sorted(outcome.members))
         assert outcome is not None
-        _, port = bound_address
-        return self._build_membership(outcome), port
-
-    async def _probe_bootstrap_nodes(self) -> None:
-        """Probe the hosts in `bootstrap_nodes` for their keys until enough nodes have been found."""
-
-        def learn(endpoint_id: bytes, address: tuple[str, int], source: str) -> bool:
-            self._book.add(endpoint_id, address, source)
-            return True
-
-        async def probe(address: tuple[str, int]) -> bytes | None:
-            return await probe_key(address, ALPN_BOOTSTRAP)
-
-        def connected_addresses() -> set[tuple[str, int]]:
-            return set()  # No address is exempt from probing.
-
-        def needs_more_nodes() -> bool:
-            return self._core.waiting_count < self._cluster_size
-
-        hosts = BootstrapHosts(
-            self._config.bootstrap_addresses, probe, connected_addresses, self._identity.endpoint_id, learn
-        )
-        sources: dict[str, PollSource] = {hosts.name: hosts.poll}
-        await poll_sources(sources, needs_more_nodes, lambda: None)
+        return self._build_membership(outcome)
 
     async def _run_protocol(self) -> None:
         """Drive the protocol and report progress until it has an outcome."""
@@ -210,7 +168,7 @@ class AutoCluster:
             replace_file(self._file, msgspec.json.encode(core.record))
             self._record = core.record
         for contact in core.learned_contacts.values():
-            if contact.endpoint_id != self._identity.endpoint_id:
+            if contact.endpoint_id != self._own_id:
                 for address in contact.addresses:
                     self._book.add(contact.endpoint_id, address, _LEARNED_SOURCE)
         core.learned_contacts.clear()
@@ -221,7 +179,7 @@ class AutoCluster:
 
     def _build_membership(self, decided: Decided) -> Joined:
         node_ids = {member.endpoint_id: member.node_id for member in decided.seats}
-        node_id = node_ids.pop(self._identity.endpoint_id)
+        node_id = node_ids.pop(self._own_id)
         self._report(
             f"bootstrapping a cluster of {len(decided.seats)} as node {node_id}"
             if decided.is_proposer
@@ -236,17 +194,6 @@ class AutoCluster:
             ),
             init=decided.is_proposer,
         )
-
-    def _build_ticket(self, cluster: ClusterExists) -> Ticket:
-        """Build a ticket that lists the cluster's members with known addresses. Raises `JoinError`."""
-        nodes = [
-            Peer(endpoint_id, tuple(addresses))
-            for endpoint_id in sorted(cluster.members)
-            if (addresses := self._book.addresses(endpoint_id))
-        ]
-        if not nodes:
-            raise JoinError("unreachable", f"no address is known for cluster {cluster.cluster_id.hex()}")
-        return Ticket(self._topics[0], cluster.cluster_id, tuple(nodes[: limits.TICKET_NODES]))
 
 
 def _read_record(file: Path) -> BootstrapRecord:
@@ -292,10 +239,7 @@ async def join_or_bootstrap(
         port = config.quic_port
     else:
         await http.start()
-        if config.ticket:
-            joined, port = await JoinClient(config, identity, report, http.set_progress).join(config.ticket)
-        else:
-            joined, port = await AutoCluster(config, identity, report, http.set_progress).run()
+        joined, port = await _find_cluster(config, identity, report, http)
         http.set_progress("it has been admitted, and is starting")
     register_secrets([joined.cookie])  # `cookie` is the cluster secret, if it was received on joining.
     write_joined(config.data_path, joined)
@@ -304,6 +248,44 @@ async def join_or_bootstrap(
     # Keep the QUIC port that was bound for joining, because the other nodes already know it. It was released
     # only a moment ago, so it should still be free.
     return with_joined(config).replace(quic_port=port)
+
+
+async def _find_cluster(
+    config: ClusterBootstrapConfig, identity: Identity, report: Report, http: JoiningHttp
+) -> tuple[Joined, int]:
+    """Use the ticket or `auto_cluster`. Return this node's membership and the port that its peers know."""
+    ticket, ticket_text = check_ticket(config, config.ticket) if config.ticket else (None, "")
+    topics = gossip_topics(config) if ticket is None else [ticket.topic]
+    expected = [node.endpoint_id for node in (config.manual_peers if ticket is None else ticket.nodes)]
+    secrets = ClusterSecrets.of(config.all_cluster_secrets) if config.cluster_secret else None
+    # Members dial this node for Raft as soon as they have added it, but it doesn't serve Raft yet.
+    # With `is_starting`, the endpoint ignores those connections instead of rejecting them.
+    peering = Peering(config, identity, secrets, AddressBook(), is_starting=True)
+    async with AsyncExitStack() as resources:
+        dht = None
+        if config.iroh.enable_pkarr and config.iroh.enable_pkarr_dht:
+            dht = create_dht_client(config)
+            await dht.start()
+            resources.push_async_callback(dht.close)
+        await peering.start(resources, on_failure=lambda failure: report(str(failure)))
+        resources.enter_context(http.showing(peering.failures))
+        sources = Sources(
+            config=config,
+            endpoint=peering.endpoint,
+            dht=dht,
+            topics=lambda: topics,
+            expected_nodes=lambda: expected,
+            is_alone=lambda: True,
+        )
+        await sources.start(resources)
+        if ticket is None:
+            joined = await AutoCluster(peering, report, http.set_progress).run()
+        else:
+            peering.add_ticket(ticket)
+            client = JoinClient(peering, report, http.set_progress)
+            joined = await client.join(ticket.cluster_id, expected, ticket_text)
+    _host, port = peering.endpoint.bound_address
+    return joined, port
 
 
 def joined_cluster(data_dir: Path) -> bytes:

@@ -1,7 +1,7 @@
 """Peer discovery: announcing this node's addresses and finding those of other nodes.
 
-`Discovery` receives addresses passively, through gossip and multicast DNS. `NodeLookups` actively queries
-DNS, pkarr relays, the DHT and bootstrap hosts. Both add their results to the node's `AddressBook`.
+`Discovery` runs gossip, which only a running node takes part in. `NodeLookups` runs the other sources, which
+a new node uses too (`aspen.discovery.sources`). Both add their results to the node's `AddressBook`.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ import os
 import random
 import time
 from collections.abc import Iterator, Sequence
-from functools import partial
 from typing import Final
 
 import structlog
@@ -20,30 +19,34 @@ from prometheus_client.metrics_core import Metric
 from aspen import limits
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.z32 import encode_key
-from aspen.config import ClusterBootstrapConfig, format_address, is_address
+from aspen.config import format_address
 from aspen.discovery.core import gossip
 from aspen.discovery.core.gossip import KINDS
 from aspen.discovery.core.join import NONCE_BYTES, SignedTicket, Ticket, parse_ticket
 from aspen.discovery.lookups import SOURCE as CACHE_SOURCE
-from aspen.discovery.lookups import AddressCache, BootstrapHosts, DnsDiscovery, PollSource, poll_sources
-from aspen.discovery.mdns import Mdns
-from aspen.dns.client import DohDns, PlainDns
+from aspen.discovery.lookups import AddressCache
+from aspen.discovery.sources import Sources
 from aspen.errors import NOT_INITIALIZED, GossipError, JoinError, TicketError
-from aspen.http.admin.cluster import PeerAddress, PeerConnection, PeersStatus, PeerStatus, add_peers
+from aspen.http.admin.cluster import (
+    FailedHost,
+    PeerAddress,
+    PeerConnection,
+    PeersStatus,
+    PeerStatus,
+    add_peers,
+)
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address, ClusterSecret, EndpointId, verify
-from aspen.net.address_book import AUTHENTICATED_SOURCES
 from aspen.net.channel import Service
 from aspen.net.endpoint import ALPN_GOSSIP, ALPN_RAFT, ConnectionStatus
 from aspen.net.handshake import AuthenticatedPeer
-from aspen.net.local_addresses import reachable_addresses
-from aspen.net.probe_key import probe_key
 from aspen.net.refusals import recent_codes
 from aspen.node.base import NodeBase, Part
 from aspen.node.http import Http
 from aspen.node.network import Network
+from aspen.node.peer_addresses import published_addresses
+from aspen.node.pkarr import Dht
 from aspen.node.relay import NodeRelays
-from aspen.pkarr.client import Resolver
 from aspen.raft.core.roster import NO_CLUSTER, Roster, encode_roster
 from aspen.telemetry.metrics import counters, gauge
 
@@ -51,10 +54,12 @@ log = structlog.get_logger("aspen.discovery")
 gossip_log = structlog.get_logger("aspen.gossip")
 
 _NEVER_ANNOUNCED: Final = -1
+_PUBLIC_SOURCES: Final = frozenset({"membership", "gossip", "mdns", "bootstrap", "dns", "pkarr"})
+"""The sources whose addresses may be published. Others may report one that was offered only to peers."""
 
 
 class Discovery(Part):
-    """Gossip, multicast DNS and tickets. Implements `aspen.http.admin.cluster.PeerSource`."""
+    """Gossip and tickets. Implements `aspen.http.admin.cluster.PeerSource`."""
 
     def __init__(self, node: NodeBase, network: Network, http: Http) -> None:
         super().__init__(node)
@@ -110,13 +115,13 @@ class Discovery(Part):
         if not roster.members:
             raise TicketError("foreign", NOT_INITIALIZED)
         own_id = self._identity.endpoint_id
-        nodes = [gossip.Peer(own_id, reachable_addresses(self.node.quic_address))]
+        nodes = [gossip.Peer(own_id, self._network.peering.offered_addresses())]
         for member in roster.members:
             addresses = tuple(self._address_book.addresses(member.endpoint_id))
             if member.endpoint_id != own_id and (addresses or self.relays.pool.home_relay):
                 nodes.append(gossip.Peer(member.endpoint_id, addresses))
         nodes = sorted(nodes[: limits.TICKET_NODES], key=lambda node: node.endpoint_id)
-        return Ticket(self.topics()[0], roster.cluster_id, tuple(nodes))
+        return Ticket(self.topics()[0], roster.cluster_id, tuple(nodes)).trimmed()
 
     def ticket(self) -> str:
         return self._build_ticket().encode()
@@ -151,27 +156,15 @@ class Discovery(Part):
             clusters = f"cluster {ticket.cluster_id.hex()}, but this node belongs to {own_cluster.hex()}"
             advice = "omit the ticket to stay there, or join with an empty data directory"
             raise JoinError("foreign", f"ticket: it is for {clusters}: {advice}")
-        for node in ticket.nodes:
-            for address in node.addresses:
-                self._address_book.add(node.endpoint_id, address, "ticket")
+        self._network.peering.add_ticket(ticket)
 
     async def start(self) -> None:
         """Raises `JoinError` for an unusable ticket."""
         config = self.node.config
-        for peer in config.manual_peers:
-            if peer.address is not None:
-                self._address_book.add(peer.endpoint_id, peer.address, "manual")
         if config.ticket:
             self._use_ticket(config.ticket)
         if config.iroh.enable_gossip:
             self.run_in_background(self._keep_gossiping(), "gossip")
-        if config.iroh.enable_mdns:
-            own_id = self._identity.endpoint_id
-            is_member_missing = partial(_is_any_member_missing, self.node, self._network)
-            mdns = Mdns(
-                own_id, self.topics, self._address_book, lambda: self.node.quic_address, is_member_missing
-            )
-            self.run_in_background(mdns.run(), "multicast DNS")
 
     def routes(self, http: HttpServer) -> None:
         add_peers(http.router, self, self.node.proposer)
@@ -221,6 +214,8 @@ class Discovery(Part):
             match event:
                 case gossip.AnnouncementReceived(announcement):
                     self._address_book.replace(announcement.endpoint_id, announcement.addresses, "gossip")
+                    offered = self._network.peering.without_own(announcement.other_addresses)
+                    self._address_book.replace(announcement.endpoint_id, offered[::-1], "offered")
                 case gossip.MembershipOutdated(endpoint_id):
                     self._on_membership_outdated(endpoint_id)
         frames: dict[bytes, list[bytes]] = {}
@@ -252,23 +247,29 @@ class Discovery(Part):
         """Return the node ID, addresses and NAT relay that this node announces through gossip."""
         roster = self._consensus.roster
         member = roster.by_endpoint(self._identity.endpoint_id)
-        addresses = dict.fromkeys((*reachable_addresses(self.node.quic_address), *self.relays.observed))
+        public = self._public_addresses()
+        offered = self._network.peering.offered_addresses()
         return gossip.SelfDescription(
             node_id=member.node_id if member is not None else 0,
-            addresses=tuple(addresses)[: limits.ADDRESSES_PER_PEER],
+            addresses=public,
             relay_url=self.relays.announce(),
+            other_addresses=tuple(address for address in offered if address not in public),
         )
 
+    def _public_addresses(self) -> tuple[Address, ...]:
+        published = published_addresses(self.node.config, self.node.quic_address)
+        return tuple(dict.fromkeys((*published, *self.relays.observed)))[: limits.ADDRESSES_PER_PEER]
+
     def addresses_of(self, endpoint_id: EndpointId) -> tuple[Address, ...]:
-        """Return the addresses that a node has recently announced, or else all its known addresses."""
+        """Return a node's public addresses: those that it has recently announced, or else the known ones."""
         if endpoint_id == self._identity.endpoint_id:
-            return self.describe().addresses
+            return self._public_addresses()
         announced = self.gossip.known.get(endpoint_id)
         if announced is not None and announced.announcement.addresses:
             return announced.announcement.addresses
         known = self._address_book.known(endpoint_id)
-        # Skip addresses that are known only as the source of an inbound connection.
-        return tuple(entry.address for entry in known if entry.sources != ("inbound",))
+        public = tuple(entry.address for entry in known if _PUBLIC_SOURCES.intersection(entry.sources))
+        return public or tuple(entry.address for entry in known if "manual" in entry.sources)
 
     def topology(self) -> gossip.Topology:
         """Return the version and hash of this node's membership. The result is cached until it changes."""
@@ -307,6 +308,10 @@ class Discovery(Part):
             peers=tuple(
                 self._peer_status(peer_id, connections) for peer_id in ids if peer_id not in excluded
             ),
+            failed_hosts=tuple(
+                FailedHost(format_address(address), source, outcome.code, outcome.value)
+                for address, source, outcome in book.host_failures()
+            ),
         )
 
     def _peer_status(self, endpoint_id: bytes, all_connections: Sequence[ConnectionStatus]) -> PeerStatus:
@@ -320,7 +325,12 @@ class Discovery(Part):
         now = time.monotonic()
         addresses = tuple(
             PeerAddress(
-                format_address(entry.address), entry.source, entry.sources, int((now - entry.seen_at) * 1000)
+                address=format_address(entry.address),
+                source=entry.source,
+                sources=entry.sources,
+                age_ms=int((now - entry.seen_at) * 1000),
+                outcome=entry.outcome.code,
+                reason=entry.outcome.value,
             )
             for entry in self._address_book.known(endpoint_id)
         )
@@ -370,71 +380,35 @@ def _peer_connection(status: ConnectionStatus) -> PeerConnection:
 class NodeLookups(Part):
     """Looks up the addresses of disconnected members, and persists working addresses across restarts."""
 
-    def __init__(self, node: NodeBase, network: Network, resolver: Resolver) -> None:
+    def __init__(self, node: NodeBase, network: Network, discovery: Discovery, dht: Dht | None) -> None:
         super().__init__(node)
         self._network = network
-        self._resolver = resolver
         self._consensus = node.consensus
         self._book = node.address_book
-        self._own_id = node.identity.endpoint_id
-        self._list_missing = partial(_missing_members, node, network)
         self._address_cache = AddressCache(node.config.data_path)
+        self._sources = Sources(
+            config=node.config,
+            endpoint=network.endpoint,
+            dht=None if dht is None else dht.client,
+            topics=discovery.topics,
+            expected_nodes=self._expected_nodes,
+            is_alone=lambda: not (node.consensus.roster.members or network.endpoint.connections()),
+            on_new_address=network.dial_all,
+        )
 
     async def start(self) -> None:
-        sources = self._build_sources()
         for endpoint_id, addresses in self._address_cache.read().items():
-            for address in addresses:
+            for address in reversed(addresses):  # The latest addition is dialled first.
                 self._book.add(endpoint_id, address, CACHE_SOURCE)
         self._network.dial_all()
         self.resources.push_async_callback(self._save_addresses)
         self.run_in_background(self._save_periodically(), "addresses of members")
-        is_member_missing = partial(_is_any_member_missing, self.node, self._network)
-        self.run_in_background(poll_sources(sources, is_member_missing, self._network.dial_all), "lookups")
+        await self._sources.start(self.resources)
 
-    def _build_sources(self) -> dict[str, PollSource]:
-        iroh = self.node.config.iroh
-        # A TLS handshake on any protocol reveals a host's key. Use Raft's protocol if gossip is disabled.
-        alpn = ALPN_GOSSIP if iroh.enable_gossip else ALPN_RAFT
-        bootstrap = BootstrapHosts(
-            self.node.config.bootstrap_addresses,
-            lambda address: probe_key(address, alpn),
-            lambda: {connection.address for connection in self._network.endpoint.connections()},
-            self._own_id,
-            self._add_address,
-        )
-        sources: dict[str, PollSource] = {bootstrap.name: bootstrap.poll} if iroh.bootstrap_nodes else {}
-        server = iroh.dns_discovery
-        if server is not None:
-            dns = DohDns(server.doh_url) if server.doh_url else PlainDns([(server.host, server.port)])
-            self.resources.push_async_callback(dns.close)
-            origins = discovery_origins(self.node.config, server.host)
-            dns_discovery = DnsDiscovery(dns, origins, self._list_missing, self._add_address, bootstrap.probe)
-            sources[dns_discovery.name] = dns_discovery.poll
-        if iroh.enable_pkarr:
-            sources["pkarr"] = self._resolve_missing
-        return sources
-
-    async def _resolve_missing(self) -> bool:
-        """Query pkarr relays and the DHT for the disconnected members. Return True if an address is new."""
-        endpoint_ids = self._list_missing()[: limits.LOOKUP_MISSING]
-        return any(await asyncio.gather(*map(self._resolve_with_pkarr, endpoint_ids)))
-
-    async def _resolve_with_pkarr(self, endpoint_id: EndpointId) -> bool:
-        """Look up one node's addresses, and return True if any is new."""
-        info = (await self._resolver.resolve(endpoint_id)).info
-        addresses = () if info is None else info.addresses
-        are_new = [self._add_address(endpoint_id, address, "pkarr") for address in addresses]
-        return any(are_new)
-
-    def _add_address(self, endpoint_id: EndpointId, address: Address, source: str) -> bool:
-        """Add an address to the address book, and return True if it is new."""
-        if endpoint_id == self._own_id:
-            return False
-        is_new = address not in self._book.addresses(endpoint_id)
-        self._book.add(endpoint_id, address, source)
-        if is_new:
-            log.info("address_found", endpoint_id=encode_key(endpoint_id), source=source)
-        return is_new
+    def _expected_nodes(self) -> list[EndpointId]:
+        """Return the members or, before the cluster exists, the configured peers."""
+        members = [member.endpoint_id for member in self._consensus.roster.members]
+        return members or [peer.endpoint_id for peer in self.node.config.manual_peers]
 
     async def _save_periodically(self) -> None:
         while True:
@@ -444,44 +418,9 @@ class NodeLookups(Part):
     async def _save_addresses(self) -> None:
         members = [member.endpoint_id for member in self._consensus.roster.members]
         addresses_by_member = [
-            (member_id, self._verified_addresses(member_id))
+            (member_id, self._book.verified(member_id)[: limits.ADDRESS_CACHE_PER_NODE])
             for member_id in members
-            if member_id != self._own_id
+            if member_id != self.node.identity.endpoint_id
         ]
         if addresses_by_member:
             await asyncio.to_thread(self._address_cache.write, addresses_by_member)
-
-    def _verified_addresses(self, endpoint_id: EndpointId) -> tuple[Address, ...]:
-        """Return the addresses at which a node has been reached, which are worth saving."""
-        known = self._book.known(endpoint_id)
-        addresses = tuple(entry.address for entry in known if entry.source in AUTHENTICATED_SOURCES)
-        return addresses[: limits.ADDRESS_CACHE_PER_NODE]
-
-
-def _missing_members(node: NodeBase, network: Network) -> list[EndpointId]:
-    """Return the members that aren't connected. Before the cluster exists, configured peers count instead."""
-    expected = [member.endpoint_id for member in node.consensus.roster.members]
-    expected = expected or [peer.endpoint_id for peer in node.config.manual_peers]
-    connected = {connection.endpoint_id for connection in network.endpoint.connections()}
-    return [
-        endpoint_id
-        for endpoint_id in expected
-        if endpoint_id != node.identity.endpoint_id and endpoint_id not in connected
-    ]
-
-
-def _is_any_member_missing(node: NodeBase, network: Network) -> bool:
-    """Return True if a member is disconnected, or if this node has neither members nor connections."""
-    knows_others = network.endpoint.connections() or node.consensus.roster.members
-    return bool(_missing_members(node, network)) or not knows_others
-
-
-def discovery_origins(config: ClusterBootstrapConfig, host: str) -> tuple[str, ...]:
-    """Return the pkarr origins under which to look up nodes on the DNS server `host`."""
-    configured = config.iroh.dns_discovery_origin
-    if configured is not None:
-        return (configured.strip(".") or ".",)
-    origins = list(config.dns_server.all_origins)
-    if not is_address(host):
-        origins.append(host)  # The server's host name may itself be an origin.
-    return tuple(dict.fromkeys(origins))[: limits.DNS_DISCOVERY_ORIGINS]

@@ -11,80 +11,37 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
 import structlog
 
+from aspen.base.dial_outcomes import Outcome
 from aspen.base.z32 import encode_key
-from aspen.config import ClusterBootstrapConfig, RelayMode, format_address
+from aspen.config import ClusterBootstrapConfig, format_address
 from aspen.config.joined import Joined
 from aspen.discovery.core import join as protocol
 from aspen.discovery.core.gossip import TOPIC_CONTEXT
 from aspen.discovery.core.join import Admitted, JoinRequest, SignedTicket, Ticket
-from aspen.errors import BindError, ConfigError, InputError, JoinError, TicketError
-from aspen.identity import Address, ClusterSecret, ClusterSecrets, Identity, verify
+from aspen.errors import ConfigError, InputError, JoinError, TicketError
+from aspen.identity import ClusterSecret, verify
 from aspen.limits import JOIN_RETRY_MS, JOIN_SERVE_MS, JOIN_TIMEOUT_MS, NET_DIAL_MS
-from aspen.nat_relay.client import RelayPool
-from aspen.nat_relay.core import MAC_CONTEXT, RelayUrl, parse_relay_url
-from aspen.net.address_book import AddressBook
+from aspen.net.address_book import describe_failures
 from aspen.net.channel import Channel, Service
-from aspen.net.endpoint import ALPN_JOIN, ALPN_TICKET, Endpoint
+from aspen.net.endpoint import ALPN_JOIN, ALPN_TICKET
 from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
-from aspen.net.local_addresses import reachable_addresses
+from aspen.node.peer_addresses import published_addresses
+from aspen.node.peering import PROTOCOL_VERSION, Peering
 from aspen.raft.core.roster import NO_CLUSTER
 
 log = structlog.get_logger("aspen.join")
-
-PROTOCOL_VERSION: Final = 1
-"""The version of the node-to-node protocol. Nodes with different versions reject each other."""
 
 _ANY_NODE_ID: Final = 0
 _WRONG_SECRET: Final = "wrong_cookie"  # noqa: S105  the error code for a wrong cluster secret
 
 Report = Callable[[str], None]
 """A callback that receives each progress message."""
-
-
-@asynccontextmanager
-async def serve_single_protocol(
-    config: ClusterBootstrapConfig, identity: Identity, service: Service, book: AddressBook
-) -> AsyncIterator[tuple[Channel, tuple[str, int]]]:
-    """Serve a single protocol on the node's QUIC port, and yield its channel and the bound address.
-
-    Raises `ConfigError` if the port can't be bound.
-    """
-    cluster_secrets = ClusterSecrets.of(config.all_cluster_secrets) if config.cluster_secret else None
-    authenticators = () if cluster_secrets is None else cluster_secrets.authenticators(MAC_CONTEXT)
-    relays = RelayPool(identity, authenticators)
-    async with AsyncExitStack() as stack:
-        stack.push_async_callback(relays.stop)
-        if config.iroh.relay_mode is not RelayMode.DISABLED:
-            relays.use(configured_relays(config))  # No relays have been learned through gossip yet.
-        # Members dial this node for Raft as soon as they have added it, but it doesn't serve Raft yet.
-        # With `is_starting`, the endpoint ignores those connections instead of rejecting them.
-        endpoint = Endpoint(
-            identity=identity,
-            cluster_secrets=cluster_secrets,
-            address_book=book,
-            relays=relays,
-            is_starting=True,
-        )
-        channel = endpoint.serve(service)
-        bound_address = await bind_quic(endpoint, config)
-        stack.push_async_callback(endpoint.close)
-        relays.deliver_to(endpoint)
-        yield channel, bound_address
-
-
-async def bind_quic(endpoint: Endpoint, config: ClusterBootstrapConfig) -> Address:
-    try:
-        return await endpoint.start(config.quic_host, config.quic_port)
-    except OSError as error:
-        message = f"QUIC can't bind {config.quic_host}:{config.quic_port}"
-        raise BindError(message, error, setting="quic_port") from None
 
 
 def clusterless_hello_factory() -> Callable[[], Hello]:
@@ -110,22 +67,36 @@ def gossip_topics(config: ClusterBootstrapConfig) -> list[bytes]:
     return [ClusterSecret(text).derive(TOPIC_CONTEXT) for text in config.all_cluster_secrets]
 
 
-def configured_relays(config: ClusterBootstrapConfig) -> list[RelayUrl]:
-    """Parse the NAT relays in `relay_url` and `relay_urls`, in that order. Raises `ConfigError`."""
-    iroh = config.iroh
-    first = [] if iroh.relay_url is None else [parse_relay_url("iroh.relay_url", iroh.relay_url)]
-    return [*first, *(parse_relay_url("iroh.relay_urls", url) for url in iroh.relay_urls)]
+def check_ticket(config: ClusterBootstrapConfig, text_untrusted: str) -> tuple[Ticket, str]:
+    """Return the parsed ticket, and the text to send as a credential. Raises `JoinError` or `ConfigError`.
+
+    The text is empty if this node authenticates with the cluster secret instead.
+    """
+    try:
+        parsed = protocol.parse_ticket(text_untrusted)
+        ticket = parsed.ticket if isinstance(parsed, SignedTicket) else parsed
+        if config.cluster_secret:
+            if ticket.topic not in gossip_topics(config):
+                raise TicketError("foreign", "it is for a cluster with a different cluster secret")
+            return ticket, ""
+        if not isinstance(parsed, SignedTicket):
+            raise ConfigError(
+                "a plain ticket only locates the cluster: set ASPEN_CLUSTER_SECRET, "
+                "or use a signed ticket (aspen cluster ticket --signed)"
+            )
+        parsed.check(verify, int(time.time()))
+    except TicketError as error:
+        raise JoinError(error.code, f"ticket: {error}") from None
+    return ticket, text_untrusted
 
 
 class JoinClient:
     """Asks the members of a cluster to admit this node."""
 
-    def __init__(
-        self, config: ClusterBootstrapConfig, identity: Identity, report: Report, publish: Report
-    ) -> None:
+    def __init__(self, peering: Peering, report: Report, publish: Report) -> None:
         """`report` receives the details for the operator, and `publish` a summary that anyone may read."""
-        self._config = config
-        self._identity = identity
+        self._peering = peering
+        self._config = peering.config
         self._report = report
         self._publish = publish
         self._request_lock = asyncio.Lock()
@@ -134,68 +105,38 @@ class JoinClient:
         self._failures: dict[bytes, str] = {}
         """The latest reason why each contacted node didn't admit this one."""
 
-    async def join(self, text_untrusted: str) -> tuple[Joined, int]:
-        """Join a ticket's cluster. Return this node's membership and its QUIC port. Raises `JoinError`."""
-        ticket, ticket_text = self._parse_ticket(text_untrusted)
-        book = AddressBook()
-        for node in ticket.nodes:
-            for address in node.addresses:
-                book.add(node.endpoint_id, address, "ticket")
-        nodes = [node.endpoint_id for node in ticket.nodes if node.endpoint_id != self._identity.endpoint_id]
+    async def join(self, cluster_id: bytes, members: Sequence[bytes], ticket_text: str = "") -> Joined:
+        """Join through any of `members`, and return this node's membership. Raises `JoinError`.
+
+        Without a signed ticket in `ticket_text`, this node authenticates with the cluster secret.
+        """
+        endpoint = self._peering.endpoint
+        nodes = [member for member in members if member != endpoint.own_id]
         credential = "the ticket" if ticket_text else "the cluster secret"
-        self._report(
-            f"contacting {len(nodes)} node(s) of cluster {ticket.cluster_id.hex()}, using {credential}"
-        )
+        self._report(f"contacting {len(nodes)} node(s) of cluster {cluster_id.hex()}, using {credential}")
         self._publish(f"contacting {len(nodes)} of its members")
-        service = self._build_service(ticket.cluster_id, by_ticket=bool(ticket_text))
-        async with serve_single_protocol(self._config, self._identity, service, book) as (
-            channel,
-            bound_address,
-        ):
-            wants_vote = not self._config.learner
-            request = JoinRequest(
-                ticket_text, self._config.node_id, reachable_addresses(bound_address), wants_vote
-            )
-            admitted = await self._request_with_id_fallback(channel, nodes, request)
+        channel = endpoint.serve(self._build_service(cluster_id, by_ticket=bool(ticket_text)))
+        addresses = published_addresses(self._config, endpoint.bound_address)
+        request = JoinRequest(
+            ticket_text, self._config.node_id, addresses, wants_vote=not self._config.learner
+        )
+        admitted = await self._request_with_id_fallback(channel, nodes, request)
         self._report(f"admitted as node {admitted.node_id}")
-        other_members = [
-            member for member in admitted.members if member.endpoint_id != self._identity.endpoint_id
-        ]
-        joined = Joined(
+        other_members = [member for member in admitted.members if member.endpoint_id != endpoint.own_id]
+        verified = self._peering.book.verified  # A member behind NAT may not know the address that worked.
+        return Joined(
             cluster_id=admitted.cluster_id.hex(),
             node_id=admitted.node_id,
             # `cookie` is the cluster secret, which is sent only in exchange for a signed ticket.
             cookie=admitted.cluster_secret,
             peers=tuple(
-                format_peer(member.node_id, member.endpoint_id, member.addresses) for member in other_members
+                format_peer(
+                    member.node_id, member.endpoint_id, verified(member.endpoint_id) or member.addresses
+                )
+                for member in other_members
             ),
             learner=self._config.learner,
         )
-        _, port = bound_address
-        return joined, port
-
-    def _parse_ticket(self, text_untrusted: str) -> tuple[Ticket, str]:
-        """Return the parsed ticket, and the text to send as a credential.
-
-        The text is empty if this node authenticates with the cluster secret instead.
-        """
-        config = self._config
-        try:
-            parsed = protocol.parse_ticket(text_untrusted)
-            ticket = parsed.ticket if isinstance(parsed, SignedTicket) else parsed
-            if config.cluster_secret:
-                if ticket.topic not in gossip_topics(config):
-                    raise TicketError("foreign", "it is for a cluster with a different cluster secret")
-                return ticket, ""
-            if not isinstance(parsed, SignedTicket):
-                raise ConfigError(
-                    "a plain ticket only locates the cluster: set ASPEN_CLUSTER_SECRET, "
-                    "or use a signed ticket (aspen cluster ticket --signed)"
-                )
-            parsed.check(verify, int(time.time()))
-        except TicketError as error:
-            raise JoinError(error.code, f"ticket: {error}") from None
-        return ticket, text_untrusted
 
     def _build_service(self, cluster_id: bytes, *, by_ticket: bool) -> Service:
         def admit(peer: AuthenticatedPeer) -> str | None:
@@ -248,15 +189,25 @@ class JoinClient:
                 for attempt in attempts:
                     attempt.cancel()
                 await asyncio.gather(*attempts, return_exceptions=True)
+            if self._config.ticket:
+                self._mark_unlisted_hosts(nodes)
             if time.monotonic() >= deadline:
                 break
             await asyncio.sleep(JOIN_RETRY_MS / 1000)
         reasons = "; ".join(f"{encode_key(node)[:8]}…: {text}" for node, text in self._failures.items())
         contacted = "node in the ticket" if self._config.ticket else "member of the cluster"
-        raise JoinError(
-            "unanswered" if self._outcome_unknown else "unreachable",
-            f"no {contacted} admitted this node ({len(nodes)} tried: {reasons or 'none to contact'})",
-        )
+        message = f"no {contacted} admitted this node ({len(nodes)} tried: {reasons or 'none to contact'})"
+        if failures := self._peering.failures():
+            message += f": {describe_failures(failures)}"
+        raise JoinError("unanswered" if self._outcome_unknown else "unreachable", message)
+
+    def _mark_unlisted_hosts(self, nodes: Sequence[bytes]) -> None:
+        """Record why other bootstrap hosts aren't dialled: only the ticket's nodes are trusted with it."""
+        book = self._peering.book
+        for endpoint_id in set(book.peers()).difference(nodes):
+            for entry in book.known(endpoint_id):
+                if "bootstrap" in entry.sources:
+                    book.record(endpoint_id, entry.address, Outcome.NOT_IN_TICKET)
 
     async def _request_from(self, channel: Channel, node: bytes, request: JoinRequest) -> Admitted | None:
         """Send the request to one node. Return None if it fails in a way that is worth retrying.

@@ -18,11 +18,11 @@ from aspen.http.server.listeners import HttpServer
 from aspen.limits import JOIN_REPORT_MS, LEADERLESS_MS, RAFT_MEMBERS, RAFT_REMOVED_GRACE_MS
 from aspen.net.endpoint import ALPN_RAFT
 from aspen.net.handshake import AuthenticatedPeer
-from aspen.net.local_addresses import reachable_addresses
 from aspen.node.base import NodeBase, Part
 from aspen.node.join import Report, without_repeats
 from aspen.node.network import Network
 from aspen.node.own_addresses import OwnAddresses
+from aspen.node.peer_addresses import published_addresses
 from aspen.node.status import Reachability
 from aspen.raft.core.admission import InitialMember
 from aspen.tls.order_selection import requested_certificate
@@ -82,7 +82,8 @@ class Membership(Part):
 
     def initial_member(self) -> InitialMember:
         """Return this node's entry for the initial membership of a new cluster."""
-        return self.node.node_id, self.node.identity.endpoint_id, reachable_addresses(self.node.quic_address)
+        addresses = published_addresses(self.node.config, self.node.quic_address)
+        return self.node.node_id, self.node.identity.endpoint_id, addresses
 
     def on_members_changed(self) -> None:
         self._own_addresses.check_soon()

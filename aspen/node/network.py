@@ -12,15 +12,15 @@ from typing import Final
 import structlog
 from prometheus_client.metrics_core import Metric
 
-from aspen.identity import EndpointId
+from aspen.base.dial_outcomes import Outcome
+from aspen.identity import EndpointId, format_address
 from aspen.limits import NET_MEMBER_TIMEOUT_MS, NET_TCP_BIND_RETRY_MS
-from aspen.nat_relay.client import RelayPool
-from aspen.nat_relay.core import MAC_CONTEXT
+from aspen.net.address_book import Failure
 from aspen.net.channel import Service
-from aspen.net.endpoint import ALPN_RAFT, Endpoint
+from aspen.net.endpoint import ALPN_RAFT
 from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
 from aspen.node.base import NodeBase, Part
-from aspen.node.join import PROTOCOL_VERSION, bind_quic
+from aspen.node.peering import PROTOCOL_VERSION, Peering
 from aspen.raft.core.messages import Message, MessageType
 from aspen.raft.node.transport import RaftTransport
 from aspen.telemetry.metrics import counters, gauge, gauges
@@ -55,17 +55,10 @@ class Network(Part):
         self.connection_listeners: list[Callable[[AuthenticatedPeer], None]] = []
         """Called when a peer has opened a Raft connection to this node."""
         self.incarnation = os.urandom(INCARNATION_BYTES)
-        self.relays = RelayPool(node.identity, node.cluster_secrets.authenticators(MAC_CONTEXT))
-        config = node.config
+        self.peering = Peering(node.config, node.identity, node.cluster_secrets, node.address_book)
+        self.relays = self.peering.relays
+        self.endpoint = self.peering.endpoint
         consensus = node.consensus
-        self.endpoint = Endpoint(
-            identity=node.identity,
-            cluster_secrets=node.cluster_secrets,
-            address_book=node.address_book,
-            relays=self.relays,
-            # A leader must detect a broken connection before its followers' election timeout expires.
-            tcp_timeout_ms=max(1, config.election_timeout_min_ms // 3) if config.raft_tcp else 0,
-        )
         raft_service = Service(
             alpn=ALPN_RAFT,
             hello=self.hello,
@@ -89,8 +82,8 @@ class Network(Part):
         )
 
     async def start(self) -> None:
-        self.node.quic_address = await bind_quic(self.endpoint, self.node.config)
-        self.resources.push_async_callback(self.endpoint.close)
+        await self.peering.start(self.resources, _log_failure)
+        self.node.quic_address = self.endpoint.bound_address
 
     def hello(self) -> Hello:
         return Hello(PROTOCOL_VERSION, self.node.consensus.cluster_id, self.node.node_id, self.incarnation)
@@ -175,6 +168,19 @@ class Network(Part):
         help_text = "Peers rejected, by reason."
         common_reasons = ("wrong_cookie", "wrong_key", "not_admitted")
         yield counters("aspen_quic_refusals", help_text, "reason", self.endpoint.refusals, common_reasons)
+
+
+def _log_failure(failure: Failure) -> None:
+    address, source, outcome = failure
+    # Peers fall silent at every restart. The other outcomes point to a mistake.
+    write = log.info if outcome in (Outcome.DISCONNECTED, Outcome.NO_ANSWER) else log.warning
+    write(
+        "address_failed",
+        address=format_address(address),
+        source=source,
+        outcome=outcome.code,
+        reason=outcome.value,
+    )
 
 
 class TcpPort(Part):

@@ -158,13 +158,12 @@ class Node(NodeBase):
             self, dns, currency.own, lambda: membership.awaits_promotion(self.status_source.reachability())
         )
         self.aliases = NodeAliases(self, dns)
-        pkarr_discovery = PkarrDiscovery(self, pkarr.dht)
         encrypted_dns = None if dns is None else EncryptedDns(self, dns, tls)
         # The parts start in this order and stop in reverse.
         parts = (
             self._replication,
-            self.discovery.relays,  # These stop after the network, to carry its final datagrams.
             network,
+            self.discovery.relays,
             NodeClock(self, network),
             self.join_server,
             self.discovery,
@@ -191,8 +190,8 @@ class Node(NodeBase):
             FrontEnd(self, http, pkarr, encrypted_dns),
             # This binds late, so that a listener that is configured with the same TCP port gets it first.
             TcpPort(self, network),
-            pkarr_discovery,
-            NodeLookups(self, network, pkarr_discovery.resolver),
+            PkarrDiscovery(self, pkarr.dht),
+            NodeLookups(self, network, self.discovery, pkarr.dht),
             self.health,
             LeaderTasks(self),
         )

@@ -17,7 +17,7 @@ from aspen.discovery.core.join import SignedTicket, parse_ticket
 from aspen.errors import TicketError
 from aspen.identity import Address
 from aspen.net.local_addresses import has_only_ipv6, is_local_address, reachable_addresses, usable_addresses
-from aspen.net.udp import host_and_port, resolve
+from aspen.net.udp import host_and_port, look_up
 
 
 def offered_addresses(config: ClusterBootstrapConfig, bound: Address) -> tuple[Address, ...]:
@@ -64,7 +64,7 @@ async def _ip_addresses(address: Address) -> list[str]:
         return [host]
     try:
         async with asyncio.timeout(limits.PEER_FAMILY_LOOKUP_MS / 1_000):
-            results = await asyncio.to_thread(resolve, socket.AF_UNSPEC, address)
+            results = await asyncio.to_thread(look_up, address, socket.AF_UNSPEC)
     except TimeoutError:
         return []
     return [host_and_port(result)[0] for result in results]

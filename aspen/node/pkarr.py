@@ -9,7 +9,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Final
 
 import structlog
 from prometheus_client.metrics_core import Metric
@@ -18,17 +17,17 @@ from aspen import limits
 from aspen.base.ratelimit import Rate
 from aspen.base.z32 import decode_key
 from aspen.cluster.duties import LeaderTask, PacketExpiry
-from aspen.config import ClusterBootstrapConfig, format_address, is_address, is_loopback
+from aspen.config import ClusterBootstrapConfig, format_address
+from aspen.discovery.sources import create_dht_client, open_pkarr_targets
 from aspen.errors import AspenError
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
 from aspen.node.base import NodeBase, Part
 from aspen.node.peer_addresses import published_addresses
-from aspen.pkarr.client import DhtSource, PkarrRelayClient, PkarrTarget, Publisher, Resolver
+from aspen.pkarr.client import Publisher
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import EndpointInfo, parse_address
-from aspen.pkarr.dht import DhtClient, parse_bootstrap
 from aspen.pkarr.dht_network import DhtItem, DhtNetwork
 from aspen.pkarr.dht_publisher import DhtPublisher
 from aspen.pkarr.dht_republish import DhtRepublish
@@ -46,8 +45,6 @@ from aspen.state.packets.table import PacketRetention
 from aspen.telemetry.metrics import counter, counters, gauge, histograms
 
 log = structlog.get_logger("aspen.node.pkarr")
-
-DEFAULT_RELAY: Final = "https://dns.iroh.link/pkarr"
 
 
 class Pkarr(Part):
@@ -148,8 +145,7 @@ class Dht(Part):
         self.publishes = config.publishes_to_dht
         self._pkarr = pkarr
         self._overdue = OverduePackets(node.packets, node.clock.wall_ms)
-        bootstrap = parse_bootstrap(dns.dht_bootstrap_nodes)
-        self.client = DhtClient(bootstrap, host=_dht_host(config.quic_host), port=dns.dht_port)
+        self.client = create_dht_client(config)
         self._dht = DhtNetwork(self.client, node.clock.monotonic_ms, store=self._store_lookup_result)
         self.look_up = self._dht.look_up
         self._publisher = DhtPublisher(self.client, dns.dht_publish_per_sec, self._store_newer)
@@ -246,36 +242,20 @@ class Dht(Part):
             log.info("dht_packet_not_stored", key=newer.z32, reason=str(error))
 
 
-def _dht_host(host: str) -> str:
-    """Return the address to bind for the DHT: `host` if it is a non-loopback IPv4 address, else 0.0.0.0."""
-    is_ipv4 = is_address(host) and ":" not in host
-    return host if is_ipv4 and not is_loopback(host) else "0.0.0.0"  # noqa: S104
-
-
 class PkarrDiscovery(Part):
-    """Publishes this node's addresses to pkarr relays and the DHT. `resolver` finds other nodes there."""
+    """Publishes this node's addresses to pkarr relays and the DHT."""
 
     def __init__(self, node: NodeBase, dht: Dht | None) -> None:
         super().__init__(node)
-        iroh = node.config.iroh
-        urls: Sequence[str] = ()
-        if iroh.enable_pkarr and iroh.enable_pkarr_relay:
-            urls = iroh.pkarr_relays or [DEFAULT_RELAY]
-        self._relays = [PkarrRelayClient(url) for url in dict.fromkeys(urls)]
-        self._destinations: list[PkarrTarget] = [*self._relays]
-        if dht is not None and iroh.enable_pkarr and iroh.enable_pkarr_dht:
-            self._destinations.append(DhtSource(dht.client))
-        self.resolver = Resolver(self._destinations)
+        self._dht = None if dht is None else dht.client
 
     async def start(self) -> None:
         node = self.node
         if not node.config.iroh.enable_pkarr:
             return
-        for relay in self._relays:
-            await self.resources.enter_async_context(relay)
         publisher = Publisher(
             node.identity,
-            self._destinations,
+            await open_pkarr_targets(node.config, self._dht, self.resources),
             self._records,
             wall_us=lambda: node.clock.wall_ms() * 1_000,
             republish_ms=node.config.iroh.pkarr_republish_delay_secs * 1_000,

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterator
+from ipaddress import ip_address
 
 import structlog
 from prometheus_client.metrics_core import Metric
@@ -30,8 +31,8 @@ from aspen.nat_relay.server import RelayServer, relay_metrics
 from aspen.net.local_addresses import reachable_addresses
 from aspen.node.base import NodeBase, Part
 from aspen.node.http import Http
-from aspen.node.join import configured_relays
 from aspen.node.network import Network
+from aspen.node.peering import configured_relays
 from aspen.telemetry.metrics import gauges
 
 log = structlog.get_logger("aspen.relay")
@@ -69,8 +70,6 @@ class NodeRelays(Part):
         self._is_answering_probes = False
 
     async def start(self) -> None:
-        self.resources.push_async_callback(self.pool.stop)
-        self.pool.deliver_to(self._network.endpoint)
         self._update_relays()
         self.run_in_background(self._update_periodically(), "relays")
 
@@ -162,8 +161,12 @@ class NodeRelays(Part):
             return parse_relay_url("iroh.relay_server_url", configured_url)
         if is_loopback_only(self.node.config.http_addresses):
             return None
-        address = reachable_addresses(advertised_address(self._http.addresses))[0]
-        return parse_relay_url("http_addr", f"http://{format_address(address)}")
+        bound_host, port = advertised_address(self._http.addresses)
+        advertised = (
+            self.node.config.advertised_addresses(port) if ip_address(bound_host).is_unspecified else ()
+        )
+        host, _ = (advertised or reachable_addresses((bound_host, port)))[0]
+        return parse_relay_url("http_addr", f"http://{format_address((host, port))}")
 
 
 def _try_parse_url(text_untrusted: str) -> RelayUrl | None:

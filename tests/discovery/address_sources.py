@@ -2,14 +2,14 @@
 
 import os
 from contextlib import asynccontextmanager
-from functools import partial
 from unittest.mock import AsyncMock, Mock, patch
 
 from aspen.base.tasks import start_task
 from aspen.discovery import lookups, mdns
 from aspen.dns.client import DohDns, PlainDns
-from aspen.net.probe_key import probe_key
-from tests.support.net.peers import RAFT
+from aspen.identity import Identity
+from aspen.net.address_book import AddressBook
+from aspen.net.endpoint import Endpoint
 from tests.support.waiting import eventually
 
 
@@ -29,9 +29,13 @@ class Discovered(dict):
         return is_new
 
     async def by_bootstrap(self, *places, dial_ms: int = 60_000) -> bool:
-        probe = partial(probe_key, alpn=RAFT)
-        with patch("aspen.net.probe_key.NET_DIAL_MS", dial_ms):
-            return await lookups.BootstrapHosts(places, probe, set, b"", self.learn).poll()
+        endpoint = Endpoint(identity=Identity.generate(), cluster_secrets=None, address_book=AddressBook())
+        await endpoint.start("127.0.0.1", 0)
+        try:
+            with patch("aspen.limits.NET_DIAL_MS", dial_ms):
+                return await lookups.BootstrapHosts(places, endpoint, self.learn).poll()
+        finally:
+            await endpoint.close()
 
 
 def dns_server(at: str | tuple[str, int]):

@@ -20,7 +20,7 @@ Messages are encoded as MessagePack and tagged with their type. An announcement 
 
     announcement = MessagePack [body, signature (64)]
     body         = MessagePack [topic (32), endpoint ID (32), node ID, addresses, NAT relay URL or nil,
-                                timestamp µs, topology version, topology hash (32)]
+                                timestamp µs, topology version, topology hash (32), other addresses]
 
 The signature covers a context string and the body. The topic is derived from the cluster secret and
 identifies the cluster. The topology version (a log index) and hash summarise the membership as the author
@@ -181,6 +181,8 @@ class Announcement(msgspec.Struct, frozen=True, array_like=True):
     timestamp_us: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
     topology_version: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
     topology_hash: Key
+    other_addresses: Addresses = ()
+    """Addresses that peers may dial but, unlike `addresses`, must not publish. Older versions ignore them."""
 
 
 class _SignedBody(msgspec.Struct, frozen=True, array_like=True):
@@ -253,6 +255,7 @@ class SelfDescription:
     node_id: int
     addresses: tuple[tuple[str, int], ...]
     relay_url: str | None
+    other_addresses: tuple[tuple[str, int], ...] = ()
 
 
 class RandomSource(Protocol):
@@ -493,6 +496,7 @@ class GossipCore:
             timestamp_us=self._own_timestamp_us,
             topology_version=topology.version,
             topology_hash=topology.digest,
+            other_addresses=description.other_addresses,
         )
         self._own_payload = sign_announcement(announcement, self._ports.sign)
         self._mark_seen(message_id(self._own_payload))

@@ -67,6 +67,16 @@ class Ticket:
         """Return the ticket as text. Raises `TicketError` if it has too many nodes or an invalid host."""
         return PREFIX + _encode_base32(self._body())
 
+    def trimmed(self) -> Ticket:
+        """Drop each node's last addresses, as far as the signed ticket must to fit in `TICKET_CHARS`."""
+        signature = bytes(_VALIDITY.size + SIGNATURE_BYTES)
+        for count in range(limits.ADDRESSES_PER_PEER, 0, -1):
+            nodes = tuple(Peer(node.endpoint_id, node.addresses[:count]) for node in self.nodes)
+            ticket = replace(self, nodes=nodes)
+            if len(SIGNED_PREFIX + _encode_base32(ticket._body() + signature)) <= limits.TICKET_CHARS:
+                break
+        return ticket
+
     def sign(
         self, issuer: bytes, sign: Sign, now_s: int, nonce: bytes, life_s: int = limits.TICKET_LIFETIME_S
     ) -> SignedTicket:

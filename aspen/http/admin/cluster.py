@@ -388,6 +388,19 @@ class PeerAddress(msgspec.Struct, frozen=True):
     """How the address was learned: `connected`, `inbound`, `manual`, `membership`, `gossip` and so on."""
     age_ms: int
     """The time since a source last reported the address."""
+    outcome: str = "untried"
+    """The result of the latest dial or connection: `connected`, `no_answer`, `other_secret` and so on."""
+    reason: str = ""
+    """The outcome in words."""
+
+
+class FailedHost(msgspec.Struct, frozen=True):
+    """An address at which no node could be identified."""
+
+    address: str
+    source: str
+    outcome: str
+    reason: str
 
 
 class PeerConnection(msgspec.Struct, frozen=True):
@@ -428,6 +441,8 @@ class PeersStatus(msgspec.Struct, frozen=True):
     peers: tuple[PeerStatus, ...]
     recent_refusals: tuple[str, ...] = ()
     """The reasons in `refused` that have occurred within the last minute."""
+    failed_hosts: tuple[FailedHost, ...] = ()
+    """The failing addresses that belong to no known peer, such as a mistyped bootstrap host."""
 
 
 class TicketResponse(msgspec.Struct, frozen=True):
