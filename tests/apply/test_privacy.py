@@ -192,7 +192,13 @@ async def test_an_alias_keeps_no_address_of_a_hidden_target(
 @pytest.mark.parametrize(
     ("table", "target"),
     [
-        ('[checks.web]\ncheck = "tcp:5399"\naddresses = ["127.0.0.1"]\n', "web.service.aspen.internal."),
+        *(
+            (
+                '[checks.web]\ncheck = "tcp:5399"\naddresses = ["127.0.0.1"]\n',
+                f"{name}.service.aspen.internal.",
+            )
+            for name in ("web", "blue.web", "127-0-0-1.id.web")
+        ),
         ('[forwards."ad.example"]\nservers = ["127.0.0.1:5399"]\n', "db.ad.example."),
     ],
 )

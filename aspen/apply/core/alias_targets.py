@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import KW_ONLY, dataclass, replace
 from functools import cached_property
+from itertools import pairwise
 from typing import Final
 
 from aspen import limits
@@ -52,7 +53,7 @@ class AliasTargets:
 
     def _is_outdated(self, name: str, alias_zone: str) -> bool:
         return (
-            name.partition(".service.")[0] in self.changed_services
+            belongs_to_service(name, self.changed_services)
             or not self._moved_subtrees.isdisjoint(self._reach(name, alias_zone))
             or not self._outdated_keys.isdisjoint(self._keys_of(name, alias_zone))
         )
@@ -157,6 +158,11 @@ def _may_lead_anywhere(description: Description, name: str) -> bool:
     """Return True if a name is in a zone whose records haven't been read. It could have a CNAME."""
     zone = next((description.zones[each] for each in lineage(name) if each in description.zones), None)
     return zone is not None and not zone.layers
+
+
+def belongs_to_service(name: str, services: Collection[str]) -> bool:
+    """Return True for `SERVICE.service.ORIGIN`, and for the names of tags and instances below it."""
+    return any(label in services and parent == "service" for label, parent in pairwise(name.split(".")))
 
 
 def redirections(description: Description, target: str, types: Collection[str] = ("CNAME",)) -> set[str]:

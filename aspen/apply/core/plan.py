@@ -15,7 +15,7 @@ from typing import Any, Final
 from msgspec.structs import asdict, replace
 
 from aspen.apply.core import narrowing, records
-from aspen.apply.core.alias_targets import AliasTargets, redirections
+from aspen.apply.core.alias_targets import AliasTargets, belongs_to_service, redirections
 from aspen.apply.core.description import (
     Description,
     Kind,
@@ -665,7 +665,7 @@ class _Planner:
 
     def _is_changing(self, target: str, alias_zone: str) -> bool:
         names = {target.lower(), *redirections(self._current, target), *redirections(self._wanted, target)}
-        if any(name.partition(".service.")[0] in self._changed_services for name in names):
+        if any(belongs_to_service(name, self._changed_services) for name in names):
             return True
         return any(
             zone in self._changed_zones and zone != alias_zone for name in names for zone in lineage(name)
