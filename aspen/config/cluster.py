@@ -710,7 +710,7 @@ def _discovery_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
     iroh = config.iroh
     advertises_ipv6 = any(":" in host for host, _port in config.advertised_addresses(DEFAULT_QUIC_PORT))
     if advertises_ipv6 and is_address(config.quic_host) and ":" not in config.quic_host:
-        yield 'advertise_addr has an IPv6 address: set quic_host = "::", so that the node always listens on IPv6'
+        yield 'advertise_addr has an IPv6 address: set quic_host = "::" to always listen on IPv6'
     if iroh.dns_discovery_url is not None and not iroh.enable_dns_discovery:
         yield "iroh.dns_discovery_url has no effect: iroh.enable_dns_discovery is off"
     if iroh.pkarr_relays and not (iroh.enable_pkarr and iroh.enable_pkarr_relay):

@@ -54,13 +54,15 @@ def parse_advertised(text_untrusted: str, default_port: int) -> tuple[Address, .
     entries = split_entries(text_untrusted)
     if len(entries) > limits.ADDRESSES_PER_PEER:
         raise ConfigError(
-            f"advertise_addr: at most {limits.ADDRESSES_PER_PEER} addresses are allowed, but got {len(entries)}"
+            f"advertise_addr: at most {limits.ADDRESSES_PER_PEER} addresses are allowed, "
+            f"but got {len(entries)}"
         )
     addresses = [parse_host_and_optional_port("advertise_addr", entry, default_port) for entry in entries]
     for host, _port in addresses:
         if not _can_be_dialed(host):
             raise ConfigError(
-                f"advertise_addr: {short_repr(host)} is not an address or a host name that other nodes can dial"
+                f"advertise_addr: {short_repr(host)} is not an address or a host name "
+                "that other nodes can dial"
             )
     return tuple(dict.fromkeys(addresses))
 

@@ -10,7 +10,7 @@ import asyncio
 import secrets
 import socket
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -24,6 +24,7 @@ from aspen.base.files import read_bounded
 from aspen.base.happy_eyeballs import DIAL_NEXT_S, interleave_families
 from aspen.config.values import is_address
 from aspen.dns.exchange import Server, TcpSession, udp_exchange, udp_socket
+from aspen.dns.silence import SILENT_OVER_TCP, SILENT_OVER_UDP
 from aspen.dns.wire.message import (
     FLAG_RD,
     FLAG_TC,
@@ -61,7 +62,10 @@ class DnsClient(Protocol):
 
 
 class PlainDns:
-    """Queries each server in turn over UDP, and falls back to TCP if the reply is truncated."""
+    """Queries each server in turn over UDP, and falls back to TCP if the reply is truncated.
+
+    A server's turn ends when it fails, or after `DNS_UPSTREAM_NEXT_MS`, but a late reply still counts.
+    """
 
     def __init__(self, servers: Sequence[Server] = (), *, tcp_only: bool = False) -> None:
         """If `servers` is empty, every query uses the servers currently listed in `/etc/resolv.conf`.
@@ -70,20 +74,36 @@ class PlainDns:
         """
         self._servers = tuple(servers)
         self._tcp_only = tcp_only
+        self._silent = SILENT_OVER_TCP if tcp_only else SILENT_OVER_UDP
         self.host = servers[0][0] if servers else ""
 
     async def query(self, name: bytes, rrtype: int) -> bytes:
-        reason = "no DNS server is configured"
-        code = "dns_unreachable"
         servers: Sequence[Server] = self._servers or await asyncio.to_thread(system_servers)
-        for _ in range(limits.DNS_QUERY_ATTEMPTS):
-            for server in servers:
-                try:
-                    return await _query_server(server, name, rrtype, tcp_only=self._tcp_only)
-                except (TimeoutError, OSError, DnsWireError) as error:
-                    reason = f"{server[0]}:{server[1]}: {str(error) or 'timed out'}"
-                    code = REFUSED if isinstance(error, _ErrorResponse) else "dns_unreachable"
-        raise NetworkError(code, reason)
+        if not servers:
+            raise NetworkError("dns_unreachable", "no DNS server is configured")
+        for _ in range(limits.DNS_QUERY_ATTEMPTS - 1):
+            with suppress(NetworkError):
+                return await self._ask_in_turn(servers, name, rrtype)
+        return await self._ask_in_turn(servers, name, rrtype)
+
+    async def _ask_in_turn(self, servers: Sequence[Server], name: bytes, rrtype: int) -> bytes:
+        return await _first_reply(
+            lambda server: self._ask(server, name, rrtype),
+            self._silent.put_last(servers),
+            turn_s=limits.DNS_UPSTREAM_NEXT_MS / 1_000,
+            on_silence=self._silent.add,
+        )
+
+    async def _ask(self, server: Server, name: bytes, rrtype: int) -> bytes:
+        try:
+            reply = await _query_server(server, name, rrtype, tcp_only=self._tcp_only)
+        except (TimeoutError, OSError, DnsWireError) as error:
+            if isinstance(error, DnsWireError):
+                self._silent.discard(server)
+            code = REFUSED if isinstance(error, _ErrorResponse) else "dns_unreachable"
+            raise NetworkError(code, f"{server[0]}:{server[1]}: {str(error) or 'timed out'}") from None
+        self._silent.discard(server)
+        return reply
 
     async def close(self) -> None:
         pass
@@ -174,25 +194,39 @@ def _validate_reply(query: bytes, reply_untrusted: bytes) -> bytes:
 async def _race_addresses(
     exchange: Callable[[Server, bytes], Coroutine[Any, Any, bytes]], server: Server, query: bytes
 ) -> bytes:
-    """Return the first reply from any of the server's addresses, using Happy Eyeballs (RFC 8305).
+    """Return the first reply from any of the server's addresses, using Happy Eyeballs (RFC 8305)."""
+    address_infos = await asyncio.get_running_loop().getaddrinfo(*server, type=socket.SOCK_DGRAM)
+    addresses = interleave_families([address for _, _, _, _, address in address_infos])
+    servers = [(host, port) for host, port, *_ in addresses]
+    return await _first_reply(lambda address: exchange(address, query), servers, turn_s=DIAL_NEXT_S)
 
-    The next address is tried when the latest attempt fails or has been running for `DIAL_NEXT_S`. Earlier
-    attempts keep running. If all of them fail, the error of the last one is raised.
+
+async def _first_reply(
+    ask: Callable[[Server], Coroutine[Any, Any, bytes]],
+    servers: Sequence[Server],
+    *,
+    turn_s: float,
+    on_silence: Callable[[Server], None] | None = None,
+) -> bytes:
+    """Ask the servers in order, and return the first reply.
+
+    The next server is tried when the latest attempt fails or has been running for `turn_s`, which is reported
+    to `on_silence`. Earlier attempts keep running. If all of them fail, the error of the last one is raised.
     """
     loop = asyncio.get_running_loop()
-    address_infos = await loop.getaddrinfo(*server, type=socket.SOCK_DGRAM)
-    untried = interleave_families([address for _, _, _, _, address in address_infos])
+    untried = list(servers)
     attempts: list[asyncio.Task[bytes]] = []
     running: set[asyncio.Task[bytes]] = set()
     next_start = loop.time()
     try:
         while untried or running:
             if untried and (not attempts or attempts[-1].done() or loop.time() >= next_start):
-                host, port, *_ = untried.pop(0)
-                attempt = asyncio.create_task(exchange((host, port), query))
+                if on_silence is not None and attempts and not attempts[-1].done():
+                    on_silence(servers[len(attempts) - 1])
+                attempt = asyncio.create_task(ask(untried.pop(0)))
                 attempts.append(attempt)
                 running.add(attempt)
-                next_start = loop.time() + DIAL_NEXT_S
+                next_start = loop.time() + turn_s
             timeout_s = next_start - loop.time() if untried else None
             done, running = await asyncio.wait(
                 running, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED

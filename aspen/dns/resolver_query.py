@@ -23,6 +23,7 @@ from aspen.base.batch_reader import BatchReader
 from aspen.base.tasks import Tasks
 from aspen.dns.client import query_tcp
 from aspen.dns.exchange import Server, socket_address
+from aspen.dns.silence import SILENT_OVER_UDP
 from aspen.dns.wire.message import (
     EDE_NOT_AUTHORITATIVE,
     EDE_OPTION,
@@ -222,6 +223,7 @@ class ResolverQuery:
             return
         message = message_untrusted
         self.resolver.response_count += 1
+        SILENT_OVER_UDP.discard(self.resolver.server)
         if self.resolver.fault is Outcome.SILENT:
             self.resolver.set_fault(None)
         if self._is_ping:

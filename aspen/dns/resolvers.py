@@ -34,6 +34,7 @@ from aspen.base.ratelimit import keep_latest
 from aspen.base.tasks import Tasks, settle, wait_at_most
 from aspen.dns.exchange import Server
 from aspen.dns.resolver_query import Failure, Outcome, QuerySockets, Question, Resolver, ResolverQuery
+from aspen.dns.silence import SILENT_OVER_UDP
 from aspen.dns.wire.message import (
     EDE_NO_REACHABLE_AUTHORITY,
     NS,
@@ -77,7 +78,8 @@ class Resolvers:
         """
         self._probe_question = probe
         self._monitors_faults = monitors_faults
-        self.members = [Resolver(server) for server in dict.fromkeys(servers)]
+        self._by_server = {server: Resolver(server) for server in servers}
+        self.members = list(self._by_server.values())
         self.shared_count = 0
         """The number of questions that joined a query that was already in progress."""
         self._pending: dict[Question, _Failover] = {}
@@ -194,6 +196,8 @@ class Resolvers:
 
     def _report_fault(self, resolver: Resolver, fault: Outcome) -> None:
         resolver.set_fault(fault)
+        if fault is Outcome.SILENT:
+            SILENT_OVER_UDP.add(resolver.server)
         if self._monitors_faults and not resolver.is_being_probed:
             resolver.is_being_probed = True
             self._tasks.start(self._probe_until_recovered(resolver))
@@ -215,6 +219,8 @@ class Resolvers:
         """Set or clear a resolver's fault according to its response. Silence changes nothing."""
         # Any response ends a silence. A ping can't enter a forwarding loop, which looks like silence.
         is_ping = resolver.fault is Outcome.SILENT
+        if is_ping:
+            SILENT_OVER_UDP.add(resolver.server)  # No client needs to find out whether it is back.
         done = asyncio.Event()
 
         def on_result(_query: ResolverQuery, result: Response | Failure) -> None:
@@ -240,8 +246,7 @@ class _Failover:
         self._owner = owner
         self._question = question
         self._deadline_s = now_s + limits.DNS_UPSTREAM_TIMEOUT_MS / 1_000
-        self._unasked = [resolver for resolver in owner.members if resolver.fault is not Outcome.SILENT]
-        self._unasked += [resolver for resolver in owner.members if resolver.fault is Outcome.SILENT]
+        self._unasked = SILENT_OVER_UDP.put_last(owner._by_server)
         self._running: list[ResolverQuery] = []
         self._failure = _NO_RESOLVER
         self._current: Resolver | None = None
@@ -254,7 +259,7 @@ class _Failover:
         if not self._unasked:
             self._give_up()
             return
-        self._current = resolver = self._unasked.pop(0)
+        self._current = resolver = self._owner._by_server[self._unasked.pop(0)]
         self._responses_before_turn = resolver.response_count
         self._turn_ends_s = now_s + limits.DNS_UPSTREAM_NEXT_MS / 1_000
         if not self._unasked:

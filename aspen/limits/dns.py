@@ -242,6 +242,9 @@ DNS_MAX_STALE_MS: Final = 60_000
 # The timeout and number of attempts for a query to another DNS server.
 DNS_QUERY_TIMEOUT_MS: Final = 3_000
 DNS_QUERY_ATTEMPTS: Final = 2
+# A server that didn't respond is tried last for this long. A process remembers this many for each transport.
+DNS_SILENT_SERVER_MS: int = 30_000
+DNS_SILENT_SERVERS: Final = 1_024
 # A DNS query for a pkarr key that isn't stored here waits this long for the key to be looked up in the DHT.
 DNS_DHT_WAIT_MS: Final = 2_500
 
