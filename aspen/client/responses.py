@@ -526,6 +526,7 @@ class MemberStatus(TypedDict):
     disk_fault: str
     diverged: bool
     dashboard_https: NotRequired[str]
+    link_fault: NotRequired[str]
     currency: str
     heard: bool
 

@@ -143,6 +143,11 @@ def test_disk_usage_thresholds(doctor, fill_disk):
         assert f"{level} disk: " in doctor()
 
 
+def test_multicast_is_not_checked_on_ipv6(doctor):
+    report = doctor(f'{BASE_CONFIG}host = "::1"\niroh.enable_mdns = true')
+    assert "skipped multicast: multicast discovery needs IPv4" in report
+
+
 def test_multicast_availability(doctor, monkeypatch):
     monkeypatch.setattr(socket.socket, "sendto", Mock(side_effect=[0, OSError(errno.ENODEV, "No device")]))
     assert "ok multicast: " in doctor(f"{BASE_CONFIG}iroh.enable_mdns = true")

@@ -21,6 +21,7 @@ from aspen.errors import IdentityError
 from aspen.identity import Identity
 from aspen.limits import DISK_UNHEALTHY_PERCENT, DISK_WARN_PERCENT
 from aspen.nameserver.sockets import RESOLVED_STUB_REMEDY, is_resolved_stub_listening
+from aspen.net.local_addresses import has_only_ipv6
 
 _MDNS_GROUP: Final = ("224.0.0.251", 5353)  # RFC 6762 §3
 _DNS_SOCKET: Final = "aspen-dns.socket"
@@ -125,7 +126,9 @@ def check_disk(data_dir: Path) -> DoctorFinding:
 def check_multicast(host: str) -> DoctorFinding:
     """Check that a socket can join the mDNS multicast group and send to it."""
     topic = "multicast"
-    is_ipv6 = ":" in host  # The test uses IPv4, so it can't select an interface by its IPv6 address.
+    is_ipv6 = ":" in host
+    if (is_ipv6 and host != "::") or has_only_ipv6():
+        return skipped(topic, "multicast discovery needs IPv4, and this node uses only IPv6")
     interface = "0.0.0.0" if is_ipv6 else host  # noqa: S104  any interface
     try:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:

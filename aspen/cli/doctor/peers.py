@@ -15,6 +15,10 @@ _JOINING_HINT: Final = (
     "start the other nodes with the same cluster secret, and allow UDP to quic_port between them; "
     "without multicast, list them in bootstrap_nodes"
 )
+_TCP_HINT: Final = (
+    "allow TCP to quic_port in both directions, and check that the path carries full-size packets (MTU); "
+    "to use only QUIC, set raft_tcp = false on both nodes"
+)
 _Advice = Mapping[str, tuple[str, str]]
 """Maps the reason code of a rejected connection or announcement to an explanation and a hint."""
 _CONNECTION_ADVICE: Final[_Advice] = {
@@ -99,6 +103,11 @@ def peer_findings(status: responses.ClusterStatus, peers: responses.PeersStatus)
             rtt = f", {min(rtts):.1f} ms" if rtts else ""
             yield ok("peers", f"{name} is reachable: {peer['path']}, {peer_transport(peer)}{rtt}")
             yield from _outdated_address_findings(member, peer)
+            if member.get("link_fault") == "no_tcp":
+                yield warning("peers", f"{name} has no TCP connection, so replication is slower", _TCP_HINT)
+            continue
+        if member.get("link_fault") == "no_path":
+            yield _missing_path_finding(status, member)
             continue
         addresses = [entry["address"] for entry in peer["addresses"]] if peer else member["addresses"]
         if addresses:
@@ -113,6 +122,18 @@ def peer_findings(status: responses.ClusterStatus, peers: responses.PeersStatus)
         yield ok("gossip", f"{peers['neighbours']} neighbours")
 
 
+def _missing_path_finding(status: responses.ClusterStatus, member: responses.MemberStatus) -> DoctorFinding:
+    """Any voter may become the leader, so only two learners can do without a connection."""
+    roles = {each["node_id"]: each["role"] for each in status["members"]}
+    are_learners = member["role"] == roles.get(status["node_id"]) == "learner"
+    make_finding = warning if are_learners else problem
+    return make_finding(
+        "peers",
+        f"node {member['node_id']} is running, but this node has no path to it",
+        "allow UDP to quic_port between the two, or add a NAT relay (docs/how-to/nat-relays.md)",
+    )
+
+
 def _outdated_address_findings(
     member: responses.MemberStatus, peer: responses.PeerStatus
 ) -> Iterator[DoctorFinding]:
@@ -125,18 +146,25 @@ def _outdated_address_findings(
     listed = hosts(member["addresses"])
     remotes = [connection.get("address", "") for connection in peer["connections"]]
     connected = [remote for remote in remotes if remote and "://" not in remote]  # A NAT relay has a URL.
-    announced = [each["address"] for each in peer["addresses"] if "gossip" in each.get("sources", ())]
+    working = [each["address"] for each in peer["addresses"] if _may_work(each)]
     if not listed or not connected or not all(map(is_address, listed)):
         return
-    if listed.isdisjoint(hosts([*connected, *announced])):
+    if listed.isdisjoint(hosts([*connected, *working])):
         node_id = member["node_id"]
         current = connected[0]
         yield warning(
             "peers",
             f"node {node_id} is connected from {current}, but is listed at {', '.join(member['addresses'])}",
-            f"if it has moved, run `aspen cluster add-learner {node_id}@{member['endpoint_id']}@{current}`, "
+            "if the members can't reach it there, set advertise_addr on it, or run "
+            f"`aspen cluster add-learner {node_id}@{member['endpoint_id']}@{current}`, "
             "which changes only its address",
         )
+
+
+def _may_work(address: responses.PeerAddress) -> bool:
+    if (outcome := address.get("outcome")) is None:  # An older node knows only what the member announces.
+        return "gossip" in address.get("sources", ())
+    return outcome in ("connected", "disconnected")
 
 
 def rejection_findings(

@@ -63,6 +63,9 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """Whether the member's data differed from the majority's in the latest state hash check."""
     dashboard_https: str | msgspec.UnsetType = msgspec.UNSET
     """The URL of the member's dashboard on its HTTPS listener. Absent if it isn't served there."""
+    link_fault: str | msgspec.UnsetType = msgspec.UNSET
+    """`no_path` if the member is running but this node can't connect to it, or `no_tcp` if the two have to
+    replicate over QUIC despite `raft_tcp`. Otherwise absent."""
     currency: str = "current"
     """`current`, or why the member isn't: `behind`, `no_contact`, `disk_fault` or `removed`."""
     heard: Annotated[bool, DEPRECATED] = True
