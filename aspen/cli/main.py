@@ -21,6 +21,7 @@ COMMANDS: Final = {
     "dev": "dev.commands:dev",
     "node": "node.run:app",
     "cluster": "cluster.commands:app",
+    "problems": "problems:problems",
     "health": "cluster.health:health",
     "peers": "cluster.health:peers",
     "doctor": "doctor.commands:doctor",

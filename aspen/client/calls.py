@@ -56,6 +56,7 @@ from aspen.operations import (
 )
 from aspen.operations import audit as audit_log
 from aspen.operations.folders import FolderChanged, FolderPreview
+from aspen.operations.problems import PROBLEMS, ProblemList
 
 if TYPE_CHECKING:
     from yarl import URL
@@ -777,6 +778,10 @@ class KvCalls:
     async def leases(self, *, after: int = 0, consistency: str = "consistent") -> kv_types.LeaseList:
         """Return one page of leases, starting after the lease ID `after`."""
         return await self.perform(kv.LEASES, kv_types.LeaseList, consistency=consistency, after=after)
+
+    async def problems(self) -> ProblemList:
+        """Return everything that is wrong in the whole cluster, worst first. This needs no quorum."""
+        return await self.perform(PROBLEMS, ProblemList)
 
 
 def read_event(name: str, data: bytes, kind: type[T]) -> T:

@@ -26,6 +26,7 @@ from aspen.cluster.divergence import Divergence
 from aspen.cluster.proposer import ClusterProposer
 from aspen.errors import HttpError, NotReady, StorageError
 from aspen.limits import BACKUPS
+from aspen.problems.backups import record_backup
 from aspen.raft.core.ports import Clock
 from aspen.state.kv.revisions import read_state
 from aspen.state.ports import require_data
@@ -113,6 +114,7 @@ class Backups:
             self.completed += 1
             if currency is Currency.CURRENT:
                 self.last_completed_s = self._clock.wall_ms() / 1000
+                await asyncio.to_thread(record_backup, self._store.data_dir, self._clock.wall_ms())
         except (GeneratorExit, StorageError):
             self.aborted += 1
             raise

@@ -107,7 +107,7 @@ class ServiceRoutes:
 
     async def list_services(self, call: Call) -> registry.ServiceList:
         await call.wait_for_consistency(self._proposer)
-        revision, services = await self._read_all()
+        revision, services = await read_services(self._reader)
         summaries = []
         # Process one service per batch, so that `Pace` can yield to the event loop between services.
         async for [(service, instances)] in Pace().batches(services.items(), 1):
@@ -117,23 +117,10 @@ class ServiceRoutes:
     async def targets(self, call: Call) -> list[TargetGroup]:
         await call.wait_for_consistency(self._proposer)
         groups = []
-        _, services = await self._read_all()
+        _, services = await read_services(self._reader)
         async for [(service, instances)] in Pace().batches(services.items(), 1):
             groups += [_prometheus_target(service, instance) for instance in instances.values()]
         return groups
-
-    async def _read_all(self) -> tuple[int, dict[str, dict[str, ListedInstance]]]:
-        """Return the current revision and all instances, by service name and instance ID."""
-        services: dict[str, dict[str, ListedInstance]] = {}
-        revision = 0
-        # Every instance either has a lease or is a checked address, which limits their number.
-        max_keys = limits.LEASES + limits.CHECK_ADDRESSES
-        max_bytes = max_keys * limits.KV_COMMAND_BYTES
-        chunks = self._reader.slices(prefix_range(registry.PREFIX), max_keys, max_bytes)
-        async for [chunk] in Pace().batches(chunks, 1):
-            revision = chunk.revision
-            registry.collect_instances(services, chunk.entries)
-        return revision, services
 
     async def show(self, call: Call, service: str) -> web.Response:
         query = call.query
@@ -459,3 +446,19 @@ class _CachedInstances:
             if len(self._encoded) < limits.SERVICE_RESPONSE_CACHE_SIZE:
                 self._encoded[only_passing, tag] = encoded
         return encoded
+
+
+async def read_services(
+    reader: LmdbKv, prefix: bytes = registry.PREFIX
+) -> tuple[int, dict[str, dict[str, ListedInstance]]]:
+    """Return the current revision and the instances under a prefix, by service name and instance ID."""
+    services: dict[str, dict[str, ListedInstance]] = {}
+    revision = 0
+    # Every instance either has a lease or is a checked address, which limits their number.
+    max_keys = limits.LEASES + limits.CHECK_ADDRESSES
+    max_bytes = max_keys * limits.KV_COMMAND_BYTES
+    chunks = reader.slices(prefix_range(prefix), max_keys, max_bytes)
+    async for [chunk] in Pace().batches(chunks, 1):
+        revision = chunk.revision
+        registry.collect_instances(services, chunk.entries)
+    return revision, services

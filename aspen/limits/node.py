@@ -62,6 +62,24 @@ HEALTH_ZONES: Final = 10
 # The checks run at this interval, so that status changes get logged.
 HEALTH_POLL_MS: Final = 5_000
 
+# A member that hasn't reported its problems within this time counts as unreachable.
+PROBLEMS_MEMBER_TIMEOUT_MS: Final = 2_500
+# A list is reused for this long, which bounds the work that callers can cause on the other members.
+PROBLEMS_REUSE_MS: Final = 500
+# A scrape waits this long for a new list, and a report for a scan of the services. Then they use the last.
+PROBLEMS_REFRESH_WAIT_MS: Final = 500
+# After more changes to keys than this, a member reads all services, rather than those that have changed.
+PROBLEMS_FOLLOWED_CHANGES: Final = 2_000
+# A member reports at most this many problems with the same code. One more entry stands for the rest.
+PROBLEMS_PER_CODE: Final = 100
+# The details in a problem's summary have at most this length, and list at most this many examples.
+PROBLEM_DETAILS_CHARS: Final = 500
+PROBLEM_EXAMPLES: Final = 3
+# Backups have stopped after twice their usual interval, but not before this time.
+BACKUP_OVERDUE_MS: Final = 2 * 86_400_000
+# The usual interval is taken from this many days with a backup.
+BACKUP_REMEMBERED_DAYS: Final = 8
+
 # Health reports background work that has been due for this long. A failover has two steps, the service and
 # then its ALIAS, and both together must be done or reported within 30 seconds.
 WORK_OVERDUE_MS: Final = 14_000

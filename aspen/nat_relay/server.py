@@ -31,7 +31,7 @@ from aspen.http.server.admin_access import AdminGuard, is_loopback_host
 from aspen.http.server.connection import HttpConnection, get_exchange, streaming
 from aspen.http.server.errors import json_response
 from aspen.http.server.listeners import Listener
-from aspen.http.server.routing import Call, Router
+from aspen.http.server.routing import Call, Caller, Router
 from aspen.http.server.service import HttpLimits, Request, StreamSignal
 from aspen.identity import Address
 from aspen.nat_relay import core
@@ -332,10 +332,13 @@ class StandaloneRelay(MetricsPage):
         self._router = Router()
         self.server.add_routes(self._router)
         self._router.add({_HEALTH: self._health})
-        add_metrics(self._router, lambda _caller: self.render())
+        add_metrics(self._router, self._render_for)
         self._listeners: list[Listener] = []
         self.metrics_address: Address | None = None
         """The address at which metrics are served, or None if they are not served."""
+
+    async def _render_for(self, _caller: Caller) -> bytes:
+        return self.render()
 
     @property
     def address(self) -> Address:

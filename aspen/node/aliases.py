@@ -19,14 +19,17 @@ from aspen.dns.wire.name import label_offsets, name_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import StorageError
 from aspen.http.admin.health import Check, HealthState
+from aspen.http.admin.problems import zone_subject
 from aspen.http.permissions import ALL_ZONES
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
+from aspen.problems import codes
+from aspen.problems.report import Observation
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZones
 from aspen.telemetry.metrics import gauge
 from aspen.zones.aliases.changes import ChangeCounters
-from aspen.zones.aliases.failures import AliasFailures
+from aspen.zones.aliases.failures import AliasFailure, AliasFailures
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.aliases.updater import AliasReporter, AliasUpdater
 from aspen.zones.aliases.watch import AliasWatch
@@ -91,12 +94,31 @@ def _check_aliases(failures: AliasFailures, zones: LmdbZones) -> Check:
     reason = f"the ALIAS at {name_in_view} {first.describe()}"
     if failures.persistent_count > 1:
         reason += f", and {failures.persistent_count - 1} more are failing (see `aspen zone check`)"
-    is_public = not first.view and _is_public(zones, first.name) and _is_public(zones, first.target)
-    return Check(name, HealthState.DEGRADED, reason, resource="cluster" if is_public else ALL_ZONES)
+    problems = tuple(_observe(failure, zones) for failure in failures.oldest)
+    resource = ALL_ZONES if problems[0].quotes_zones else "cluster"
+    return Check(name, HealthState.DEGRADED, reason, resource, problems=problems)
+
+
+def _observe(failure: AliasFailure, zones: LmdbZones) -> Observation:
+    is_public = not failure.view and _is_public(zones, failure.name) and _is_public(zones, failure.target)
+    apex = next(_enclosing_zones(zones, failure.name), None)
+    return Observation(
+        codes.ALIAS_FAILING,
+        f"{failure.name} can't follow {failure.target} ({failure.reason})",
+        name="" if apex is None else zone_subject(apex, failure.view),
+        since_ms=failure.since_s * 1_000,
+        is_name_private=not is_public,
+        quotes_zones=not is_public,
+    )
+
+
+def _enclosing_zones(zones: LmdbZones, name_text: str) -> Iterator[bytes]:
+    """Return the apexes of the zones that enclose a name, closest first."""
+    name = name_from_text(name_text).lower()
+    return filter(zones.has, (name[offset:] for offset in label_offsets(name)))
 
 
 def _is_public(zones: LmdbZones, name_text: str) -> bool:
     """Return True if everybody may see all the zones that enclose a name."""
-    name = name_from_text(name_text).lower()
-    apexes = filter(zones.has, (name[offset:] for offset in label_offsets(name)))
+    apexes = _enclosing_zones(zones, name_text)
     return all(Audiences(zones).of(ZoneName(apex)).is_public for apex in apexes)

@@ -45,6 +45,7 @@ from aspen.identity.key_encryption import KeyEncryptor
 from aspen.net.address_book import AddressBook
 from aspen.node.audited_settings import AUDITED_SETTINGS
 from aspen.node.bootstrap import joined_cluster
+from aspen.problems.report import Observation
 from aspen.raft.core.ports import Clock
 from aspen.raft.node.cluster import Consensus, Timing
 from aspen.raft.node.writer import Retention
@@ -105,6 +106,10 @@ class Part:
 
     def checks(self) -> Iterable[Check]:
         """Return the results of this part's health checks."""
+        return ()
+
+    async def other_problems(self) -> Iterable[Observation]:
+        """Return the problems that none of this part's checks states, and that don't affect its health."""
         return ()
 
     def liveness_checks(self) -> Iterable[Check]:

@@ -31,6 +31,8 @@ from aspen.http.server.listeners import HttpServer
 from aspen.node.base import NodeBase, Part
 from aspen.node.kv import NodeKv
 from aspen.operations.checks import Mode
+from aspen.problems import codes
+from aspen.problems.report import Observation
 from aspen.state.level import CHECKED_ADDRESSES_LEVEL
 from aspen.telemetry.metrics import counters, gauge, gauges
 
@@ -183,11 +185,22 @@ class NodeChecks(Part):
         except (StorageError, lmdb.Error):
             return  # The store is switching to a new LMDB environment.
         if undecidable and (problem := self._describe_voting_problem()):
-            yield Check(name, HealthState.DEGRADED, problem, PUBLIC)
+            yield Check(
+                name, HealthState.DEGRADED, problem, PUBLIC, problems=(Observation(codes.FAILOVER_DELAYED),)
+            )
         elif count := sum(undecidable.values()):
             subject = "1 checked address" if count == 1 else f"{count} checked addresses"
             reason = f"too few voters can probe {subject} to reach a majority: see `aspen service list`"
-            yield Check(name, HealthState.DEGRADED, reason, PUBLIC)
+            problems = tuple(
+                Observation(
+                    codes.SERVICE_UNDECIDABLE,
+                    f"too few voters can probe {addresses} of its addresses",
+                    service,
+                )
+                for service, addresses in undecidable.items()
+                if addresses
+            )
+            yield Check(name, HealthState.DEGRADED, reason, PUBLIC, problems=problems)
         elif undecidable:
             yield Check(name)
 

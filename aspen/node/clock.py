@@ -41,6 +41,8 @@ from aspen.net.endpoint import ALPN_RAFT
 from aspen.net.handshake import AuthenticatedPeer
 from aspen.node.base import NodeBase, Part
 from aspen.node.network import CLOCK_FRAME, Network
+from aspen.problems import codes
+from aspen.problems.report import Observation
 from aspen.state.level import CLOCK_PROBE_LEVEL, member_level
 from aspen.telemetry.metrics import gauge
 
@@ -193,15 +195,20 @@ def check_clock(skew_ms: int, uncertainty_ms: int = 0, stored_ahead_ms: int = 0)
     """Check the clocks. `skew_ms` is positive if the system clock is ahead of the other members' clocks."""
     if skew_ms:
         direction = "ahead of" if skew_ms > 0 else "behind"
-        reason = f"this node's clock is {abs(skew_ms) / 1_000:.1f} s {direction} the other nodes"
+        skew = f"{abs(skew_ms) / 1_000:.1f} s {direction} the other nodes"
+        reason = f"this node's clock is {skew}"
+        problem = Observation(codes.CLOCK_SKEWED, f"it is {skew}")
     elif uncertainty_ms:
         reason = f"the members' clocks are {uncertainty_ms / 1_000:.1f} s apart, and no majority agrees"
+        problem = Observation(codes.CLOCKS_DISAGREE, reason)
     elif stored_ahead_ms:
         reason = (
             f"the last write's timestamp is {stored_ahead_ms / 1_000:.0f} s in the future. If this node's "
             "clock is correct, the leader will rewind the stored time. That requires feature level 6, so "
             "upgrade any members that run an older version"
         )
+        details = f"the last write is dated {stored_ahead_ms / 1_000:.0f} s in the future"
+        problem = Observation(codes.CLOCKS_DISAGREE, details)
     else:
         return Check("clock")
-    return Check("clock", HealthState.DEGRADED, reason)
+    return Check("clock", HealthState.DEGRADED, reason, problems=(problem,))

@@ -52,6 +52,7 @@ from aspen.nameserver.upstream import UpstreamReply
 from aspen.node.base import NodeBase, Part
 from aspen.node.pkarr import Dht
 from aspen.node.upstream import NodeUpstream
+from aspen.problems import codes
 from aspen.queries.core.text import ClientPrefixes
 from aspen.queries.log import QueryLog
 from aspen.queries.recorder import QueryRecorder
@@ -524,16 +525,16 @@ def check_workers(heartbeats: WorkerHeartbeats, started: bool, now_ms: int) -> C
     unresponsive = heartbeats.stuck_workers(now_ms)
     if unresponsive:
         worker_numbers = ", ".join(map(str, unresponsive))
-        status = (
-            HealthState.UNHEALTHY if len(unresponsive) == heartbeats.worker_count else HealthState.DEGRADED
-        )
-        return Check(
-            name, status, f"UDP workers not responding: {worker_numbers} (of {heartbeats.worker_count})"
-        )
+        reason = f"UDP workers not responding: {worker_numbers} (of {heartbeats.worker_count})"
+        if len(unresponsive) == heartbeats.worker_count:
+            return Check.failed(name, HealthState.UNHEALTHY, reason, codes.DNS_WORKERS_DOWN)
+        return Check.failed(name, HealthState.DEGRADED, reason, codes.DNS_WORKER_FAILING)
     if not started:
-        return Check(name, HealthState.DEGRADED, "the UDP workers are starting")
+        reason = "the UDP workers are starting"
+        return Check.failed(name, HealthState.DEGRADED, reason, codes.DNS_WORKER_FAILING)
     restarted_ms = heartbeats.last_restart_ms
     if restarted_ms is not None and now_ms - restarted_ms < limits.DNS_WORKER_DEGRADED_MS:
         ago_s = (now_ms - restarted_ms) // 1000
-        return Check(name, HealthState.DEGRADED, f"a UDP worker was restarted {ago_s} s ago")
+        reason = f"a UDP worker was restarted {ago_s} s ago"
+        return Check.failed(name, HealthState.DEGRADED, reason, codes.DNS_WORKER_FAILING)
     return Check(name)

@@ -19,6 +19,7 @@ from aspen.node.base import NodeBase, Part
 from aspen.node.http import Http
 from aspen.node.pkarr import Pkarr
 from aspen.node.tls import DOT_ALPN, EncryptedDns
+from aspen.problems import codes
 from aspen.state.store.available_memory import available_bytes
 from aspen.telemetry.descriptors import file_limit
 from aspen.telemetry.metrics import counter, counters, gauge, gauges, process_samples
@@ -105,7 +106,7 @@ class FrontEnd(Part):
             yield Check("front_end")
         else:
             reason = f"a front-end worker failed {time.monotonic() - failed_at_s:.0f} s ago"
-            yield Check("front_end", HealthState.DEGRADED, reason)
+            yield Check.failed("front_end", HealthState.DEGRADED, reason, codes.HTTP_WORKER_FAILING)
 
     def metrics(self) -> Iterator[Metric]:
         workers = self._workers

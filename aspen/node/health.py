@@ -1,8 +1,8 @@
 """Combines the health checks of all parts, and implements the checks for Raft and for system resources.
 
-Each check is a small function that returns a `Check`: a status and, if there is a problem, a description of
-it. The HTTP health routes and `aspen health` report all checks. The service manager's watchdog uses only the
-liveness checks. docs/reference/health.md lists the checks and their remedies.
+Each check is a small function that returns a `Check`: a status and, if it fails, the reason and the problems
+for the cluster's list. The HTTP health routes and `aspen health` report all checks. The service manager's
+watchdog uses only the liveness checks. docs/reference/health.md lists the checks.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -28,6 +29,8 @@ from aspen.http.server.routing import Call
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.operations.admin import METRICS
+from aspen.problems import codes
+from aspen.problems.report import Code, Observation, Onsets
 from aspen.raft.core.driver import Driver
 from aspen.raft.node.cluster import Consensus
 from aspen.raft.node.shell import NodeShell
@@ -74,21 +77,35 @@ def check_writer(shell: NodeShell) -> Check:
     """Check the thread that writes to disk. No write can be acknowledged without it."""
     name = "writer"
     if shell.failure is not None:
-        return Check(name, _UNHEALTHY, f"this node is shutting down: {shell.failure}")
+        return Check.failed(
+            name, _UNHEALTHY, f"this node is shutting down: {shell.failure}", codes.WRITER_FAILED
+        )
     if not shell.writer.alive:
-        return Check(name, _UNHEALTHY, "the writer thread has exited")
+        return Check.failed(name, _UNHEALTHY, "the writer thread has exited", codes.WRITER_FAILED)
     busy_ms = shell.writer.busy_ms
     if busy_ms > limits.WRITER_STUCK_MS:
         reason = f"a transaction has been running for {busy_ms / 1000:.0f} s: the disk is not responding"
-        return Check(name, _UNHEALTHY, reason)
+        return Check.failed(name, _UNHEALTHY, reason, codes.WRITER_FAILED)
     return Check(name)
 
 
 def check_membership(consensus: Consensus) -> Check:
     if consensus.removed:
-        return Check("membership", _UNHEALTHY, "this node was removed from the cluster", PUBLIC)
+        return Check(
+            "membership",
+            _UNHEALTHY,
+            "this node was removed from the cluster",
+            PUBLIC,
+            problems=(Observation(codes.MEMBER_REMOVED),),
+        )
     if not consensus.roster.members:
-        return Check("membership", _DEGRADED, "this node is not part of a cluster yet", PUBLIC)
+        return Check(
+            "membership",
+            _DEGRADED,
+            "this node is not part of a cluster yet",
+            PUBLIC,
+            problems=(Observation(codes.NOT_A_MEMBER),),
+        )
     return Check("membership")
 
 
@@ -98,7 +115,8 @@ def check_leader(consensus: Consensus) -> Check:
         return Check("leader")
     # A brief gap is normal during an election. A longer one means that writes are failing.
     is_prolonged = consensus.driver.leaders.without_ms > limits.LEADERLESS_MS
-    return Check("leader", _UNHEALTHY if is_prolonged else _DEGRADED, "no leader is known", PUBLIC)
+    status = _UNHEALTHY if is_prolonged else _DEGRADED
+    return Check("leader", status, "no leader is known", PUBLIC, problems=(Observation(codes.NO_LEADER),))
 
 
 def check_replica(
@@ -111,32 +129,40 @@ def check_replica(
 ) -> Check:
     """Check that the replica is current. `without_contact_ms` is the time since contact with a leader."""
     if is_syncing:
-        return Check("replica", _DEGRADED, "this node has not received the cluster's data yet", PUBLIC)
+        fault = "has not received the cluster's data yet"
+        return _replica_behind(f"this node {fault}", f"it {fault}")
     if lag_cause is not None:
-        reason = (
-            f"this node is behind a working majority because {_LAG_CAUSES[lag_cause]}: "
-            "it answers SERVFAIL for addresses that can fail over"
-        )
-        return Check("replica", _DEGRADED, reason, PUBLIC)
+        cause = _LAG_CAUSES[lag_cause]
+        effect = "it answers SERVFAIL for addresses that can fail over"
+        reason = f"this node is behind a working majority because {cause}: {effect}"
+        return _replica_behind(reason, f"{cause}, so {effect}")
     if max_stale_ms and without_contact_ms > max_stale_ms:
-        reason = f"no contact with the cluster for {without_contact_ms // 1000} s: answers may be stale"
-        return Check("replica", _DEGRADED, reason, PUBLIC)
+        fault = f"no contact with the cluster for {without_contact_ms // 1000} s"
+        return _replica_behind(f"{fault}: answers may be stale", f"it has had {fault}")
     if currency not in (Currency.CURRENT, Currency.REMOVED):  # `check_membership` reports a removal.
-        return Check("replica", _DEGRADED, currency.describe(), PUBLIC)
+        return _replica_behind(currency.describe(), currency.describe("it"))
     return Check("replica")
+
+
+def _replica_behind(reason: str, details: str) -> Check:
+    return Check("replica", _DEGRADED, reason, PUBLIC, problems=(Observation(codes.MEMBER_BEHIND, details),))
 
 
 def check_disk(data_dir: Path, driver: Driver) -> Check:
     if driver.disk.full is not None:
-        return Check("disk", _UNHEALTHY, f"no free space: {driver.disk.full}")
+        return Check.failed("disk", _UNHEALTHY, f"no free space: {driver.disk.full}", codes.DISK_FULL)
     if driver.disk.stalled:
-        return Check("disk", _UNHEALTHY, "the disk is stalled: a write or sync has not returned")
+        reason = "the disk is stalled: a write or sync has not returned"
+        return Check.failed("disk", _UNHEALTHY, reason, codes.DISK_FAILING)
     try:
         disk = os.statvfs(data_dir)
     except OSError as error:
-        return Check("disk", _UNHEALTHY, f"the data directory can't be read: {error.strerror}")
+        reason = f"the data directory can't be read: {error.strerror}"
+        return Check.failed("disk", _UNHEALTHY, reason, codes.DISK_FAILING)
     used = disk.f_blocks - disk.f_bfree
-    return _check_usage("disk", "the data directory's disk", used, used + disk.f_bavail)
+    return _check_usage(
+        "disk", "the data directory's disk", used, used + disk.f_bavail, codes.DISK_FILLING, codes.DISK_FULL
+    )
 
 
 def check_map(store: Store) -> Check:
@@ -146,13 +172,15 @@ def check_map(store: Store) -> Check:
         used = (info["last_pgno"] + 1) * store.environment.stat()["psize"]
     except (StorageError, lmdb.Error):
         return Check("map")  # The store is switching to a new LMDB environment.
-    return _check_usage("map", "the store's LMDB map", used, info["map_size"])
+    return _check_usage(
+        "map", "the store's LMDB map", used, info["map_size"], codes.STORE_FILLING, codes.STORE_FULL
+    )
 
 
 def check_memory(preloader: Preloader) -> Check:
     """Check that the whole store is locked in memory, as `lock_store` requests."""
     problem = preloader.problem
-    return Check("memory", _DEGRADED, problem) if problem else Check("memory")
+    return Check.failed("memory", _DEGRADED, problem, codes.STORE_NOT_LOCKED) if problem else Check("memory")
 
 
 def check_files(used: int, limit: int) -> Check:
@@ -160,8 +188,10 @@ def check_files(used: int, limit: int) -> Check:
     percent = 100 * used / limit if limit else 0.0
     if percent < limits.FILES_WARN_PERCENT:
         return Check("files")
-    status = _UNHEALTHY if percent >= limits.FILES_UNHEALTHY_PERCENT else _DEGRADED
-    return Check("files", status, f"{used} of {limit} file descriptors are in use")
+    reason = f"{used} of {limit} file descriptors are in use"
+    if percent < limits.FILES_UNHEALTHY_PERCENT:
+        return Check.failed("files", _DEGRADED, reason, codes.FILES_LOW)
+    return Check.failed("files", _UNHEALTHY, reason, codes.FILES_EXHAUSTED)
 
 
 def check_internal_errors(recent_events: list[str]) -> Check:
@@ -171,15 +201,18 @@ def check_internal_errors(recent_events: list[str]) -> Check:
     events = " and ".join(f"`{event}`" for event in sorted(set(recent_events)))
     minutes = limits.INTERNAL_ERRORS_WINDOW_MS // 60_000
     reason = f"repeated internal errors in the last {minutes} minutes: search the log for {events}"
-    return Check("internal_errors", _DEGRADED, reason)
+    problem = Observation(codes.INTERNAL_ERRORS, f"its log has {events}")
+    return Check("internal_errors", _DEGRADED, reason, problems=(problem,))
 
 
-def _check_usage(name: str, subject: str, used: int, size: int) -> Check:
+def _check_usage(name: str, subject: str, used: int, size: int, filling: Code, full: Code) -> Check:
     percent = 100 * used / size if size else 0.0
     if percent < limits.DISK_WARN_PERCENT:
         return Check(name)
-    status = _UNHEALTHY if percent >= limits.DISK_UNHEALTHY_PERCENT else _DEGRADED
-    return Check(name, status, f"{subject} is {percent:.0f} % full")
+    reason = f"{subject} is {percent:.0f} % full"
+    if percent < limits.DISK_UNHEALTHY_PERCENT:
+        return Check.failed(name, _DEGRADED, reason, filling)
+    return Check.failed(name, _UNHEALTHY, reason, full)
 
 
 def _sort_position(check: Check) -> int:
@@ -202,6 +235,7 @@ class NodeHealth(Part):
         """The last logged status of each check."""
         self._earlier_errors = INTERNAL_ERRORS.total
         """The internal errors of nodes that this process ran before."""
+        self._onsets = Onsets()
         DESCRIPTORS.keep_reserve()
 
     async def start(self) -> None:
@@ -217,10 +251,17 @@ class NodeHealth(Part):
         add_health(http.router, self.health, may_read)
 
     async def _watch(self) -> None:
-        """Run the checks periodically, so that status changes get logged."""
+        """Run the checks periodically, so that status changes get logged and problems dated."""
         while True:
-            self.health()
+            with suppress(StorageError, lmdb.Error):  # The store is switching to a new LMDB environment.
+                await self.observe()
             await asyncio.sleep(limits.HEALTH_POLL_MS / 1000)
+
+    async def observe(self) -> tuple[Observation, ...]:
+        """Return the problems that this node sees now."""
+        problems = [problem for part in self.node.parts.started for problem in await part.other_problems()]
+        problems += (problem for check in self._run_checks() for problem in check.problems)
+        return self._onsets.update(problems, self.node.clock.wall_ms())
 
     def _log_changes(self, checks: Iterable[Check]) -> None:
         for check in checks:
@@ -264,16 +305,20 @@ class NodeHealth(Part):
     def alive(self) -> bool:
         return all(check.status is not _UNHEALTHY for check in self.liveness_checks())
 
-    def health(self) -> Health:
-        consensus = self.node.consensus
-        dns = self._dns
-        alive = self.alive
+    def _run_checks(self) -> list[Check]:
         checks = [
             *self.liveness_checks(),
             *(check for part in self.node.parts.all for check in part.checks()),
         ]
         checks.sort(key=_sort_position)
         self._log_changes(checks)
+        return checks
+
+    def health(self) -> Health:
+        consensus = self.node.consensus
+        dns = self._dns
+        alive = self.alive
+        checks = self._run_checks()
         # A removed node no longer receives updates, so it should not be sent DNS queries.
         can_answer_dns = (
             alive

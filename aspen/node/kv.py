@@ -20,12 +20,14 @@ from aspen.kv.folders import Folders
 from aspen.kv.lease_keeper import LeaseKeeper
 from aspen.kv.lease_times import LEASE_FRAME
 from aspen.kv.routes import KvRoutes
+from aspen.kv.service_problems import ServiceProblems
 from aspen.kv.services import ServiceRoutes
 from aspen.kv.watches import WatchHub
 from aspen.limits import LEASE_CHECK_MS
 from aspen.net.endpoint import ALPN_RAFT
 from aspen.node.base import NodeBase, Part
 from aspen.node.network import Network
+from aspen.problems.report import Observation
 from aspen.raft.node.member import ClusterMember
 from aspen.state.commands import encode_command
 from aspen.state.kv.commands import LeaseExpire
@@ -41,6 +43,7 @@ class NodeKv(Part):
         super().__init__(node)
         self.hub = WatchHub(node.kv)
         self.check_store = CheckStore(node.settings, node.kv)
+        self._service_problems = ServiceProblems(node.kv)
         self._leases = LmdbLeases(node.store)
         self._channel = network.endpoint.channel(ALPN_RAFT)
         self.lease_keeper = keeper = LeaseKeeper(
@@ -57,6 +60,7 @@ class NodeKv(Part):
 
     async def start(self) -> None:
         self.resources.callback(self.hub.close)
+        self.resources.push_async_callback(self._service_problems.close)
         self.resources.callback(self.lease_keeper.abandon_requests)
         self.run_in_background(self._keep_ticking(), "leases")
 
@@ -91,6 +95,9 @@ class NodeKv(Part):
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         yield LeaseExpiry(self.node.consensus, self.lease_keeper)
+
+    async def other_problems(self) -> list[Observation]:
+        return await self._service_problems.observe()
 
     def metrics(self) -> Iterator[Metric]:
         revision = self.node.kv.revision()

@@ -16,6 +16,8 @@ from aspen.errors import StorageError
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.permissions import ALL_ZONES
 from aspen.node.base import NodeBase, Part
+from aspen.problems import codes
+from aspen.problems.report import Observation
 from aspen.state.level import OVERDUE_WORK_LEVEL, cluster_level
 from aspen.state.overdue_work import OVERDUE_WORK, OverdueItem, OverdueWork
 from aspen.state.ports import propose_setting
@@ -90,7 +92,9 @@ def _check_tasks(work: OverdueWork) -> Check:
     if others := sum(work.counts.values()) - 1:
         reason += f" (and {others} more)"
     # An error may quote any zone, including a private one.
-    return Check(name, HealthState.DEGRADED, reason, ALL_ZONES, (first.apex,) if first.apex else ())
+    problem = Observation(codes.WORK_OVERDUE, reason, quotes_zones=True)
+    zones = (first.apex,) if first.apex else ()
+    return Check(name, HealthState.DEGRADED, reason, ALL_ZONES, zones, problems=(problem,))
 
 
 class OverdueReporter:

@@ -24,6 +24,7 @@ from aspen.http.server.listeners import HttpServer
 from aspen.http.server.routing import Caller
 from aspen.node.base import NodeBase, Part
 from aspen.node.metrics_history import MetricsHistory
+from aspen.node.problems import NodeProblems
 from aspen.operations.admin import METRICS_HISTORY
 from aspen.raft.core.progress import Progress, ReplicationState
 from aspen.raft.core.rawnode import RawNode, Role
@@ -36,10 +37,11 @@ _META_PAGES: Final = 2  # LMDB reserves the first two pages of the file.
 
 
 class NodeMetrics(Part, MetricsPage):
-    def __init__(self, node: NodeBase, dns: Part | None) -> None:
+    def __init__(self, node: NodeBase, dns: Part | None, problems: NodeProblems) -> None:
         Part.__init__(self, node)
         MetricsPage.__init__(self)
         self._dns = dns
+        self._problems = problems
         self._history = MetricsHistory(self._charted_metrics)
 
     async def start(self) -> None:
@@ -51,8 +53,11 @@ class NodeMetrics(Part, MetricsPage):
             yield from self._dns.metrics()
 
     def routes(self, http: HttpServer) -> None:
-        add_metrics(http.router, lambda caller: render_page(_CallersPage(self, caller)))
+        add_metrics(http.router, self._render_for)
         http.router.add({METRICS_HISTORY: self._history.get})
+
+    async def _render_for(self, caller: Caller) -> bytes:
+        return render_page(_CallersPage(self, caller, await self._problems.gauge(caller)))
 
     def collect(self) -> Iterator[Metric]:
         info = Metric("aspen_node_info", "This node and its version; always 1.", "gauge")
@@ -104,14 +109,16 @@ class NodeMetrics(Part, MetricsPage):
 class _CallersPage(Collector):
     """A node's metrics, without the series whose label `zone` names a zone that is hidden from the caller."""
 
-    def __init__(self, metrics: NodeMetrics, caller: Caller) -> None:
+    def __init__(self, metrics: NodeMetrics, caller: Caller, problems: Metric) -> None:
         self._metrics = metrics
         self._caller = caller
+        self._problems = problems
 
     def collect(self) -> Iterator[Metric]:
         for metric in self._metrics.collect():
             metric.samples = [sample for sample in metric.samples if self._shows(sample.labels.get("zone"))]
             yield metric
+        yield self._problems
 
     def _shows(self, zone: str | None) -> bool:
         return zone is None or may_know(self._caller, self._metrics.node.zones, name_from_text(zone))

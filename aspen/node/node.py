@@ -48,6 +48,7 @@ from aspen.node.membership import Membership
 from aspen.node.metrics import NodeMetrics
 from aspen.node.network import Network, TcpPort
 from aspen.node.pkarr import Pkarr, PkarrDiscovery
+from aspen.node.problems import NodeProblems
 from aspen.node.profiles import NodeProfiles
 from aspen.node.queries import NodeQueries
 from aspen.node.replication import Replication
@@ -157,6 +158,9 @@ class Node(NodeBase):
         self.health = NodeHealth(
             self, dns, currency.own, lambda: membership.awaits_promotion(self.status_source.reachability())
         )
+        self.problems = NodeProblems(
+            self, network, self.health, self.status_source.reachability, currency.own
+        )
         self.aliases = NodeAliases(self, dns)
         encrypted_dns = None if dns is None else EncryptedDns(self, dns, tls)
         # The parts start in this order and stop in reverse.
@@ -184,7 +188,8 @@ class Node(NodeBase):
             lag,
             currency,
             self.status_source,
-            NodeMetrics(self, dns),
+            self.problems,
+            NodeMetrics(self, dns, self.problems),
             self.rotation,
             http,
             FrontEnd(self, http, pkarr, encrypted_dns),

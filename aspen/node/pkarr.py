@@ -38,6 +38,8 @@ from aspen.pkarr.relay.intake import Intake
 from aspen.pkarr.relay.publish_policy import LIMITS, PublishPolicy, PublishRules
 from aspen.pkarr.relay.routes import Relay
 from aspen.pkarr.relay.watch import PacketWatch
+from aspen.problems import codes
+from aspen.problems.report import Observation
 from aspen.state.packets.admissions import LmdbAdmissions
 from aspen.state.packets.events import LmdbPacketEvents
 from aspen.state.packets.overdue import OverduePackets
@@ -176,7 +178,8 @@ class Dht(Part):
             f"the DHT after {lifetime_s / 60:.0f}: check that the DHT is reachable, or raise "
             "dns_server.dht_publish_per_sec"
         )
-        yield Check("dht", HealthState.DEGRADED, reason)
+        problem = Observation(codes.DHT_SLOW, f"a round takes at least {interval_s / 60:.0f} minutes")
+        yield Check("dht", HealthState.DEGRADED, reason, problems=(problem,))
 
     def _republish_interval_s(self) -> float:
         return self._republish.interval_s(self.node.clock.wall_ms()) if self.publishes else 0.0

@@ -18,6 +18,8 @@ from aspen.net.endpoint import ALPN_RAFT
 from aspen.node.base import NodeBase, Part
 from aspen.node.network import Network
 from aspen.operations.member_names import add_member_names
+from aspen.problems import codes
+from aspen.problems.report import Observation
 from aspen.raft.core.roster import Roster
 from aspen.raft.node.shell import Listeners
 from aspen.state.level import (
@@ -109,7 +111,9 @@ class Replication(Part):
         divergence = self.divergence
         if divergence.is_self_diverged:
             reason = "this node's data has diverged from the majority: remove it and join it as a new node"
-            yield Check("state", HealthState.UNHEALTHY, reason)
+            yield Check(
+                "state", HealthState.UNHEALTHY, reason, problems=(Observation(codes.MEMBER_DIVERGED),)
+            )
         elif divergence.diverged:
             names = {
                 node_id: member_process(self.node.settings, node_id).name
@@ -117,10 +121,11 @@ class Replication(Part):
             }
             nodes = ", ".join(f"node {node_id}" for node_id in names)
             reason = add_member_names(f"the data of {nodes} has diverged from the majority", names)
-            yield Check("state", HealthState.DEGRADED, reason)
+            problems = tuple(Observation(codes.MEMBER_DIVERGED, node_id=node_id) for node_id in names)
+            yield Check("state", HealthState.DEGRADED, reason, problems=problems)
         elif divergence.is_split:
             reason = "the members' data differs, and no majority agrees: see `aspen cluster check`"
-            yield Check("state", HealthState.DEGRADED, reason)
+            yield Check("state", HealthState.DEGRADED, reason, problems=(Observation(codes.DATA_SPLIT),))
         else:
             yield Check("state")
 

@@ -36,6 +36,9 @@ from aspen.node.currency import NodeCurrency
 from aspen.node.dns import NodeDns
 from aspen.node.network import Network
 from aspen.operations.member_names import add_member_names
+from aspen.problems import codes
+from aspen.problems.merge import member_labels
+from aspen.problems.report import Observation
 from aspen.raft.core.roster import NO_CLUSTER, Member, Roster
 from aspen.raft.node.disk_faults import DiskFault
 from aspen.state.level import DASHBOARDS
@@ -202,16 +205,34 @@ def check_members(reachability: Reachability, auto_cluster: int = 0) -> Check:
     Voters with disk faults still answer heartbeats, so there can be a leader even though nothing can be
     written. This check therefore reports that case as unhealthy itself.
     """
+    reasons = [failures] if (failures := str(reachability)) else []
+    problems = list(_member_problems(reachability)) if failures else []
     if reachability.disk_faults and not reachability.has_working_majority:
-        return Check("members", HealthState.UNHEALTHY, str(reachability))
-    problems = [failures] if (failures := str(reachability)) else []
+        return Check("members", HealthState.UNHEALTHY, failures, problems=tuple(problems))
     if 0 < reachability.voters < auto_cluster:
-        problems.append(
-            f"the cluster has only {reachability.voters} of {auto_cluster} voters (`auto_cluster`)"
-        )
-    if problems:
-        return Check("members", HealthState.DEGRADED, "; ".join(problems))
+        count = f"{reachability.voters} of {auto_cluster}"
+        reasons.append(f"the cluster has only {count} voters (`auto_cluster`)")
+        problems.append(Observation(codes.VOTERS_MISSING, f"it has {count} (`auto_cluster`)"))
+    if reasons:
+        return Check("members", HealthState.DEGRADED, "; ".join(reasons), problems=tuple(problems))
     return Check("members")
+
+
+def _member_problems(reachability: Reachability) -> Iterator[Observation]:
+    if reachability.has_working_majority:
+        for node_id, currency in reachability.stalled.items():
+            yield Observation(codes.MEMBER_BEHIND, currency.describe("it"), node_id=node_id)
+    else:
+        labels = member_labels(reachability.names)
+        faults = dict.fromkeys(reachability.unreachable, "is unreachable")
+        faults |= {node_id: f"has a {fault} disk" for node_id, fault in reachability.disk_faults.items()}
+        details = " and ".join(f"{labels.get(node_id, node_id)} {fault}" for node_id, fault in faults.items())
+        yield Observation(codes.NO_QUORUM, details)
+    for node_id, fault in reachability.disk_faults.items():
+        code = codes.DISK_FULL if fault == DiskFault.FULL else codes.DISK_FAILING
+        yield Observation(code, f"it reports a {fault} disk", node_id=node_id)
+    for node_id in reachability.unreachable:
+        yield Observation(codes.MEMBER_UNREACHABLE, reachability.quorum_summary, node_id=node_id)
 
 
 def dashboard_url(scheme: str, listener: str, hosts: Sequence[str]) -> str:

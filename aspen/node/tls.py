@@ -33,6 +33,8 @@ from aspen.nameserver.sockets import adopt_udp, bind_each, bind_tcp, bind_udp
 from aspen.nameserver.stream import TcpServer
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
+from aspen.problems import codes
+from aspen.problems.report import Observation
 from aspen.tcp.clients import Clients
 from aspen.telemetry.metrics import counter, gauge
 from aspen.tls.acme import AcmeRenewalTask, AlpnResponder
@@ -163,7 +165,9 @@ class Tls(Part):
             return
         is_expired = validity.status is HealthState.UNHEALTHY
         status = HealthState.UNHEALTHY if is_expired else HealthState.DEGRADED
-        yield Check(validity.name, status, "; ".join(filter(None, [validity.reason, *problems])))
+        reason = "; ".join(filter(None, [validity.reason, *problems]))
+        acme = Observation(codes.ACME_FAILING, "; ".join(problems))
+        yield Check(validity.name, status, reason, problems=(*validity.problems, acme))
 
     def _acme_problems(self) -> Iterator[str]:
         if self.config is None or self._acme is None or self._cluster_source is None:
@@ -213,14 +217,12 @@ def check_certificate(certificates: Certificates | None, wall_s: float) -> Check
     bundle = certificates.bundle
     remaining_s = bundle.not_after_s - wall_s
     if remaining_s <= 0:
-        return Check(
-            name, HealthState.UNHEALTHY, f"the certificate expired {-remaining_s / 86_400:.1f} days ago"
-        )
+        reason = f"the certificate expired {-remaining_s / 86_400:.1f} days ago"
+        return Check.failed(name, HealthState.UNHEALTHY, reason, codes.CERTIFICATE_EXPIRED)
     lifetime_s = bundle.not_after_s - bundle.not_before_s
     if remaining_s < min(limits.CERTIFICATE_WARN_S, lifetime_s * limits.CERTIFICATE_WARN_FRACTION):
-        return Check(
-            name, HealthState.DEGRADED, f"the certificate expires in {remaining_s / 86_400:.1f} days"
-        )
+        reason = f"the certificate expires in {remaining_s / 86_400:.1f} days"
+        return Check.failed(name, HealthState.DEGRADED, reason, codes.CERTIFICATE_EXPIRING)
     return Check(name)
 
 

@@ -26,6 +26,8 @@ from aspen.http.permissions import ALL_ZONES
 from aspen.identity import Address
 from aspen.nameserver.upstream import UpstreamAnswers, UpstreamDatagrams, UpstreamResult
 from aspen.nameserver.upstream_routes import UpstreamRoutes
+from aspen.problems import codes
+from aspen.problems.report import Code, Observation
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.forward_rules import FORWARD_RULES, compile_rule
 from aspen.telemetry.descriptors import file_limit
@@ -86,7 +88,12 @@ class NodeUpstream:
         if not reasons:
             return Check("forward_rules")
         reason = "; ".join(reasons[: limits.FORWARD_REPORTED_FAULTS])
-        return Check("forward_rules", HealthState.DEGRADED, reason, resource=ALL_ZONES)
+        problems = tuple(
+            _observe(servers, codes.FORWARD_RULE_FAILING, codes.FORWARD_RULE_DOWN, names[rule])
+            for rule, servers in used
+            if rule in names and any(server.fault for server in servers.members)
+        )
+        return Check("forward_rules", HealthState.DEGRADED, reason, ALL_ZONES, problems=problems)
 
     def check_listen_addresses(self, addresses: list[Address]) -> None:
         """Raise `ConfigError` if this node is one of its own resolvers.
@@ -102,7 +109,9 @@ class NodeUpstream:
         resolvers = self._resolvers.members
         if all(resolver.fault is None for resolver in resolvers):
             return Check("resolvers")
-        return Check("resolvers", HealthState.DEGRADED, "; ".join(map(_describe, resolvers)))
+        reason = "; ".join(map(_describe, resolvers))
+        problem = _observe(self._resolvers, codes.RESOLVER_FAILING, codes.RESOLVERS_DOWN)
+        return Check("resolvers", HealthState.DEGRADED, reason, problems=(problem,))
 
     def metrics(self, limited_in_workers: int) -> Iterator[Metric]:
         results = {result.value: self.answers.results[result] for result in UpstreamResult}
@@ -125,6 +134,13 @@ class NodeUpstream:
             for outcome in Outcome:
                 requests.add_metric([resolver.text, outcome.value], resolver.outcomes[outcome])
         yield requests
+
+
+def _observe(servers: Resolvers, some_fail: Code, all_fail: Code, rule: str = "") -> Observation:
+    faults = [f"{server.text} {_FAULTS[server.fault]}" for server in servers.members if server.fault]
+    return Observation(
+        all_fail if len(faults) == len(servers.members) else some_fail, ", ".join(faults), rule
+    )
 
 
 def _describe(resolver: Resolver) -> str:

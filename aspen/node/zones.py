@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from heapq import nsmallest
+from itertools import islice
 from typing import Any
 
 import lmdb
+import msgspec
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 
@@ -17,6 +19,7 @@ from aspen.cluster.duties import ConditionalLeaderTask, LeaderTask, ZoneGarbageC
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.errors import InputError, StorageError
 from aspen.http.admin.health import Check, HealthState
+from aspen.http.admin.problems import zone_subject
 from aspen.http.server.forwarded import ClientAddressResolver
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.routing import Router
@@ -26,6 +29,8 @@ from aspen.node.dns import NodeDns
 from aspen.node.search import Search
 from aspen.operations.admin import SEARCH
 from aspen.operations.views import QUERY_AS
+from aspen.problems import codes
+from aspen.problems.report import Code, Observation
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.reader import LmdbZones, SecondaryZone
 from aspen.telemetry.metrics import counters, gauge
@@ -217,31 +222,50 @@ def check_signatures(
     zones that this node failed to re-sign. Presigned zones, which were imported with their signatures, are
     checked for expiry because Aspen can't re-sign them.
     """
-    name = "signatures"
+    failures = []
     if without_keys:
-        reason = f"this node can't decrypt the DNSSEC keys of {name_to_text(without_keys[0])}"
-        return Check(name, HealthState.DEGRADED, reason)
+        origin = name_to_text(without_keys[0])
+        reason = f"this node can't decrypt the DNSSEC keys of {origin}"
+        problem = Observation(codes.DNSSEC_KEYS_LOCKED, f"they belong to {origin}")
+        failures.append(Check("signatures", HealthState.DEGRADED, reason, problems=(problem,)))
     if not_renewed:
         zones_text = "a zone" if not_renewed == 1 else f"{not_renewed} zones"
         reason = f"signatures of {zones_text} can't be renewed: see this node's log"
-        return Check(name, HealthState.DEGRADED, reason)
+        problem = Observation(codes.DNSSEC_RENEWAL_FAILING, f"this affects {zones_text}")
+        failures.append(Check("signatures", HealthState.DEGRADED, reason, problems=(problem,)))
+    checks = [*failures, _check_presigned(zones, wall_s)]
+    problems = tuple(problem for check in checks for problem in check.problems)
+    return msgspec.structs.replace(checks[0], problems=problems)
+
+
+def _check_presigned(zones: LmdbZones, wall_s: float) -> Check:
+    name = "signatures"
     try:
         presigned = zones.presigned(followed=False)
     except (StorageError, lmdb.Error):
         return Check(name)  # The store is switching to a new LMDB environment.
-    if not presigned:
+    remaining_s = {
+        apex: zone.expires_s - wall_s
+        for apex, zone in presigned.items()
+        if zone.expires_s - wall_s < limits.DNSSEC_WARN_S
+    }
+    if not remaining_s:
         return Check(name)
-    apex, earliest = min(presigned.items(), key=lambda item: item[1].expires_s)
-    remaining_s = earliest.expires_s - wall_s
-    if remaining_s <= 0:
+    problems = (
+        *_zone_problems(codes.DNSSEC_EXPIRED, (apex for apex in remaining_s if remaining_s[apex] <= 0)),
+        *_zone_problems(codes.DNSSEC_EXPIRING, (apex for apex in remaining_s if remaining_s[apex] > 0)),
+    )
+    apex, shortest_s = min(remaining_s.items(), key=lambda item: item[1])
+    if shortest_s <= 0:
         reason = f"signatures of {name_to_text(apex)} have expired: import the zone again"
-        return Check(name, HealthState.UNHEALTHY, reason, zones=(apex,))
-    if remaining_s < limits.DNSSEC_WARN_S:
-        reason = (
-            f"signatures of {name_to_text(apex)} expire in {remaining_s / 86_400:.1f} days: import it again"
-        )
-        return Check(name, HealthState.DEGRADED, reason, zones=(apex,))
-    return Check(name)
+        return Check(name, HealthState.UNHEALTHY, reason, zones=(apex,), problems=problems)
+    reason = f"signatures of {name_to_text(apex)} expire in {shortest_s / 86_400:.1f} days: import it again"
+    return Check(name, HealthState.DEGRADED, reason, zones=(apex,), problems=problems)
+
+
+def _zone_problems(code: Code, apexes: Iterable[bytes]) -> tuple[Observation, ...]:
+    listed = islice(apexes, limits.PROBLEMS_PER_CODE + 1)  # The extra one shows that the list is cut off.
+    return tuple(Observation(code, name=zone_subject(apex)) for apex in listed)
 
 
 def check_chains(statuses: ChainStatuses) -> Check:
@@ -257,7 +281,9 @@ def check_chains(statuses: ChainStatuses) -> Check:
     names = ", ".join(map(name_to_text, named))
     more = f", and {len(bogus) - len(named)} more" if len(bogus) > len(named) else ""
     reason = f"bogus zones, whose parent has a wrong DS record (see `aspen zone dnssec`): {names}{more}"
-    return Check(name, HealthState.DEGRADED, reason, zones=named)
+    return Check(
+        name, HealthState.DEGRADED, reason, zones=named, problems=_zone_problems(codes.DNSSEC_BOGUS, bogus)
+    )
 
 
 def check_secondary_zones(zones: LmdbZones, wall_ms: int) -> Check:
@@ -284,7 +310,18 @@ def check_secondary_zones(zones: LmdbZones, wall_ms: int) -> Check:
     if len(failed) > len(descriptions):
         descriptions.append(f"and {len(failed) - len(descriptions)} more")
     reason = f"secondary zones not refreshed (see `aspen zone show`): {', '.join(descriptions)}"
-    return Check(name, HealthState.DEGRADED, reason, zones=tuple(zone.apex for zone in named))
+    apexes = tuple(zone.apex for zone in named)
+    return Check(
+        name, HealthState.DEGRADED, reason, zones=apexes, problems=tuple(_secondary_problems(failed))
+    )
+
+
+def _secondary_problems(failed: Sequence[SecondaryZone]) -> Iterator[Observation]:
+    empty = (zone.apex for zone in failed if zone.expired and zone.awaits_first_transfer)
+    expired = (zone.apex for zone in failed if zone.expired and not zone.awaits_first_transfer)
+    yield from _zone_problems(codes.ZONE_NOT_TRANSFERRED, empty)
+    yield from _zone_problems(codes.ZONE_EXPIRED, expired)
+    yield from _zone_problems(codes.ZONE_REFRESH_FAILING, (zone.apex for zone in failed if not zone.expired))
 
 
 def check_catalogs(catalogs: ConsumedCatalogs) -> Iterator[Check]:
@@ -298,7 +335,13 @@ def check_catalogs(catalogs: ConsumedCatalogs) -> Iterator[Check]:
     if apexes:
         names = ", ".join(map(name_to_text, apexes))
         reason = f"catalog zones not fully applied (see `aspen zone show`): {names}"
-        yield Check(name, HealthState.DEGRADED, reason, zones=apexes)
+        yield Check(
+            name,
+            HealthState.DEGRADED,
+            reason,
+            zones=apexes,
+            problems=_zone_problems(codes.CATALOG_FAILING, apexes),
+        )
     elif statuses:
         yield Check(name)
 

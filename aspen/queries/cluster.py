@@ -9,11 +9,12 @@ from operator import attrgetter
 import msgspec
 
 from aspen import limits
+from aspen.base.replies import new_id
 from aspen.base.tasks import Tasks, wait_at_most
 from aspen.errors import InputError, Overloaded
 from aspen.operations.queries import AnsweredQuery, QueryEvent, QueryMember, TopQueries
 from aspen.queries.core.summary import Batch, Reader, Selection, Summary, WatchFilter, merge, split_failing
-from aspen.queries.exchange import Absence, Exchange, OpenWatch, PollWatch, Summarize, new_id
+from aspen.queries.exchange import Absence, Exchange, OpenWatch, PollWatch, Summarize
 
 Members = Mapping[int, str]
 """The names of members, by node ID."""

@@ -10,7 +10,6 @@ member doesn't have fails, so the reader learns of every gap, even after a quick
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -23,6 +22,7 @@ import structlog
 from aspen import limits
 from aspen.base.files import DECODE_ERRORS
 from aspen.base.internal_errors import log_internal_error
+from aspen.base.replies import AwaitedReplies
 from aspen.base.tasks import Tasks
 from aspen.errors import InputError, Overloaded
 from aspen.queries.core.summary import Batch, Reader, Selection, Summary, WatchFilter, Window
@@ -81,10 +81,6 @@ class _Reply(msgspec.Struct, frozen=True, tag="reply"):
 _Message = _Request | _Reply | _CloseWatch
 _DECODER: Final[msgspec.msgpack.Decoder[_Message]] = msgspec.msgpack.Decoder(_Message)
 _NO_ANSWER: Final = Absence("unreachable", "it didn't answer")
-
-
-def new_id() -> int:
-    return secrets.randbits(63)
 
 
 class Responder:
@@ -168,27 +164,23 @@ class Exchange:
         self._responder = responder
         self._send_frame = send
         self._tasks = Tasks()
-        self._awaited: dict[tuple[int, int], asyncio.Future[_Reply]] = {}
-        """The replies that haven't arrived yet, by node ID and request ID."""
+        self._replies: AwaitedReplies[_Reply] = AwaitedReplies()
         self._recent_requests: deque[int] = deque(maxlen=limits.QUERY_RECENT_REQUESTS)
 
     async def ask(self, node_id: int, question: Question, kind: type[_T]) -> _T | Absence:
-        request = _Request(new_id(), question)
-        awaited = self._awaited[node_id, request.request_id] = asyncio.get_running_loop().create_future()
+        reply = await self._replies.ask(
+            node_id,
+            lambda request_id: self._send(node_id, _Request(request_id, question)),
+            limits.QUERY_MEMBER_TIMEOUT_MS,
+        )
+        if reply is None:
+            return _NO_ANSWER
         try:
-            if not self._send(node_id, request):
-                return _NO_ANSWER
-            async with asyncio.timeout(limits.QUERY_MEMBER_TIMEOUT_MS / 1_000):
-                reply = await awaited
             if reply.is_absence:
                 return msgspec.msgpack.decode(reply.answer, type=Absence)
             return msgspec.msgpack.decode(reply.answer, type=kind)
-        except TimeoutError:
-            return _NO_ANSWER
         except DECODE_ERRORS:
             return Absence("unreachable", "its answer was malformed")
-        finally:
-            del self._awaited[node_id, request.request_id]
 
     def close_watch(self, node_id: int, watch_id: int) -> None:
         self._send(node_id, _CloseWatch(watch_id))
@@ -211,9 +203,7 @@ class Exchange:
                 self._recent_requests.append(message.request_id)
                 self._tasks.start(self._reply(node_id, message))
             case _Reply():
-                awaited = self._awaited.get((node_id, message.request_id))
-                if awaited is not None and not awaited.done():
-                    awaited.set_result(message)
+                self._replies.deliver(node_id, message.request_id, message)
             case _CloseWatch():
                 # The task that opens this watch may not have run yet.
                 asyncio.get_running_loop().call_soon(self._responder.close_watch, message.watch_id)

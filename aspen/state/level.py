@@ -111,6 +111,8 @@ DELEGATION_LEVEL: Final = 9
 SUPPLIED_SECRETS_LEVEL: Final = 9
 """From this level on, users may supply token secrets. An older member would treat a request with such a token
 that has been revoked like one without a token."""
+PROBLEMS_LEVEL: Final = 10
+"""A member with this level reports its problems to the others."""
 NOTIFICATIONS_LEVEL: Final = 10
 """From this level on, there may be destinations for notifications. An older leader would send nothing."""
 AUDIT_LEVEL: Final = LEVELS[Audited]

@@ -30,6 +30,7 @@ from aspen.cli.findings import (
     warning,
 )
 from aspen.cli.installed_token import find_installed_token
+from aspen.cli.problems import omissions
 from aspen.errors import AspenError, ClientError, ClientUnavailable, ConfigError, IdentityError
 from aspen.limits import CONFIG_TEXT_CHARS
 from aspen.operations.member_names import add_member_names
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
     from aspen.client import NodeClient, responses
     from aspen.config import ClusterBootstrapConfig
     from aspen.config.sources import LoadedConfig
+    from aspen.operations.problems import Problem
 
 _IDENTIFYING_SETTINGS: Final = frozenset({"data_dir", "node_id"})
 """If one of these is set, the configuration describes a specific node."""
@@ -51,6 +53,7 @@ def doctor(file: ConfigFile, nodes: Nodes) -> None:
 
     Checks the configuration, data directory, disk, identity, ports, multicast, clock, DNS, pkarr relays and
     NAT relays. If the node is running, also checks its health, its connections and any peers it has rejected.
+    The rest of `aspen problems` is shown as warnings.
 
     Without FILE, the configuration comes from the environment. Without --addr, the node is contacted at the
     configured http_addr. Exits 1 if a problem is found.
@@ -239,7 +242,31 @@ async def _check_running_node(
         origin = (dns.get("origins") or ["."])[0]
         for host, port in _dns_targets(client.base.host or "127.0.0.1", dns):
             findings.append(await _check_dns(host, port, origin))
-    return status, findings + await _check_zones(client)
+    findings += await _check_zones(client)
+    return status, findings + await _check_cluster(client, status["node_id"], health)
+
+
+async def _check_cluster(
+    client: NodeClient, node_id: int, health: responses.HealthResponse
+) -> list[DoctorFinding]:
+    """Return the cluster's problems. They are warnings, because the exit code is only about this node."""
+    topic = "cluster"
+    try:
+        listed = await client.problems()
+    except ClientError as error:
+        return [skipped(topic, f"cannot list its problems: {error}")]
+    own_codes = {code for check in health.get("checks", ()) for code in check.get("codes", ())}
+
+    def repeats_a_check(each: Problem) -> bool:
+        is_only_here = all(member.node_id == node_id for member in each.members)
+        return each.code in own_codes and each.subject.kind in ("cluster", "member") and is_only_here
+
+    findings = [
+        warning(topic, each.summary, each.remedy) for each in listed.problems if not repeats_a_check(each)
+    ]
+    if not listed.problems:
+        findings.append(ok(topic, "no member reports a problem"))
+    return findings + [skipped(topic, f"not checked: {omission}") for omission in omissions(listed)]
 
 
 async def _check_zones(client: NodeClient) -> list[DoctorFinding]:
@@ -292,7 +319,7 @@ async def _check_dns(host: str, port: int, origin: str) -> DoctorFinding:
     return ok("DNS", f"{host} port {port} answers for {origin}")
 
 
-# Maps the name of a failing health check to advice for the operator.
+# The advice for a failing health check that has no `hint`, because the node is older or hides the reason.
 _HEALTH_HINTS: Final = {
     "writer": "check the end of the node's log, and its disk",
     "front_end": "search the node's log for `put_worker`; then reduce http_workers or add memory",
@@ -300,10 +327,10 @@ _HEALTH_HINTS: Final = {
     "membership": "add the node with `aspen cluster add-learner`, or bootstrap a cluster with "
     "`aspen cluster init`; if it was removed, add it again and restart it",
     "leader": "make sure that a majority of the voters are running and connected (`aspen peers` on each)",
-    "members": "restart the member, or remove it from the cluster and add a replacement",
+    "members": "`aspen cluster status` shows each member's state; repair the member, or replace it",
     "replica": "wait; if it keeps lagging, check its disk and its connection to the leader (`aspen peers`)",
     "state": "compare the members with `aspen cluster check`; docs/how-to/troubleshoot.md has the repair",
-    "disk": "free some space, because a full disk blocks writes; `aspen node compact` shrinks the store",
+    "disk": "check the free space and the device (dmesg); `aspen node compact` shrinks the store",
     "map": "restart the node soon, which reserves a larger map; a full map blocks even deletions",
     "memory": "raise the limit (systemd: LimitMEMLOCK=), or add memory",
     "files": "raise the limit (systemd: LimitNOFILE=), or find the clients that open so many connections",
@@ -358,30 +385,11 @@ def health_findings(health: responses.HealthResponse) -> Iterator[DoctorFinding]
             yield ok(name, _HEALTHY)
         else:
             make_finding = problem if state == "unhealthy" else warning
-            yield make_finding(name, check["reason"], _health_hint(name, check["reason"], health))
+            yield make_finding(name, check["reason"], _health_hint(check, health))
 
 
-def _health_hint(name: str, reason: str, health: responses.HealthResponse) -> str:
-    """Return the advice for a failing check. One cause can fail several checks, and then decides for all."""
-    usual_hint = _HEALTH_HINTS.get(name, "check the node's log")
-    if "can't decrypt" in reason:
-        return (
-            "set the secret that encrypted the keys as ASPEN_CLUSTER_SECRET_ACCEPTED, and restart the node; "
-            "see docs/how-to/rotate-secrets.md"
-        )
-    if name == "disk" and "stalled" in reason:
-        return "check the device and the kernel's log (dmesg); the node recovers when its disk does"
-    if name == "members" and ("full disk" in reason or "stalled disk" in reason):
-        hint = "free space on that member's disk, or repair it; the member then recovers by itself"
-        return f"{hint}. For one that is unreachable, {usual_hint}" if "unreachable" in reason else hint
-    if name == "members" and "unreachable" in reason and "no quorum" in reason:
-        return "start those members if they are down; if they are running, check this node's network"
-    if name == "members" and "unreachable" not in reason:
-        if "`auto_cluster`" in reason:
-            return "start a node with an empty data directory, and check its log if it doesn't join"
-        if "has not caught up" in reason or "has no contact" in reason:
-            return "stop no other voter until the member is current; `aspen health` on it shows the cause"
-    unhealthy = {check["name"] for check in health["checks"] if check["status"] == "unhealthy"}
-    if name == "replica" and "disk" in unhealthy:
+def _health_hint(check: responses.CheckResult, health: responses.HealthResponse) -> str:
+    unhealthy = {each["name"] for each in health["checks"] if each["status"] == "unhealthy"}
+    if check["name"] == "replica" and "disk" in unhealthy:
         return "fix the problem under `disk` first; the node then catches up by itself"
-    return usual_hint
+    return check.get("hint") or _HEALTH_HINTS.get(check["name"], "check the node's log")

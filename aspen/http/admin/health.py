@@ -13,7 +13,7 @@ and addresses, so it is only for those who may read `cluster`, unless its check 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from enum import StrEnum
 from typing import Final
 
@@ -25,6 +25,7 @@ from aspen.dns.wire.name import name_to_text
 from aspen.http.server.errors import json_response
 from aspen.http.server.routing import Call, Caller, Router
 from aspen.operations import admin as operations
+from aspen.problems.report import Code, Observation
 
 
 class HealthState(StrEnum):
@@ -51,6 +52,10 @@ class CheckResult(_Outcome, frozen=True):
 
     zones: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     """The zones that the reason is about, if the check lists any."""
+    codes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The codes of the problems that the check has found, as in `/v1/problems`."""
+    hint: str | msgspec.UnsetType = msgspec.UNSET
+    """What to do. Like `codes`, it is omitted if the reason is hidden."""
 
 
 class Check(_Outcome, frozen=True):
@@ -60,10 +65,27 @@ class Check(_Outcome, frozen=True):
     """What a caller must be allowed to read, or `PUBLIC` for a reason without any name or address."""
     zones: tuple[bytes, ...] = ()
     """The zones that the reason names. The caller must also be allowed to know that they exist."""
+    problems: tuple[Observation, ...] = ()
+    """What a failing check contributes to the cluster's list of problems."""
+
+    @classmethod
+    def failed(cls, name: str, status: HealthState, reason: str, code: Code) -> Check:
+        """Return a check with one problem, whose details are the reason."""
+        return cls(name, status, reason, problems=(Observation(code, reason),))
 
     def result(self) -> CheckResult:
         zones = tuple(map(name_to_text, self.zones))
-        return CheckResult(self.name, self.status, self.reason, zones or msgspec.UNSET)
+        codes = dict.fromkeys(problem.code for problem in self.problems)
+        # The reason decides which names a caller gets, so the hint has none.
+        hint = " ".join(dict.fromkeys(code.remedy_for("") for code in codes))
+        return CheckResult(
+            self.name,
+            self.status,
+            self.reason,
+            zones=zones or msgspec.UNSET,
+            codes=tuple(code.name for code in codes) or msgspec.UNSET,
+            hint=hint or msgspec.UNSET,
+        )
 
     def without_details(self) -> Check:
         reason = f"the check `{self.name}` is {self.status}: an administrator can see why with `aspen health`"
@@ -163,9 +185,9 @@ def _health_response(report: ProbeResponse, is_ok: bool, error_code: str) -> web
     return json_response(body, status=200 if is_ok else 503, headers={"Cache-Control": "no-store"})
 
 
-def add_metrics(router: Router, render: Callable[[Caller], bytes]) -> None:
+def add_metrics(router: Router, render: Callable[[Caller], Awaitable[bytes]]) -> None:
     async def get(call: Call) -> web.StreamResponse:
         headers = {"Content-Type": CONTENT_TYPE_PLAIN_0_0_4, "Cache-Control": "no-store"}
-        return web.Response(body=render(call.caller), headers=headers)
+        return web.Response(body=await render(call.caller), headers=headers)
 
     router.add({operations.METRICS: get})

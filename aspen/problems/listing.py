@@ -1,0 +1,86 @@
+"""Words and sorts the cluster's problems, with only as much as a reader may see."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from aspen.operations.problems import Problem, ProblemList, ProblemMember, ProblemSubject
+from aspen.problems.merge import Merged, member_labels
+from aspen.problems.report import Observation
+
+_NOUNS: Final = {"rule": "forwarding rule"}
+
+
+class Access(IntEnum):
+    """How much of a problem a reader may see."""
+
+    NOTHING = 0
+    CODE = 1
+    NAME = 2
+    DETAILS = 3
+
+
+class Survey(NamedTuple):
+    """The outcome of asking all members."""
+
+    problems: Sequence[Merged]
+    names: Mapping[int, str]
+    """The names of all members, by node ID."""
+    not_checked: Sequence[int] = ()
+
+    def complete_list(self) -> ProblemList:
+        return self.list_for(lambda _: Access.DETAILS, reads_cluster=True)
+
+    def list_for(self, access_to: Callable[[Observation], Access], *, reads_cluster: bool) -> ProblemList:
+        """Problems whose subjects are hidden share one entry for each code, which hides their number."""
+        listed: dict[tuple[str, ProblemSubject], Problem] = {}
+        for observation, node_ids in sorted(self.problems, key=lambda each: each.observation.since_ms):
+            if access := access_to(observation):
+                problem = self._describe(observation, node_ids if reads_cluster else (), access)
+                listed.setdefault((problem.code, problem.subject), problem)
+        return ProblemList(
+            problems=tuple(sorted(listed.values(), key=_rank)),
+            not_checked=self._members(self.not_checked if reads_cluster else ()),
+            is_filtered=not reads_cluster,
+        )
+
+    def _members(self, node_ids: Sequence[int]) -> tuple[ProblemMember, ...]:
+        return tuple(ProblemMember(node_id, self.names[node_id]) for node_id in node_ids)
+
+    def _describe(self, observation: Observation, node_ids: Sequence[int], access: Access) -> Problem:
+        code = observation.code
+        subject = ProblemSubject(code.subject_kind, observation.name if access >= Access.NAME else "")
+        summary = code.headline.replace("{members}", self._name_members(node_ids))
+        summary = summary.replace("{subject}", _name_subject(subject))
+        if access is Access.DETAILS and observation.details:
+            summary += f": {observation.details.removesuffix('.')}"
+        return Problem(
+            code=code.name,
+            severity=code.severity,
+            subject=subject,
+            members=self._members(node_ids),
+            since_ms=observation.since_ms,
+            summary=f"{summary}.",
+            remedy=code.remedy_for(subject.name),
+        )
+
+    def _name_members(self, node_ids: Sequence[int]) -> str:
+        if not node_ids:
+            return "a member"
+        labels = member_labels(self.names)
+        *others, last = (labels[node_id] for node_id in node_ids)
+        return f"{', '.join(others)} and {last}" if others else last
+
+
+def _name_subject(subject: ProblemSubject) -> str:
+    noun = _NOUNS.get(subject.kind, subject.kind)
+    if not subject.name:
+        return f"A {noun}"
+    return subject.name if subject.kind == "member" else f"The {noun} {subject.name}"
+
+
+def _rank(problem: Problem) -> tuple[bool, bool, str, str]:
+    subject = problem.subject
+    return (problem.severity != "critical", subject.kind != "cluster", problem.code, subject.name)
