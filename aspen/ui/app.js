@@ -21,10 +21,10 @@ import * as keys from "./keys/keys.js";
 import { live } from "./live.js";
 import * as overview from "./overview/page.js";
 import * as packets from "./packets/packets.js";
+import { clusterProblems } from "./problems.js";
 import * as queries from "./queries/page.js";
 import { identity, mayRead, readableResources } from "./rights.js";
 import * as search from "./search.js";
-import { serviceFailures } from "./services/failures.js";
 import * as services from "./services/services.js";
 import * as zones from "./zones/list.js";
 
@@ -130,5 +130,5 @@ function reopenIfIdentityChanged() {
 startHeader(go);
 window.addEventListener("hashchange", () => openedIdentity !== null && openPage(true));
 live.subscribe(reopenIfIdentityChanged);
-serviceFailures.start();
+clusterProblems.start();
 live.start();

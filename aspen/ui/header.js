@@ -6,8 +6,8 @@ import { dialog, menuButton } from "./dialog.js";
 import { announce, detailList, h, redraw, setText, update } from "./dom.js";
 import { pluralize, toSentence } from "./format.js";
 import { live } from "./live.js";
-import { identity, mayRead } from "./rights.js";
-import { serviceFailures } from "./services/failures.js";
+import { badgeKind, clusterProblems, stopsChanges } from "./problems.js";
+import { identity } from "./rights.js";
 import { NODE_URL, endSession, hasDrafts } from "./session.js";
 
 const SHORTCUTS = [
@@ -77,46 +77,19 @@ function menuItems() {
 }
 
 /** Return the cluster status as `[badge kind, label, short label]`. */
-function clusterState({ status, health, error }) {
-  if (error) return error.status ? ["off", "not signed in"] : ["bad", "unreachable"];
-  const members = status?.members ?? [];
-  const unreachable = members.filter((member) => !member.reachable).length;
-  if (health.checks.some((check) => check.name === "leader" && check.status !== "healthy"))
-    return ["bad", "no leader"];
-  if (unreachable)
-    return ["warn", `${unreachable} of ${members.length} members unreachable`, `${unreachable} down`];
-  const diskFaults = members.filter((member) => member.disk_fault).length;
-  if (diskFaults) return ["warn", `disk fault on ${diskFaults} of ${members.length} members`, "disk fault"];
-  const diverged = members.filter((member) => member.diverged).length;
-  if (diverged) return ["bad", `${diverged} of ${members.length} members diverged`, "diverged"];
-  const stalled = members.filter((member) => member.currency !== "current").length;
-  if (stalled && health.status !== "unhealthy")
-    return ["warn", `${stalled} of ${members.length} members not current`, `${stalled} behind`];
-  if (health.status !== "healthy")
-    return [health.status === "degraded" ? "warn" : "bad", `this node is ${health.status}`, health.status];
-  const label = mayRead("service") ? "healthy" : "node healthy"; // Servers may be failing out of sight.
-  return ["well", members.length > 1 ? `all ${members.length} members healthy` : label, label];
-}
-
-/** Like `clusterState`, for the servers behind the services. Returns null if none is failing. */
-function serverState({ services, error }) {
-  if (error) return ["warn", "state of servers unknown", "unknown"];
-  if (!services) return ["off", "checking…"];
-  const down = services.filter(({ healthy }) => !healthy).length;
-  if (down) return ["bad", `${pluralize(down, "service")} down`];
-  const failing = services.flatMap((service) => service.failing).length;
-  return failing ? ["warn", `${pluralize(failing, "server")} failing`, `${failing} failing`] : null;
-}
-
-/** Return the worse of the two states. The cluster's wins a tie. */
-function worstState() {
-  const cluster = clusterState(live);
-  const servers = serverState(serviceFailures) ?? cluster;
-  return cluster[0] === "well" || (cluster[0] === "warn" && servers[0] === "bad") ? servers : cluster;
+function clusterState() {
+  if (live.error) return live.error.status ? ["off", "not signed in"] : ["bad", "unreachable"];
+  const { list, error } = clusterProblems;
+  if (error) return ["warn", "state unknown", "unknown"];
+  if (!list) return ["off", "checking…"];
+  const { problems, not_checked: notChecked } = list;
+  if (problems.length) return [badgeKind(problems[0]), pluralize(problems.length, "problem")];
+  if (notChecked.length) return ["off", `${pluralize(notChecked.length, "member")} not checked`, "partial"];
+  return list.is_filtered ? ["off", "no visible problems", "partial"] : ["well", "no problems"];
 }
 
 function draw() {
-  const [kind, label, shortLabel = label] = worstState();
+  const [kind, label, shortLabel = label] = clusterState();
   statusBadge.className = `pulse badge ${kind}`;
   update(
     statusBadge,
@@ -124,13 +97,14 @@ function draw() {
     h("span", { class: "narrow-only" }, shortLabel),
   );
   if (lastAnnounced !== null && lastAnnounced !== label) announce(`Cluster status: ${label}`);
-  if (serviceFailures.services) lastAnnounced = label;
+  if (clusterProblems.list || clusterProblems.error) lastAnnounced = label;
   if (identity.name) signedOnUser = identity.user;
   setText(menuLabel, identity.admin && !identity.user ? "admin" : identity.name || "Menu");
 
   const { status, code, message } = live.error ?? {};
-  let text =
-    label === "no leader" ? "The cluster has no leader. Changes will wait until one is elected." : "";
+  const outage = clusterProblems.list?.problems.find(stopsChanges);
+  banner.classList.toggle("listed", Boolean(outage));
+  let text = outage?.summary ?? "";
   if (code === "unauthorized")
     text = hasToken() ? "This node rejected your token." : "This node requires a token.";
   else if (message)
@@ -170,6 +144,5 @@ export function startHeader(go) {
     event.preventDefault();
     main.focus();
   });
-  live.subscribe(draw);
-  serviceFailures.addEventListener("change", draw);
+  clusterProblems.subscribe(draw);
 }

@@ -79,7 +79,7 @@ def test_record_fails_over_until_the_check_ends(page, ui_node, servers, width):
     ]
     wait_until(lambda: texts(ui_node.dig(f"www.{name}.", "A"), "A") == [SECOND], "the name has failed over")
     page.reload()  # The header reads the services only every ten seconds.
-    expect(page.locator(".pulse")).to_contain_text(re.compile("failing|down"))  # Other tests share the node.
+    expect(page.locator(".pulse")).to_contain_text(re.compile(r"\d problem"))  # Other tests share the node.
     shows(page, "serving primary addresses")
     look(page, "check-status")
 

@@ -79,7 +79,7 @@ def test_membership_changes(browser, tmp_path, request):
         lost = three.leader()
         own_name, lost_name = f"db-{own.node_id}", f"db-{lost.node_id}"
         zone(own, "served.example", ("@", "NS", f"{lost_name}.example."))
-        shows(page, "All 3 members are healthy. 1 more failure can be tolerated.")
+        shows(page, "1 more failure can be tolerated.")
         expect(link(page, lost_name)).to_have_attribute("href", f"{lost.addr}/ui/#/cluster")
         assert {row[4] for row in cells(page, "Members")} == {own.status()["version"]}
         button(page, f"Actions for {own_name}").press("Enter")
@@ -91,14 +91,16 @@ def test_membership_changes(browser, tmp_path, request):
         expect(button(page, f"Actions for {own_name}")).to_be_focused()
 
         lost.kill()
-        shows(page, f"{lost_name} is unreachable. 2 members are healthy. One more failure stops")
+        shows(page, f"{lost_name} is unreachable")
+        shows(page, "One more failure stops")
+        expect(rows(page, "Members").filter(has_text=lost_name)).to_contain_text("unreachable")
         look_twice("members")
         page.locator(".pulse").click()
-        shows(page, f"The member {lost_name} is not current. It is unreachable.")
+        shows(page, f"{lost_name} is unreachable")
         shows(page, f"The queries of {lost_name} are missing.")
         shows(page, f"Node {own.node_id} ({own_name}) made leader")
         look(page, "overview-member")
-        link(page, "Open members").click()
+        link(page.locator("[data-code=member_unreachable]"), "Open members").click()
         choose(page, f"Actions for {lost_name}", "Remove")
         expect(page.locator(".compare td")).to_have_text(["3 (1 unreachable)", "2", "0", "0"])
         shows(page, f"1 zone still lists {lost_name} as a name server")
@@ -129,6 +131,17 @@ def test_membership_changes(browser, tmp_path, request):
         visit(page, "cluster", token(own, "watcher", read=["cluster"]))
         shows(page, "Changing members requires the admin token")
         expect(page.locator("main").get_by_role("button")).to_have_count(0)
+
+        for other in (new, *three):
+            if other not in (own, lost):
+                other.kill()
+        expect(page.locator("[data-code=no_quorum]")).to_be_visible()
+        look_twice("members-no-quorum")
+        visit(page, "cluster/load")
+        expect(page.locator("#banner:visible")).to_contain_text("lost its quorum")
+        visit(page, "")
+        expect(page.locator(".callout:has(.bad)")).to_have_attribute("data-code", "no_quorum")
+        expect(page.locator("#banner")).to_be_hidden()
 
 
 @pytest.mark.parametrize("page_width", [WIDE])
@@ -188,9 +201,9 @@ def test_sign_in_keeps_the_token_out_of_urls(browser, tmp_path, request):
         shows(page, "The token was rejected")
         look(page, "token")
         page.keyboard.type(f"{TOKEN}\n")
-        shows(page, "the only member")
+        shows(page, "(this node)")
         page.reload()
-        shows(page, "the only member")
+        shows(page, "(this node)")
 
         tab = page.context.new_page()
         tab.goto(page.url)
@@ -198,11 +211,11 @@ def test_sign_in_keeps_the_token_out_of_urls(browser, tmp_path, request):
         expect(tab.get_by_text("Loading…")).to_be_hidden()
         tab.get_by_label("Stay signed in").check()
         enter(tab.get_by_label("Token", exact=True), TOKEN)
-        shows(tab, "the only member")
+        shows(tab, "(this node)")
         tab.close()
         tab = page.context.new_page()
         tab.goto(page.url)
-        shows(tab, "the only member")
+        shows(tab, "(this node)")
 
         choose(page, "admin", "Sign out")
         shows(tab, "Signed out")

@@ -55,8 +55,8 @@ def test_pages_show_what_is_overdue_until_it_recovers(page, ui_node, monkeypatch
 
             visit(page, "")
             attention = page.get_by_role("list", name="Needs attention")
-            expect(attention).to_contain_text("An ALIAS is failing. The ALIAS at www.broken.example")
-            expect(attention).to_contain_text("Background work is overdue.")
+            expect(attention).to_contain_text("The zone broken.example has an ALIAS")
+            expect(attention).to_contain_text("Background work is overdue")
 
             visit(page, "services/web")
             shows(page, "Recent changes")

@@ -124,8 +124,8 @@ def test_overview_shows_traffic_and_failing_servers(page, ui_node):
         create_zones(page)
         total = simulate_five_minutes(page, ui_node)
         reload_once_failing(1)
-        shows(page, f"The service web has 1 failing server. The check fails for {SERVERS[1]}")
-        expect(page.locator(".pulse")).to_contain_text("1 server failing")
+        expect(page.locator("[data-code=service_degraded]")).to_contain_text(SERVERS[1])
+        expect(page.locator(".pulse")).to_contain_text("1 problem")
         expect(page.locator(".totals dd").first).to_have_text(f"{total:,}")
         summary = send(page, "GET", "/v1/queries/top")
         assert cells(page, "Top names")[0] == ["www.shop.example", str(summary["names"]["rows"][0]["count"])]
@@ -153,12 +153,12 @@ def test_overview_shows_traffic_and_failing_servers(page, ui_node):
     shows(page, "this client is an example")
 
     reload_once_failing(2)
-    link(page, "1 service down").click()
-    shows(page, "The service web is down.")
+    link(page, "1 problem").click()
+    shows(page, "The service web is down")
 
     for name, rights, text in (
-        ("zone", ["zone:shop.example", "queries"], "Services weren’t checked"),
-        ("service", ["keys:aspen/services/web/"], "The service web is down."),
+        ("zone", ["zone:shop.example", "queries"], "This covers only what the token zone may read."),
+        ("service", ["keys:aspen/services/web/"], "The service web is down"),
     ):
         visit(page, "", send(page, "PUT", f"/v1/tokens/{name}", read=rights)["token"])
         shows(page, text)
@@ -283,14 +283,14 @@ def test_estimates_skipped_queries_and_failed_reads_are_marked(page, ui_node):
     summary["names"]["is_estimate"] = True
     summary["members"][0]["is_partial"] = True
     page.route("**/v1/queries/top*", lambda route: route.fulfill(json=summary))
-    page.route("**/v1/services?*", lambda route: route.fulfill(status=503))
+    page.route("**/v1/problems", lambda route: route.fulfill(status=503))
     visit(page, "")
     page.reload()
     assert cells(page, "Top names") == [["a.example", "≈1"]]
     assert cells(page, "Top clients") == [[STRANGER, "1"]]
     shows(page, "Any earlier queries to ns1 are missing. It started")
-    shows(page, "Could not read the services.")
-    shows(page, "state of servers unknown")
+    shows(page, "The cluster’s state is unknown.")
+    shows(page, "state unknown")
 
     batch = {
         "queries": [],

@@ -60,7 +60,7 @@ export function addMember(signal) {
 }
 
 /** Return true if the member is reachable and can write to its disk. */
-export const isOperational = (member) => member.reachable && !member.disk_fault;
+const isOperational = (member) => member.reachable && !member.disk_fault;
 
 /** Return true if the member keeps up with the cluster, and so counts for the failure tolerance. */
 export const isCurrent = (member) => isOperational(member) && member.currency === "current";

@@ -1,4 +1,4 @@
-// The Members tab, which shows each member's health and the quorum. Its actions are in changes.js.
+// The Members tab, which shows the problems, the members and the quorum. Its actions are in changes.js.
 
 import { button } from "../changes.js";
 import { menuButton } from "../dialog.js";
@@ -17,16 +17,10 @@ import {
 } from "../dom.js";
 import { pluralize, toSentence } from "../format.js";
 import { live, metricValue } from "../live.js";
+import { attentionList } from "../overview/attention.js";
+import { badgeKind, clusterProblems, stopsChanges } from "../problems.js";
 import { mayWrite } from "../rights.js";
-import {
-  addMember,
-  isCurrent,
-  isOperational,
-  memberName,
-  promote,
-  removeMember,
-  transferLeadership,
-} from "./changes.js";
+import { addMember, isCurrent, memberName, promote, removeMember, transferLeadership } from "./changes.js";
 
 const COLUMNS = [
   ["Name", "strong"],
@@ -40,33 +34,24 @@ const COLUMNS = [
 const compareNatural = new Intl.Collator("en", { numeric: true }).compare;
 const isMember = ({ members, node_id: localId }) => members.some((member) => member.node_id === localId);
 const mayChange = () => mayWrite("admin") && isMember(live.status) && live.status.failure_tolerance >= 0;
-const NON_MEMBER_HINT = "Use a member’s dashboard instead. The list below may be out of date.";
+const NON_MEMBER_HINT =
+  "This node is not a member, so this list may be out of date. Use a member’s dashboard.";
 const NO_QUORUM_HINT =
-  "Membership changes also require a quorum. Restart unreachable members and repair failed disks. " +
-  "If they are permanently lost, restore the cluster from a backup.";
+  "Membership changes also require a quorum. If the members are lost for good, restore the cluster from a backup.";
 
 export function mount(root, { signal, buttons }) {
-  const summary = h("div");
   const list = h("div", null, loadingState());
   const notes = h("div");
-  show(root, summary, list, notes);
+  show(root, attentionList(signal), list, notes);
   const addButton = button("Add member…", () => void addMember(signal), { hidden: true });
   show(buttons, addButton);
   const refresh = rovingFocus(list, "[aria-haspopup]");
-  live.subscribe(() => {
-    const { status, health } = live;
+  clusterProblems.subscribe(() => {
+    const { status } = live;
     if (!status) return;
     addButton.hidden = !mayChange();
     const rows = status.members.map((member) => describeMember(member, status));
     rows.sort((a, b) => compareNatural(a.name, b.name));
-    const nonMemberNotice = h(
-      "p",
-      { class: "callout" },
-      badge("bad", "This node is not a member."),
-      " ",
-      NON_MEMBER_HINT,
-    );
-    update(summary, rows.length > 0 && (isMember(status) ? clusterSummary(status, health) : nonMemberNotice));
     redraw(list, [rows, mayChange()], () =>
       rows.length
         ? table(
@@ -83,6 +68,7 @@ export function mount(root, { signal, buttons }) {
     const isLeaderRemote = rows.some((member) => member.isLeader && !member.isLocal);
     update(
       notes,
+      rows.length > 0 && (isMember(status) ? quorumNotes(status) : note(NON_MEMBER_HINT)),
       isLeaderRemote && note("Replication lag of other members is shown only on the leader’s dashboard."),
       !mayWrite("admin") && note("Read-only access. Changing members requires the admin token."),
     );
@@ -94,7 +80,7 @@ function describeMember(member, status) {
   const isLeader = status.leader_id === member.node_id;
   const lag = memberLag(member, status);
   const isOlder = status.members.some((other) => compareNatural(member.version, other.version) < 0);
-  const health = memberHealth(member, isLocal, status);
+  const health = memberHealth(member);
   return { ...member, name: memberName(member), isLocal, isLeader, lag, isOlder, health };
 }
 
@@ -108,27 +94,20 @@ function memberLag({ node_id: nodeId }, status) {
   return metricValue(live.metrics, "aspen_raft_peer_lag_entries", isPeer) ?? "unknown";
 }
 
-const isHealthy = (member) => isCurrent(member) && !member.diverged;
-const isStalled = (member) => isOperational(member) && !isCurrent(member);
-
-function memberHealth(member, isLocal, status) {
-  if (member.disk_fault) return ["bad", `disk ${member.disk_fault}`];
-  if (!member.reachable) return ["bad", "unreachable"];
-  if (member.diverged) return ["bad", "diverged"];
-  if (isStalled(member) && !isLocal) return ["warn", member.currency.replace("_", " ")];
-  return isLocal ? localHealth(localChecks(live.health, status.members)) : ["well", "healthy"];
-}
-
-/** Return this node's health checks, except those that repeat what the table already shows. */
-function localChecks(health, members) {
-  const shownInRows = members.some((member) => member.diverged) ? ["members", "state"] : ["members"];
-  return health.checks.filter(({ name }) => !shownInRows.includes(name));
-}
-
-function localHealth(checks) {
-  const states = checks.map(({ status }) => status);
-  if (states.includes("unhealthy")) return ["bad", "unhealthy"];
-  return states.includes("degraded") ? ["warn", "degraded"] : ["well", "healthy"];
+/** Sum up a member's entries in the list of problems, as the arguments of a badge. */
+function memberHealth(member) {
+  const { list } = clusterProblems;
+  if (!list) return ["off", "unknown"];
+  const isAmong = (members) => members.some(({ node_id: nodeId }) => nodeId === member.node_id);
+  const [worst, ...others] = list.problems.filter(({ members }) => isAmong(members));
+  if (worst) {
+    // A lost quorum stands in for the problems of the members that have caused it.
+    const label =
+      worst.code === "no_quorum" ? "unreachable" : worst.code.replace(/^member_/, "").replaceAll("_", " ");
+    return [badgeKind(worst), others.length ? `${label}, and ${others.length} more` : label];
+  }
+  if (isAmong(list.not_checked)) return ["off", "not checked"];
+  return list.problems.some(stopsChanges) ? ["off", "running"] : ["well", "healthy"];
 }
 
 function roleLabel({ isLeader, role }) {
@@ -146,9 +125,10 @@ function cells(member, signal) {
   const { name, reachable, isLeader, isLocal } = member;
   const isVoter = member.role === "voter";
   const isLastVoter = isVoter && live.status.members.filter(({ role }) => role === "voter").length === 1;
+  const isInSync = isCurrent(member) && !member.diverged;
   const items = [
-    isHealthy(member) && isVoter && !isLeader && ["Make leader", () => transferLeadership(member)],
-    isHealthy(member) && !isVoter && ["Promote to voter", () => promote(member)],
+    isInSync && isVoter && !isLeader && ["Make leader", () => transferLeadership(member)],
+    isInSync && !isVoter && ["Promote to voter", () => promote(member)],
     !isLastVoter && ["Remove…", () => removeMember(member, signal)],
   ];
   const properties = { class: "small", "aria-label": `Actions for ${name}`, "data-key": member.node_id };
@@ -167,40 +147,9 @@ function cells(member, signal) {
   ];
 }
 
-/** Summarize the failed members, the failure tolerance, and this node's failing health checks. */
-function clusterSummary(
-  { members, failure_tolerance: tolerance, leader_id: leader, quorum_summary: summary, replacement },
-  health,
-) {
-  const unreachable = members.filter((member) => !member.reachable).map(memberName);
-  const healthyCount = members.filter(isHealthy).length;
-  const failures = members
-    .filter((member) => member.disk_fault)
-    .map((member) => `The disk of ${memberName(member)} is ${member.disk_fault}.`);
-  for (const member of members.filter(({ diverged }) => diverged))
-    failures.push(`The data of ${memberName(member)} has diverged from the majority.`);
-  // Without a leader, no member is current, and the unreachable ones are the cause.
-  if (leader || !unreachable.length)
-    failures.push(...members.filter(isStalled).map((member) => `${memberName(member)} is not current.`));
-  if (unreachable.length)
-    failures.unshift(`${unreachable.join(", ")} ${unreachable.length === 1 ? "is" : "are"} unreachable.`);
-  let headline =
-    healthyCount === 1 ? "This node is the only member." : `All ${healthyCount} members are healthy.`;
-  let advice = "";
-  if (failures.length) {
-    headline = failures.join(" ");
-    if (tolerance >= 0) advice = `${pluralize(healthyCount, "member is", "members are")} healthy.`;
-    if (members.some(({ diverged }) => diverged)) advice = "Remove that member and rejoin it as a new node.";
-  }
-  let kind = failures.length ? "warn" : "well";
-  if (tolerance < 0 || !leader) kind = "bad";
-  const failingChecks = localChecks(health, members).filter(({ status }) => status !== "healthy");
-  return h(
-    "div",
-    { class: "callout" },
-    h("p", null, badge(kind, h("strong", null, headline)), ` ${advice} ${toSentence(summary)}`),
-    tolerance < 0 && h("p", null, NO_QUORUM_HINT),
-    replacement && h("p", null, toSentence(replacement.message)),
-    failingChecks.map(({ reason }) => h("p", null, badge("warn", toSentence(reason)))),
-  );
+function quorumNotes({ failure_tolerance: tolerance, quorum_summary: summary, replacement }) {
+  return [
+    note(tolerance < 0 ? NO_QUORUM_HINT : toSentence(summary)),
+    replacement && note(toSentence(replacement.message)),
+  ];
 }

@@ -15,7 +15,7 @@ import { callout } from "./wording.js";
 const MAX_WARNINGS = 5;
 const MAX_ZONES = 10;
 /** @type {Record<string, string>} */
-export const TITLES = {
+const TITLES = {
   address_checks: "Addresses may not fail over.",
   aliases: "An ALIAS is failing.",
   tasks: "Background work is overdue.",
@@ -51,7 +51,7 @@ function findingWarning(finding) {
 }
 
 /** @param {string} reason */
-export function reasonSentence(reason) {
+function reasonSentence(reason) {
   return toSentence(reason).replace(/`([^`]*)`/g, "“$1”");
 }
 
