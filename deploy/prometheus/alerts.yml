@@ -4,6 +4,50 @@
 #
 # Critical alerts need immediate attention. Warnings should be handled the same day.
 groups:
+  - name: aspen-problems
+    rules:
+      - alert: AspenProblem
+        # This covers everything that `aspen problems` lists. So that one fault pages once, it leaves out a problem while a
+        # more specific alert for it is pending or firing. You can therefore delete any of those alerts without a gap.
+        expr: |
+          max by (job, code, severity, kind, subject) (
+            aspen_problem{job="aspen"}
+              unless (aspen_problem{code=~"no_quorum|no_leader"} and on () ALERTS{alertname="AspenNoLeader"})
+              unless (aspen_problem{code="member_unreachable"} and on () ALERTS{alertname="AspenNodeDown"})
+              unless (aspen_problem{code="member_behind"} and on () ALERTS{alertname=~"AspenStaleDns|AspenDnsWithholding|AspenMemberLags|AspenApplyLags"})
+              unless (aspen_problem{code="voters_missing"} and on () ALERTS{alertname="AspenFailureToleranceLow"})
+              unless (aspen_problem{code="member_diverged"} and on () ALERTS{alertname="AspenStateDiverged"})
+              unless (aspen_problem{code="data_split"} and on () ALERTS{alertname="AspenStateSplit"})
+              unless (aspen_problem{code="backups_stopped"} and on () ALERTS{alertname="AspenBackupMissing"})
+              unless (aspen_problem{code="work_overdue"} and on () ALERTS{alertname="AspenWorkOverdue"})
+              unless (aspen_problem{code=~"disk_full|disk_failing"} and on () ALERTS{alertname="AspenMemberDiskFault"})
+              unless (aspen_problem{code="disk_filling"} and on () ALERTS{alertname="AspenDiskNearlyFull"})
+              unless (aspen_problem{code="store_filling"} and on () ALERTS{alertname="AspenStoreNearlyFull"})
+              unless (aspen_problem{code="files_low"} and on () ALERTS{alertname="AspenFilesNearlyAllOpen"})
+              unless (aspen_problem{code="dns_worker_failing"} and on () ALERTS{alertname="AspenWorkerRestarts"})
+              unless (aspen_problem{code=~"clock_skewed|clocks_disagree"} and on () ALERTS{alertname="AspenClockWrong"})
+              unless (aspen_problem{code="certificate_expiring"} and on () ALERTS{alertname="AspenCertificateExpires"})
+              unless (aspen_problem{code="acme_failing"} and on () ALERTS{alertname=~"AspenAcmeOrderFails|AspenCertificateLacksNames"})
+              unless (aspen_problem{code="resolvers_down"} and on () ALERTS{alertname="AspenAllResolversDown"})
+              unless (aspen_problem{code="resolver_failing"} and on () ALERTS{alertname="AspenResolverDown"})
+              unless (aspen_problem{code="dht_slow"} and on () ALERTS{alertname="AspenDhtRepublishLate"})
+              unless (aspen_problem{code="catalog_failing"} and on () ALERTS{alertname="AspenCatalogFails"})
+              unless (aspen_problem{code="alias_failing"} and on () ALERTS{alertname="AspenAliasesFailing"})
+              unless (aspen_problem{code="dnssec_bogus"} and on () ALERTS{alertname="AspenZonesBogus"})
+              unless (aspen_problem{code=~"dnssec_expired|dnssec_expiring"} and on () ALERTS{alertname="AspenSignaturesExpire"})
+              unless (aspen_problem{code="dnssec_renewal_failing"} and on () ALERTS{alertname="AspenSignaturesNotRenewed"})
+              unless (aspen_problem{code="service_down"} and on () ALERTS{alertname="AspenCheckAllFailing"})
+              unless (aspen_problem{code="service_degraded"} and on () ALERTS{alertname="AspenCheckFailing"})
+              unless (aspen_problem{code="service_undecidable"} and on () ALERTS{alertname="AspenCheckUndecidable"})
+              unless (aspen_problem{code="failover_delayed"} and on () ALERTS{alertname="AspenCheckDelayed"})
+          )
+        for: 2m
+        labels:
+          severity: "{{ $labels.severity }}"
+        annotations:
+          summary: "The {{ $labels.kind }} {{ with $labels.subject }}{{ . }} {{ end }}has the problem {{ $labels.code }}."
+          description: Run aspen problems to see the details and the remedy.
+
   - name: aspen-cluster
     rules:
       - alert: AspenNodeDown
@@ -118,7 +162,11 @@ groups:
           description: Start all members, then run aspen cluster check to see which one differs.
 
       - alert: AspenWritesFail
-        expr: sum by (instance, reason) (rate(aspen_raft_proposal_failures_total{job="aspen"}[5m])) > 0.1
+        # The average stays high for minutes after an outage, so writes must still be failing.
+        expr: |
+          sum by (instance, reason) (rate(aspen_raft_proposal_failures_total{job="aspen"}[5m])) > 0.1
+            unless sum by (instance, reason) (rate(aspen_raft_proposal_failures_total{job="aspen"}[1m])) == 0
+            unless on () ALERTS{alertname="AspenNoLeader", alertstate="firing"}
         for: 2m
         labels:
           severity: critical
@@ -358,7 +406,7 @@ groups:
             with the one that aspen zone ds prints.
 
       - alert: AspenAliasesFailing
-        expr: aspen_aliases_failing{job="aspen"} > 0
+        expr: max by (job) (aspen_aliases_failing{job="aspen"}) > 0
         labels:
           severity: warning
         annotations:
@@ -366,7 +414,7 @@ groups:
           description: Run aspen health or aspen zone check to see the reason.
 
       - alert: AspenCatalogFails
-        expr: aspen_catalogs_failing{job="aspen"} > 0
+        expr: max by (job) (aspen_catalogs_failing{job="aspen"}) > 0
         for: 15m
         labels:
           severity: warning

@@ -30,9 +30,9 @@ SCRAPE_FASTER = ("sed -e", "sed -e s/15s/1s/ -e")
 AFTER_MAKE_INSTALL = ("/usr/share/aspen", "/usr/local/share/aspen")
 METRIC_SELECTOR = re.compile(r"\b(?:aspen_\w+|process_\w+|up)\b(?:\{[^}]*\})?")
 OF_OTHER_FEATURES = re.compile(
-    r'aspen_(acme|dht|dns_resolver|dns_upstream|zones_presigned)_|job="aspen-relay"'
+    r'aspen_(acme|dht|dns_resolver|dns_upstream|zones_presigned)_|aspen_problem|job="aspen-relay"'
 )
-"""Matches the series that exist only with ACME, the DHT, forwarding, presigned zones or a NAT relay."""
+"""Matches the series that need ACME, the DHT, forwarding, presigned zones, a problem or a NAT relay."""
 
 
 @pytest.fixture

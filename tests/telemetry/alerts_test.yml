@@ -126,6 +126,45 @@ tests:
         eval_time: 10m
         exp_samples: []
 
+  - name: Each fault pages once, although all members report it
+    interval: 15s
+    input_series:
+      - {series: 'up{job="aspen", instance="c"}', values: "0x40"}
+      - {series: 'aspen_raft_role{job="aspen", instance="a", role="leader"}', values: "1x40"}
+      - {series: 'aspen_aliases_failing{job="aspen", instance="a"}', values: "1x40"}
+      - {series: 'aspen_aliases_failing{job="aspen", instance="b"}', values: "1x40"}
+      - {series: 'aspen_problem{job="aspen", instance="a", code="member_unreachable", severity="critical", kind="member", subject="c"}', values: "1x40"}
+      - {series: 'aspen_problem{job="aspen", instance="a", code="alias_failing", severity="warning", kind="zone", subject="a.test"}', values: "1x40"}
+      - {series: 'aspen_problem{job="aspen", instance="a", code="zone_expired", severity="critical", kind="zone", subject="b.test"}', values: "1x40"}
+      - {series: 'aspen_problem{job="aspen", instance="b", code="zone_expired", severity="critical", kind="zone", subject="b.test"}', values: "1x40"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="AspenNodeDown"}', value: 1}
+          - {labels: '{alertname="AspenAliasesFailing"}', value: 1}
+          - {labels: '{alertname="AspenProblem"}', value: 1}
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: AspenProblem
+        exp_alerts:
+          - exp_labels: {severity: critical, job: aspen, code: zone_expired, kind: zone, subject: b.test}
+            exp_annotations:
+              summary: The zone b.test has the problem zone_expired.
+              description: Run aspen problems to see the details and the remedy.
+
+  - name: Nothing starts to fire after a short outage has ended
+    interval: 15s
+    input_series:
+      - {series: 'up{job="aspen", instance="a"}', values: "1x60"}
+      - {series: 'aspen_raft_role{job="aspen", instance="a", role="leader"}', values: "1x20 0x6 1x33"}
+      - {series: 'aspen_raft_proposal_failures_total{job="aspen", instance="a", reason="no_leader"}', values: "0x20 100+100x6 700x33"}
+    promql_expr_test:
+      - expr: count by (alertname) (max_over_time(ALERTS{alertstate="firing"}[15m]))
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="AspenNoLeader"}', value: 1}
+
   - name: Discovery finds no node
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})

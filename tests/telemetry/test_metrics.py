@@ -191,7 +191,7 @@ def walk(node) -> Iterator:
 
 
 def test_alerts_and_dashboard_use_existing_series_and_labels():
-    series = {"up": set()}
+    series = {"up": set(), "ALERTS": {"alertname", "alertstate"}}
     for name, (kind, labels) in DOCUMENTED.items():
         ends = {"_count": (), "_sum": (), "_bucket": ("le",)} if kind == "histogram" else {"": ()}
         series |= {name + end: {*labels, *more} for end, more in ends.items()}
@@ -219,7 +219,7 @@ def test_every_alert_is_annotated_and_fires():
     fired = {sample["labels"] for test in tests for sample in test["exp_samples"]}
     for rule in RULES:
         assert f'{{alertname="{rule["alert"]}"}}' in fired
-        assert rule["labels"]["severity"] in ("critical", "warning")
+        assert rule["labels"]["severity"] in ("critical", "warning", "{{ $labels.severity }}")
         assert {"summary", "description"} <= set(rule["annotations"]), rule["alert"]
     promtool = program("promtool")
     subprocess.run([promtool, "check", "rules", ALERTS], check=True)
