@@ -605,6 +605,8 @@ class PeerAddress(TypedDict):
     source: str
     sources: list[str]
     age_ms: int
+    outcome: str
+    reason: str
 
 
 class PeerConnection(TypedDict):
@@ -626,12 +628,20 @@ class PeerStatus(TypedDict):
     announced_ms_ago: int
 
 
+class FailedHost(TypedDict):
+    address: str
+    source: str
+    outcome: str
+    reason: str
+
+
 class PeersStatus(TypedDict):
     endpoint_id: str
     neighbours: int
     refused: dict[str, int]
     peers: list[PeerStatus]
     recent_refusals: list[str]
+    failed_hosts: list[FailedHost]
 
 
 class TicketResponse(TypedDict):
@@ -668,6 +678,8 @@ class CheckResult(TypedDict):
     status: Literal["healthy", "degraded", "unhealthy"]
     reason: str
     zones: NotRequired[list[str]]
+    codes: NotRequired[list[str]]
+    hint: NotRequired[str]
 
 
 class HealthResponse(TypedDict):

@@ -16,6 +16,7 @@ from aspen.operations.kv_types import (
     LeaseList,
     TxnResult,
 )
+from aspen.operations.problems import ProblemList
 
 T = TypeVar("T")
 
@@ -221,6 +222,8 @@ class SyncClient:
         """End a lease now, and delete the keys attached to it."""
     def leases(self, *, after: int = 0, consistency: str = "consistent") -> LeaseList:
         """Return one page of leases, starting after the lease ID `after`."""
+    def problems(self) -> ProblemList:
+        """Return everything that is wrong in the whole cluster, worst first. This needs no quorum."""
     def put(
         self,
         key: str | bytes,

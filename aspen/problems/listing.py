@@ -7,10 +7,12 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from aspen.operations.problems import Problem, ProblemList, ProblemMember, ProblemSubject
+from aspen.problems.codes import CODES
 from aspen.problems.merge import Merged, member_labels
 from aspen.problems.report import Observation
 
 _NOUNS: Final = {"rule": "forwarding rule"}
+_POSITIONS: Final = {name: position for position, name in enumerate(CODES)}
 
 
 class Access(IntEnum):
@@ -81,6 +83,6 @@ def _name_subject(subject: ProblemSubject) -> str:
     return subject.name if subject.kind == "member" else f"The {noun} {subject.name}"
 
 
-def _rank(problem: Problem) -> tuple[bool, bool, str, str]:
-    subject = problem.subject
-    return (problem.severity != "critical", subject.kind != "cluster", problem.code, subject.name)
+def _rank(problem: Problem) -> tuple[bool, int, str]:
+    """Sort by severity, and then as in the table of codes, which puts causes before their effects."""
+    return (problem.severity != "critical", _POSITIONS.get(problem.code, len(CODES)), problem.subject.name)

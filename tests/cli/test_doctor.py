@@ -225,6 +225,7 @@ def describe(node, status=(), peers=(), **health: str) -> None:
     peers = {"neighbours": 1, "refused": {}, "peers": [TWO], **dict(peers)}
     checks = [{"name": name, "status": state, "reason": "its reason"} for name, state in health.items()]
     node.documents = {"/v1/cluster/status": status, "/v1/peers": peers, "/health": {"checks": checks}}
+    node.documents["/v1/problems"] = {"problems": [], "not_checked": []}
 
 
 def test_node_problems_are_reported(doctor, fake_node):
@@ -264,23 +265,18 @@ def test_rejections_that_have_ended_are_no_problem(doctor, fake_node):
 
 
 @pytest.mark.parametrize(
-    ("name", "reason", "hint"),
+    ("check", "hint"),
     [
-        ("replica", "catching up", "fix the problem under `disk` first"),
-        ("members", "node 1 has a full disk", "free space on that member's disk"),
-        ("disk", "the disk is stalled", "check the device"),
-        ("signatures", "this node can't decrypt the DNSSEC keys of a.", ".*ASPEN_CLUSTER_SECRET_ACCEPTED"),
-        ("members", "node 2 has not caught up with the cluster", "stop no other voter"),
-        ("members", "nodes 2, 3 are unreachable: no quorum", "start those members"),
-        ("members", "fewer voters than `auto_cluster`", "start a node"),
-        ("map", "the store's LMDB map is 81 % full", "restart the node"),
-        ("certificate", "the last order failed", ".*the leader's log"),
+        ({"name": "replica", "hint": "wait"}, "fix the problem under `disk` first"),
+        ({"name": "members", "hint": "the node's own advice"}, "the node's own advice"),
+        ({"name": "map"}, "restart the node"),
+        ({"name": "certificate"}, ".*the leader's log"),
     ],
 )
-def test_advice_fits_the_cause(doctor, fake_node, name, reason, hint):
+def test_advice_fits_the_cause(doctor, fake_node, check, hint):
     describe(fake_node, disk="unhealthy")
-    fake_node.documents["/health"]["checks"].append({"name": name, "status": "degraded", "reason": reason})
-    assert re.search(f"{reason} → {hint}", doctor(None, "--addr", fake_node.url))
+    fake_node.documents["/health"]["checks"].append(check | {"status": "degraded", "reason": "the cause"})
+    assert re.search(f"the cause → {hint}", doctor(None, "--addr", fake_node.url))
 
 
 def documented_checks() -> list[str]:

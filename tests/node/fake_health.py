@@ -48,4 +48,5 @@ def verdict(name: str, **facts) -> str:
         "clock": lambda: clock.check_clock(fact("ahead_ms")),
     }[name]()
     assert check.name == name
+    assert bool(check.problems) == (check.status != "healthy")
     return f"{check.status}: {check.reason}"

@@ -33,6 +33,7 @@ ALLOWED = {
     "the rules by which voters decide on checked addresses": "checks.core.*",
     "the rules by which queries are sampled, counted and filtered": """queries.core.* queries.watches
         nameserver.query_sampler nameserver.query_samples""",
+    "the codes of problems, and the rules by which members' reports are merged": "problems.*",
     "the protocol by which members share their queries": "queries.cluster queries.exchange",
     "the rules by which members admit clients": """base.networks dns.answer.views dns.zones.acl
         dns.zones.audience dns.zones.views""",

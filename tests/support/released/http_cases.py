@@ -79,6 +79,7 @@ LISTS = [
     Case("GET /v1/packets/denied", given=[request("PUT /v1/packets/denied/$key", "spam")]),
     Case("GET /v1/packets?text=$key", given=A_PACKET, values=False),
     Case("GET /v1/idempotency"),
+    Case("GET /v1/problems", values=False, varied=False),
     Case("GET /v1/audit?kind=zone", values=False),
     Case("GET /v1/queries/top?window=1h&zone=$zone", given=A_ZONE, values=False),
     Case("GET /v1/queries/watch?name=www.$zone", events=1, values=False),

@@ -24,6 +24,7 @@ PROBES: tuple[Probe, ...] = (
     http_probes.public_routes,
     http_probes.token_writes,
     http_probes.token_reads,
+    http_probes.monitored_problems,
     http_probes.query_statistics,
 )
 

@@ -28,6 +28,7 @@ _QUERY_VALUES = {
     "zone": _ZONES,
     "view": ("internal", "lab"),
     "source": (f"{SIGNED}..internal",),
+    "fail": ("true",),
     "as": (INSIDER,),
     "network": ("10.20.0.0/16", "198.51.100.0/24"),
 }
@@ -150,6 +151,16 @@ async def query_statistics(twin: Twin, names: Sequence[str]) -> Observations:
         async for request, (status, top) in _call(session, queries.TOP, {"Aspen-Token": twin.queries_token}):
             top["series"] = sum(sum(step["rcodes"].values()) for step in top.get("series", ()))
             yield request, (status, top)
+
+
+async def monitored_problems(twin: Twin, _names: Sequence[str]) -> Observations:
+    """A reader of `cluster` learns the code of every problem, but no private zone's name."""
+    async with http_session(twin, "admin", OUTSIDER) as session:
+        for path in ("/v1/problems", "/v1/problems?fail=true", "/metrics"):
+            async with session.get(path, headers={"Aspen-Token": twin.monitor_token}) as response:
+                text = await response.text()
+            assert "problem" in text
+            yield path, sorted(set(re.findall(r"secret[\w-]*\.\w[\w.-]*|[\w.-]+\.\.internal", text)))
 
 
 async def _call_with_token(twin: Twin, operations: Sequence[Operation]) -> Observations:

@@ -53,6 +53,10 @@ LEAKS = {
         {"http.admin.health.Check.without_details": lambda check: check},
         {http_probes.public_routes: "secret-ad.lan"},
     ),
+    "problems are listed for any token": Leak(
+        {"http.admin.problems._may_read_subject": _always(True)},
+        {http_probes.token_reads: "secret-ad.lan", http_probes.monitored_problems: "secret-ad.lan"},
+    ),
     "copies and PTR records publish silently": Leak(
         {"dns.zones.audience.Audience.includes": _always(True)},
         {dns_probes.transfers: "PTR secret-gateway", dns_probes.tls_queries: "www.variant-copy.test"},

@@ -135,6 +135,7 @@ class Operator:
         resources = [f"zone-only:{zone}" for zone in PUBLIC_ZONES]
         twin.token = (await twin.admin("PUT", "/v1/tokens/web", {"write": resources}))["token"]
         readable = ["queries", f"zone-only:{SIGNED}", f"zone-only:{PLAIN}", f"zone-only:{CLIENTS_ZONE}"]
+        twin.monitor_token = (await twin.admin("PUT", "/v1/tokens/monitor", {"read": ["cluster"]}))["token"]
         twin.queries_token = (await twin.admin("PUT", "/v1/tokens/queries", {"read": readable}))["token"]
         await self._note_serials(twin)
 

@@ -72,6 +72,8 @@ class Twin:
         self.is_primary_broken = False
         self.token = ""
         """A token for the public zones alone."""
+        self.monitor_token = ""
+        """A token that reads only `cluster`."""
         self.queries_token = ""
         """A token for the queries of the public zones that have variants in the other twin."""
         self.serials: dict[str, int] = {}

@@ -1,0 +1,225 @@
+"""A cause for each kind of problem. It is a context manager, which repairs the fault at its end.
+
+Faults that need a broken machine, or days to develop, are faked in the readings that a real check gets.
+"""
+
+import errno
+import os
+import time
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from types import SimpleNamespace as Fake
+from unittest.mock import patch
+
+import dns.message
+import dns.query
+
+from aspen.cluster.currency import Currency
+from aspen.dns.resolvers import Outcome
+from aspen.node import aliases, checks, clock, front_end, health, leader_tasks, pkarr, status, tls, zones
+from aspen.node.dns import check_workers
+from aspen.problems.backups import BACKUPS_FILE, record_backup
+from aspen.state.overdue_work import OverdueItem, OverdueWork
+from aspen.zones.aliases.failures import AliasFailure, AliasFailures
+from tests.support.waiting import wait_until
+
+DAY_S = 86_400
+APEX = b"\7example\4test\0"
+
+
+def _reading(check, *readings, on=(3,)):
+    """Have the victim also run a check on fake readings."""
+
+    @contextmanager
+    def cause(scene):
+        result = check(*readings)
+        results = [result] if isinstance(result, health.Check) else list(result)
+        with ExitStack() as stack:
+            for node_id in on:
+                stack.enter_context(patch.object(scene.nodes[node_id].problems, "checks", lambda: results))
+            yield
+
+    return cause
+
+
+def _disk(percent, scene):
+    """None stands for a disk that can't be read."""
+    real_statvfs = os.statvfs
+
+    def statvfs(path):
+        if path != scene.victim.config.data_path:
+            return real_statvfs(path)
+        if percent is None:
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return Fake(f_blocks=100, f_bfree=100 - percent, f_bavail=100 - percent, f_frsize=2**30)
+
+    return patch("os.statvfs", statvfs)
+
+
+def _store(percent):
+    info = {"last_pgno": percent - 1, "map_size": 100}
+    return _reading(health.check_map, Fake(environment=Fake(info=lambda: info, stat=lambda: {"psize": 1})))
+
+
+def _workers(*stuck):
+    return _reading(check_workers, Fake(stuck_workers=lambda _: stuck, worker_count=2), True, 0)
+
+
+def _certificate(days_left):
+    bundle = Fake(not_before_s=-90 * DAY_S, not_after_s=days_left * DAY_S)
+    return _reading(tls.check_certificate, Fake(bundle=bundle), 0)
+
+
+def _signatures(days_left=30, without_keys=(), not_renewed=0):
+    reader = Fake(presigned=lambda followed: {APEX: Fake(expires_s=days_left * DAY_S)})
+    return _reading(zones.check_signatures, reader, 0, without_keys, not_renewed)
+
+
+def _secondary(expired, is_new=False):
+    zone = Fake(apex=APEX, expired=expired, awaits_first_transfer=is_new, state=Fake(error="refused"))
+    return _reading(zones.check_secondary_zones, Fake(secondary_zones=lambda: [zone]), 0)
+
+
+def _voting(undecidable, problem):
+    part = Fake(_count_undecidable=lambda: {"web": undecidable}, _describe_voting_problem=lambda: problem)
+    return _reading(checks.NodeChecks.checks, part)
+
+
+def _front_end_failure():
+    return front_end.FrontEnd.checks(Fake(_workers=Fake(count=1, failed_at_s=time.monotonic())))
+
+
+@contextmanager
+def _commands(begin, end, scene):
+    scene.aspen(*begin.split())
+    try:
+        yield
+    finally:
+        scene.aspen(*end.split())
+
+
+@contextmanager
+def _alias(scene):
+    with _commands("zone create example.test --ns ns.example.net.", "zone delete example.test", scene):
+        wait_until(lambda: scene.victim.zones.has(APEX), "the victim has the zone")
+        failures = AliasFailures(1, (AliasFailure("www.example.test.", "cdn.example.net.", 1, "SERVFAIL"),))
+        with _reading(aliases._check_aliases, failures, scene.victim.zones)(scene):
+            yield
+
+
+@contextmanager
+def _silent(servers, count):
+    for number, server in enumerate(servers.members):
+        server.set_fault(Outcome.SILENT if number < count else None)
+    try:
+        yield
+    finally:
+        for server in servers.members:
+            server.set_fault(None)
+
+
+def _resolvers(count, scene):
+    return _silent(scene.victim.dns._upstream._resolvers, count)
+
+
+@contextmanager
+def _dead_rule(scene):
+    def fails():
+        host, port = scene.victim.dns.address
+        dns.query.tcp(dns.message.make_query("dc.corp.test", "A"), host, port=port, timeout=30)
+        return scene.victim.dns._upstream.check_rules().problems
+
+    with _commands("forward set corp.test --to 127.0.0.1:29", "forward delete corp.test", scene):
+        wait_until(lambda: scene.victim.dns._upstream._rule_names(), "the victim has the rule")
+        wait_until(fails, "the rule's server is silent")
+        yield
+
+
+def _failing_rule(scene):
+    servers = [Fake(text="192.0.2.1", fault=Outcome.SILENT, fault_since_s=0), Fake(fault=None)]
+    routes = Fake(used_rules=lambda: {"rule": Fake(members=servers)})
+    upstream = Fake(_routes=routes, _rule_names=lambda: {"rule": "corp.test"})
+    return _reading(type(scene.victim.dns._upstream).check_rules, upstream)(scene)
+
+
+@contextmanager
+def _registered(results, scene):
+    paths = [f"/v1/services/web/server-{number}" for number in range(len(results))]
+    for number, passing in enumerate(results):
+        body = {"addresses": [f"192.0.2.{number + 1}"], "passing": passing}
+        assert scene.request("PUT", f"{paths[number]}?ttl_ms=600000", body)[0] == 200
+    try:
+        yield
+    finally:
+        for path in paths:
+            scene.request("DELETE", path)
+
+
+@contextmanager
+def _old_backups(scene):
+    data_dir = scene.victim.config.data_path
+    for days_ago in (4, 3):
+        record_backup(data_dir, int(time.time() - days_ago * DAY_S) * 1_000)
+    try:
+        yield
+    finally:
+        (data_dir / BACKUPS_FILE).unlink()
+
+
+_LEADERLESS = Fake(
+    removed=False, roster=Fake(members=[1]), driver=Fake(leader_id=0, leaders=Fake(without_ms=0))
+)
+_ACME = Fake(certificates=None, node=Fake(now_s=time.time), _acme_problems=lambda: ["the last order failed"])
+_OVERDUE = OverdueWork({"signing": 1}, (OverdueItem("signing", "example.test.", "the key is missing"),))
+
+CAUSES = {
+    "no_quorum": lambda scene: scene.without(2, 3),
+    "no_leader": _reading(health.check_leader, _LEADERLESS, on=(1, 2, 3)),
+    "member_unreachable": lambda scene: scene.without(3),
+    "member_link_down": _reading(status.check_members, status.Reachability(unreachable=(2,))),
+    "member_behind": _reading(health.check_replica, Currency.BEHIND, 0, 0),
+    "voters_missing": _reading(status.check_members, status.Reachability(voters=3), 5),
+    "member_diverged": lambda scene: patch.object(scene.victim._replication.divergence, "diverged", {3}),
+    "data_split": lambda scene: patch.object(scene.victim._replication.divergence, "is_split", True),
+    "backups_stopped": _old_backups,
+    "work_overdue": _reading(leader_tasks._check_tasks, _OVERDUE),
+    "disk_full": partial(_disk, 96),
+    "disk_filling": partial(_disk, 85),
+    "disk_failing": partial(_disk, None),
+    "writer_failed": _reading(health.check_writer, Fake(failure=None, writer=Fake(alive=False))),
+    "store_full": _store(96),
+    "store_filling": _store(85),
+    "store_not_locked": _reading(health.check_memory, Fake(problem="the limit is too low")),
+    "files_exhausted": _reading(health.check_files, 96, 100),
+    "files_low": _reading(health.check_files, 85, 100),
+    "dns_workers_down": _workers(0, 1),
+    "dns_worker_failing": _workers(1),
+    "http_worker_failing": _reading(_front_end_failure),
+    "internal_errors": _reading(health.check_internal_errors, ["request_failed"] * 3),
+    "clock_skewed": _reading(clock.check_clock, 60_000),
+    "clocks_disagree": _reading(clock.check_clock, 0, 60_000),
+    "certificate_expired": _certificate(-1),
+    "certificate_expiring": _certificate(1),
+    "acme_failing": _reading(tls.Tls.checks, _ACME),
+    "resolvers_down": partial(_resolvers, 2),
+    "resolver_failing": partial(_resolvers, 1),
+    "forward_rule_down": _dead_rule,
+    "forward_rule_failing": _failing_rule,
+    "dht_slow": _reading(pkarr.Dht.checks, Fake(publishes=True, _republish_interval_s=lambda: DAY_S)),
+    "zone_expired": _secondary(expired=True),
+    "zone_not_transferred": _secondary(expired=True, is_new=True),
+    "zone_refresh_failing": _secondary(expired=False),
+    "catalog_failing": _reading(
+        zones.check_catalogs, Fake(statuses=lambda: {APEX: Fake(needs_attention=True)})
+    ),
+    "alias_failing": _alias,
+    "dnssec_bogus": _reading(zones.check_chains, Fake(bogus=lambda: [APEX])),
+    "dnssec_expired": _signatures(days_left=-1),
+    "dnssec_expiring": _signatures(days_left=1),
+    "dnssec_keys_locked": _signatures(without_keys=[APEX]),
+    "dnssec_renewal_failing": _signatures(not_renewed=2),
+    "service_down": partial(_registered, [False, False]),
+    "service_degraded": partial(_registered, [True, False]),
+    "service_undecidable": _voting(1, ""),
+    "failover_delayed": _voting(0, "failover may be delayed"),
+}
