@@ -65,6 +65,7 @@ SECTIONS: Final = {
     "tokens": "Tokens",
     "grants": "Users and groups",
     "health": "Health and metrics",
+    "notifications": "Notifications",
     "ui": "Dashboard",
 }
 """Maps OpenAPI tags to section titles, in page order. Sections for other tags follow at the end."""

@@ -52,6 +52,7 @@ _TOPICS: Final = {
     "grant": Topic("access", "grant for"),
     "ticket": Topic("access", "signed ticket"),
     "tsig_key": Topic("settings", "TSIG key"),
+    "destination": Topic("settings", "notification destination"),
     "health_check": Topic("settings", "health check"),
     "instance": Topic("settings", "service instance"),
     "view": Topic("settings", "view", ALL_ZONES),

@@ -40,6 +40,7 @@ COMMANDS: Final = {
     "service": "service:app",
     "token": "token:app",
     "grant": "grant:app",
+    "notifications": "notifications:app",
     "audit": "audit:audit",
     "pkarr": "pkarr:app",
     "relay": "relay:relay",
@@ -59,7 +60,7 @@ app = Group(
         "Serve DNS": ["zone", "record", "search", "view", "forward", "pkarr", "migrate", "export", "apply"],
         "Coordinate applications": ["kv", "service"],
         "Control access": ["token", "grant", "audit"],
-        "Diagnose problems": ["doctor", "health", "peers", "dig", "queries", "version"],
+        "Diagnose problems": ["doctor", "health", "peers", "dig", "queries", "notifications", "version"],
     },
     completion=True,
 )

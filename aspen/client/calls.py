@@ -29,6 +29,7 @@ from aspen.limits import (
     CLIENT_REQUEST_MS,
     CONTROL_MS,
     KV_SCAN_DEFAULT,
+    NOTIFICATION_REQUEST_MS,
     PKARR_LIST_DEFAULT,
     PROFILE_FETCH_TIMEOUT_MS,
     QUERY_TOP_DEFAULT,
@@ -49,6 +50,7 @@ from aspen.operations import (
     idempotency,
     kv,
     kv_types,
+    notifications,
     pkarr,
     queries,
     reverse,
@@ -56,6 +58,7 @@ from aspen.operations import (
 )
 from aspen.operations import audit as audit_log
 from aspen.operations.folders import FolderChanged, FolderPreview
+from aspen.operations.notifications import Destination
 from aspen.operations.problems import PROBLEMS, ProblemList
 
 if TYPE_CHECKING:
@@ -1087,6 +1090,28 @@ class NodeCalls(KvCalls):
         """Revoke the grant of a user or group. Raises `ClientNotFound` if it has none."""
         response = await self.perform(grants.REVOKE_GRANT, Json, to_bytes(subject, "a subject"))
         return cast("responses.GrantRevoked", response)
+
+    async def notifications(self) -> list[Destination]:
+        """Return the destinations of notifications, each with its `name`, `service` and `failure`."""
+        return (await self.perform(notifications.DESTINATIONS, notifications.DestinationList)).destinations
+
+    async def notification_add(self, url: str, *, name: str = "") -> Destination:
+        """Send problems and recoveries to an Apprise URL. By default, it is named after its service."""
+        body = notifications.NewDestination(url, name)
+        timeout_ms = NOTIFICATION_REQUEST_MS + CLIENT_REQUEST_MS
+        return await self.perform(
+            notifications.ADD_DESTINATION, Destination, body=body, timeout_ms=timeout_ms
+        )
+
+    async def notification_remove(self, name: str) -> None:
+        """Remove a destination. Raises `ClientNotFound`."""
+        await self.perform(notifications.REMOVE_DESTINATION, Json, notifications.check_name(name))
+
+    async def notification_test(self, name: str) -> Destination:
+        """Send a test message from this node. The result's `failure` is None if it was delivered."""
+        notifications.check_name(name)
+        timeout_ms = NOTIFICATION_REQUEST_MS + CLIENT_REQUEST_MS
+        return await self.perform(notifications.TEST_DESTINATION, Destination, name, timeout_ms=timeout_ms)
 
     async def audit(
         self,

@@ -27,6 +27,7 @@ from aspen.limits.http import *
 from aspen.limits.kv import *
 from aspen.limits.net import *
 from aspen.limits.node import *
+from aspen.limits.notifications import *
 from aspen.limits.pkarr import *
 from aspen.limits.queries import *
 from aspen.limits.raft import *

@@ -7,6 +7,7 @@ from typing import Any, Final
 from aspen.checks.store import CHECK_CONFIGS
 from aspen.http.grants import GRANTS
 from aspen.http.tokens import HAS_SUPPLIED_SECRETS, STORED_TOKENS
+from aspen.notifications.destinations import DESTINATIONS
 from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
 from aspen.state.overdue_work import OVERDUE_WORK
 from aspen.state.setting_kinds import Declaration
@@ -32,6 +33,7 @@ AUDITED_SETTINGS: Final[tuple[Declaration[Any], ...]] = (
     CONSUMER_STATUSES,
     DEFAULT_NAMESERVERS,
     DENIED,
+    DESTINATIONS,
     FAILURE_REPORT,
     KEPT_DELEGATIONS,
     FORWARD_RULES,

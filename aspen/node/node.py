@@ -47,6 +47,7 @@ from aspen.node.leader_tasks import LeaderTasks
 from aspen.node.membership import Membership
 from aspen.node.metrics import NodeMetrics
 from aspen.node.network import Network, TcpPort
+from aspen.node.notifications import NodeNotifications
 from aspen.node.pkarr import Pkarr, PkarrDiscovery
 from aspen.node.problems import NodeProblems
 from aspen.node.profiles import NodeProfiles
@@ -198,6 +199,7 @@ class Node(NodeBase):
             PkarrDiscovery(self, pkarr.dht),
             NodeLookups(self, network, self.discovery, pkarr.dht),
             self.health,
+            NodeNotifications(self, self.problems.gather, currency.own),
             LeaderTasks(self),
         )
         self.parts.all += filter(None, parts)  # Disabled parts are None.

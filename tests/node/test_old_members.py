@@ -55,6 +55,8 @@ def test_powerdns_zone_is_created_without_the_fields_that_need_the_level(api):
         ("GET", "/v1/queries/watch", None),
         ("PUT", "/v1/tokens/reader", {"read": ["queries", "zone:*"]}),
         ("PUT", "/v1/grants/user:reader", {"read": ["queries"]}),
+        ("GET", "/v1/notifications", None),
+        ("POST", "/v1/notifications", {"url": "unread"}),
         ("PUT", "/v1/views/lan", {}),
         ("POST", "/v1/forwards", {"suffix": "ad", "servers": ["192.0.2.1"]}),
     ],

@@ -1,8 +1,10 @@
 // The Cluster page. Each tab exports `mount(element, context)` and may add buttons to `context.buttons`.
 
 import { h, heading, show, tabLinks } from "../dom.js";
+import { mayRead } from "../rights.js";
 import * as load from "./load.js";
 import * as members from "./members.js";
+import * as notifications from "./notifications.js";
 
 export const title = "Cluster";
 
@@ -11,6 +13,7 @@ export function mount(root, context) {
     ["Members", "#/cluster", members],
     ["Metrics", "#/cluster/load", load],
   ];
+  if (mayRead("admin")) tabs.push(["Notifications", "#/cluster/notifications", notifications]);
   const [, href, tab] = tabs.find((entry) => entry[1] === `#/cluster/${context.rest}`) ?? tabs[0];
   const head = heading(title);
   const element = h("div");

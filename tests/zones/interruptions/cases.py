@@ -327,6 +327,8 @@ NEEDS_KEY = {
 WITHOUT_CASE = {
     # These write one setting.
     "/v1/grants/{subject}",
+    "/v1/notifications",
+    "/v1/notifications/{name}",
     "/v1/packets/allowed/{key}",
     "/v1/packets/denied/{key}",
     "/v1/tokens/{name}",

@@ -1,0 +1,1 @@
+"""Sends the cluster's problems and recoveries to people, through Apprise."""

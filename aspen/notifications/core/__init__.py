@@ -1,0 +1,1 @@
+"""Decides which notifications are due, and what they say, without any I/O."""

@@ -1,0 +1,132 @@
+"""Decides when a destination gets a message, and about which problems.
+
+There is no queue of messages. Each destination has a `Record` of the problems that it has been told about,
+and a message is the difference between that record and the present. The record changes only after a delivery.
+A retry is therefore never out of date, and a new leader that has the record repeats nothing.
+
+A change counts once the observer itself has seen it last for a minute. That also applies to the end of a
+problem, because a member that has just restarted or become the leader needs time to find its problems again.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+
+import msgspec
+
+from aspen import limits
+from aspen.operations.problems import Problem
+
+
+class Announced(msgspec.Struct, frozen=True, array_like=True):
+    """A problem that a destination has been told about. This is a replicated format."""
+
+    is_critical: bool
+    node_ids: tuple[int, ...]
+    summary: str
+    """Empty if the record had no room for it."""
+
+
+class Record(msgspec.Struct, frozen=True):
+    """What a destination knows. This is a replicated format."""
+
+    announced: dict[bytes, Announced] = {}
+    failure: str | None = None
+    """Why the last delivery failed."""
+
+
+@dataclass(frozen=True)
+class Update:
+    """The content of one message."""
+
+    began: list[Problem]
+    ended: list[Announced]
+    record: Record
+    """The destination's record once the message has been delivered."""
+
+
+class Schedule:
+    """One observer's timers for one destination. All times are monotonic."""
+
+    def __init__(self, now_ms: int) -> None:
+        self._started_ms = now_ms
+        self._due_ms: dict[tuple[bytes, bool], int] = {}
+        """When each change will have lasted long enough, by the problem's key and whether it is present."""
+        self._next_message_ms = now_ms
+        self._retry_ms: int = limits.NOTIFICATION_RETRY_MS
+
+    def observe(
+        self, record: Record, problems: Iterable[Problem], silent: Collection[int], now_ms: int
+    ) -> Update | None:
+        """Take the current problems, worst first, and return the message to send now, if any.
+
+        `silent` has the members that didn't report. Their problems are unknown, rather than over.
+        """
+        present = {_key(problem): problem for problem in problems}
+        changes = [(key, True) for key in _unannounced(record, present)]
+        changes += [
+            (key, False)
+            for key, announced in record.announced.items()
+            if key not in present and not _is_unknown(announced, silent)
+        ]
+        lasted_at_ms = now_ms + limits.NOTIFICATION_LASTING_MS
+        self._due_ms = {change: self._due_ms.get(change, lasted_at_ms) for change in changes}
+        if not self._is_time(record, now_ms):
+            return None
+        due = [key for (key, _), due_ms in self._due_ms.items() if due_ms <= now_ms]
+        began = [present[key] for key in due if key in present]
+        return _update(record, began, [key for key in due if key not in present])
+
+    def _is_time(self, record: Record, now_ms: int) -> bool:
+        if now_ms < self._next_message_ms:
+            return False
+        if not self._due_ms:
+            # Only a message can show that a failing destination works again.
+            return record.failure is not None and now_ms >= self._started_ms + limits.NOTIFICATION_LASTING_MS
+        group_ends_ms = min(self._due_ms.values()) + limits.NOTIFICATION_GROUP_MS
+        return all(due_ms <= now_ms for due_ms in self._due_ms.values() if due_ms <= group_ends_ms)
+
+    def on_delivered(self, now_ms: int) -> None:
+        self._next_message_ms = now_ms + limits.NOTIFICATION_INTERVAL_MS
+        self._retry_ms = limits.NOTIFICATION_RETRY_MS
+
+    def on_failed(self, now_ms: int) -> None:
+        self._next_message_ms = now_ms + self._retry_ms
+        self._retry_ms = min(2 * self._retry_ms, limits.NOTIFICATION_RETRY_MAX_MS)
+
+
+def is_critical(problem: Problem) -> bool:
+    return problem.severity == "critical"
+
+
+def _key(problem: Problem) -> bytes:
+    """Identify a problem over time. This is a replicated format."""
+    identity = f"{problem.code} {problem.subject.kind} {problem.subject.name}"
+    return hashlib.blake2b(identity.encode(), digest_size=8).digest()
+
+
+def _unannounced(record: Record, present: dict[bytes, Problem]) -> list[bytes]:
+    """Return the problems that have become critical, and the new ones for which the record has room."""
+    known = record.announced
+    worse = [
+        key for key in known if key in present and is_critical(present[key]) and not known[key].is_critical
+    ]
+    new = [key for key in present if key not in known]
+    return worse + new[: max(0, limits.NOTIFICATION_REMEMBERED_PROBLEMS - len(known))]
+
+
+def _is_unknown(announced: Announced, silent: Collection[int]) -> bool:
+    return bool(announced.node_ids) and all(node_id in silent for node_id in announced.node_ids)
+
+
+def _update(record: Record, began: list[Problem], ended_keys: list[bytes]) -> Update:
+    announced = dict(record.announced)
+    ended = [announced.pop(key) for key in ended_keys]
+    room = limits.NOTIFICATION_REMEMBERED_SUMMARIES - sum(bool(each.summary) for each in announced.values())
+    for position, problem in enumerate(began):
+        summary = problem.summary[: limits.NOTIFICATION_SENTENCE_CHARS] if position < room else ""
+        node_ids = tuple(member.node_id for member in problem.members)
+        announced[_key(problem)] = Announced(is_critical(problem), node_ids, summary)
+    return Update(began, ended, Record(announced))

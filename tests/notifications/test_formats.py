@@ -1,0 +1,54 @@
+"""What real Apprise delivers, and what is said when it can't."""
+
+import pytest
+
+from aspen.notifications import worker
+from aspen.notifications.core.messages import compose
+from aspen.notifications.core.policy import Record, Update
+from aspen.notifications.sender import Job
+from tests.notifications.examples import problem
+from tests.support.e2e.ports import free_port
+
+pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it.
+
+NAME = "<b>x</b> [a](b) *c* @everyone <!channel> <@U1> zone@view\r\nBcc: other@example.com"
+MESSAGE = compose(Update([problem(NAME)], [], Record({b"key": None})), NAME)
+
+
+def deliver(url):
+    return worker.run(Job(url, MESSAGE)).failure
+
+
+def test_names_mention_nobody_and_stay_on_their_line(webhook):
+    assert deliver(webhook.url) is None
+    text = webhook.messages[0]["message"]
+    assert not any(part in text for part in ("@everyone", "<!", "<@", "\nBcc"))
+    assert "<b>x</b> [a](b) *c*" in text
+    assert "zone@view" in text
+
+
+def test_names_stay_text_in_mail(mailbox):
+    assert deliver(mailbox.url) is deliver(f"{mailbox.url}&format=html") is None
+    plain, html = mailbox.messages
+    assert mailbox.titles == ["Aspen: 1 new problem"] * 2
+    assert "Bcc" not in plain
+    assert plain.get_content_type() == "text/plain"
+    assert "&lt;b&gt;x" in html.get_body(["html"]).get_content()
+    assert "<b>" not in html.get_body(["html"]).get_content()
+
+
+@pytest.mark.parametrize(
+    ("url", "field"), [("json://{}?format=markdown", "message"), ("mmost://{}/token", "text")]
+)
+def test_names_stay_text_in_markdown(webhook, url, field):
+    assert deliver(url.format(webhook.address)) is None
+    assert r" \[a\]\(b\) \*c\* " in webhook.messages[0][field]
+
+
+def test_failures_are_explained_without_the_url(webhook, mailbox):
+    webhook.status = 403
+    assert deliver(webhook.url) == "the server answered with HTTP status 403"
+    assert "STARTTLS" in deliver(mailbox.url.replace("insecure", "starttls"))
+    assert deliver(mailbox.url.replace("insecure", "ssl")) == "the TLS handshake failed"
+    refused = deliver(f"json://127.0.0.1:{free_port()}")
+    assert refused == "the server couldn't be reached (connection refused)"
