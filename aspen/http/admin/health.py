@@ -55,7 +55,7 @@ class CheckResult(_Outcome, frozen=True):
     codes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     """The codes of the problems that the check has found, as in `/v1/problems`."""
     hint: str | msgspec.UnsetType = msgspec.UNSET
-    """What to do. Like `codes`, it is omitted if the reason is hidden."""
+    """What to do first. Like `codes`, it is omitted if the reason is hidden."""
 
 
 class Check(_Outcome, frozen=True):
@@ -75,15 +75,15 @@ class Check(_Outcome, frozen=True):
 
     def result(self) -> CheckResult:
         zones = tuple(map(name_to_text, self.zones))
-        codes = dict.fromkeys(problem.code for problem in self.problems)
+        codes = dict.fromkeys(problem.code.name for problem in self.problems)
         # The reason decides which names a caller gets, so the hint has none.
-        hint = " ".join(dict.fromkeys(code.remedy_for("") for code in codes))
+        hint = self.problems[0].code.remedy_for("") if self.problems else ""
         return CheckResult(
             self.name,
             self.status,
             self.reason,
             zones=zones or msgspec.UNSET,
-            codes=tuple(code.name for code in codes) or msgspec.UNSET,
+            codes=tuple(codes) or msgspec.UNSET,
             hint=hint or msgspec.UNSET,
         )
 
