@@ -59,6 +59,7 @@ nav:
           - Back up and restore: how-to/backup.md
           - Upgrade and roll back: how-to/upgrade.md
           - See what is being queried: how-to/queries.md
+          - Get notified of problems: how-to/notifications.md
           - Troubleshoot: how-to/troubleshoot.md
           - Tune performance: how-to/tune.md
           - Use the dashboard: how-to/dashboard.md

@@ -136,7 +136,7 @@ def _choose_name(wanted: str, service: str, taken: Collection[str]) -> str:
         raise HttpError(409, "exists", f"the destination {wanted} has another URL: remove it first")
     if len(taken) >= limits.NOTIFICATION_DESTINATIONS:
         reason = f"the limit of {limits.NOTIFICATION_DESTINATIONS} destinations is reached: remove one first"
-        raise HttpError(409, "too_many", reason)
+        raise HttpError(409, "too_many_destinations", reason)
     stem = "-".join(re.findall(r"[a-z0-9]+", service.lower())) or "destination"
     candidates = chain([stem], (f"{stem}-{number}" for number in count(2)))
     return wanted or next(name for name in candidates if name not in taken)

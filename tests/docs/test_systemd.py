@@ -63,6 +63,10 @@ def test_documented_install(request, fresh_machine):
     assert "ready" in shown
     assert "node_started" in shown  # in the journal
     assert machine.answers_dns("-p", "5300")
+    # Apprise must work in the unit's sandbox. The node's own key-value store serves as the webhook.
+    machine.block("aspen notifications add 'json://127.0.0.1:8080/v1/kv/message?method=PUT'")
+    assert "Aspen: test message" in machine.block("aspen notifications test && aspen kv get message")
+    machine.block("aspen notifications remove json")
     machine.write(SETTINGS, f'{settings}\n[dns_server.https_config]\ndomains = ["localhost"]\n')
     machine.block(sockets)
     assert machine.answers_dns("+notcp")

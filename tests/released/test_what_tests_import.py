@@ -30,6 +30,8 @@ ALLOWED = {
     "the rule that tells a slow peer from one that has stopped": "base.progress_deadline",
     "the rules by which an ALIAS is examined and reported": """zones.aliases.external zones.aliases.failures
         zones.aliases.watch""",
+    "the rules by which notifications are sent, and what Aspen expects of Apprise": """notifications.core.*
+        notifications.sender notifications.worker""",
     "the rules by which voters decide on checked addresses": "checks.core.*",
     "the rules by which queries are sampled, counted and filtered": """queries.core.* queries.watches
         nameserver.query_sampler nameserver.query_samples""",

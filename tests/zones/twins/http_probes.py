@@ -19,7 +19,12 @@ from tests.zones.twins.operations import ACL_ZONE, PLAIN, SECONDARY_ZONE, SIGNED
 from tests.zones.twins.twin import INSIDER, OUTSIDER, Twin
 
 _ZONES = (SIGNED, PLAIN, f"{SIGNED}..internal", f"secret.{SIGNED}", SECONDARY_ZONE, ACL_ZONE)
-_PATH_VALUES = {"zone": _ZONES, "view": ("internal",), "name": ("self",), "service": ("secret-service",)}
+_PATH_VALUES = {
+    "zone": _ZONES,
+    "view": ("internal",),
+    "name": ("self", "secret-hook"),
+    "service": ("secret-service",),
+}
 _QUERY_VALUES = {
     "q": ("secret", "*secret*", "10.20.0.1"),
     "for": (f"dc1.secret.{SIGNED}", "dc1.secret.lan", f"www.{SIGNED}..internal"),

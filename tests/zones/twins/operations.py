@@ -161,6 +161,7 @@ class Operator:
         for suffix in FORWARDED:
             rule = {"suffix": suffix, "servers": [full.internal_resolver.address], "view": "internal"}
             await full.admin("POST", "/v1/forwards", rule)
+        await full.admin("POST", "/v1/notifications", {"url": full.webhook.url, "name": "secret-hook"})
         check = {"check": f"tcp:{full.dns_port}", "addresses": [HOST], "every_ms": 60_000}
         await full.admin("PUT", "/v1/checks/secret-service", check)
 

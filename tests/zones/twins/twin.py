@@ -14,6 +14,7 @@ import dns.tsig
 import msgspec
 
 from aspen.config import HttpsConfig
+from aspen.node.notifications import NodeNotifications
 from aspen.zones.primary.catalog import CatalogTask
 from tests.support.dns.forwarding import ScriptedResolver
 from tests.support.dns.scripted_primary import answer_with, scripted, small_zone
@@ -21,6 +22,7 @@ from tests.support.e2e.ports import free_port
 from tests.support.http.http_fakes import Answer, Client
 from tests.support.node_handle import quiet_node
 from tests.support.real_node import HOST
+from tests.support.receivers import running_webhook
 from tests.support.state.zone_helpers import follow_aliases
 from tests.support.waiting import eventually
 
@@ -106,6 +108,10 @@ class Twin:
         )
         self.handle = await stack.enter_async_context(running)
         self.node = self.handle.node
+        self.webhook = stack.enter_context(running_webhook())
+        for part in self.node.parts.all:
+            if isinstance(part, NodeNotifications):
+                await part.close()  # Like the leader tasks, it would write at any time. Its routes remain.
         self.dns_port = self.node.dns_address[1]
         self._admin = Client(self.handle.admin_address)
         stack.push_async_callback(self._admin.close)
