@@ -180,16 +180,28 @@ class Ending:
         world.trace("=== everything is healed")
         self._probes = {}
         self._within("the cluster converges", self._converged, self._describe)
+        earlier_writes = self._acknowledged_writes()
         keys = range(world.profile.keys)
         reads = [world.clients.read(0, key, node) for node in world.members_up() for key in keys]
         self._within(
             "the cluster serves", lambda: all(read.outcome is Outcome.OK for read in reads), self._describe
         )
-        for operation in world.history.operations:
-            if operation.outcome is Outcome.OK and operation.kind is not Kind.READ:
-                index = world.invariants.request_index[operation.request_id]
-                if any(node.applied < index for node in world.members_up()):
-                    raise Violation("no acknowledged write is lost", repr(operation))
+        invariant = "no acknowledged write is lost"
+        if missing := self._unapplied(earlier_writes):
+            raise Violation(invariant, repr(missing[0]))
+        # The reads don't wait for a write that was acknowledged after they began.
+        if late := self._unapplied(self._acknowledged_writes()):
+            self._within(invariant, lambda: not self._unapplied(late), lambda: repr(late))
+
+    def _acknowledged_writes(self) -> list[Operation]:
+        operations = self._world.history.operations
+        return [each for each in operations if each.outcome is Outcome.OK and each.kind is not Kind.READ]
+
+    def _unapplied(self, writes: list[Operation]) -> list[Operation]:
+        """Return the writes that some running member hasn't applied."""
+        world = self._world
+        applied = min(node.applied for node in world.members_up())
+        return [each for each in writes if world.invariants.request_index[each.request_id] > applied]
 
     def _converged(self) -> bool:
         return self._served_everywhere() and self._membership_is_settled() and self._world.is_caught_up()
