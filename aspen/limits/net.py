@@ -157,6 +157,9 @@ NET_TCP_RECORD_BYTES: Final = 65_536
 NET_TCP_READ_BYTES: Final = 65_536
 # TCP gets at least this many round trips to recover from packet loss before a connection counts as broken.
 NET_TCP_RECOVERY_ROUND_TRIPS: Final = 16
+# A new connection must first deliver this much padding, which fills a jumbo frame. It is polled until then.
+NET_TCP_PADDING_BYTES: Final = 9_000
+NET_TCP_PADDING_POLL_MS: Final = 10
 # When a connection breaks, at most this much is resent over QUIC. Raft resends the entries that are missing.
 NET_TCP_RESEND_BYTES: Final = 65_536
 # A stream that delivers nothing for this long is abandoned, so that its transfer can resume over QUIC.

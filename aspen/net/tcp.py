@@ -13,7 +13,8 @@ It first resends the unacknowledged frames that are safe to deliver twice (`Serv
 be reordered or lost in the process, which Raft tolerates. TCP is then retried with exponential backoff.
 
 A path that silently drops large packets (RFC 2923 §2.1) lets TCP connect, but not transfer anything. QUIC's
-packets are small enough for any path. So if a stream stalls, the dialler ends it and opens the next on QUIC.
+packets are small enough for any path. Frames therefore move to TCP only after it has delivered some padding.
+A stream's data comes from the other side, so if it stalls, the dialler ends it and opens the next on QUIC.
 """
 
 from __future__ import annotations
@@ -414,6 +415,7 @@ class TcpConnections:
         loop = asyncio.get_running_loop()
         try:
             sock, encryptor, _ = await self._dial(connection, streams.KIND_TCP)
+            await _check_path(sock, encryptor)
         except (HandshakeError, OSError) as error:  # OSError includes TimeoutError.
             log.debug("tcp_dial_failed", address=host_and_port(connection.address), reason=str(error))
             return 0.0
@@ -547,6 +549,20 @@ class TcpConnections:
 
     def _refuse(self, address: SocketAddress, error: HandshakeError) -> None:
         self._refusals.record(error.code, str(error), peer=describe(address), dialled=False)
+
+
+async def _check_path(sock: socket.socket, encryptor: RecordEncryptor) -> None:
+    """Verify that full-sized packets reach the peer. Otherwise close the socket and raise `OSError`."""
+    count = limits.NET_TCP_PADDING_BYTES // EMPTY_RECORD_BYTES
+    padding = b"".join(encryptor.encrypt(b"") for _ in range(count))
+    try:
+        async with asyncio.timeout(limits.NET_DIAL_MS / 1000):
+            await asyncio.get_running_loop().sock_sendall(sock, padding)
+            while send_queue_bytes(sock):  # noqa: ASYNC110  the kernel has no event for an acknowledgement
+                await asyncio.sleep(limits.NET_TCP_PADDING_POLL_MS / 1000)
+    except BaseException:
+        sock.close()
+        raise
 
 
 def _on_stream_stalled(connection: NodeConnection) -> None:

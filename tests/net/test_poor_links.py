@@ -66,14 +66,16 @@ def test_catching_up_sends_the_log_about_once(lab):
 
 
 @pytest.mark.slow
-def test_snapshot_crosses_a_path_that_drops_large_packets(lab):
+def test_snapshot_and_forwarded_write_cross_a_path_that_drops_large_packets(lab):
     leader, learner = on_lan(lab, lab.network("lan"), 2, **NO_MDNS, ASPEN_LOG_KEEP_ENTRIES="10")
     rules = (
         "table ip mtu { chain in { type filter hook input priority 0; iif lan meta length > 1420 drop; }; }"
     )
-    learner.on.run("nft", "-f", "-", given=rules)
+    for node in (leader, learner):
+        node.on.run("nft", "-f", "-", given=rules)
     start_with_values(leader, 300, 500)
     join_as_learner(learner, leader)
     wait_for_key(learner, 300)
     assert "snapshot_installed" in learner.log()
     assert "check its MTU" in learner.log()
+    assert learner.request("PUT", "/v1/kv/forwarded", bytes(5_000)).status == 200
