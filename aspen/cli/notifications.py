@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated
 
+from msgspec import to_builtins
+
 from aspen import limits
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, WritingNodes, read_stdin
@@ -29,7 +31,7 @@ def add(
     if url == "-":
         url = read_stdin(limits.HTTP_CONTROL_BYTES)
     added = nodes.call(lambda client: client.notification_add(url, name=name or ""))
-    nodes.show(added, f"sending notifications to {added.name} ({added.service})")
+    nodes.show(to_builtins(added), f"sending notifications to {added.name} ({added.service})")
     nodes.note(f"Try it with `aspen notifications test {added.name}`.")
 
 
@@ -38,7 +40,7 @@ def list_destinations(nodes: Nodes) -> None:
     """List the destinations, and why any of them fails."""
     destinations = nodes.call(lambda client: client.notifications())
     rows = [(each.name, each.service, each.failure or "–") for each in destinations]
-    nodes.show_table({"destinations": destinations}, ("name", "service", "failure"), rows)
+    nodes.show_table({"destinations": to_builtins(destinations)}, ("name", "service", "failure"), rows)
 
 
 @app.command()
@@ -67,6 +69,6 @@ def send_test(
 
     results = nodes.call(send_all)
     rows = [(each.name, each.service, each.failure or "delivered") for each in results]
-    nodes.show_table({"destinations": results}, ("name", "service", "result"), rows)
+    nodes.show_table({"destinations": to_builtins(results)}, ("name", "service", "result"), rows)
     if any(each.failure for each in results):
         raise SystemExit(Exit.FAILED)

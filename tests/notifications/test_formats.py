@@ -52,3 +52,11 @@ def test_failures_are_explained_without_the_url(webhook, mailbox):
     assert deliver(mailbox.url.replace("insecure", "ssl")) == "the TLS handshake failed"
     refused = deliver(f"json://127.0.0.1:{free_port()}")
     assert refused == "the server couldn't be reached (connection refused)"
+
+
+def test_url_cannot_read_a_local_file(webhook, tmp_path):
+    template = tmp_path / "template.json"
+    template.write_text('{"type": "message", "text": "private"}')
+    url = f"workflow://{webhook.address}/workflow/signature"
+    assert worker.run(Job(url)).failure is None
+    assert "can't use this URL" in worker.run(Job(f"{url}?template={template}")).failure

@@ -16,6 +16,8 @@ from tests.support.real_node import COOKIE, node_in_thread, real_node, url_of
 from tests.support.receivers import SECRET
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 INCIDENT = ["Aspen: 1 new problem", "Aspen: 1 problem resolved"]
 OTHER_SECRET = "91b4-another-secret-for-the-tests"
 
@@ -32,7 +34,7 @@ async def problem_codes(node):
     return [problem.code for problem in (await node.problems.gather()).problems]
 
 
-def test_commands_never_show_the_url(tmp_path, webhook, monkeypatch):
+def test_commands_never_show_the_url_and_a_backup_keeps_it(tmp_path, webhook, monkeypatch):
     monkeypatch.setattr(limits, "NOTIFICATION_DESTINATIONS", 1)
     with node_in_thread(tmp_path / "node") as running, capture_logs() as logs:
 
@@ -53,7 +55,7 @@ def test_commands_never_show_the_url(tmp_path, webhook, monkeypatch):
         assert "delivered" in notifications("test")
         assert webhook.titles == ["Aspen: test message"]
         webhook.status = 500
-        assert "HTTP status 500" in notifications("test", "json", code=1)
+        assert "HTTP status 500" in notifications("test", "json", "--json", code=1)
         run("cluster", "backup", tmp_path / "backup")
         run("export", tmp_path / "export")
         notifications("remove", "json")
@@ -63,6 +65,11 @@ def test_commands_never_show_the_url(tmp_path, webhook, monkeypatch):
     assert "notification destination json deleted" in audit
     assert SECRET not in str(logs)
     assert not any(SECRET.encode() in file.read_bytes() for file in tmp_path.rglob("*") if file.is_file())
+
+    webhook.status = 200
+    aspen("cluster", "restore", tmp_path / "backup", "--data-dir", tmp_path / "restored", "--node-id", 1)
+    with node_in_thread(tmp_path / "restored") as running:
+        assert "delivered" in notifications("test", "json")
 
 
 async def test_incident_outlasts_a_leader_and_a_failing_destination(tmp_path, webhook):

@@ -13,6 +13,7 @@ from unittest.mock import patch
 
 import dns.message
 import dns.query
+from structlog.contextvars import get_contextvars
 
 from aspen.cluster.currency import Currency
 from aspen.dns.resolvers import Outcome
@@ -21,6 +22,7 @@ from aspen.node.dns import check_workers
 from aspen.problems.backups import BACKUPS_FILE, record_backup
 from aspen.state.overdue_work import OverdueItem, OverdueWork
 from aspen.zones.aliases.failures import AliasFailure, AliasFailures
+from tests.support.destinations import store_destination
 from tests.support.waiting import wait_until
 
 DAY_S = 86_400
@@ -166,6 +168,24 @@ def _old_backups(scene):
         (data_dir / BACKUPS_FILE).unlink()
 
 
+@contextmanager
+def _destination(failure, scene):
+    scene.run(store_destination(scene.victim, "on-call", failure))
+    try:
+        yield
+    finally:
+        scene.aspen("notifications", "remove", "on-call")
+
+
+@contextmanager
+def _without_apprise(scene):
+    def is_installed():
+        return get_contextvars().get("node") != scene.victim.node_id
+
+    with patch("aspen.node.notifications.is_installed", is_installed), _destination(None, scene):
+        yield
+
+
 _LEADERLESS = Fake(
     removed=False, roster=Fake(members=[1]), driver=Fake(leader_id=0, leaders=Fake(without_ms=0))
 )
@@ -218,6 +238,8 @@ CAUSES = {
     "dnssec_expiring": _signatures(days_left=1),
     "dnssec_keys_locked": _signatures(without_keys=[APEX]),
     "dnssec_renewal_failing": _signatures(not_renewed=2),
+    "destination_failing": partial(_destination, "the server didn't answer in time"),
+    "notifier_missing": _without_apprise,
     "service_down": partial(_registered, [False, False]),
     "service_degraded": partial(_registered, [True, False]),
     "service_undecidable": _voting(1, ""),

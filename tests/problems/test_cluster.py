@@ -15,7 +15,6 @@ from tests.support.real_node import set_limit, url_of
 from tests.support.waiting import wait_until
 
 OUTSIDE_A_CLUSTER = {"not_a_member", "member_removed"}
-OF_NOTIFICATIONS = {"destination_failing", "notifier_missing"}
 
 
 @pytest.fixture(scope="module")
@@ -39,7 +38,7 @@ def page(members):
 
 
 def test_every_code_has_a_cause():
-    assert CAUSES.keys() | OUTSIDE_A_CLUSTER | OF_NOTIFICATIONS == CODES.keys()
+    assert CAUSES.keys() | OUTSIDE_A_CLUSTER == CODES.keys()
 
 
 @pytest.mark.parametrize("code", CAUSES)

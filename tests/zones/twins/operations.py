@@ -12,6 +12,7 @@ import dns.rcode
 import dns.reversename
 import dns.update
 
+from tests.support.destinations import store_destination
 from tests.support.dns.name_servers import NameServer
 from tests.support.e2e.clients import sign
 from tests.support.real_node import HOST
@@ -161,7 +162,7 @@ class Operator:
         for suffix in FORWARDED:
             rule = {"suffix": suffix, "servers": [full.internal_resolver.address], "view": "internal"}
             await full.admin("POST", "/v1/forwards", rule)
-        await full.admin("POST", "/v1/notifications", {"url": full.webhook.url, "name": "secret-hook"})
+        await store_destination(full.node, "secret-hook", failure="the secret server is down")
         check = {"check": f"tcp:{full.dns_port}", "addresses": [HOST], "every_ms": 60_000}
         await full.admin("PUT", "/v1/checks/secret-service", check)
 

@@ -22,7 +22,6 @@ from tests.support.e2e.ports import free_port
 from tests.support.http.http_fakes import Answer, Client
 from tests.support.node_handle import quiet_node
 from tests.support.real_node import HOST
-from tests.support.receivers import running_webhook
 from tests.support.state.zone_helpers import follow_aliases
 from tests.support.waiting import eventually
 
@@ -108,7 +107,6 @@ class Twin:
         )
         self.handle = await stack.enter_async_context(running)
         self.node = self.handle.node
-        self.webhook = stack.enter_context(running_webhook())
         for part in self.node.parts.all:
             if isinstance(part, NodeNotifications):
                 await part.close()  # Like the leader tasks, it would write at any time. Its routes remain.

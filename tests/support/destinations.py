@@ -1,0 +1,13 @@
+"""Stores destinations of notifications directly, which saves starting Apprise to check their URLs."""
+
+from aspen.identity.key_encryption import KeyEncryptor
+from aspen.node import Node
+from aspen.notifications.core.policy import Record
+from aspen.notifications.destinations import RECORDS, Destinations
+
+
+async def store_destination(node: Node, name: str, failure: str | None = None) -> None:
+    """Its URL leads nowhere."""
+    destinations = Destinations(node.proposer, node.settings, KeyEncryptor(node.cluster_secrets))
+    _, stored = await destinations.add(f"unusable-{name}", "JSON", name)
+    await node.proposer.propose(RECORDS.put(stored.id, Record(failure=failure)))
