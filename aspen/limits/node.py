@@ -110,9 +110,6 @@ SERVICE_EXTEND_MS: Final = 5_000
 # Maximum total extension for a start or a stop.
 SERVICE_MAX_EXTENSION_MS: Final = 1_800_000
 # Maximum number of addresses in one setting, such as `host` or `http_addr`.
-PEER_FAMILY_LOOKUP_MS: Final = 1_000
-"""How long a starting node waits for its peers' host names to resolve, to learn whether it needs IPv6."""
-
 LISTEN_ADDRESSES: Final = 16
 # Maximum total extension while waiting for a listen address to be assigned to the machine.
 ADDRESS_MAX_EXTENSION_MS: Final = 120_000
@@ -123,6 +120,14 @@ ADDRESS_LOG_MS: Final = 60_000
 OWN_ADDRESS_CHECK_MS: Final = 5_000
 # Maximum size of the file in which a member records those addresses.
 OWN_ADDRESSES_FILE_BYTES: Final = 16_384
+
+# A starting node waits this long for its peers' host names to resolve, to learn whether it needs IPv6.
+PEER_FAMILY_LOOKUP_MS: Final = 1_000
+
+# A node checks its listen addresses and its links to the other members at this interval.
+CONNECTIVITY_POLL_MS: Final = 2_000
+# It reports a direct link that has had no TCP connection for this long.
+TCP_MISSING_MS: Final = 10_000
 
 # --- Configuration and state files -------------------------------------------------------------
 

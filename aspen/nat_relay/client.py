@@ -60,6 +60,8 @@ class RelayClient:
         self.connected = False
         self.last_error = ""
         """The reason why the last attempt failed or the connection was lost."""
+        self.ip_address = ""
+        """The address at which the relay was last reached."""
         self.probe: tuple[tuple[str, int], bytes] | None = None
         """The relay's UDP address, and the datagram to send there to learn this node's public address."""
         self.observed: tuple[str, int] | None = None
@@ -125,8 +127,9 @@ class RelayClient:
         stop_writing = start_task(self._write(socket), "relay client writer")
         try:
             peername = socket.get_extra_info("peername")
+            self.ip_address = "" if peername is None else str(peername[0])
             if welcome.udp_port and peername is not None:
-                probe_address = (str(peername[0]), welcome.udp_port)
+                probe_address = (self.ip_address, welcome.udp_port)
                 self.probe = (probe_address, core.PROBE_MAGIC + welcome.token)
             self._queue.clear()
             self.connected = True
@@ -268,6 +271,11 @@ class RelayPool(Relays):
     def connected(self) -> list[core.RelayUrl]:
         """The remote relays that this node is connected to."""
         return [client.url for client in self._clients.values() if client.connected]
+
+    @property
+    def ip_addresses(self) -> set[str]:
+        """The addresses of the remote relays that this node is connected to."""
+        return {client.ip_address for client in self._clients.values() if client.connected}
 
     @property
     def probes(self) -> list[tuple[tuple[str, int], bytes]]:

@@ -27,6 +27,7 @@ from aspen.http.permissions import may_know
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.routing import Call
 from aspen.node.base import NodeBase, Part
+from aspen.node.connectivity import Connectivity
 from aspen.node.dns import NodeDns
 from aspen.operations.admin import METRICS
 from aspen.problems import codes
@@ -49,6 +50,7 @@ _CHECK_ORDER: Final = (
     "writer",
     "workers",
     "front_end",
+    "listeners",
     "membership",
     "leader",
     "replica",
@@ -89,7 +91,7 @@ def check_writer(shell: NodeShell) -> Check:
     return Check(name)
 
 
-def check_membership(consensus: Consensus) -> Check:
+def check_membership(consensus: Consensus, *, has_heard_leader: bool = False) -> Check:
     if consensus.removed:
         return Check(
             "membership",
@@ -97,6 +99,11 @@ def check_membership(consensus: Consensus) -> Check:
             "this node was removed from the cluster",
             PUBLIC,
             problems=(Observation(codes.MEMBER_REMOVED),),
+        )
+    if not consensus.roster.members and has_heard_leader:  # The membership arrives with the data.
+        problem = Observation(codes.MEMBER_BEHIND, "it is receiving the cluster's data")
+        return Check(
+            "membership", _DEGRADED, "this node is receiving the cluster's data", PUBLIC, problems=(problem,)
         )
     if not consensus.roster.members:
         return Check(
@@ -224,11 +231,13 @@ class NodeHealth(Part):
         self,
         node: NodeBase,
         dns: NodeDns | None,
+        connectivity: Connectivity,
         currency: Callable[[], Currency],
         awaits_promotion: Callable[[], bool],
     ) -> None:
         super().__init__(node)
         self._dns = dns
+        self._connectivity = connectivity
         self._currency = currency
         self._awaits_promotion = awaits_promotion
         self._states: dict[str, HealthState] = {}
@@ -277,7 +286,7 @@ class NodeHealth(Part):
     def checks(self) -> Iterator[Check]:
         consensus = self.node.consensus
         config = self.node.config
-        yield check_membership(consensus)
+        yield check_membership(consensus, has_heard_leader=bool(consensus.driver.leader_id))
         yield check_leader(consensus)
         without_contact_ms = 0 if self._dns is None else self._dns.without_contact_ms()
         is_syncing = self.node.early_start.initial_sync.is_pending
@@ -324,6 +333,7 @@ class NodeHealth(Part):
             alive
             and dns is not None
             and dns.started
+            and not self._connectivity.has_lost_dns()
             and not dns.is_rejecting_queries
             and not consensus.removed
         )

@@ -30,6 +30,7 @@ from aspen.node.base import NodeBase, Parts
 from aspen.node.bootstrap import join_or_bootstrap, log_report
 from aspen.node.checks import NodeChecks
 from aspen.node.clock import NodeClock
+from aspen.node.connectivity import Connectivity
 from aspen.node.currency import NodeCurrency
 from aspen.node.discovery import Discovery, NodeLookups
 from aspen.node.dns import NodeDns
@@ -152,12 +153,17 @@ class Node(NodeBase):
         self._replication = Replication(self, network, membership.process)
         lag = NodeLag(self, network, dns)
         self.currency = currency = NodeCurrency(self, network, lag)
+        self.connectivity = connectivity = Connectivity(self, network, self.discovery.gossip, dns)
         self.status_source = NodeStatus(
-            self, self, network, membership.process, dns, self._replication.divergence, currency
+            self, self, network, membership.process, dns, self._replication.divergence, currency, connectivity
         )
         self.rotation = IdentityRotation(self)
         self.health = NodeHealth(
-            self, dns, currency.own, lambda: membership.awaits_promotion(self.status_source.reachability())
+            self,
+            dns,
+            connectivity,
+            currency.own,
+            lambda: membership.awaits_promotion(self.status_source.reachability()),
         )
         self.problems = NodeProblems(
             self, network, self.health, self.status_source.reachability, currency.own
@@ -188,6 +194,7 @@ class Node(NodeBase):
             NodeQueries(self, network, dns),
             lag,
             currency,
+            connectivity,
             self.status_source,
             self.problems,
             NodeMetrics(self, dns, self.problems),

@@ -32,6 +32,7 @@ from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import EndpointId
 from aspen.node.base import NodeBase, Part
+from aspen.node.connectivity import Connectivity, SoleRelay
 from aspen.node.currency import NodeCurrency
 from aspen.node.dns import NodeDns
 from aspen.node.network import Network
@@ -57,6 +58,7 @@ class NodeStatus(Part):
         dns: NodeDns | None,
         divergence: Divergence,
         currency: NodeCurrency,
+        connectivity: Connectivity,
     ) -> None:
         """`process` is the description that this member publishes in `PROCESSES`."""
         super().__init__(node)
@@ -69,6 +71,7 @@ class NodeStatus(Part):
         self._network = network
         self._process = process
         self._dns = dns
+        self._connectivity = connectivity
         node.control.unreachable_members = lambda: self.reachability().unreachable
 
     def routes(self, http: HttpServer) -> None:
@@ -113,7 +116,15 @@ class NodeStatus(Part):
         names = {member.node_id: self._get_process(member).name for member in roster.members}
         reachable_ids = {member.node_id for member in roster.members if member.endpoint_id in reachable}
         disk_faults = self._consensus.shell.disk_faults.by_member
-        return compute_reachability(roster, reachable_ids, names, disk_faults, self._currency.of_members())
+        return compute_reachability(
+            roster,
+            reachable_ids,
+            names,
+            disk_faults,
+            self._currency.of_members(),
+            sole_relay=self._connectivity.sole_relay(),
+            without_path=self._connectivity.running_without_path(),
+        )
 
     def _get_process(self, member: Member) -> Process:
         is_self = member.node_id == self.node.node_id
@@ -182,6 +193,7 @@ class NodeStatus(Part):
         is_voter = member.node_id in conf_state.voters or member.node_id in conf_state.voters_outgoing
         listener = DASHBOARDS.get(self._settings, member.node_id) or ""
         hosts = [host for host, _port in member.addresses]
+        link_fault = self._connectivity.link_fault(member.node_id, is_reachable=not is_unreachable)
         return MemberStatus(
             node_id=member.node_id,
             endpoint_id=encode_key(member.endpoint_id),
@@ -194,6 +206,7 @@ class NodeStatus(Part):
             version=process.version if is_version_current else "",
             disk_fault=str(reachability.disk_faults.get(member.node_id, "")),
             currency=reachability.currency_of(member.node_id).value,
+            link_fault=link_fault or msgspec.UNSET,
             diverged=member.node_id in self._divergence.diverged,
         )
 
@@ -232,7 +245,8 @@ def _member_problems(reachability: Reachability) -> Iterator[Observation]:
         code = codes.DISK_FULL if fault == DiskFault.FULL else codes.DISK_FAILING
         yield Observation(code, f"it reports a {fault} disk", node_id=node_id)
     for node_id in reachability.unreachable:
-        yield Observation(codes.MEMBER_UNREACHABLE, reachability.quorum_summary, node_id=node_id)
+        code = codes.MEMBER_LINK_DOWN if node_id in reachability.without_path else codes.MEMBER_UNREACHABLE
+        yield Observation(code, reachability.quorum_summary, node_id=node_id)
 
 
 def dashboard_url(scheme: str, listener: str, hosts: Sequence[str]) -> str:
@@ -272,6 +286,8 @@ class Reachability(NamedTuple):
     stalled: Mapping[int, Currency] = MappingProxyType({})
     """The members that are reachable and can write to disk but aren't current, by node ID."""
     voters_current: int = 0
+    without_path: Collection[int] = ()
+    """The unreachable members that are known to be running."""
 
     def currency_of(self, node_id: int) -> Currency:
         if node_id in self.unreachable:
@@ -319,6 +335,9 @@ def compute_reachability(
     names: Mapping[int, str] = MappingProxyType({}),
     disk_faults: Mapping[int, DiskFault] = MappingProxyType({}),
     currency: Mapping[int, Currency] = MappingProxyType({}),
+    *,
+    sole_relay: SoleRelay | None = None,
+    without_path: Collection[int] = (),
 ) -> Reachability:
     """Compute the cluster's reachability from the IDs of the reachable nodes, including this node."""
     conf = roster.conf_state
@@ -337,12 +356,17 @@ def compute_reachability(
         return min((len(group & members) - (len(group) // 2 + 1) for group in groups), default=0)
 
     has_working_majority = tolerance(working) >= 0
+    # The survivors of a lost quorum aren't current, but they aren't the ones that need to recover.
+    failure_tolerance = tolerance(current if has_working_majority else working)
+    if sole_relay is not None:  # One failure takes away the relay's voter and all that are behind it.
+        survivors = current - {sole_relay.node_id, *sole_relay.dependents}
+        failure_tolerance = min(failure_tolerance, max(0, 1 + tolerance(survivors)))
     return Reachability(
         unreachable=tuple(member.node_id for member in roster.members if member.node_id not in reachable),
         voters=len(voters),
         voters_reachable=len(voters.intersection(reachable)),
-        # The survivors of a lost quorum aren't current, but they aren't the ones that need to recover.
-        failure_tolerance=tolerance(current if has_working_majority else working),
+        failure_tolerance=failure_tolerance,
+        without_path=without_path,
         names=names,
         disk_faults={
             node_id: fault for node_id, fault in sorted(disk_faults.items()) if node_id in reachable

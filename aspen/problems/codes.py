@@ -57,8 +57,23 @@ MEMBER_LINK_DOWN: Final = _define(
     "warning",
     "member",
     "{subject} is running, but not all members can reach it",
-    "Allow traffic to quic_port between all members. `aspen peers` shows the connections of each.",
+    "Allow traffic to quic_port between all members, or add a NAT relay. "
+    "`aspen peers` shows the connections of each.",
     needs_leader=True,
+)
+ADDRESS_LOST: Final = _define(
+    "address_lost",
+    "critical",
+    "member",
+    "{subject} can't be reached where it listens",
+    "Give the machine that address again, or correct `host` and restart the node.",
+)
+RELAY_ON_VOTER: Final = _define(
+    "relay_on_voter",
+    "warning",
+    "cluster",
+    "One voter's failure would cut {members} off from further voters",
+    "Add a second NAT relay to iroh.relay_urls. See docs/how-to/nat-relays.md.",
 )
 MEMBER_BEHIND: Final = _define(
     "member_behind",

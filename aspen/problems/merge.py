@@ -21,6 +21,7 @@ _CAUSES: Final = {
         codes.NOT_A_MEMBER,
     ),
     codes.FAILOVER_DELAYED.name: (*_DISK_FAULTS, codes.MEMBER_BEHIND, codes.MEMBER_REMOVED),
+    codes.MEMBER_UNREACHABLE.name: (codes.MEMBER_LINK_DOWN,),
     codes.WRITER_FAILED.name: _DISK_FAULTS,
     codes.NO_LEADER.name: (codes.NO_QUORUM,),
     codes.SERVICE_DEGRADED.name: (codes.SERVICE_DOWN,),
@@ -82,7 +83,7 @@ def _credible(reports: Mapping[int, Report]) -> Iterator[tuple[int, Observation]
                     yield observer, observation
             elif observation.node_id in reports:
                 # A member that has answered speaks for itself.
-                if _is_one_of(code, codes.MEMBER_UNREACHABLE):
+                if _is_one_of(code, codes.MEMBER_UNREACHABLE, codes.MEMBER_LINK_DOWN):
                     yield observer, replace(observation, code=codes.MEMBER_LINK_DOWN)
             elif code.is_local or report.is_current or not is_any_current:
                 # Outdated data may show a problem that has ended.

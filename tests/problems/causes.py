@@ -18,6 +18,7 @@ from structlog.contextvars import get_contextvars
 from aspen.cluster.currency import Currency
 from aspen.dns.resolvers import Outcome
 from aspen.node import aliases, checks, clock, front_end, health, leader_tasks, pkarr, status, tls, zones
+from aspen.node.connectivity import Connectivity, SoleRelay
 from aspen.node.dns import check_workers
 from aspen.problems.backups import BACKUPS_FILE, record_backup
 from aspen.state.overdue_work import OverdueItem, OverdueWork
@@ -197,6 +198,10 @@ CAUSES = {
     "no_leader": _reading(health.check_leader, _LEADERLESS, on=(1, 2, 3)),
     "member_unreachable": lambda scene: scene.without(3),
     "member_link_down": _reading(status.check_members, status.Reachability(unreachable=(2,))),
+    "address_lost": _reading(Connectivity.checks, Fake(_lost_hosts={"192.0.2.3"})),
+    "relay_on_voter": lambda scene: patch.object(
+        scene.victim.connectivity, "sole_relay", lambda: SoleRelay(1, frozenset({2}))
+    ),
     "member_behind": _reading(health.check_replica, Currency.BEHIND, 0, 0),
     "voters_missing": _reading(status.check_members, status.Reachability(voters=3), 5),
     "member_diverged": lambda scene: patch.object(scene.victim._replication.divergence, "diverged", {3}),

@@ -61,6 +61,7 @@ def doctor(file: ConfigFile, nodes: Nodes) -> None:
     import asyncio
 
     findings = asyncio.run(_run_checks(file.path, nodes.explicit_addrs, nodes.explicit_token))
+    findings = _blame_lost_address(findings)
     problems = sum(finding.level == "problem" for finding in findings)
     documents = [
         {
@@ -77,6 +78,15 @@ def doctor(file: ConfigFile, nodes: Nodes) -> None:
     nodes.show({"problems": problems, "findings": documents}, lambda: _print_findings(findings))
     if problems:
         raise SystemExit(Exit.FAILED)
+
+
+def _blame_lost_address(findings: list[DoctorFinding]) -> list[DoctorFinding]:
+    """If the node has lost an address, replace the advice for everything that may fail as a result."""
+    if not any(each.topic == "listeners" and each.level == "problem" for each in findings):
+        return findings
+    topics = {"leader", "members", "replica", "peers", "gossip", "multicast", "DNS"}
+    hint = "fix the problem under `listeners` first"
+    return [replace(each, hint=hint) if each.hint and each.topic in topics else each for each in findings]
 
 
 def _print_findings(findings: list[DoctorFinding]) -> None:
@@ -241,7 +251,7 @@ async def _check_running_node(
     if dns := status.get("dns"):
         origin = (dns.get("origins") or ["."])[0]
         for host, port in _dns_targets(client.base.host or "127.0.0.1", dns):
-            findings.append(await _check_dns(host, port, origin))
+            findings.append(await _check_dns(host, port, origin, has_data=bool(names)))
     findings += await _check_zones(client)
     return status, findings + await _check_cluster(client, status["node_id"], health)
 
@@ -307,7 +317,7 @@ def _dns_targets(api_host: str, dns: responses.DnsStatus) -> list[tuple[str, int
     return targets or [(api_host, dns["port"])]
 
 
-async def _check_dns(host: str, port: int, origin: str) -> DoctorFinding:
+async def _check_dns(host: str, port: int, origin: str, *, has_data: bool) -> DoctorFinding:
     """Query the node for the SOA record of a pkarr origin."""
     from aspen.cli.doctor.external import dns_error
     from aspen.dns.client import PlainDns
@@ -315,6 +325,8 @@ async def _check_dns(host: str, port: int, origin: str) -> DoctorFinding:
 
     if (error := await dns_error(PlainDns([(host, port)]), origin, SOA)) is not None:
         hint = "allow UDP and TCP to dns_port in the firewall, and see the `workers` check"
+        if not has_data:
+            hint = "the node answers once it has the cluster's data; see the `membership` check"
         return problem("DNS", f"no answer for {origin} at {host} port {port}: {error}", hint)
     return ok("DNS", f"{host} port {port} answers for {origin}")
 
@@ -324,6 +336,7 @@ _HEALTH_HINTS: Final = {
     "writer": "check the end of the node's log, and its disk",
     "front_end": "search the node's log for `put_worker`; then reduce http_workers or add memory",
     "workers": "check the node's log; then reduce dns_server.workers or add memory",
+    "listeners": "give the machine its address again, or correct `host` and restart the node",
     "membership": "add the node with `aspen cluster add-learner`, or bootstrap a cluster with "
     "`aspen cluster init`; if it was removed, add it again and restart it",
     "leader": "make sure that a majority of the voters are running and connected (`aspen peers` on each)",
