@@ -7,6 +7,7 @@ with another. To make room, the cache evicts the least recently used of a few en
 
 from __future__ import annotations
 
+from array import array
 from typing import Final
 
 from aspen import limits
@@ -62,8 +63,9 @@ class Entries:
         self._keys: list[bytes] = []
         """The keys of `by_key`, for sampling."""
         self._position = 0
-        self._misses = [0] * _RECENT_MISSES
-        """A hash table with a fingerprint of the last key that was turned down in each slot."""
+        self._misses = array("i", [0]) * _RECENT_MISSES
+        """A hash table with a fingerprint of the last key that was turned down in each slot. A list
+        would scatter the numbers over the heap, which costs each query a miss in the processor's cache."""
 
     def clear(self) -> None:
         self.by_key.clear()
