@@ -213,6 +213,7 @@ def test_dashboard_is_fresh_and_panels_do_not_overlap():
     assert len(squares) == len(set(squares))
 
 
+@pytest.mark.slow
 def test_every_alert_is_annotated_and_fires():
     groups = yaml.safe_load(ALERT_TESTS.read_text())["tests"]
     tests = [each for group in groups for each in group["promql_expr_test"]]
