@@ -60,7 +60,16 @@ app = Group(
         "Serve DNS": ["zone", "record", "search", "view", "forward", "pkarr", "migrate", "export", "apply"],
         "Coordinate applications": ["kv", "service"],
         "Control access": ["token", "grant", "audit"],
-        "Diagnose problems": ["doctor", "health", "peers", "dig", "queries", "notifications", "version"],
+        "Diagnose problems": [
+            "problems",
+            "doctor",
+            "health",
+            "peers",
+            "dig",
+            "queries",
+            "notifications",
+            "version",
+        ],
     },
     completion=True,
 )

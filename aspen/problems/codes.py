@@ -81,7 +81,7 @@ MEMBER_BEHIND: Final = _define(
     "member",
     "{subject} is out of sync",
     "Stop no other voter until it has caught up. If it doesn't, check its disk and its connection to the "
-    "leader with `aspen doctor`.",
+    "leader with `aspen peers`.",
     needs_leader=True,
 )
 MEMBER_REMOVED: Final = _define(

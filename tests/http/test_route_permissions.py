@@ -16,7 +16,7 @@ PUBLIC = [
     r"GET /v1/packets/watch",
 ]
 FOR_ANY_TOKEN = [
-    r"GET /v1/(audit|idempotency|search|tokens/{name})",
+    r"GET /v1/(audit|idempotency|problems|search|tokens/{name})",
     r"POST /v1/(parse|(dry-run/)?replace-address)",
 ]
 """Their handlers check each item, which the tests of those features cover."""
