@@ -49,7 +49,12 @@ class Sources:
         iroh = self.config.iroh
         endpoint = self.endpoint
         polled: dict[str, PollSource] = {}
-        hosts = BootstrapHosts(self.config.bootstrap_addresses, endpoint, self._add_address)
+        # All nodes may share one list, and a NAT needn't let a node reach its own public address.
+        own = self.config.advertised_addresses(endpoint.bound_address[1])
+        others = [
+            host for host in self.config.bootstrap_addresses if not (host in own and is_address(host[0]))
+        ]
+        hosts = BootstrapHosts(others, endpoint, self._add_address)
         if iroh.bootstrap_nodes:
             polled[hosts.name] = hosts.poll
         if (server := iroh.dns_discovery) is not None:

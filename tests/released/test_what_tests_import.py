@@ -24,6 +24,7 @@ ALLOWED = {
     "the rules by which a member knows that it is behind": "cluster.currency cluster.lag",
     "the rules by which background work is retried and overdue": "base.backlog cluster.duties",
     "the rules by which a secret is too weak": "base.token_secrets",
+    "the rules by which addresses are ranked and evicted": "base.dial_outcomes net.address_book",
     "the rules by which a UDP worker pauses": "nameserver.pacing",
     "the rules by which a long task yields": "base.tasks",
     "the rule that an edit keeps its work after a conflict": "zones.edit.source",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -196,6 +197,18 @@ def ticket(
     """
     response = nodes.call(lambda client: client.ticket(signed=signed or ttl is not None, ttl_s=ttl))
     nodes.show({name: value for name, value in response.items() if value is not None}, response["ticket"])
+    if sys.stdout.isatty():
+        nodes.note(_describe_ticket(response["ticket"]))
+
+
+def _describe_ticket(text: str) -> str:
+    from aspen.discovery.core.join import SignedTicket, parse_ticket
+    from aspen.identity import format_address
+
+    parsed = parse_ticket(text)
+    listed = (parsed.ticket if isinstance(parsed, SignedTicket) else parsed).nodes
+    addresses = ", ".join(format_address(address) for node in listed for address in node.addresses)
+    return f"The ticket lists {addresses}. If the new node needs another address, set advertise_addr."
 
 
 @app.command(

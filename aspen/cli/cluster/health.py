@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING
 
 from aspen.cli.cluster.members import Members
@@ -56,8 +57,9 @@ _ABBREVIATED_ID_CHARS = 13  # including the ellipsis
 def peers(nodes: Nodes) -> None:
     """List a node's peers and how it reaches them.
 
-    Each address is followed by how the node learned of it. Only addresses marked `connected` or `inbound`
-    have been verified by a connection.
+    Each address is followed by how the node learned of it, and one that is in use is marked `connected` or
+    `inbound`. Standard error lists the addresses that fail, and why. A node that is still waiting to join a
+    cluster reports only those, and the command exits 4.
     """
     response = nodes.call(lambda client: client.peers())
     if nodes.as_json:
@@ -73,6 +75,21 @@ def peers(nodes: Nodes) -> None:
     if response["refused"]:
         rejected = ", ".join(f"{reason} {count}" for reason, count in response["refused"].items())
         print(f"announcements rejected: {rejected}")
+    sys.stdout.flush()
+    of_peers = [entry for peer in response["peers"] for entry in failing_addresses(peer)]
+    for entry in (*of_peers, *response.get("failed_hosts", ())):
+        nodes.note(describe_failure(entry))
+
+
+def failing_addresses(peer: responses.PeerStatus) -> list[responses.PeerAddress]:
+    # Older nodes report no outcomes.
+    return [
+        entry for entry in peer["addresses"] if entry.get("outcome") not in (None, "untried", "connected")
+    ]
+
+
+def describe_failure(entry: responses.PeerAddress | responses.FailedHost) -> str:
+    return f"{entry['address']} ({entry['source']}): {entry['reason']}"
 
 
 def peer_transport(peer: responses.PeerStatus) -> str:

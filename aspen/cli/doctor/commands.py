@@ -224,7 +224,7 @@ async def _check_node(
             except ClientError as error:
                 finding = problem("node", f"{addr} is not an Aspen node: {error}", "correct --addr")
                 return False, None, [finding]
-            if joining := joining_findings(addr, health):
+            if joining := await joining_findings(addr, client, health):
                 findings += joining
                 is_running = True
                 continue

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
-from aspen.cli.cluster.health import joining_reason, peer_transport
+from aspen.base.dial_outcomes import Outcome
+from aspen.cli.cluster.health import describe_failure, failing_addresses, joining_reason, peer_transport
 from aspen.cli.findings import DoctorFinding, ok, problem, warning
+from aspen.errors import ClientError, NotReady
 
 if TYPE_CHECKING:
-    from aspen.client import responses
+    from aspen.client import NodeClient, responses
 
 _JOINING_HINT: Final = (
     "start the other nodes with the same cluster secret, and allow UDP to quic_port between them; "
@@ -69,13 +71,58 @@ _GOSSIP_ADVICE: Final[_Advice] = {
     "node_id": ("two keys announced the same node ID", "give every node its own node_id"),
     "signature": ("announcements had invalid signatures", "find out which peer forwards them"),
 }
+_UNREACHABLE_HINT: Final = (
+    "make sure that the peer is running and that firewalls allow UDP to quic_port in both directions"
+)
+_FAMILY_HINT: Final = 'set quic_host = "::" to use both families, or list an address of the other family'
+_OUTCOME_HINTS: Final = {
+    Outcome.OTHER_SECRET: _CONNECTION_ADVICE["wrong_cookie"][1],
+    Outcome.OTHER_CLUSTER: "correct the address, and use a different secret for each cluster",
+    Outcome.OTHER_KEY: _CONNECTION_ADVICE["wrong_key"][1],
+    Outcome.NOT_IN_TICKET: "correct bootstrap_nodes, or get a new ticket from that node",
+    Outcome.REFUSED: "look for `peer_refused` in the logs of both nodes",
+    Outcome.UNRESOLVED: "correct the name, or check this machine's resolver",
+    Outcome.NEEDS_IPV4: _FAMILY_HINT,
+    Outcome.NEEDS_IPV6: _FAMILY_HINT,
+    Outcome.NO_ANSWER: _UNREACHABLE_HINT,
+}
+_CONFIGURED_SOURCES: Final = frozenset({"manual", "bootstrap", "dns"})
 
 
-def joining_findings(addr: str, health: responses.HealthResponse) -> list[DoctorFinding]:
+async def joining_findings(
+    addr: str, client: NodeClient, health: responses.HealthResponse
+) -> list[DoctorFinding]:
     """Return the findings for a node that is still looking for its cluster, and none for any other."""
-    if reason := joining_reason(health):
-        return [problem("joining", f"{addr}: {reason}", _JOINING_HINT)]
-    return []
+    reason = joining_reason(health)
+    if not reason:
+        return []
+    try:
+        await client.peers()
+    except ClientError as error:
+        if error.code == NotReady.code:  # Unlike the public health report, this lists the failing addresses.
+            reason = str(error)
+    return [problem("joining", f"{addr}: {reason}", _advise(reason, _JOINING_HINT))]
+
+
+def _advise(message: str, general_hint: str) -> str:
+    """Return the advice for each outcome that a message names, or else the general hint."""
+    hints = dict.fromkeys(hint for outcome, hint in _OUTCOME_HINTS.items() if outcome.value in message)
+    return "; ".join(hints) or general_hint
+
+
+def _discovery_findings(peers: responses.PeersStatus) -> Iterator[DoctorFinding]:
+    """Warn of configured addresses that lead to no member."""
+    known = peers.get("peers", ())
+    of_members = {entry["address"] for peer in known if peer.get("member") for entry in peer["addresses"]}
+    of_others = [
+        entry
+        for peer in known
+        if peer["path"] == "none"
+        for entry in failing_addresses(peer)
+        if entry["address"] not in of_members and _CONFIGURED_SOURCES.intersection(entry["sources"])
+    ]
+    for entry in (*of_others, *peers.get("failed_hosts", ())):
+        yield warning("discovery", describe_failure(entry), _advise(entry["reason"], _UNREACHABLE_HINT))
 
 
 def connection_findings(
@@ -83,6 +130,7 @@ def connection_findings(
 ) -> Iterator[DoctorFinding]:
     """Yield findings about the node's connections, and about the peers that it has rejected."""
     yield from peer_findings(status, peers)
+    yield from _discovery_findings(peers)
     yield from rejection_findings(
         "refused", status.get("refusals", {}), status.get("recent_refusals"), _CONNECTION_ADVICE
     )
@@ -109,10 +157,10 @@ def peer_findings(status: responses.ClusterStatus, peers: responses.PeersStatus)
         if member.get("link_fault") == "no_path":
             yield _missing_path_finding(status, member)
             continue
-        addresses = [entry["address"] for entry in peer["addresses"]] if peer else member["addresses"]
+        addresses = [*map(_with_outcome, peer["addresses"])] if peer else member["addresses"]
         if addresses:
-            hint = "make sure that it is running and that firewalls allow UDP to quic_port in both directions"
-            yield problem("peers", f"{name} is unreachable at {', '.join(addresses)}", hint)
+            message = f"{name} is unreachable at {'; '.join(addresses)}"
+            yield problem("peers", message, _advise(message, _UNREACHABLE_HINT))
         else:
             yield problem("peers", f"{name}: no address is known", "add one to `peers`, or use a ticket")
     if other_members and not peers.get("neighbours"):
@@ -120,6 +168,10 @@ def peer_findings(status: responses.ClusterStatus, peers: responses.PeersStatus)
         yield warning("gossip", "this node has no gossip neighbours", hint)
     elif other_members:
         yield ok("gossip", f"{peers['neighbours']} neighbours")
+
+
+def _with_outcome(entry: responses.PeerAddress) -> str:
+    return f"{entry['address']}: {entry['reason']}" if "reason" in entry else entry["address"]
 
 
 def _missing_path_finding(status: responses.ClusterStatus, member: responses.MemberStatus) -> DoctorFinding:
@@ -162,7 +214,7 @@ def _outdated_address_findings(
 
 
 def _may_work(address: responses.PeerAddress) -> bool:
-    if (outcome := address.get("outcome")) is None:  # An older node knows only what the member announces.
+    if not (outcome := address.get("outcome")):  # An older node knows only what the member announces.
         return "gossip" in address.get("sources", ())
     return outcome in ("connected", "disconnected")
 

@@ -112,16 +112,19 @@ function transportTable(metrics) {
   return [table("DNS by transport", TRANSPORT_COLUMNS, rows), note("Errors include NXDOMAIN responses.")];
 }
 
-function peerTable({ peers }) {
+function peerTable({ peers, failed_hosts: failedHosts = [] }) {
+  const withOutcome = ({ address, reason }) => h("div", {}, reason ? `${address}: ${reason}` : address);
   const cells = ({ endpoint_id: endpointId, path, connections: [connection], addresses }) => {
     const member = live.status.members.find((other) => other.endpoint_id === endpointId);
     return [
       member ? memberName(member) : "not a member",
       badge(connection ? "well" : "off", { direct: "direct", relay: "relayed" }[path] ?? "not connected"),
-      connection?.address ?? addresses.map(({ address }) => address).join(" "),
+      connection?.address ?? h("div", {}, addresses.map(withOutcome)),
       connection?.rtt_ms > 0 && formatLatency(connection.rtt_ms / 1_000),
       truncatedId(endpointId),
     ];
   };
-  return peers.length ? table("Peers", PEER_COLUMNS, peers.map(cells)) : emptyState("No known peers");
+  const hostCells = (host) => ["unknown", badge("off", "not connected"), withOutcome(host), null, null];
+  const rows = [...peers.map(cells), ...failedHosts.map(hostCells)];
+  return rows.length ? table("Peers", PEER_COLUMNS, rows) : emptyState("No known peers");
 }
