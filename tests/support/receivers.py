@@ -39,6 +39,9 @@ class _Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(self.path.encode())  # Error pages often quote the secret path.
 
+    def log_message(self, *_: object) -> None:
+        """Keep the path out of the output that tests search for it."""
+
 
 class Mailbox:
     def __init__(self) -> None:
