@@ -15,7 +15,7 @@ from aspen.cli.failures import Exit
 from aspen.cli.table import pluralize
 
 if TYPE_CHECKING:
-    from aspen.operations.problems import Problem, ProblemList
+    from aspen.operations.problems import ClusterProblem, ProblemList
 
 _COLUMNS: Final = ("severity", "code", "subject", "since (UTC)", "summary", "remedy")
 _INDENT: Final = " " * len("critical  ")
@@ -71,10 +71,10 @@ def _print_wrapped(text: str, label: str = "") -> None:
     print(wrapper.fill(printable(text)))
 
 
-def _row(problem: Problem) -> tuple[str, ...]:
+def _row(problem: ClusterProblem) -> tuple[str, ...]:
     subject = problem.subject.name or problem.subject.kind
     return problem.severity, problem.code, subject, _format_since(problem), problem.summary, problem.remedy
 
 
-def _format_since(problem: Problem) -> str:
+def _format_since(problem: ClusterProblem) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(problem.since_ms // 1_000))

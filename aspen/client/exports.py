@@ -32,7 +32,7 @@ from aspen.operations.kv_types import KvScan as KvScan
 from aspen.operations.kv_types import KvWritten as KvWritten
 from aspen.operations.kv_types import LeaseInfo as LeaseInfo
 from aspen.operations.kv_types import TxnResult as TxnResult
-from aspen.operations.problems import Problem as Problem
+from aspen.operations.problems import ClusterProblem as ClusterProblem
 from aspen.operations.problems import ProblemList as ProblemList
 from aspen.operations.problems import ProblemMember as ProblemMember
 from aspen.operations.problems import ProblemSubject as ProblemSubject

@@ -10,7 +10,7 @@ import msgspec
 from aspen.notifications.core.messages import compose
 from aspen.notifications.core.policy import Record, Schedule
 from aspen.notifications.destinations import RECORDS, Destinations, StoredDestination
-from aspen.operations.problems import Problem
+from aspen.operations.problems import ClusterProblem
 from aspen.state.ports import propose_setting
 
 
@@ -26,7 +26,7 @@ class Announcer:
         self._schedules: dict[str, Schedule] = {}
         self._records: dict[str, Record] = {}
 
-    async def announce(self, problems: Sequence[Problem], silent: Collection[int] = ()) -> None:
+    async def announce(self, problems: Sequence[ClusterProblem], silent: Collection[int] = ()) -> None:
         destinations = self._destinations.all()
         for removed in self._schedules.keys() - {each.id for each in destinations.values()}:
             del self._schedules[removed]
@@ -36,7 +36,11 @@ class Announcer:
                 deliveries.create_task(self._announce_to(name, destination, problems, silent))
 
     async def _announce_to(
-        self, name: str, destination: StoredDestination, problems: Sequence[Problem], silent: Collection[int]
+        self,
+        name: str,
+        destination: StoredDestination,
+        problems: Sequence[ClusterProblem],
+        silent: Collection[int],
     ) -> None:
         # A destination's own failure is over by the time that it could read about it.
         relevant = (

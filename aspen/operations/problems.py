@@ -28,7 +28,7 @@ class ProblemMember(msgspec.Struct, frozen=True):
     name: str
 
 
-class Problem(msgspec.Struct, frozen=True):
+class ClusterProblem(msgspec.Struct, frozen=True):
     """Something that needs an operator. Its code and subject identify it over time."""
 
     code: str
@@ -45,7 +45,7 @@ class Problem(msgspec.Struct, frozen=True):
 class ProblemList(msgspec.Struct, frozen=True):
     """The problems of the whole cluster."""
 
-    problems: tuple[Problem, ...]
+    problems: tuple[ClusterProblem, ...]
     """Critical problems come first."""
     not_checked: tuple[ProblemMember, ...]
     """The members whose version is too old to report their problems."""

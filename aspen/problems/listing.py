@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from aspen.operations.problems import Problem, ProblemList, ProblemMember, ProblemSubject
+from aspen.operations.problems import ClusterProblem, ProblemList, ProblemMember, ProblemSubject
 from aspen.problems.codes import CODES
 from aspen.problems.merge import Merged, member_labels
 from aspen.problems.report import Observation
@@ -37,7 +37,7 @@ class Survey(NamedTuple):
 
     def list_for(self, access_to: Callable[[Observation], Access], *, reads_cluster: bool) -> ProblemList:
         """Problems whose subjects are hidden share one entry for each code, which hides their number."""
-        listed: dict[tuple[str, ProblemSubject], Problem] = {}
+        listed: dict[tuple[str, ProblemSubject], ClusterProblem] = {}
         for observation, node_ids in sorted(self.problems, key=lambda each: each.observation.since_ms):
             if access := access_to(observation):
                 problem = self._describe(observation, node_ids if reads_cluster else (), access)
@@ -51,14 +51,14 @@ class Survey(NamedTuple):
     def _members(self, node_ids: Sequence[int]) -> tuple[ProblemMember, ...]:
         return tuple(ProblemMember(node_id, self.names[node_id]) for node_id in node_ids)
 
-    def _describe(self, observation: Observation, node_ids: Sequence[int], access: Access) -> Problem:
+    def _describe(self, observation: Observation, node_ids: Sequence[int], access: Access) -> ClusterProblem:
         code = observation.code
         subject = ProblemSubject(code.subject_kind, observation.name if access >= Access.NAME else "")
         summary = code.headline.replace("{members}", self._name_members(node_ids))
         summary = summary.replace("{subject}", _name_subject(subject))
         if access is Access.DETAILS and observation.details:
             summary += f": {observation.details.removesuffix('.')}"
-        return Problem(
+        return ClusterProblem(
             code=code.name,
             severity=code.severity,
             subject=subject,
@@ -83,6 +83,6 @@ def _name_subject(subject: ProblemSubject) -> str:
     return subject.name if subject.kind == "member" else f"The {noun} {subject.name}"
 
 
-def _rank(problem: Problem) -> tuple[bool, int, str]:
+def _rank(problem: ClusterProblem) -> tuple[bool, int, str]:
     """Sort by severity, and then as in the table of codes, which puts causes before their effects."""
     return (problem.severity != "critical", _POSITIONS.get(problem.code, len(CODES)), problem.subject.name)

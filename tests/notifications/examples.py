@@ -2,7 +2,7 @@
 
 import msgspec
 
-from aspen.operations.problems import Problem
+from aspen.operations.problems import ClusterProblem
 
 
 def problem(name, severity="warning", node_ids=(1,)):
@@ -15,4 +15,4 @@ def problem(name, severity="warning", node_ids=(1,)):
         "summary": f"The disk of {name} is full.",
         "remedy": "Free some space.",
     }
-    return msgspec.convert(fields, Problem)
+    return msgspec.convert(fields, ClusterProblem)

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from aspen.client import NodeClient, responses
     from aspen.config import ClusterBootstrapConfig
     from aspen.config.sources import LoadedConfig
-    from aspen.operations.problems import Problem
+    from aspen.operations.problems import ClusterProblem
 
 _IDENTIFYING_SETTINGS: Final = frozenset({"data_dir", "node_id"})
 """If one of these is set, the configuration describes a specific node."""
@@ -267,7 +267,7 @@ async def _check_cluster(
         return [skipped(topic, f"cannot list its problems: {error}")]
     own_codes = {code for check in health.get("checks", ()) for code in check.get("codes", ())}
 
-    def repeats_a_check(each: Problem) -> bool:
+    def repeats_a_check(each: ClusterProblem) -> bool:
         is_only_here = all(member.node_id == node_id for member in each.members)
         return each.code in own_codes and each.subject.kind in ("cluster", "member") and is_only_here
 
@@ -275,7 +275,7 @@ async def _check_cluster(
         warning(topic, each.summary, each.remedy) for each in listed.problems if not repeats_a_check(each)
     ]
     if not listed.problems:
-        findings.append(ok(topic, "no member reports a problem"))
+        findings.append(ok(topic, "no member reports anything wrong"))
     return findings + [skipped(topic, f"not checked: {omission}") for omission in omissions(listed)]
 
 

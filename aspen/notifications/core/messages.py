@@ -16,7 +16,7 @@ import msgspec
 from aspen import limits
 from aspen.base.text import printable
 from aspen.notifications.core.policy import Update, is_critical
-from aspen.operations.problems import Problem
+from aspen.operations.problems import ClusterProblem
 
 Kind = Literal["failure", "warning", "success", "info"]
 
@@ -66,7 +66,7 @@ def _paragraphs(update: Update) -> Iterator[str]:
         yield f"Resolved: {_count(omitted, 'other problem')}."
 
 
-def _describe(problem: Problem) -> str:
+def _describe(problem: ClusterProblem) -> str:
     since = datetime.fromtimestamp(problem.since_ms / 1_000, UTC)
     members = ", ".join(member.name or f"node {member.node_id}" for member in problem.members)
     lines = (

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 import msgspec
 
 from aspen import limits
-from aspen.operations.problems import Problem
+from aspen.operations.problems import ClusterProblem
 
 
 class Announced(msgspec.Struct, frozen=True, array_like=True):
@@ -41,7 +41,7 @@ class Record(msgspec.Struct, frozen=True):
 class Update:
     """The content of one message."""
 
-    began: list[Problem]
+    began: list[ClusterProblem]
     ended: list[Announced]
     record: Record
     """The destination's record once the message has been delivered."""
@@ -58,7 +58,7 @@ class Schedule:
         self._retry_ms: int = limits.NOTIFICATION_RETRY_MS
 
     def observe(
-        self, record: Record, problems: Iterable[Problem], silent: Collection[int], now_ms: int
+        self, record: Record, problems: Iterable[ClusterProblem], silent: Collection[int], now_ms: int
     ) -> Update | None:
         """Take the current problems, worst first, and return the message to send now, if any.
 
@@ -97,17 +97,17 @@ class Schedule:
         self._retry_ms = min(2 * self._retry_ms, limits.NOTIFICATION_RETRY_MAX_MS)
 
 
-def is_critical(problem: Problem) -> bool:
+def is_critical(problem: ClusterProblem) -> bool:
     return problem.severity == "critical"
 
 
-def _key(problem: Problem) -> bytes:
+def _key(problem: ClusterProblem) -> bytes:
     """Identify a problem over time. This is a replicated format."""
     identity = f"{problem.code} {problem.subject.kind} {problem.subject.name}"
     return hashlib.blake2b(identity.encode(), digest_size=8).digest()
 
 
-def _unannounced(record: Record, present: dict[bytes, Problem]) -> list[bytes]:
+def _unannounced(record: Record, present: dict[bytes, ClusterProblem]) -> list[bytes]:
     """Return the problems that have become critical, and the new ones for which the record has room."""
     known = record.announced
     worse = [
@@ -121,7 +121,7 @@ def _is_unknown(announced: Announced, silent: Collection[int]) -> bool:
     return bool(announced.node_ids) and all(node_id in silent for node_id in announced.node_ids)
 
 
-def _update(record: Record, began: list[Problem], ended_keys: list[bytes]) -> Update:
+def _update(record: Record, began: list[ClusterProblem], ended_keys: list[bytes]) -> Update:
     announced = dict(record.announced)
     ended = [announced.pop(key) for key in ended_keys]
     room = limits.NOTIFICATION_REMEMBERED_SUMMARIES - sum(bool(each.summary) for each in announced.values())
