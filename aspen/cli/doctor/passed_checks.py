@@ -8,6 +8,7 @@ PASSED_CHECKS: Final = {
     "writer": "the thread that writes to disk is responsive",
     "front_end": "no front-end worker has failed recently",
     "workers": "no UDP worker is unresponsive or has restarted recently",
+    "listeners": "the machine has the addresses that this node listens on",
     "membership": "this node is a member of a cluster",
     "leader": "this node is not waiting for an election",
     "members": "all members are reachable and current",
