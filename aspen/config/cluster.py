@@ -708,7 +708,13 @@ def _warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
 
 def _discovery_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
     iroh = config.iroh
-    advertises_ipv6 = any(":" in host for host, _port in config.advertised_addresses(DEFAULT_QUIC_PORT))
+    advertised = [host for host, _port in config.advertised_addresses(DEFAULT_QUIC_PORT)]
+    if advertised and not any(map(is_address, advertised)):
+        yield (
+            "advertise_addr has no IP address, so discovery records and ns1.<origin> omit this node: "
+            "add one if you use them"
+        )
+    advertises_ipv6 = any(":" in host for host in advertised)
     if advertises_ipv6 and is_address(config.quic_host) and ":" not in config.quic_host:
         yield 'advertise_addr has an IPv6 address: set quic_host = "::" to always listen on IPv6'
     if iroh.dns_discovery_url is not None and not iroh.enable_dns_discovery:

@@ -123,3 +123,9 @@ def test_public_http_warns_if_dns_is_left_on_loopback(load, text, warns):
     config = load(f'dns_server.http_addr = "0.0.0.0:8080"\n{text}')
     assert config.dns_hosts == ("127.0.0.1",)
     assert any("DNS listens only on 127.0.0.1: set host" in warning for warning in config.validate()) is warns
+
+
+@pytest.mark.parametrize(("advertised", "warns"), [("ns1.example", True), ("ns1.example,192.0.2.1", False)])
+def test_advertising_only_a_name_warns_of_missing_records(load, advertised, warns):
+    warnings = load(advertise_addr=advertised).validate()
+    assert any("advertise_addr has no IP address" in warning for warning in warnings) is warns
