@@ -233,13 +233,19 @@ class BootstrapHosts:
             async with self._probe_slots:
                 endpoint_id = await self._endpoint.probe_key(target)
             if endpoint_id is None:
-                silent[udp.host_and_port(target)] = Outcome.NO_ANSWER
+                if not self._is_own_loopback(target):
+                    silent[udp.host_and_port(target)] = Outcome.NO_ANSWER
                 return False
             return self._add_address(endpoint_id, udp.host_and_port(target), source)
 
         are_new = await asyncio.gather(*map(probe, targets[: limits.LOOKUP_NODES]))
         record(silent)
         return any(are_new)
+
+    def _is_own_loopback(self, target: udp.SocketAddress) -> bool:
+        """Debian resolves a machine's own name to 127.0.1.1, where a node with `host` doesn't listen."""
+        bound = self._endpoint.bound_address
+        return udp.is_loopback(target) and not udp.is_loopback(bound) and target[1] == bound[1]
 
 
 @dataclass(eq=False)

@@ -22,6 +22,7 @@ from aspen.nat_relay.client import RelayPool
 from aspen.nat_relay.core import MAC_CONTEXT, RelayUrl, parse_relay_url
 from aspen.net.address_book import AddressBook, Failure
 from aspen.net.endpoint import Endpoint
+from aspen.net.local_addresses import usable_addresses
 from aspen.node.peer_addresses import listen_host, offered_addresses
 
 PROTOCOL_VERSION: Final = 1
@@ -92,7 +93,7 @@ class Peering:
 
     def without_own(self, addresses: Sequence[Address]) -> list[Address]:
         """Omit a peer's addresses that would lead back to this node, such as that of Docker's bridge."""
-        own = self.offered_addresses() if addresses else ()
+        own = usable_addresses(self.endpoint.bound_address) if addresses else ()
         return [address for address in addresses if address not in own]
 
     def failures(self) -> list[Failure]:

@@ -247,3 +247,30 @@ def test_membership_follows_advertise_addr(lab):
         wait_until(lambda host=host: record.exists() and host in record.read_text(), f"{host} is recorded")
         assert listed_addresses(node) == [[f"{host}:7300"]]
         node.stop()
+
+
+@pytest.mark.nightly
+def test_advertising_node_does_not_dial_itself_at_a_shared_bridge_address(lab):
+    first, second = site = lan(lab)
+    for node in site:
+        node.on.route("10.9.0.254")
+        node.on.plug(lab.network(f"docker{node.node_id}"), "172.17.0.1/16")
+    second.settings["ASPEN_ADVERTISE_ADDR"] = site[second]
+    ticket(site)
+    assert_connected(site)
+    known = second.known_peers()[first.identity.z32]["addresses"]
+    assert [each["address"] for each in known] == [site[first]]
+
+
+@pytest.mark.nightly
+def test_own_name_on_loopback_is_not_a_failing_bootstrap_host(lab):
+    node, _ = service_address(lab)
+    node.on.set_hosts({"ns1.example": "127.0.1.1", "ns2.example": "10.9.0.52"})
+    node.settings["ASPEN_IROH_BOOTSTRAP_NODES"] = "ns1.example,ns2.example"
+    start_alone(node)
+
+    def failures() -> str:
+        return node.on.aspen("peers", "--addr", node.addr).stderr
+
+    wait_until(lambda: "10.9.0.52:7300 (bootstrap): no answer" in failures(), "the other host is reported")
+    assert "127.0.1.1" not in failures()
