@@ -93,7 +93,7 @@ ADDRESS_BOOK_HOSTS: Final = 256
 # Such a failure is forgotten unless the next poll repeats it.
 ADDRESS_FAILURE_LIFE_MS: Final = LOOKUP_REFRESH_MS + LOOKUP_MS
 # A failing address is logged if two checks at this interval both find it failing.
-ADDRESS_FAILURE_CHECK_MS: Final = 1_000
+ADDRESS_FAILURE_CHECK_MS: Final = 500
 # One error message lists at most this many failing addresses.
 ADDRESS_FAILURES_SHOWN: Final = 16
 # The configuration may list at most this many bootstrap nodes and DNS discovery origins.

@@ -327,6 +327,8 @@ class Endpoint(Driver[NodeConnection]):
         outcome = Outcome.NO_ANSWER
         if connection.refusal is not None:
             code, _reason = connection.refusal
+            if code == "probing":
+                return  # The dial is about to be repeated.
             outcome = _REFUSAL_OUTCOMES.get(code, Outcome.REFUSED)
         self.address_book.record(peer_id, address, outcome)
 
