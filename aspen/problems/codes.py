@@ -434,3 +434,19 @@ NOTIFIER_MISSING: Final = _define(
     "{subject} can't send notifications",
     "Install Aspen with the extra `notifications` on this member.",
 )
+
+EARLIER_STAGES: Final = {
+    NO_QUORUM.name: NO_LEADER.name,
+    MEMBER_UNREACHABLE.name: MEMBER_LINK_DOWN.name,
+    DISK_FULL.name: DISK_FILLING.name,
+    STORE_FULL.name: STORE_FILLING.name,
+    FILES_EXHAUSTED.name: FILES_LOW.name,
+    DNS_WORKERS_DOWN.name: DNS_WORKER_FAILING.name,
+    CERTIFICATE_EXPIRED.name: CERTIFICATE_EXPIRING.name,
+    RESOLVERS_DOWN.name: RESOLVER_FAILING.name,
+    FORWARD_RULE_DOWN.name: FORWARD_RULE_FAILING.name,
+    ZONE_EXPIRED.name: ZONE_REFRESH_FAILING.name,
+    DNSSEC_EXPIRED.name: DNSSEC_EXPIRING.name,
+    SERVICE_DOWN.name: SERVICE_DEGRADED.name,
+}
+"""The code that each of these replaces when a fault gets worse."""

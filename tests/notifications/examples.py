@@ -5,9 +5,9 @@ import msgspec
 from aspen.operations.problems import ClusterProblem
 
 
-def problem(name, severity="warning", node_ids=(1,)):
+def problem(name, severity="warning", node_ids=(1,), code="disk_full"):
     fields = {
-        "code": "disk_full",
+        "code": code,
         "severity": severity,
         "subject": {"kind": "member", "name": name},
         "members": [{"node_id": node_id, "name": f"ns{node_id}"} for node_id in node_ids],

@@ -73,12 +73,21 @@ def test_problem_of_a_silent_member_is_not_resolved():
     assert leader.sees(100, silent=[2]) == {660: RESOLVED}
 
 
-def test_problem_is_announced_again_only_if_it_gets_worse():
+def test_problem_that_gets_worse_is_not_resolved():
     leader = Leader()
-    leader.sees(100, A)
+    leader.sees(100, problem("a", code="disk_filling"))
     assert leader.sees(100, problem("a", "critical")) == {160: NEW}
     assert leader.message.kind == "failure"
-    assert leader.sees(100, A) == {}
+    assert leader.sees(100) == {260: RESOLVED}
+    assert leader.record == Record()
+
+
+def test_both_stages_stay_open_if_different_members_have_them():
+    failing = problem("", code="resolver_failing")
+    down = problem("", "critical", node_ids=[2], code="resolvers_down")
+    leader = Leader()
+    leader.sees(100, failing)
+    assert leader.sees(500, down, failing) == {160: f"{NEW}, 1 still open"}
 
 
 def test_retries_back_off_until_the_destination_works():
@@ -102,7 +111,7 @@ def test_flood_fits_into_a_message_and_a_setting():
 def test_record_keeps_its_replicated_format():
     leader = Leader()
     leader.sees(100, A)
-    announced = {bytes.fromhex("fde15f290636b5bd"): [False, [1], A.summary]}
+    announced = {bytes.fromhex("fde15f290636b5bd"): [[1], A.summary]}
     assert msgspec.msgpack.encode(leader.record) == msgspec.msgpack.encode(
         {"announced": announced, "failure": None}
     )

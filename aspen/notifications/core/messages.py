@@ -15,7 +15,7 @@ import msgspec
 
 from aspen import limits
 from aspen.base.text import printable
-from aspen.notifications.core.policy import Update, is_critical
+from aspen.notifications.core.policy import Update
 from aspen.operations.problems import ClusterProblem
 
 Kind = Literal["failure", "warning", "success", "info"]
@@ -38,7 +38,7 @@ def compose(update: Update, sender: str) -> Message:
     kind: Kind = "success"
     counts = []
     if update.began:
-        kind = "failure" if any(map(is_critical, update.began)) else "warning"
+        kind = "failure" if any(each.severity == "critical" for each in update.began) else "warning"
         counts.append(_count(len(update.began), "new problem"))
     if update.ended:
         counts.append(f"{_count(len(update.ended), 'problem')} resolved")

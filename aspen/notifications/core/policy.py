@@ -6,6 +6,8 @@ A retry is therefore never out of date, and a new leader that has the record rep
 
 A change counts once the observer itself has seen it last for a minute. That also applies to the end of a
 problem, because a member that has just restarted or become the leader needs time to find its problems again.
+
+A fault that gets worse changes its code. The new problem then replaces the old one, which isn't resolved.
 """
 
 from __future__ import annotations
@@ -17,13 +19,13 @@ from dataclasses import dataclass
 import msgspec
 
 from aspen import limits
-from aspen.operations.problems import ClusterProblem
+from aspen.operations.problems import ClusterProblem, ProblemSubject
+from aspen.problems.codes import EARLIER_STAGES
 
 
 class Announced(msgspec.Struct, frozen=True, array_like=True):
     """A problem that a destination has been told about. This is a replicated format."""
 
-    is_critical: bool
     node_ids: tuple[int, ...]
     summary: str
     """Empty if the record had no room for it."""
@@ -64,12 +66,13 @@ class Schedule:
 
         `silent` has the members that didn't report. Their problems are unknown, rather than over.
         """
-        present = {_key(problem): problem for problem in problems}
+        present = {_key(problem.code, problem.subject): problem for problem in problems}
+        worsened = _earlier_stages(present.values())
         changes = [(key, True) for key in _unannounced(record, present)]
         changes += [
             (key, False)
             for key, announced in record.announced.items()
-            if key not in present and not _is_unknown(announced, silent)
+            if key not in present and key not in worsened and not _is_unknown(announced, silent)
         ]
         lasted_at_ms = now_ms + limits.NOTIFICATION_LASTING_MS
         self._due_ms = {change: self._due_ms.get(change, lasted_at_ms) for change in changes}
@@ -77,7 +80,8 @@ class Schedule:
             return None
         due = [key for (key, _), due_ms in self._due_ms.items() if due_ms <= now_ms]
         began = [present[key] for key in due if key in present]
-        return _update(record, began, [key for key in due if key not in present])
+        replaced = _earlier_stages(began) - present.keys()
+        return _update(record, began, [key for key in due if key not in present], replaced)
 
     def _is_time(self, record: Record, now_ms: int) -> bool:
         if now_ms < self._next_message_ms:
@@ -97,36 +101,34 @@ class Schedule:
         self._retry_ms = min(2 * self._retry_ms, limits.NOTIFICATION_RETRY_MAX_MS)
 
 
-def is_critical(problem: ClusterProblem) -> bool:
-    return problem.severity == "critical"
-
-
-def _key(problem: ClusterProblem) -> bytes:
+def _key(code: str, subject: ProblemSubject) -> bytes:
     """Identify a problem over time. This is a replicated format."""
-    identity = f"{problem.code} {problem.subject.kind} {problem.subject.name}"
+    identity = f"{code} {subject.kind} {subject.name}"
     return hashlib.blake2b(identity.encode(), digest_size=8).digest()
 
 
-def _unannounced(record: Record, present: dict[bytes, ClusterProblem]) -> list[bytes]:
-    """Return the problems that have become critical, and the new ones for which the record has room."""
-    known = record.announced
-    worse = [
-        key for key in known if key in present and is_critical(present[key]) and not known[key].is_critical
-    ]
-    new = [key for key in present if key not in known]
-    return worse + new[: max(0, limits.NOTIFICATION_REMEMBERED_PROBLEMS - len(known))]
+def _earlier_stages(problems: Iterable[ClusterProblem]) -> set[bytes]:
+    return {_key(EARLIER_STAGES[each.code], each.subject) for each in problems if each.code in EARLIER_STAGES}
+
+
+def _unannounced(record: Record, present: Iterable[bytes]) -> list[bytes]:
+    """Return the new problems for which the record has room."""
+    new = [key for key in present if key not in record.announced]
+    return new[: max(0, limits.NOTIFICATION_REMEMBERED_PROBLEMS - len(record.announced))]
 
 
 def _is_unknown(announced: Announced, silent: Collection[int]) -> bool:
     return bool(announced.node_ids) and all(node_id in silent for node_id in announced.node_ids)
 
 
-def _update(record: Record, began: list[ClusterProblem], ended_keys: list[bytes]) -> Update:
-    announced = dict(record.announced)
+def _update(
+    record: Record, began: list[ClusterProblem], ended_keys: list[bytes], replaced: set[bytes]
+) -> Update:
+    announced = {key: each for key, each in record.announced.items() if key not in replaced}
     ended = [announced.pop(key) for key in ended_keys]
     room = limits.NOTIFICATION_REMEMBERED_SUMMARIES - sum(bool(each.summary) for each in announced.values())
     for position, problem in enumerate(began):
         summary = problem.summary[: limits.NOTIFICATION_SENTENCE_CHARS] if position < room else ""
         node_ids = tuple(member.node_id for member in problem.members)
-        announced[_key(problem)] = Announced(is_critical(problem), node_ids, summary)
+        announced[_key(problem.code, problem.subject)] = Announced(node_ids, summary)
     return Update(began, ended, Record(announced))
