@@ -34,7 +34,7 @@ NO_QUORUM: Final = _define(
     "critical",
     "cluster",
     "The cluster has lost its quorum and can't accept changes",
-    "Start or repair those members. If they are running, check the network between them and this node.",
+    "Start or repair the failed members. If they are running, check the network between them and this node.",
 )
 NO_LEADER: Final = _define(
     "no_leader",

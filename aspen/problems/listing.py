@@ -72,7 +72,7 @@ class Survey(NamedTuple):
         if not node_ids:
             return "a member"
         labels = member_labels(self.names)
-        *others, last = (labels[node_id] for node_id in node_ids)
+        *others, last = sorted(labels[node_id] for node_id in node_ids)
         return f"{', '.join(others)} and {last}" if others else last
 
 
