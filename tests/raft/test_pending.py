@@ -270,6 +270,15 @@ async def test_overdue_round_is_retried_while_reads_wait(reads):
     assert reads.next_round(2 * retry_s) is None
 
 
+async def test_slow_round_counts_with_a_long_election_timeout():
+    reads = Reads(INCARNATION, election_ms=6_000)
+    future = reads.ask()
+    context = reads.next_round(0)
+    reads.expire(1.5)
+    reads.confirmed(context, index=1, applied_index=1)
+    assert future.result() is None
+
+
 async def test_finished_read_is_released(reads):
     first = reads.ask()
     second = reads.ask()

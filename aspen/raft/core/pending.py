@@ -28,6 +28,9 @@ from aspen.telemetry.tracing import RequestClient, Trace, WriteTimestamps
 
 _COUNTER_BYTES: Final = 8
 
+_ROUNDS_IN_EXTRA_WAIT: Final = 4
+"""A long election timeout implies a slow network, so each ReadIndex round gets a share of the extra time."""
+
 Batch = Sequence[tuple[bytes, bytes]]
 """The (request ID, command) of each proposal."""
 
@@ -339,12 +342,14 @@ class PendingReads:
 
     def expire(self, now_s: float, reason: str | None = None) -> None:
         """Fail the reads that have timed out, and retry a round whose messages were probably lost."""
-        cutoff_s = now_s - (limits.RAFT_READ_MS + _extra_wait_ms(self._election_ms)) / 1000
+        limit_ms = limits.RAFT_READ_MS + _extra_wait_ms(self._election_ms)
+        retry_ms = limits.RAFT_READ_RETRY_MS + _extra_wait_ms(self._election_ms) // _ROUNDS_IN_EXTRA_WAIT
+        cutoff_s = now_s - limit_ms / 1000
         while self._open and (self._open[0][0] <= cutoff_s or self._open[0][1].done()):
             _give_up(self._open.popleft()[1], reason)
         if self.waiting and self.waiting[0].done():
             self.waiting = [waiter for waiter in self.waiting if not waiter.done()]
-        if any(now_s - since_s > limits.RAFT_READ_RETRY_MS / 1000 for since_s, _ in self._rounds.values()):
+        if any(now_s - since_s > retry_ms / 1000 for since_s, _ in self._rounds.values()):
             self.retry()
 
     def retry(self) -> None:
