@@ -307,15 +307,21 @@ class WritingNodes(FailoverNodes):
         self.idempotency_key = idempotency_key
 
 
-def _responds(addr: str) -> bool:
-    """Return True if a server answers promptly, with any status."""
-    from aspen.client.plain import BlockingNodeClient, finish
+async def probe(client: NodeCalls) -> None:
+    """Raise `ClientUnavailable` unless the server answers promptly, with any status."""
+    from aspen.client.calls import parse_url
     from aspen.limits import CLIENT_PROBE_MS
     from aspen.operations.admin import HEALTHZ
 
-    client = BlockingNodeClient(addr, timeout_ms=CLIENT_PROBE_MS)
+    path = parse_url(str(client.base)).path + HEALTHZ.path
+    await client.exchange("GET", path, query=None, body=None, headers=None, timeout_ms=CLIENT_PROBE_MS)
+
+
+def _responds(addr: str) -> bool:
+    from aspen.client.plain import BlockingNodeClient, finish
+
     try:
-        finish(client.exchange("GET", client.base.path + HEALTHZ.path, None, None, None, None))
+        finish(probe(BlockingNodeClient(addr)))
     except ClientUnavailable:
         return False
     return True

@@ -92,7 +92,8 @@ class JoiningHttp:
             if not failures:
                 raise self._not_ready()
             if serves_admins and self._guard.identify(call.request, PEERS) is not None:
-                raise self._not_ready(describe_failures(failures))
+                outcomes = sorted({failure.outcome.code for failure in failures})
+                raise self._not_ready(describe_failures(failures), outcomes=outcomes)
             raise self._not_ready(
                 "its log lists the addresses that fail, which only its administrator may see"
             )
@@ -103,8 +104,9 @@ class JoiningHttp:
         router.no_route_error = self._not_ready
         return router
 
-    def _not_ready(self, *details: str) -> HttpError:
-        return HttpError(503, NotReady.code, "; ".join((self._reason(), *details)), close=True)
+    def _not_ready(self, *clauses: str, **details: object) -> HttpError:
+        reason = "; ".join((self._reason(), *clauses))
+        return HttpError(503, NotReady.code, reason, details=details, close=True)
 
     def _reason(self) -> str:
         return f"this node is waiting to join a cluster: {self._progress}"

@@ -244,9 +244,11 @@ def _member_problems(reachability: Reachability) -> Iterator[Observation]:
     for node_id, fault in reachability.disk_faults.items():
         code = codes.DISK_FULL if fault == DiskFault.FULL else codes.DISK_FAILING
         yield Observation(code, f"it reports a {fault} disk", node_id=node_id)
+    are_all_learners = reachability.voters_reachable == reachability.voters
+    consequence = "" if are_all_learners else reachability.quorum_summary
     for node_id in reachability.unreachable:
         code = codes.MEMBER_LINK_DOWN if node_id in reachability.without_path else codes.MEMBER_UNREACHABLE
-        yield Observation(code, reachability.quorum_summary, node_id=node_id)
+        yield Observation(code, consequence, node_id=node_id)
 
 
 def dashboard_url(scheme: str, listener: str, hosts: Sequence[str]) -> str:

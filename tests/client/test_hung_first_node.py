@@ -147,10 +147,8 @@ def test_every_command_moves_on_after_one_probe(hung, refusing):
         refusing.paths = set()
         result = aspen("--addr", addrs, *shlex.split(line), code=None)
         requests = hung.take_requests()
-        # The doctor examines the hung node instead of skipping it, and reports it.
-        expected = "GET /health HTTP/1.1" if line == "doctor" else PROBE
         # A connection is empty if the shortened probe ran out of time before it was sent.
-        if requests not in ([expected], [""]) or refusing.paths <= {"/healthz"}:
+        if requests not in ([PROBE], [""]) or refusing.paths <= {"/healthz"}:
             failures[line] = (requests, result.stderr)
     assert not failures, "\n".join(map(str, failures.items()))
 

@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from aspen.cli.common import DEFAULT_ADDR, Nodes, print_table
+from aspen.cli.common import DEFAULT_ADDR, Nodes, print_table, probe
 from aspen.cli.config import ConfigFile, load_node_config, validate_config
 from aspen.cli.doctor.passed_checks import PASSED_CHECKS
 from aspen.cli.doctor.peers import connection_findings, joining_findings
@@ -214,6 +214,8 @@ async def _check_node(
     for addr in addrs:
         async with NodeClient(addr, token=token) as client:
             try:
+                if addr != addrs[-1]:
+                    await probe(client)
                 health = await client.health()
             except ClientUnavailable as error:
                 if is_explicit:
@@ -260,6 +262,8 @@ async def _check_cluster(
     client: NodeClient, node_id: int, health: responses.HealthResponse
 ) -> list[DoctorFinding]:
     """Return the cluster's problems. They are warnings, because the exit code is only about this node."""
+    from aspen.problems.codes import MEMBER_UNREACHABLE
+
     topic = "cluster"
     try:
         listed = await client.problems()
@@ -268,6 +272,8 @@ async def _check_cluster(
     own_codes = {code for check in health.get("checks", ()) for code in check.get("codes", ())}
 
     def repeats_a_check(each: ClusterProblem) -> bool:
+        if each.code in own_codes and each.code == MEMBER_UNREACHABLE.name:
+            return True
         is_only_here = all(member.node_id == node_id for member in each.members)
         return each.code in own_codes and each.subject.kind in ("cluster", "member") and is_only_here
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from aspen.base.dial_outcomes import Outcome
 from aspen.cli.cluster.health import describe_failure, failing_addresses, joining_reason, peer_transport
 from aspen.cli.findings import DoctorFinding, ok, problem, warning
-from aspen.errors import ClientError, NotReady
+from aspen.errors import ClientError
 
 if TYPE_CHECKING:
     from aspen.client import NodeClient, responses
@@ -96,17 +97,23 @@ async def joining_findings(
     reason = joining_reason(health)
     if not reason:
         return []
-    try:
-        await client.peers()
-    except ClientError as error:
-        if error.code == NotReady.code:  # Unlike the public health report, this lists the failing addresses.
-            reason = str(error)
-    return [problem("joining", f"{addr}: {reason}", _advise(reason, _JOINING_HINT))]
+    import msgspec
+
+    from aspen.operations.admin import PEERS
+
+    class NotReadyBody(msgspec.Struct):
+        reason: str
+        outcomes: tuple[str, ...] = ()
+
+    body = NotReadyBody(reason)
+    with suppress(ClientError):  # Unlike the public health report, this response lists the failing addresses.
+        body = (await client.request("GET", PEERS.path, accept=[503])).read(NotReadyBody)
+    return [problem("joining", f"{addr}: {body.reason}", _advise(body.outcomes, _JOINING_HINT))]
 
 
-def _advise(message: str, general_hint: str) -> str:
-    """Return the advice for each outcome that a message names, or else the general hint."""
-    hints = dict.fromkeys(hint for outcome, hint in _OUTCOME_HINTS.items() if outcome.value in message)
+def _advise(outcome_codes: Collection[str], general_hint: str) -> str:
+    """Return the advice for each of the outcomes, or else the general hint."""
+    hints = dict.fromkeys(hint for outcome, hint in _OUTCOME_HINTS.items() if outcome.code in outcome_codes)
     return "; ".join(hints) or general_hint
 
 
@@ -122,7 +129,7 @@ def _discovery_findings(peers: responses.PeersStatus) -> Iterator[DoctorFinding]
         if entry["address"] not in of_members and _CONFIGURED_SOURCES.intersection(entry["sources"])
     ]
     for entry in (*of_others, *peers.get("failed_hosts", ())):
-        yield warning("discovery", describe_failure(entry), _advise(entry["reason"], _UNREACHABLE_HINT))
+        yield warning("discovery", describe_failure(entry), _advise([entry["outcome"]], _UNREACHABLE_HINT))
 
 
 def connection_findings(
@@ -160,7 +167,8 @@ def peer_findings(status: responses.ClusterStatus, peers: responses.PeersStatus)
         addresses = [*map(_with_outcome, peer["addresses"])] if peer else member["addresses"]
         if addresses:
             message = f"{name} is unreachable at {'; '.join(addresses)}"
-            yield problem("peers", message, _advise(message, _UNREACHABLE_HINT))
+            outcomes = [entry.get("outcome", "") for entry in peer["addresses"]] if peer else []
+            yield problem("peers", message, _advise(outcomes, _UNREACHABLE_HINT))
         else:
             yield problem("peers", f"{name}: no address is known", "add one to `peers`, or use a ticket")
     if other_members and not peers.get("neighbours"):
