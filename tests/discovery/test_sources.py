@@ -53,6 +53,7 @@ async def test_other_interfaces_are_offered_but_not_published(nodes, nowhere, mo
         return bound, ("127.0.0.9", bound[1]), nowhere  # All nodes share the last, like Docker's bridge.
 
     monkeypatch.setattr("aspen.node.peer_addresses.usable_addresses", interfaces)
+    monkeypatch.setattr("aspen.node.peering.usable_addresses", interfaces)
     member = await nodes.bootstrap("member")
     ticket = member.discovery.ticket()
     assert parse_ticket(ticket).nodes[0].addresses == interfaces(member.quic_address)

@@ -74,6 +74,8 @@ class FakeNode:
 
     @web.middleware
     async def _common(self, request: web.Request, handler: Any) -> web.StreamResponse:
+        if request.path == "/healthz":  # A command probes it first, and must then meet the injected failure.
+            return web.Response()
         self.requests.append(request)
         if self.token is not None and request.headers.get("Authorization") != f"Bearer {self.token}":
             return _problem(401, "unauthorized", "a bearer token is required")
