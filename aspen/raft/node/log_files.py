@@ -360,7 +360,7 @@ class LogFiles:
                     self._segments.clear()  # Segments before a gap are leftovers of a compaction.
                 self._segments.append(segment)
         if self._segments:
-            log_end = self._segments[-1].scan()
+            log_end = self._find_end()
             self.hard_state, last_index, self._next_record_number, self._is_torn = log_end
             # Each older segment ends where its successor starts.
             for segment in reversed(self._segments):
@@ -369,6 +369,24 @@ class LogFiles:
         stored_commit = _read_commit_file(folder / COMMIT_FILE)
         if self.hard_state.commit < stored_commit <= self.last_index:
             self.hard_state = msgspec.structs.replace(self.hard_state, commit=stored_commit)
+
+    def _find_end(self) -> _LogEnd:
+        """Scan the segment that was written last, and drop an abandoned one after it.
+
+        If the disk fills up while a segment is being created, its header may remain, and the log continues
+        in the previous segment. That header is then out of date, and must not cut off the later records.
+        """
+        newest = self._segments[-1]
+        log_end = newest.scan()
+        if log_end.next_record_number == newest.first_record_number and len(self._segments) > 1:
+            previous = self._segments[-2]
+            previous_end = previous.scan()
+            if previous_end.next_record_number > newest.first_record_number:
+                self._segments.pop()
+                return previous_end
+            if previous_end.next_record_number < newest.first_record_number:
+                previous.raise_damaged(previous.end_offset)
+        return log_end
 
     @property
     def start(self) -> tuple[int, int]:

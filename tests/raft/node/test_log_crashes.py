@@ -172,6 +172,32 @@ def test_power_cuts_at_every_write(seed, tmp_path, monkeypatch):
         assert holds(again, Log(HardState(99, 1, last), (*possible[0].entries, Entry(99, last + 1))))
 
 
+@pytest.mark.parametrize("later", [(Entry(2, 2),), ()], ids=["entry", "vote"])
+def test_segment_that_a_full_disk_cut_short_hides_no_later_write(tmp_path, monkeypatch, later):
+    pwrite = os.pwrite
+
+    def with_room_for_one_page(descriptor, data, at):
+        if at:
+            raise OSError(errno.ENOSPC, "no space")
+        return pwrite(descriptor, data[:4_096], at)
+
+    log = LogFiles(tmp_path)
+    log.write(HardState(1, 1, 0), [Entry(1, 1)])
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "pwrite", with_room_for_one_page)
+        log.compact(applied=0, keep_entries=0, keep_bytes=SECTOR, before_removal=Mock())
+    assert len(list(tmp_path.glob("log-*"))) == 2
+    expected = Log(HardState(2, 3, 1), (Entry(1, 1), *later))
+    log.write(expected.hard_state, later)  # This fits into the preallocated space.
+    log.close()
+
+    log = LogFiles(tmp_path)
+    assert holds(log, expected)
+    log.compact(applied=0, keep_entries=0, keep_bytes=SECTOR, before_removal=Mock())
+    log.close()
+    assert holds(LogFiles(tmp_path), expected)
+
+
 def test_pages_dropped_by_a_failed_sync_are_rewritten(tmp_path, monkeypatch):
     log = LogFiles(tmp_path)
     sync = os.fdatasync
