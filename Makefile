@@ -230,12 +230,12 @@ NEEDED := pyproject.toml constraints.txt scripts/install-packages.sh
 
 $(VENV)/.installed: $(NEEDED) | $(VENV)/bin/pip
 	@echo "Installing the Python packages that Aspen needs; this can take a minute."
-	@$(INSTALL) --editable .
+	@$(INSTALL) --editable '.[notifications]'
 	@touch $@
 
 $(VENV)/.installed-docs: $(NEEDED) | $(VENV)/bin/pip
 	@echo "Installing the documentation tools."
-	@$(INSTALL) --editable '.[docs]'
+	@$(INSTALL) --editable '.[docs,notifications]'
 	@touch $@ $(VENV)/.installed
 
 $(VENV)/.installed-test: $(NEEDED) | $(VENV)/bin/pip

@@ -124,6 +124,13 @@ SERVICES = [
     Case("GET /v1/checks/$name", given=A_CHECK, values=False),
     Case("DELETE /v1/checks/$name", None, A_CHECK, ["GET /v1/checks/$name"], values=False),
 ]
+# Nothing listens at this address, and the response to the test says so.
+NOTIFICATIONS = [
+    Case("POST /v1/notifications", {"url": "json://127.0.0.1:9/", "name": "hook"}, varied=False),
+    Case("GET /v1/notifications"),
+    Case("POST /v1/notifications/hook/test", {}, varied=False),
+    Case("DELETE /v1/notifications/hook", then=["GET /v1/notifications"], varied=False),
+]
 ACCESS = [
     Case("PUT /v1/tokens/$name", {"read": ["keys:a"], "write": ["zone:$zone"]}, then=["GET /v1/tokens"]),
     Case("GET /v1/tokens/self", given=A_TOKEN, headers=WITH_TOKEN),
@@ -429,6 +436,7 @@ CASES = [
     *LISTS,
     *NODE,
     *SERVICES,
+    *NOTIFICATIONS,
     *ACCESS,
     *PKARR_AND_DOH,
     *DYNDNS,
