@@ -4,6 +4,7 @@ Each scenario returns the rule that was violated. Without the bug, no rule is vi
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -114,6 +115,8 @@ def a_slow_disk_confirms_what_was_overwritten() -> str:
     world.clients.write(0, 0, old)
     assert world.run_until(lambda: any(node.leads for node in others), 100 * TICK)
     new = next(node for node in others if node.leads)
+    # The first probe is lost, and the entry must arrive before the slow disk can answer an empty one.
+    new.raft.config = replace(new.raft.config, empty_repeated_probes=False)
     index = slow.raft.log.last_index
     assert slow.disk.last_index() < index
     world.network.heal()
