@@ -31,7 +31,7 @@ The aspen command runs nodes and manages them. aspen-node is the same as `aspen 
 
 ENVIRONMENT: Final = {
     "ASPEN_ADDR": "The HTTP address of the node to contact. Separate several addresses with commas.",
-    "ASPEN_ADMIN_TOKEN": "The bearer token for the admin routes.",
+    "ASPEN_TOKEN": "The bearer token for the admin routes.",
     "ASPEN_CLUSTER_SECRET": "The secret with which the nodes of a cluster authenticate each other.",
     TRACEBACK_VARIABLE: "If set, an unexpected error prints a traceback.",
 }

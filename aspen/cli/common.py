@@ -54,7 +54,12 @@ Addrs = Annotated[
 ]
 Token = Annotated[
     str | None,
-    option("--token", "Bearer token for the admin API.", envvar="ASPEN_ADMIN_TOKEN", show_envvar=True),
+    option(
+        "--token",
+        "Bearer token for the admin API.  [env var: ASPEN_TOKEN]",
+        envvar=["ASPEN_TOKEN", "ASPEN_ADMIN_TOKEN"],  # The first one that is set wins.
+        show_envvar=False,
+    ),
 ]
 IdempotencyKey = Annotated[
     str | None,
@@ -126,7 +131,7 @@ class Nodes(Output):
         super().__init__(as_json)
         logging.getLogger("aspen.client").disabled = as_json  # Its messages are notes for people.
         self.explicit_token = token
-        """The token from --token or ASPEN_ADMIN_TOKEN."""
+        """The token from --token or ASPEN_TOKEN."""
         entries = [entry.strip() for text in addr or () for entry in text.split(",")]
         self.explicit_addrs = [entry for entry in entries if entry]
         """The addresses from --addr or ASPEN_ADDR. Empty if the default is used."""

@@ -151,14 +151,14 @@ def _hint(error: AspenError) -> str:
         case ClientError(code="certificate"):
             return "Aspen trusts the system CAs and those in the file named by SSL_CERT_FILE."
         case ClientError(code="no_right"):  # The token lacks a permission.
-            return "Pass a token with this permission, or the admin token, in --token or ASPEN_ADMIN_TOKEN."
+            return "Pass a token with this permission, or the admin token, in --token or ASPEN_TOKEN."
         case ClientError(code="denied"):  # The message may be nothing but the operator's reason.
             return "The key can't publish until the relay's operator takes it off the deny list."
         case ClientError(code="not_allowed"):
             return "The relay's operator can add it with `aspen pkarr allow add KEY`."
         # For `reserved_key` and `no_operator`, the admin token would not help.
         case ClientError(status=401 | 403) if error.code not in ("reserved_key", "no_operator"):
-            return "Pass the node's admin token in --token or ASPEN_ADMIN_TOKEN."
+            return "Pass the node's admin token in --token or ASPEN_TOKEN."
         case ClientCompareFailed():
             return _describe_current(error.current)
         case ClientOutcomeUnknown(is_resumable=True):

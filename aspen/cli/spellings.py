@@ -38,7 +38,7 @@ _RELOAD: Final = (
 _LOGS: Final = "A node logs to standard error. Under systemd, use `journalctl -fu aspen`."
 _TOKENS: Final = (
     "Aspen has tokens instead of users, roles and policies: use `aspen token create`, `aspen token list` and "
-    "`aspen token revoke`. Pass a token in --token or ASPEN_ADMIN_TOKEN."
+    "`aspen token revoke`. Pass a token in --token or ASPEN_TOKEN."
 )
 _LIST_SERVICES: Final = "Use `aspen service list`, or `aspen service list NAME` for the instances of one."
 _DRAIN: Final = "Use `aspen service drain NAME ID`, and `aspen service undrain NAME ID` afterwards."
@@ -244,7 +244,7 @@ OPTION_HINTS: Final = {
     "": {
         "endpoints|endpoint|http-addr|server|host|url|address": "Use --addr URL, or set ASPEN_ADDR.",
         "w|write-out|format|o|output|pretty|detailed": "Use --json for output that programs can read.",
-        "user|password|token-file|api-key": "Use --token, or set ASPEN_ADMIN_TOKEN.",
+        "user|password|token-file|api-key": "Use --token, or set ASPEN_TOKEN.",
         "stale": "Use --consistency stale.",
         "consistent": "Use --consistency consistent, which is the default.",
         "cacert|ca-file|ca-path|insecure-skip-tls-verify": "To trust a CA, name its file in SSL_CERT_FILE.",

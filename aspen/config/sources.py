@@ -34,7 +34,7 @@ from aspen.limits import CONFIG_PROBLEMS_LISTED, CONFIG_SHOWN_CHARS, CONFIG_TEXT
 PREFIX: Final = "ASPEN_"
 CONFIG_VARIABLE: Final = "ASPEN_CONFIG"
 # Variables that share the prefix but belong to the command line, the build or the tests rather than a node.
-_OTHER_VARIABLES: Final = frozenset({"ASPEN_ADDR", "ASPEN_TRACEBACK", CONFIG_VARIABLE})
+_OTHER_VARIABLES: Final = frozenset({"ASPEN_ADDR", "ASPEN_TOKEN", "ASPEN_TRACEBACK", CONFIG_VARIABLE})
 _OTHER_PREFIXES: Final = (
     "ASPEN_BENCH_",
     "ASPEN_BUILD_",

@@ -206,6 +206,14 @@ def test_token_is_required_and_sent(fake_node, monkeypatch):
     assert fake_node.token not in run("cluster status --help")
 
 
+def test_client_token_variable_overrides_the_admin_token(fake_node, monkeypatch):
+    fake_node.token = "let-me-in-please"
+    monkeypatch.setenv("ASPEN_ADMIN_TOKEN", "for-another-cluster")
+    assert "ASPEN_TOKEN" in run("cluster status", 1)
+    monkeypatch.setenv("ASPEN_TOKEN", fake_node.token)
+    run("cluster status")
+
+
 # --- invalid input ------------------------------------------------------------------------------
 
 MISTYPED = {

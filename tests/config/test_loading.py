@@ -131,6 +131,7 @@ def test_environment_variables_of_every_type():
         "ASPEN_CONTROL_BACKEND": "RaftActor",
         "ASPEN_PEERS": "",
         "ASPEN_ADDR": "the client's, not ours",
+        "ASPEN_TOKEN": "also the client's",
         "HOME": "/root",
     }
     config = load("", environment).config

@@ -60,12 +60,12 @@ def test_keys_are_denied(request, site):
     key = "y" * 52
     deny, listing, allow = fill_placeholders(script, key=[key, key]).splitlines()
     token = site.create_token("moderator", "packets")
-    site.node.run(deny, ASPEN_ADMIN_TOKEN=token)
-    shown = site.node.run(listing, ASPEN_ADMIN_TOKEN=token)
+    site.node.run(deny, ASPEN_TOKEN=token)
+    shown = site.node.run(listing, ASPEN_TOKEN=token)
     assert key in shown
     assert "abuse" in shown
-    site.node.run(allow, ASPEN_ADMIN_TOKEN=token)
-    assert key not in site.node.run(listing, ASPEN_ADMIN_TOKEN=token)
+    site.node.run(allow, ASPEN_TOKEN=token)
+    assert key not in site.node.run(listing, ASPEN_TOKEN=token)
 
 
 def test_instance_is_registered_and_drained(request, site):
@@ -78,13 +78,13 @@ def test_instance_is_registered_and_drained(request, site):
     client.host.set_hosts({"web": client.host.address})  # the web server looks up its own name
     client.start(f"{PYTHON} -m http.server --bind {client.host.address} 80", "Serving HTTP")
 
-    client.start(re.search("ExecStart=(.*)", unit)[1], "registered", ASPEN_ADMIN_TOKEN=token)
+    client.start(re.search("ExecStart=(.*)", unit)[1], "registered", ASPEN_TOKEN=token)
     wait_until(lambda: client.run(lookup) == "192.0.2.4\n", "the instance is in DNS", 30)
-    assert "web-1" in client.run(listing, ASPEN_ADMIN_TOKEN=token)
+    assert "web-1" in client.run(listing, ASPEN_TOKEN=token)
 
-    client.run(drain, ASPEN_ADMIN_TOKEN=token)
+    client.run(drain, ASPEN_TOKEN=token)
     wait_until(lambda: client.run(lookup) == "", "the instance has left DNS", 30)
-    client.run(undrain, ASPEN_ADMIN_TOKEN=token)
+    client.run(undrain, ASPEN_TOKEN=token)
     wait_until(lambda: client.run(lookup) == "192.0.2.4\n", "the instance is back in DNS", 30)
 
 
@@ -92,7 +92,7 @@ def test_key_is_served_over_dns(request, site):
     settings, script = blocks_for(request)["how-to/kv.md"]
     assert settings in site.node.run("cat /etc/aspen/aspen.toml")
     token = site.create_token("dns", "keys:dns/")
-    assert site.client.run(script, ASPEN_ADMIN_TOKEN=token).endswith('\n"8000"\n')
+    assert site.client.run(script, ASPEN_TOKEN=token).endswith('\n"8000"\n')
 
 
 def test_deleted_key_is_restored(request, site):

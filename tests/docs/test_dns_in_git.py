@@ -25,7 +25,7 @@ def test_guide(request, tmp_path, monkeypatch):
     monkeypatch.setenv("GITHUB_STEP_SUMMARY", "summary")
 
     def shell(script: str, token: str = ADMIN_TOKEN, status: int = 0) -> str:
-        environment = os.environ | {"ASPEN_ADMIN_TOKEN": token}
+        environment = os.environ | {"ASPEN_TOKEN": token}
         command = ["bash", "-eo", "pipefail", "-c", script]
         result = subprocess.run(command, env=environment, capture_output=True, text=True)
         assert result.returncode == status, result.stderr

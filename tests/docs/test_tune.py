@@ -25,7 +25,7 @@ def test_tuned_node_serves_another_machine(request, tmp_path):
         server.start(NODE_COMMAND, "node_started")
 
         def count_workers() -> tuple[int, int]:
-            metrics = server.run(list_workers)
+            metrics = server.run(list_workers, ASPEN_TOKEN=SECRETS["ASPEN_ADMIN_TOKEN"])
             return metrics.count("aspen_dns_worker"), metrics.count("aspen_http_worker")
 
         wait_until(lambda: count_workers() == (4, 2), "all workers are running", 60, 0.2)

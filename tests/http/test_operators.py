@@ -61,7 +61,7 @@ async def test_local_accounts_get_their_permissions(nodes, monkeypatch, listen, 
                 assert response.status == 200, (uid, path)
             else:
                 assert response.error == (403, "no_operator"), (uid, path)
-                assert "use sudo, or set ASPEN_ADMIN_TOKEN" in response.json["reason"]
+                assert "use sudo, or set ASPEN_TOKEN" in response.json["reason"]
         assert (await user.get("/healthz")).status == 200
 
 

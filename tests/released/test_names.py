@@ -97,7 +97,8 @@ def of_command(path: str, command: Any) -> Found:
             stands_alone = option.is_flag or isinstance(getattr(option, "flag_value", None), str)
             value = "" if stands_alone else f"={simple(option.default)}"
             parts += [f"{needed}{name}{value}" for name in (*option.opts, *option.secondary_opts)]
-            parts += [f"${option.envvar}"] * bool(option.envvar)
+            variables = [option.envvar] if isinstance(option.envvar, str) else option.envvar or []
+            parts += [f"${variable}" for variable in variables]
     yield path, parts
     for name in command.list_commands(None) if hasattr(command, "list_commands") else ():
         yield from of_command(f"{path} {name}", command.get_command(None, name))

@@ -467,7 +467,7 @@ def _ready_banner(nodes: Sequence[DevNode], data_dir: Path) -> list[str]:
         lines.append(f"  node {node.node_id}:  {dns}   {http}   {quic}")
     lines += ["", "Try, in another terminal:"]
     if first.token_file:
-        lines.append(f'  export ASPEN_ADMIN_TOKEN="$(cat {shlex.quote(str(first.token_file))})"')
+        lines.append(f'  export ASPEN_TOKEN="$(cat {shlex.quote(str(first.token_file))})"')
     if first.http_port != _DEFAULT_HTTP_PORT:
         lines.append(f"  export ASPEN_ADDR={first.http_url}")
     lines += [

@@ -242,7 +242,7 @@ async def _check_running_node(
         status = await client.status()
         peers = await client.peers()
     except ClientError as error:
-        hint = "pass the node's admin token (--token or ASPEN_ADMIN_TOKEN), or its admin_addr in --addr"
+        hint = "pass the node's admin token (--token or ASPEN_TOKEN), or its admin_addr in --addr"
         if error.code == "no_operator":  # Without a token, only privileged local users have access.
             hint = "run this with sudo"
         return None, [*health_findings(health), warning("node", f"cannot read its status: {error}", hint)]

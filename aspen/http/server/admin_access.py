@@ -172,7 +172,7 @@ class AdminGuard:
             403,
             "no_operator",
             "without a token, only root, the node's user and members of sudo or wheel have admin access, "
-            "and not through a proxy: use sudo, or set ASPEN_ADMIN_TOKEN",
+            "and not through a proxy: use sudo, or set ASPEN_TOKEN",
         )
 
     def _log_denial(self, sender: object, **fields: str) -> None:
