@@ -52,11 +52,14 @@ def doq_address(node: NodeHandle) -> tuple[str, int]:
 
 
 def is_in_node(conn: Connection) -> bool:
-    """Return True if this process, which runs the node, has the server's socket of a connection."""
-    client_address = conn.writer.get_extra_info("sockname")
+    """Return True if this process, which runs the node, has the server's socket of a connection.
+
+    Both ends are compared, because the kernel may give the same local port to clients of different servers.
+    """
+    ends = conn.writer.get_extra_info("sockname"), conn.writer.get_extra_info("peername")
     for path in list(Path("/proc/self/fd").iterdir()):
         if path.is_socket():
             with suppress(OSError), socket.socket(fileno=os.dup(int(path.name))) as sock:
-                if sock.getpeername() == client_address:
+                if (sock.getpeername(), sock.getsockname()) == ends:
                     return True
     return False
