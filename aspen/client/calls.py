@@ -911,13 +911,16 @@ class NodeCalls(KvCalls):
         """Return this node's view of the cluster: its members, the leader and the Raft state."""
         return cast("responses.ClusterStatus", await self.perform(admin.STATUS, Json))
 
-    async def ticket(self, *, signed: bool = False, ttl_s: int | None = None) -> responses.TicketResponse:
+    async def ticket(
+        self, *, signed: bool = False, setup: bool = False, ttl_s: int | None = None
+    ) -> responses.TicketResponse:
         """Return a join ticket for a new node, in the `ticket` field.
 
         A plain ticket only contains the cluster's addresses. A signed ticket also authorizes the node to
-        join, until the time in the response's `expires_at_s` field.
+        join, until the time in the response's `expires_at_s` field. A `setup` ticket is a signed ticket for
+        `aspen setup --join`, whose holder also gets the admin token.
         """
-        response = await self.perform(admin.TICKET, Json, signed=signed, ttl=ttl_s)
+        response = await self.perform(admin.TICKET, Json, signed=signed, setup=setup or None, ttl=ttl_s)
         return cast("responses.TicketResponse", response)
 
     async def search(self, text: str) -> responses.SearchAnswer:

@@ -46,6 +46,7 @@ from aspen.net.channel import Service
 from aspen.net.endpoint import ALPN_BOOTSTRAP
 from aspen.net.handshake import AuthenticatedPeer
 from aspen.node.join import (
+    Admission,
     JoinClient,
     Report,
     check_ticket,
@@ -96,7 +97,7 @@ class AutoCluster:
             peering.add_peers(map(parse_peer, joined.peers))
         self._has_outcome = asyncio.Event()
 
-    async def run(self) -> Joined:
+    async def run(self) -> Admission:
         """Wait until a cluster exists, and return this node's membership. Raises `JoinError`."""
         service = Service(
             alpn=ALPN_BOOTSTRAP,
@@ -112,7 +113,7 @@ class AutoCluster:
             client = JoinClient(self._peering, self._report, self._publish)
             return await client.join(outcome.cluster_id, sorted(outcome.members))
         assert outcome is not None
-        return self._build_membership(outcome)
+        return Admission(self._build_membership(outcome))
 
     async def _run_protocol(self) -> None:
         """Drive the protocol and report progress until it has an outcome."""
@@ -235,24 +236,30 @@ async def join_or_bootstrap(
     if not should_join_or_bootstrap:
         return config
     if bootstraps_alone:
-        joined = Joined(node_id=1, init=True)
+        admission = Admission(Joined(node_id=1, init=True))
         port = config.quic_port
     else:
         await http.start()
-        joined, port = await _find_cluster(config, identity, report, http)
+        admission, port = await find_cluster(config, identity, report, http)
         http.set_progress("it has been admitted, and is starting")
-    register_secrets([joined.cookie])  # `cookie` is the cluster secret, if it was received on joining.
-    write_joined(config.data_path, joined)
-    # Delete the bootstrap promise, so that the node doesn't act on it again if it later loses its log.
-    (config.data_path / RECORD_FILE).unlink(missing_ok=True)
+    record_admission(config.data_path, admission)
     # Keep the QUIC port that was bound for joining, because the other nodes already know it. It was released
     # only a moment ago, so it should still be free.
     return with_joined(config).replace(quic_port=port)
 
 
-async def _find_cluster(
+def record_admission(data_dir: Path, admission: Admission) -> None:
+    """Store what the node needs in order to start as a member. Raises `OSError`."""
+    joined = admission.joined
+    register_secrets([joined.cookie])  # `cookie` is the cluster secret, if it was received on joining.
+    write_joined(data_dir, joined)
+    # Delete the bootstrap promise, so that the node doesn't act on it again if it later loses its log.
+    (data_dir / RECORD_FILE).unlink(missing_ok=True)
+
+
+async def find_cluster(
     config: ClusterBootstrapConfig, identity: Identity, report: Report, http: JoiningHttp
-) -> tuple[Joined, int]:
+) -> tuple[Admission, int]:
     """Use the ticket or `auto_cluster`. Return this node's membership and the port that its peers know."""
     ticket, ticket_text = check_ticket(config, config.ticket) if config.ticket else (None, "")
     topics = gossip_topics(config) if ticket is None else [ticket.topic]
@@ -279,13 +286,13 @@ async def _find_cluster(
         )
         await sources.start(resources)
         if ticket is None:
-            joined = await AutoCluster(peering, report, http.set_progress).run()
+            admission = await AutoCluster(peering, report, http.set_progress).run()
         else:
             peering.add_ticket(ticket)
             client = JoinClient(peering, report, http.set_progress)
-            joined = await client.join(ticket.cluster_id, expected, ticket_text)
+            admission = await client.join(ticket.cluster_id, expected, ticket_text)
     _host, port = peering.endpoint.bound_address
-    return joined, port
+    return admission, port
 
 
 def joined_cluster(data_dir: Path) -> bytes:

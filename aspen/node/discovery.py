@@ -105,8 +105,8 @@ class Discovery(Part):
             self._topics = tuple(secret.derive(gossip.TOPIC_CONTEXT) for secret in self._topic_secrets)
         return self._topics
 
-    def _build_ticket(self) -> Ticket:
-        """Build a ticket that lists this node and all members with known addresses.
+    def _build_ticket(self, max_nodes: int = limits.TICKET_NODES) -> Ticket:
+        """Build a ticket that lists this node, and then members with known addresses.
 
         If a NAT relay is connected, members without an address are listed too, since the relay may reach
         them. Raises `TicketError` if this node is not part of a cluster.
@@ -120,18 +120,19 @@ class Discovery(Part):
             addresses = tuple(self._address_book.addresses(member.endpoint_id))
             if member.endpoint_id != own_id and (addresses or self.relays.pool.home_relay):
                 nodes.append(gossip.Peer(member.endpoint_id, addresses))
-        nodes = sorted(nodes[: limits.TICKET_NODES], key=lambda node: node.endpoint_id)
+        nodes = sorted(nodes[:max_nodes], key=lambda node: node.endpoint_id)
         return Ticket(self.topics()[0], roster.cluster_id, tuple(nodes)).trimmed()
 
     def ticket(self) -> str:
         return self._build_ticket().encode()
 
-    def signed_ticket(self, life_s: int) -> tuple[str, int]:
+    def signed_ticket(self, life_s: int, *, is_setup: bool = False) -> tuple[str, int]:
         """Return a signed ticket that is valid for `life_s` seconds, and its expiry as a Unix time."""
         sign = self._identity.sign
         own_id = self._identity.endpoint_id
-        ticket = self._build_ticket().sign(
-            own_id, sign, int(self.node.now_s()), os.urandom(NONCE_BYTES), life_s
+        plain = self._build_ticket(max_nodes=1) if is_setup else self._build_ticket()
+        ticket = plain.sign(
+            own_id, sign, int(self.node.now_s()), os.urandom(NONCE_BYTES), life_s, is_setup=is_setup
         )
         log.info("signed_ticket_issued", expires_at_s=ticket.expires_at_s)
         return ticket.encode(), ticket.expires_at_s

@@ -12,7 +12,7 @@ import asyncio
 import os
 import time
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 import structlog
@@ -42,6 +42,14 @@ _WRONG_SECRET: Final = "wrong_cookie"  # noqa: S105  the error code for a wrong 
 
 Report = Callable[[str], None]
 """A callback that receives each progress message."""
+
+
+class Admission(NamedTuple):
+    """What a new node receives from its cluster."""
+
+    joined: Joined
+    admin_token: str = ""
+    """The admin token of the member that issued a setup ticket, if it has one."""
 
 
 def clusterless_hello_factory() -> Callable[[], Hello]:
@@ -105,7 +113,7 @@ class JoinClient:
         self._failures: dict[bytes, str] = {}
         """The latest reason why each contacted node didn't admit this one."""
 
-    async def join(self, cluster_id: bytes, members: Sequence[bytes], ticket_text: str = "") -> Joined:
+    async def join(self, cluster_id: bytes, members: Sequence[bytes], ticket_text: str = "") -> Admission:
         """Join through any of `members`, and return this node's membership. Raises `JoinError`.
 
         Without a signed ticket in `ticket_text`, this node authenticates with the cluster secret.
@@ -124,7 +132,7 @@ class JoinClient:
         self._report(f"admitted as node {admitted.node_id}")
         other_members = [member for member in admitted.members if member.endpoint_id != endpoint.own_id]
         verified = self._peering.book.verified  # A member behind NAT may not know the address that worked.
-        return Joined(
+        joined = Joined(
             cluster_id=admitted.cluster_id.hex(),
             node_id=admitted.node_id,
             # `cookie` is the cluster secret, which is sent only in exchange for a signed ticket.
@@ -137,6 +145,7 @@ class JoinClient:
             ),
             learner=self._config.learner,
         )
+        return Admission(joined, admitted.admin_token)
 
     def _build_service(self, cluster_id: bytes, *, by_ticket: bool) -> Service:
         def admit(peer: AuthenticatedPeer) -> str | None:

@@ -192,19 +192,20 @@ class JoinServer(Part):
     async def _handle_request(
         self, endpoint_id: bytes, request: join.JoinRequest, by_ticket: bool
     ) -> join.JoinResponse:
+        ticket = None
         try:
             if by_ticket:
-                await self._check_ticket(request)
+                ticket = await self._check_ticket(request)
             else:
                 await self._consensus.read_barrier()
             async with self._add_member_lock:
-                return await self._add_member(endpoint_id, request, by_ticket)
+                return await self._add_member(endpoint_id, request, ticket)
         except TicketError as error:
             return join.Declined(error.code, str(error))
         except ProposalError as error:
             return join.Declined("unavailable", str(error))
 
-    async def _check_ticket(self, request: join.JoinRequest) -> None:
+    async def _check_ticket(self, request: join.JoinRequest) -> join.SignedTicket:
         """Validate the request's ticket. Raises `TicketError`, `NoLeader` or `Overloaded`."""
         now_s = time.monotonic()
         if now_s < self._paused_until_s:
@@ -214,6 +215,8 @@ class JoinServer(Part):
             ticket = join.check_signed_ticket(
                 request.ticket, consensus.cluster_id, verify, int(self.node.now_s())
             )
+            if ticket.is_setup and ticket.issuer != self.node.identity.endpoint_id:
+                raise TicketError("forged", "only the member that issued a setup ticket accepts it")
             await consensus.read_barrier()  # The issuer may have become a member only a moment ago.
             members = {member.endpoint_id for member in consensus.roster.members}
             join.check_ticket_members(ticket, members, consensus.roster.has_removed)
@@ -221,9 +224,10 @@ class JoinServer(Part):
             pause_s = self._invalid_ticket_limiter.take(_ALL_CLIENTS, now_s)
             self._paused_until_s = now_s + pause_s
             raise
+        return ticket
 
     async def _add_member(
-        self, endpoint_id: bytes, request: join.JoinRequest, by_ticket: bool
+        self, endpoint_id: bytes, request: join.JoinRequest, ticket: join.SignedTicket | None
     ) -> join.JoinResponse:
         last_error = ""
         for _ in range(_NODE_ID_ATTEMPTS):
@@ -247,7 +251,7 @@ class JoinServer(Part):
                 await self._record_wants_vote(node_id, request)
             except ProposalError as error:
                 return join.Declined(join.OUTCOME_UNKNOWN, str(error))
-            return self._build_admission(node_id, by_ticket)
+            return self._build_admission(node_id, ticket)
         return join.Declined("unavailable", last_error)
 
     async def _record_wants_vote(self, node_id: int, request: join.JoinRequest) -> None:
@@ -260,7 +264,7 @@ class JoinServer(Part):
             command = PROCESSES.put(node_id, Process(wants_vote=True))
             await self._consensus.propose(encode_command(command), repeat_if_lost=True)
 
-    def _build_admission(self, node_id: int, by_ticket: bool) -> join.Admitted:
+    def _build_admission(self, node_id: int, ticket: join.SignedTicket | None) -> join.Admitted:
         roster = self._consensus.roster
         book = self.node.address_book
         members = tuple(
@@ -271,8 +275,10 @@ class JoinServer(Part):
             )
             for member in roster.members
         )
-        cluster_secret = self.node.config.cluster_secret if by_ticket else ""
-        return join.Admitted(roster.cluster_id, node_id, cluster_secret, members)
+        config = self.node.config
+        cluster_secret = "" if ticket is None else config.cluster_secret
+        admin_token = config.admin_token if ticket is not None and ticket.is_setup else None
+        return join.Admitted(roster.cluster_id, node_id, cluster_secret, members, admin_token or "")
 
 
 def _choose_node_id(roster: Roster, endpoint_id: bytes, requested_id: int) -> int | join.Declined:

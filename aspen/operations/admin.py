@@ -107,6 +107,11 @@ TICKET: Final = _cluster(
             bool,
         ),
         Parameter(
+            "setup",
+            "Create a signed ticket for `aspen setup --join`. Its holder also gets this node's admin token.",
+            bool,
+        ),
+        Parameter(
             "ttl",
             "The lifetime of a signed ticket, in seconds. The default is one day.",
             int,

@@ -179,6 +179,9 @@ def ticket(
     signed: Annotated[
         bool, option("--signed", "Print a signed ticket, which lets anyone join until it expires.")
     ] = False,
+    setup: Annotated[
+        bool, option("--setup", "Print a signed ticket for `aspen setup`, which also gives the admin token.")
+    ] = False,
     ttl: Annotated[
         int | None,
         option(
@@ -190,12 +193,14 @@ def ticket(
         ),
     ] = None,
 ) -> None:
-    """Print a ticket that a new node can pass to `aspen cluster join`.
+    """Print a ticket that a new node can pass to `aspen setup --join` or `aspen cluster join`.
 
     A plain ticket contains only the cluster's addresses and is not secret. The new node also needs the
     cluster secret. A signed ticket is enough to join by itself, so treat it like a password.
     """
-    response = nodes.call(lambda client: client.ticket(signed=signed or ttl is not None, ttl_s=ttl))
+    response = nodes.call(
+        lambda client: client.ticket(signed=signed or ttl is not None, setup=setup, ttl_s=ttl)
+    )
     nodes.show({name: value for name, value in response.items() if value is not None}, response["ticket"])
     if sys.stdout.isatty():
         nodes.note(_describe_ticket(response["ticket"]))

@@ -9,6 +9,10 @@ accepts it as long as its issuer is still a member. The new node dials the nodes
 presents the ticket and receives the cluster secret. The ticket does not contain the secret, but must be
 protected like a password.
 
+A setup ticket (`aspensetup…`) is a signed ticket whose holder also receives the admin token. Its signature
+has its own context, so changing a ticket's prefix doesn't change its kind. It lists only its issuer, and no
+other member accepts it. Otherwise, any member could obtain the others' tokens by signing a ticket.
+
 A ticket is encoded as its prefix, followed by the base32 encoding (RFC 4648 §6, lower case, unpadded) of::
 
     version u8 ‖ topic (32) ‖ cluster ID (16) ‖ node count u8 ‖ nodes, sorted by endpoint ID
@@ -45,12 +49,14 @@ from aspen.identity import Address
 
 PREFIX: Final = "aspen"
 SIGNED_PREFIX: Final = "aspensigned"
+SETUP_PREFIX: Final = "aspensetup"
 TOPIC_BYTES: Final = 32
 CLUSTER_ID_BYTES: Final = 16
 NONCE_BYTES: Final = 16
 _VERSION: Final = 1
 _VALIDITY: Final = struct.Struct(">QQ16s32s")  # issue time, expiry time, nonce, issuer
 _SIGNATURE_CONTEXT: Final = b"aspen 2026 signed ticket v1\0"
+_SETUP_SIGNATURE_CONTEXT: Final = b"aspen 2027 setup ticket v1\0"
 
 
 def _malformed(reason: str) -> TicketError:
@@ -78,7 +84,14 @@ class Ticket:
         return ticket
 
     def sign(
-        self, issuer: bytes, sign: Sign, now_s: int, nonce: bytes, life_s: int = limits.TICKET_LIFETIME_S
+        self,
+        issuer: bytes,
+        sign: Sign,
+        now_s: int,
+        nonce: bytes,
+        life_s: int = limits.TICKET_LIFETIME_S,
+        *,
+        is_setup: bool = False,
     ) -> SignedTicket:
         """Return a signed ticket that is valid for `life_s` seconds from `now_s`.
 
@@ -97,6 +110,7 @@ class Ticket:
             nonce=nonce,
             issuer=issuer,
             signature=b"",
+            is_setup=is_setup,
         )
         return replace(unsigned, signature=sign(unsigned._signed_data()))
 
@@ -125,10 +139,11 @@ class SignedTicket:
     nonce: bytes
     issuer: bytes
     signature: bytes
+    is_setup: bool = False
 
     def encode(self) -> str:
-        body = self._signed_data().removeprefix(_SIGNATURE_CONTEXT)
-        return SIGNED_PREFIX + _encode_base32(body + self.signature)
+        prefix = SETUP_PREFIX if self.is_setup else SIGNED_PREFIX
+        return prefix + _encode_base32(self._body() + self.signature)
 
     def check(self, verify: Verify, now_s: int) -> None:
         """Verify the signature and validity period. Raises `TicketError` (`forged`, `expired` or `not_yet`).
@@ -148,12 +163,16 @@ class SignedTicket:
             )
 
     def _signed_data(self) -> bytes:
+        context = _SETUP_SIGNATURE_CONTEXT if self.is_setup else _SIGNATURE_CONTEXT
+        return context + self._body()
+
+    def _body(self) -> bytes:
         validity = _VALIDITY.pack(self.issued_at_s, self.expires_at_s, self.nonce, self.issuer)
-        return _SIGNATURE_CONTEXT + self.ticket._body() + validity
+        return self.ticket._body() + validity
 
 
 def parse_ticket(text_untrusted: str) -> Ticket | SignedTicket:
-    """Parse a plain or signed ticket without verifying it. Raises `TicketError` (`malformed`)."""
+    """Parse a ticket of any kind without verifying it. Raises `TicketError` (`malformed`)."""
     text = "".join(text_untrusted.split())
     if len(text) > limits.TICKET_CHARS:
         raise _malformed(f"a ticket can have at most {limits.TICKET_CHARS} characters")
@@ -162,9 +181,9 @@ def parse_ticket(text_untrusted: str) -> Ticket | SignedTicket:
             f'a ticket must start with "{PREFIX}" or "{SIGNED_PREFIX}": '
             "get one by running `aspen cluster ticket` on a member"
         )
-    is_signed = text.startswith(SIGNED_PREFIX)
-    reader = _Reader(_decode_base32(text.removeprefix(SIGNED_PREFIX if is_signed else PREFIX)))
-    ticket = reader.signed_ticket() if is_signed else reader.ticket()
+    prefix = next(each for each in (SETUP_PREFIX, SIGNED_PREFIX, PREFIX) if text.startswith(each))
+    reader = _Reader(_decode_base32(text.removeprefix(prefix)))
+    ticket = reader.ticket() if prefix == PREFIX else reader.signed_ticket(is_setup=prefix == SETUP_PREFIX)
     if trailing := reader.read():
         raise _malformed(f"the ticket has {len(trailing)} unexpected trailing bytes")
     return ticket
@@ -193,12 +212,12 @@ class _Reader(BytesIO):
             raise _malformed("the ticket's nodes are not sorted")
         return Ticket(topic, cluster_id, nodes)
 
-    def signed_ticket(self) -> SignedTicket:
+    def signed_ticket(self, *, is_setup: bool) -> SignedTicket:
         ticket = self.ticket()
         validity = self.read_field(_VALIDITY.size, "the validity period")
         issued_at_s, expires_at_s, nonce, issuer = _VALIDITY.unpack(validity)
         signature = self.read_field(SIGNATURE_BYTES, "the signature")
-        return SignedTicket(ticket, issued_at_s, expires_at_s, nonce, issuer, signature)
+        return SignedTicket(ticket, issued_at_s, expires_at_s, nonce, issuer, signature, is_setup)
 
     def _node(self) -> Peer:
         endpoint_id = self.read_field(KEY_BYTES, "an endpoint ID")
@@ -274,6 +293,8 @@ class Admitted(msgspec.Struct, frozen=True, array_like=True, tag="admitted"):
     cluster_secret: str
     """The cluster secret, or empty if the node already authenticated with it."""
     members: tuple[JoinMember, ...]
+    admin_token: str = ""
+    """The member's admin token, in exchange for a setup ticket."""
 
 
 class Declined(msgspec.Struct, frozen=True, array_like=True, tag="declined"):

@@ -462,7 +462,7 @@ class PeerSource(Protocol):
         """Return a plain ticket. Raises `TicketError` if the node is not part of a cluster."""
         ...
 
-    def signed_ticket(self, life_s: int) -> tuple[str, int]:
+    def signed_ticket(self, life_s: int, *, is_setup: bool) -> tuple[str, int]:
         """Return a ticket that authorizes joining, and its expiry as a Unix time. Raises `TicketError`."""
         ...
 
@@ -470,17 +470,21 @@ class PeerSource(Protocol):
 def add_peers(router: Router, source: PeerSource, proposer: Proposer) -> None:
     async def ticket(call: Call) -> TicketResponse:
         lifetime_s = call.query.get("ttl")
-        signed = call.query.get("signed")
+        is_setup = bool(call.query.get("setup"))
+        signed = is_setup or call.query.get("signed")
         if lifetime_s is not None and not signed:
             raise bad_query("ttl applies only to signed tickets; a plain ticket doesn't expire")
         try:
             if not signed:
                 return TicketResponse(source.ticket())
-            text, expires_at_s = source.signed_ticket(lifetime_s or limits.TICKET_LIFETIME_S)
+            text, expires_at_s = source.signed_ticket(
+                lifetime_s or limits.TICKET_LIFETIME_S, is_setup=is_setup
+            )
         except errors.TicketError as error:
             raise errors.HttpError(409, "no_cluster", str(error)) from None
         expiry = f"expires: {format_utc_time(expires_at_s)}"
-        await record_note(proposer, Note("ticket", "created", added=(expiry,)))
+        details = ("kind: setup", expiry) if is_setup else (expiry,)
+        await record_note(proposer, Note("ticket", "created", added=details))
         return TicketResponse(text, expires_at_s)
 
     async def peers(call: Call) -> PeersStatus:
