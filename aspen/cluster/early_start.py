@@ -13,6 +13,7 @@ from pathlib import Path
 from aspen.base.files import describe_denied_access
 from aspen.base.systemd import ActivatedSockets
 from aspen.cluster.initial_sync import InitialSync
+from aspen.cluster.live_config import LiveConfig
 from aspen.cluster.rejoin import finish_archiving
 from aspen.config import ClusterBootstrapConfig, ControlBackend
 from aspen.config.joined import read_joined
@@ -85,6 +86,7 @@ class EarlyStart:
             self.settings = LmdbSettings(self.store)
             check_level(self.settings)
             self.initial_sync = InitialSync(self.store)
+            self.live_config = LiveConfig(config, self.settings, self.initial_sync)
             worker_count = _worker_count(config.dns_server, sockets)
             self.status_page = StatusPage.create(config.data_path / STATUS_PAGE_FILE, worker_count)
             """The status page in shared memory, through which the node and its DNS workers communicate."""
@@ -100,7 +102,7 @@ class EarlyStart:
         self.workers = UdpWorkers(
             config.data_path,
             udp,
-            dns_settings(config),
+            dns_settings(self.live_config.apply_to(config)),
             config.data_path / STATUS_PAGE_FILE,
             log_format=config.log_format,
             log_level=config.log_level,

@@ -17,11 +17,11 @@ import os
 import re
 import shutil
 import stat
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import cache
 from ipaddress import ip_network
 from pathlib import Path
-from typing import Annotated, Any, Final, Self
+from typing import Annotated, Any, Final, Self, cast
 from urllib.parse import urlsplit
 
 import msgspec
@@ -223,8 +223,9 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True, dict=True):
     cookie_file: str | None = None
     cookie_accepted: list[str] = []
 
-    # Without an annotation, this is an ordinary attribute instead of a field, and so not a setting.
+    # Without an annotation, these are ordinary attributes instead of fields, and so not settings.
     _is_host_unset = False
+    sources = cast("Mapping[str, str]", {})  # Where `load_config` has found each setting.
 
     def __post_init__(self) -> None:
         for old, new in RENAMED_SETTINGS.items():
@@ -385,6 +386,7 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True, dict=True):
                 changes[old] = changes[new]
         copy = msgspec.structs.replace(self, **changes)
         copy._is_host_unset = self._is_host_unset and changes.keys().isdisjoint({"host", "quic_host"})
+        copy.sources = self.sources
         return copy
 
 
@@ -510,6 +512,21 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     yield from _listen_errors(config)
     yield from _peer_errors(config)
     yield from sso_errors(config.sso, has_admin_token=bool(config.admin_token))
+    yield from shareable_errors(config, config.dns_addresses)
+    dns = config.dns_server
+    for setting, text in (("nsid", dns.nsid), ("identity", dns.identity), ("version", dns.version)):
+        if text is not None and len(text.encode()) > limits.DNS_STRING_BYTES:
+            yield f"dns_server.{setting}: longer than the DNS limit of {limits.DNS_STRING_BYTES} bytes"
+    if config.dns_server.https_config is not None:
+        yield from _https_errors(config.dns_server.https_config)
+    yield from client_address_errors(config.proxy_from, dns.subnet_from)
+    yield from _proxy_errors(config)
+    yield from _discovery_errors(config)
+    yield from _relay_errors(config)
+
+
+def shareable_errors(config: ClusterBootstrapConfig, listen: Sequence[Address]) -> Iterator[str]:
+    """Check the settings that a cluster can share, for a node that answers DNS queries at `listen`."""
     for origin in config.dns_server.all_origins:
         if not _is_domain_name(origin):
             yield f"dns_server.origins: {short_repr(origin)} is not a domain name"
@@ -523,16 +540,10 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
                     f"dns_server.{setting}: {short_repr(network)} is not an address or a network such as "
                     "192.0.2.0/24"
                 )
-    for setting, text in (("nsid", dns.nsid), ("identity", dns.identity), ("version", dns.version)):
-        if text is not None and len(text.encode()) > limits.DNS_STRING_BYTES:
-            yield f"dns_server.{setting}: longer than the DNS limit of {limits.DNS_STRING_BYTES} bytes"
-    if config.dns_server.https_config is not None:
-        yield from _https_errors(config.dns_server.https_config)
-    yield from forwarding_errors(dns, config.dns_addresses)
-    yield from client_address_errors(config.proxy_from, dns.subnet_from)
-    yield from _pkarr_errors(config)
-    yield from _discovery_errors(config)
-    yield from _relay_errors(config)
+    yield from forwarding_errors(dns, listen)
+    for name in ("denied_keys", "allowed_keys"):
+        for text in getattr(config.pkarr, name):
+            yield from _errors_from(f"pkarr.{name}: {short_repr(text)}: ", decode_key, text)
 
 
 def _errors_from(prefix: str, parse: Callable[..., object], *arguments: object) -> Iterator[str]:
@@ -674,10 +685,7 @@ def _acme_errors(https: sections.HttpsConfig, section: str) -> Iterator[str]:
         yield f"{section}.acme_eab_hmac_key is not base64url"
 
 
-def _pkarr_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
-    for name in ("denied_keys", "allowed_keys"):
-        for text in getattr(config.pkarr, name):
-            yield from _errors_from(f"pkarr.{name}: {short_repr(text)}: ", decode_key, text)
+def _proxy_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     for text in config.trusted_proxies:
         yield from _errors_from("trusted_proxies: ", ip_network, text.removeprefix(NEGATION))
     yield from only_negations_errors("trusted_proxies", config.trusted_proxies)
@@ -689,21 +697,25 @@ def _warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
     yield from _admin_warnings(config)
     yield from _secret_warnings(config)
     yield from _public_service_warnings(config)
-    yield from forwarding_warnings(config.dns_server)
+    yield from shareable_warnings(config)
     yield from proxy_warnings(config.proxy_from, has_admin_listener=config.admin_listen is not None)
     if config.dns_server.query_log is not None and not config.dns_server.query_log_every:
         yield (
             "dns_server.query_log has no effect, because dns_server.query_log_every is 0: "
             "set it to 1 to log every query, or to 100 to log one in a hundred"
         )
+    used_percent = _disk_used_percent(config.data_path)
+    if used_percent > limits.DISK_WARN_PERCENT:
+        yield f"data_dir: its disk is {used_percent:.0f} % full"
+
+
+def shareable_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:
+    yield from forwarding_warnings(config.dns_server)
     if config.pkarr.tombstone_secs < config.pkarr.retention_secs:
         yield (
             f"pkarr.tombstone_secs ({config.pkarr.tombstone_secs}) is below pkarr.retention_secs "
             f"({config.pkarr.retention_secs}): an old copy of a deleted packet could be published again"
         )
-    used_percent = _disk_used_percent(config.data_path)
-    if used_percent > limits.DISK_WARN_PERCENT:
-        yield f"data_dir: its disk is {used_percent:.0f} % full"
 
 
 def _discovery_warnings(config: ClusterBootstrapConfig) -> Iterator[str]:

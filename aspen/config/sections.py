@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from aspen.config.values import short_repr
+from aspen.config.values import Shared, SharedAtStart, short_repr
 from aspen.errors import ConfigError
 from aspen.limits import (
     DHT_PUBLISH_MAX_PER_S,
@@ -150,18 +150,20 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     """Settings for HTTPS, DNS over TLS and DNS over QUIC. All three are off if this section is absent."""
     origin: str | None = None
     """A single pkarr origin, which is added to `origins`."""
-    origins: list[str] = []
+    origins: Shared[list[str]] = []
     """pkarr origins: the domains under which published records are served, as `<name>.<key>.<origin>`. The
     root (`.`) is allowed."""
     data_dir: str | None = None
     """Ignored, and only accepted for compatibility. Records are stored in the top-level `data_dir`."""
-    enable_dht_fallback: bool = False
+    enable_dht_fallback: SharedAtStart[bool] = False
     """When a DNS or HTTP client requests a key that the cluster doesn't have, look it up in the BitTorrent
     DHT."""
-    enable_dht_publish: bool | None = None
+    enable_dht_publish: SharedAtStart[bool | None] = None
     """Publish accepted packets to the BitTorrent DHT. Defaults to true if both `iroh.enable_pkarr` and
     `iroh.enable_pkarr_dht` are true."""
-    dht_publish_per_sec: Annotated[int, msgspec.Meta(ge=1, le=DHT_PUBLISH_MAX_PER_S)] = DHT_PUBLISH_PER_S
+    dht_publish_per_sec: SharedAtStart[Annotated[int, msgspec.Meta(ge=1, le=DHT_PUBLISH_MAX_PER_S)]] = (
+        DHT_PUBLISH_PER_S
+    )
     """Maximum number of packets per second that this node publishes to the DHT. This also limits how many
     keys stay in the DHT, because the leader must republish each packet before it expires there after two
     hours. The default rate is enough for at least 216,000 keys."""
@@ -169,7 +171,7 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     """DHT bootstrap nodes, as `host:port`. Defaults to well-known public nodes."""
     dht_port: Port = 0
     """UDP port for DHT traffic. 0 selects any free port."""
-    store_dht_results: bool = False
+    store_dht_results: Shared[bool] = False
     """Store packets found in the DHT as if they had been published to this cluster."""
     workers: Annotated[int, msgspec.Meta(ge=0, le=DNS_WORKERS)] = 0
     """Number of worker processes that answer DNS queries over UDP. With 0, the main process answers them
@@ -178,13 +180,13 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     cookies: Literal["off", "on", "required"] = "on"
     """Support for DNS cookies (RFC 7873). With `required`, a UDP query that has a cookie is answered only if
     it includes a valid server cookie. Queries without any cookie are always answered."""
-    rrl_rate: Annotated[int, msgspec.Meta(ge=0, le=1_000_000)] = 0
+    rrl_rate: Shared[Annotated[int, msgspec.Meta(ge=0, le=1_000_000)]] = 0
     """Response rate limiting (RRL): the maximum number of similar responses per second to one network (an
     IPv4 /24 or an IPv6 /56). 0 disables RRL."""
-    rrl_slip: Annotated[int, msgspec.Meta(ge=0, le=100)] = 2
+    rrl_slip: Shared[Annotated[int, msgspec.Meta(ge=0, le=100)]] = 2
     """Instead of dropping every response that exceeds `rrl_rate`, send one in this many as an empty truncated
     response, so that the client retries over TCP. 0 drops all of them."""
-    rrl_exempt: list[str] = msgspec.field(default_factory=lambda: ["127.0.0.0/8", "::1"])
+    rrl_exempt: Shared[list[str]] = msgspec.field(default_factory=lambda: ["127.0.0.0/8", "::1"])
     """Networks that are exempt from response rate limiting."""
     nsid: str | None = None
     """Name server identifier (NSID, RFC 5001), sent to clients that request it. Defaults to `node-<id>`. An
@@ -202,29 +204,29 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     set too. The log contains whole client IP addresses."""
     query_log_every: Annotated[int, msgspec.Meta(ge=0, le=1_000_000)] = 0
     """Sample one in this many queries for `query_log` and the per-zone metrics. 0 disables both."""
-    query_statistics: bool = True
+    query_statistics: SharedAtStart[bool] = True
     """Keep the most frequent names and clients of the last day in memory, and allow queries to be watched."""
-    query_client_ipv4_bits: Annotated[int, msgspec.Meta(ge=0, le=32)] = 32
+    query_client_ipv4_bits: SharedAtStart[Annotated[int, msgspec.Meta(ge=0, le=32)]] = 32
     """How many leading bits of a client's IPv4 address the statistics and watches keep."""
-    query_client_ipv6_bits: Annotated[int, msgspec.Meta(ge=0, le=128)] = 128
+    query_client_ipv6_bits: SharedAtStart[Annotated[int, msgspec.Meta(ge=0, le=128)]] = 128
     """How many leading bits of a client's IPv6 address the statistics and watches keep."""
-    resolvers: list[str] = []
+    resolvers: Shared[list[str]] = []
     """Recursive resolvers, as `host` or `host:port`. The node forwards queries to them (see `forward_for`),
     and uses them to look up ALIAS targets (see `alias_outside`), and name servers when it checks a DS record
     or an ACME `dns-01` challenge. Forwarding requires a list of IP addresses. Otherwise the default is the
     resolvers in `/etc/resolv.conf`."""
-    alias_outside: bool = False
+    alias_outside: Shared[bool] = False
     """Let ALIAS records follow names outside the cluster, which are looked up through `resolvers`. Anyone who
-    may edit a zone can then publish the addresses that those resolvers know. Set it on every node."""
-    forward_for: list[str] = []
+    may edit a zone can then publish the addresses that those resolvers know."""
+    forward_for: Shared[list[str]] = []
     """Networks whose machines may use this node as their only name server. Their queries for names that the
     cluster doesn't hold are forwarded to `resolvers`. Off by default."""
     subnet_from: list[str] = []
     """Networks of resolvers whose EDNS Client Subnet option selects the view. They can read every view. The
     option is ignored in all other queries."""
-    query_acl: list[str] = []
+    query_acl: Shared[list[str]] = []
     """Networks that may query this node. An empty list allows all. A zone can restrict access further."""
-    kv_prefix: str | None = None
+    kv_prefix: Shared[str | None] = None
     """Expose keys with this prefix over DNS: the TXT record of `b.a.kv.<origin>` is the value of the key
     `<kv_prefix>a/b`. Off by default."""
     max_stale_ms: Annotated[int, msgspec.Meta(ge=0)] = DNS_MAX_STALE_MS
@@ -360,42 +362,44 @@ class IrohConfig(msgspec.Struct, kw_only=True):
 
 
 class PkarrConfig(msgspec.Struct, kw_only=True):
-    """Settings of the pkarr relay. Use the same values on all members, because any of them can be leader."""
+    """Settings of the pkarr relay."""
 
-    retention_secs: Annotated[int, msgspec.Meta(ge=1)] = PKARR_RETENTION_MS // 1_000
+    retention_secs: Shared[Annotated[int, msgspec.Meta(ge=1)]] = PKARR_RETENTION_MS // 1_000
     """How long a packet is kept after it was last published."""
-    strict_ttl: bool = False
+    strict_ttl: SharedAtStart[bool] = False
     """Treat a record's TTL as its lifetime: stop serving the record if its packet has not been published
     again within the TTL."""
-    tombstone_secs: Annotated[int, msgspec.Meta(ge=1)] = PKARR_RETENTION_MS // 1_000
+    tombstone_secs: Shared[Annotated[int, msgspec.Meta(ge=1)]] = PKARR_RETENTION_MS // 1_000
     """How long a deleted or unpublished packet is remembered. During this time, older packets for the same
     key are rejected."""
-    future_secs: Annotated[int, msgspec.Meta(ge=0)] = PKARR_FUTURE_MS // 1_000
+    future_secs: Shared[Annotated[int, msgspec.Meta(ge=0)]] = PKARR_FUTURE_MS // 1_000
     """How far a packet's timestamp may be ahead of this node's clock."""
-    max_packets: Annotated[int, msgspec.Meta(ge=0)] = PKARR_MAX_PACKETS
+    max_packets: Shared[Annotated[int, msgspec.Meta(ge=0)]] = PKARR_MAX_PACKETS
     """Maximum number of stored packets. Above this limit, packets are evicted, starting with those from the
     client networks that have added the most keys. 0 means no limit."""
-    max_mib: Annotated[int, msgspec.Meta(ge=0)] = PKARR_MAX_MIB
+    max_mib: Shared[Annotated[int, msgspec.Meta(ge=0)]] = PKARR_MAX_MIB
     """Maximum disk space for packets, with the same eviction policy as `max_packets`. 0 means no limit."""
-    denied_keys: list[str] = []
+    open_publishing: Shared[bool] = True
+    """Whether anybody may publish packets. If false, only allowed keys can. Lookups are not affected."""
+    denied_keys: Shared[list[str]] = []
     """Public keys (z-base-32) whose packets are rejected."""
-    allowed_keys: list[str] = []
+    allowed_keys: Shared[list[str]] = []
     """If not empty, only packets signed by these public keys are accepted."""
-    puts_per_address: Annotated[float, msgspec.Meta(ge=0)] = 2.0
+    puts_per_address: Shared[Annotated[float, msgspec.Meta(ge=0)]] = 2.0
     """Packets per second that one IP address (or one IPv6 /64) may publish. 0 means no limit."""
-    puts_per_address_burst: Annotated[int, msgspec.Meta(ge=1)] = 20
+    puts_per_address_burst: Shared[Annotated[int, msgspec.Meta(ge=1)]] = 20
     """Burst size for `puts_per_address`."""
-    puts_per_key: Annotated[float, msgspec.Meta(ge=0)] = 1.0
+    puts_per_key: Shared[Annotated[float, msgspec.Meta(ge=0)]] = 1.0
     """Packets per second that may be published for one public key. 0 means no limit."""
-    puts_per_key_burst: Annotated[int, msgspec.Meta(ge=1)] = 10
+    puts_per_key_burst: Shared[Annotated[int, msgspec.Meta(ge=1)]] = 10
     """Burst size for `puts_per_key`."""
-    puts_in_all: Annotated[float, msgspec.Meta(ge=0)] = 2_000.0
+    puts_in_all: Shared[Annotated[float, msgspec.Meta(ge=0)]] = 2_000.0
     """Total rate limit: packets per second that this node accepts from all clients combined."""
-    puts_in_all_burst: Annotated[int, msgspec.Meta(ge=1)] = 4_000
+    puts_in_all_burst: Shared[Annotated[int, msgspec.Meta(ge=1)]] = 4_000
     """Burst size for `puts_in_all`."""
-    gets_per_address: Annotated[float, msgspec.Meta(ge=0)] = 100.0
+    gets_per_address: Shared[Annotated[float, msgspec.Meta(ge=0)]] = 100.0
     """Packets per second that one IP address may request. 0 means no limit."""
-    gets_per_address_burst: Annotated[int, msgspec.Meta(ge=1)] = 500
+    gets_per_address_burst: Shared[Annotated[int, msgspec.Meta(ge=1)]] = 500
     """Burst size for `gets_per_address`."""
-    limit_loopback: bool = False
+    limit_loopback: Shared[bool] = False
     """Apply the rate limits to loopback clients too."""

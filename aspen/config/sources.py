@@ -1,7 +1,7 @@
 """Loads a node's configuration from its sources.
 
 In increasing order of precedence, the sources are: defaults, `joined.toml`, the environment, the TOML file
-and command-line flags.
+and command-line flags. Where none of them replaces a default, the cluster can (see `shared.py`).
 
 Each source is read into a *layer*, a flat mapping from dotted setting names to values. Layers are checked
 separately, so an unknown name or a wrong type raises a `ConfigError` that names the source. A setting in a
@@ -192,6 +192,7 @@ def load_config(
     for name in JOINED_SETTINGS:
         if getattr(joined_config, name) != getattr(config, name):
             sources[name] = str(joined_config.data_path / JOINED_FILE)
+    joined_config.sources = sources
     return LoadedConfig(joined_config, sources, frozenset(old_names))
 
 
@@ -336,7 +337,7 @@ class _UnknownNames:
             if name in FOREIGN_SETTING_HINTS:
                 hint = f"; {FOREIGN_SETTING_HINTS[name]}"
             else:
-                hint = _suggestion(name, known)
+                hint = suggestion(name, known)
             self._errors.append(("", problem + hint))
 
     def finish(self, source: str) -> None:
@@ -370,26 +371,32 @@ def _read_flags(flags: Mapping[str, Any], errors: Problems) -> Layer:
 def _add_setting(
     layer: Layer, path: str, value: Any, source: str, errors: Problems, *, is_text: bool = False
 ) -> None:
-    """Add a value to a layer, or record an error if it has the wrong type.
+    """Add a value to a layer, or record an error if it has the wrong type."""
+    try:
+        layer[path] = SourcedValue(convert_value(path, value, is_text=is_text), source)
+    except ConfigError as error:
+        errors.append((path, f"{source}: {error}"))
 
-    If `is_text` is true, the value is a string from a flag or a variable and is converted to the right type.
+
+def convert_value(path: str, value: Any, *, is_text: bool = False) -> Any:
+    """Return a value in the type of its setting. Raises `ConfigError`.
+
+    If `is_text` is true, the value is a string from a flag or a variable, and is parsed.
     """
     setting_type = setting_types()[path]
     if is_text and setting_type == list[str]:
         value = [part.strip() for part in value.split(",") if part.strip()]
     if path in LISTEN_SETTINGS and isinstance(value, list):
         if not value or not all(isinstance(entry, str) and entry for entry in value):
-            errors.append((path, f"{source}: {path}: the list must have one or more non-empty strings"))
-            return
+            raise ConfigError(f"{path}: the list must have one or more non-empty strings")
         value = ",".join(value)
     items = value if isinstance(value, list) else [value]
     if any(isinstance(item, str) and len(item) > CONFIG_TEXT_CHARS for item in items):
-        errors.append((path, f"{source}: {path}: a string is longer than {CONFIG_TEXT_CHARS} characters"))
-        return
+        raise ConfigError(f"{path}: a string is longer than {CONFIG_TEXT_CHARS} characters")
     try:
-        layer[path] = SourcedValue(msgspec.convert(value, setting_type, strict=not is_text), source)
+        return msgspec.convert(value, setting_type, strict=not is_text)
     except msgspec.ValidationError:
-        errors.append((path, f"{source}: {wrong_type_message(path, value, setting_type)}"))
+        raise ConfigError(wrong_type_message(path, value, setting_type)) from None
 
 
 def _build_config(values: dict[str, Any]) -> ClusterBootstrapConfig:
@@ -409,7 +416,7 @@ def _build_config(values: dict[str, Any]) -> ClusterBootstrapConfig:
     )
 
 
-def _suggestion(name: str, known: Mapping[str, Any]) -> str:
+def suggestion(name: str, known: Mapping[str, Any]) -> str:
     import difflib  # only needed for errors, so don't slow down a normal start
 
     if len(name) > CONFIG_SHOWN_CHARS:

@@ -6,13 +6,24 @@ import re
 import tomllib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from enum import StrEnum
+from enum import Enum, StrEnum, auto
 from functools import cache
 from ipaddress import ip_address
 from itertools import groupby
 from pathlib import Path
 from types import UnionType
-from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin, get_type_hints
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    Literal,
+    NamedTuple,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 import msgspec
 
@@ -109,21 +120,47 @@ class LogLevel(StrEnum):
     ERROR = "error"
 
 
-def struct_setting_types(struct: type[msgspec.Struct], prefix: str = "") -> dict[str, Any]:
-    """Return the type of every setting in a struct and its nested sections, keyed by dotted name."""
-    types: dict[str, Any] = {}
+class Sharing(Enum):
+    """Marks a setting that `aspen config set` can change for all members, and says when that applies."""
+
+    LIVE = auto()
+    """The parts that use the setting must follow it (see `Part.on_config_changed`)."""
+    AT_START = auto()
+
+
+T = TypeVar("T")
+Shared = Annotated[T, Sharing.LIVE]
+SharedAtStart = Annotated[T, Sharing.AT_START]
+
+
+class DeclaredSetting(NamedTuple):
+    type: Any
+    sharing: Sharing | None = None
+
+
+def declared_settings(struct: type[msgspec.Struct], prefix: str = "") -> dict[str, DeclaredSetting]:
+    """Return every setting in a struct and its nested sections, keyed by dotted name."""
+    declared: dict[str, DeclaredSetting] = {}
     for name, annotation in get_type_hints(struct, include_extras=True).items():
         path = prefix + name
+        arguments = get_args(annotation)
         # An optional section has the type `Section | None`, so look for a struct inside unions too.
-        union_members = get_args(annotation) if get_origin(annotation) is not Annotated else ()
-        sections = [candidate for candidate in (annotation, *union_members) if _is_struct(candidate)]
+        sections = [candidate for candidate in (annotation, *arguments) if _is_struct(candidate)]
         if sections:
-            types |= struct_setting_types(sections[0], f"{path}.")
+            declared |= declared_settings(sections[0], f"{path}.")
         elif path == "data_dir":
-            types[path] = str | None  # a `Path` can only come from Python
+            declared[path] = DeclaredSetting(str | None)  # a `Path` can only come from Python
+        elif arguments and isinstance(arguments[-1], Sharing):
+            base_type, *constraints, sharing = arguments
+            unmarked = Annotated[base_type, *constraints] if constraints else base_type
+            declared[path] = DeclaredSetting(unmarked, sharing)
         else:
-            types[path] = annotation
-    return types
+            declared[path] = DeclaredSetting(annotation)
+    return declared
+
+
+def struct_setting_types(struct: type[msgspec.Struct], prefix: str = "") -> dict[str, Any]:
+    return {path: setting.type for path, setting in declared_settings(struct, prefix).items()}
 
 
 def _is_struct(annotation: Any) -> bool:

@@ -72,9 +72,12 @@ class PlainDns:
 
         `tcp_only` protects against replies that are forged by someone who can't see the query.
         """
-        self._servers = tuple(servers)
         self._tcp_only = tcp_only
         self._silent = SILENT_OVER_TCP if tcp_only else SILENT_OVER_UDP
+        self.use_servers(servers)
+
+    def use_servers(self, servers: Sequence[Server]) -> None:
+        self._servers = tuple(servers)
         self.host = servers[0][0] if servers else ""
 
     async def query(self, name: bytes, rrtype: int) -> bytes:

@@ -16,7 +16,6 @@ import time
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import AsyncExitStack
 from contextvars import copy_context
-from functools import partial
 from typing import Any
 
 import structlog
@@ -37,6 +36,7 @@ from aspen.config import ClusterBootstrapConfig
 from aspen.config.forwarding import parse_resolver
 from aspen.dns.answer.origin import compile_origins
 from aspen.dns.client import PlainDns
+from aspen.dns.zones.zone import ZoneReader
 from aspen.http.admin.health import Check
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.stall_guard import StallGuard
@@ -122,6 +122,9 @@ class Part:
     def on_members_changed(self) -> None:
         """Called after `start`, and whenever the membership changes."""
 
+    def on_config_changed(self) -> None:
+        """Called after a shared setting has changed `node.config`, possibly before `start`."""
+
 
 class Parts:
     """Starts parts in order, and closes them in reverse."""
@@ -162,6 +165,14 @@ class Parts:
                 log.warning("shutdown_grace_expired", grace_ms=limits.SHUTDOWN_MS)
 
 
+def _origin_zones(config: ClusterBootstrapConfig) -> dict[bytes, ZoneReader]:
+    return {name: origin.zone for name, origin in compile_origins(dns_settings(config)).items()}
+
+
+def _resolvers(config: ClusterBootstrapConfig) -> list[Address]:
+    return [parse_resolver(text) for text in config.dns_server.resolvers]
+
+
 class NodeBase:
     """The state and services that all parts of a node share.
 
@@ -175,7 +186,10 @@ class NodeBase:
     """The writer thread increments this whenever a cluster setting may have changed."""
 
     def __init__(self, config: ClusterBootstrapConfig, identity: Identity, early_start: EarlyStart) -> None:
-        self.config = config
+        self.live_config = early_start.live_config
+        self.live_config.load()
+        self.config = config = self.live_config.apply_to(config)
+        """The settings in effect, including the shared ones. A change replaces this object."""
         self.node_id = config.node_id
         self.identity = identity
 
@@ -214,8 +228,7 @@ class NodeBase:
         self.cluster_clock = load_clock(system_clock, config.data_path, store)
         self.clock = Clock(system_clock.monotonic_ms, self.cluster_clock.wall_ms)
         """The time as agreed with the other members. Use it instead of `time.time`, which may be wrong."""
-        packet_cutoff_ms = partial(self.cluster_clock.cutoff_ms, config.pkarr.retention_secs * 1_000)
-        self.packet_clock = PacketClock(self.clock.wall_ms, packet_cutoff_ms)
+        self.packet_clock = PacketClock(self.clock.wall_ms, self._packet_cutoff_ms)
 
         # The state machine and Raft.
         self.hashes = LocalHashes(store)
@@ -254,13 +267,29 @@ class NodeBase:
         self.control.observer = self.membership_audit
 
         # Zone editing and DNSSEC.
-        origins = {name: origin.zone for name, origin in compile_origins(dns_settings(config)).items()}
-        resolvers = [parse_resolver(text) for text in config.dns_server.resolvers]
-        server_checker = ServerChecker(PlainDns(resolvers), keys=self.tsig_keys, now_s=self.now_s)
+        self._origins = origins = _origin_zones(config)
+        self._resolver = PlainDns(_resolvers(config))
+        server_checker = ServerChecker(self._resolver, keys=self.tsig_keys, now_s=self.now_s)
         changes = ZoneCommitter(self.proposer, self.zones, encryptor, self.now_s, origins)
         self.dnssec = DnssecAdmin(changes, origins, server_checker, self.is_clock_settled)
         """Manages DNSSEC for zones and pkarr origins."""
         self.zone_changes = changes
+
+    def follow_config(self) -> None:
+        """Put the values of `live_config` into effect."""
+        config = self.live_config.apply_to(self.config)
+        if config == self.config:
+            return
+        if config.dns_server.all_origins != self.config.dns_server.all_origins:
+            self._origins.clear()  # Many objects share this dictionary.
+            self._origins.update(_origin_zones(config))
+        self._resolver.use_servers(_resolvers(config))
+        self.config = config
+        for part in self.parts.all:
+            part.on_config_changed()
+
+    def _packet_cutoff_ms(self) -> int:
+        return self.cluster_clock.cutoff_ms(self.config.pkarr.retention_secs * 1_000)
 
     def is_clock_settled(self) -> bool:
         """Return True if the clock is reliable enough for the waits of a key rollover."""

@@ -294,7 +294,7 @@ def reload(node: Node, config: ClusterBootstrapConfig) -> Reloaded:
     Raises `ConfigError`, without changing anything, if the configuration is invalid.
     """
     warnings = config.validate()
-    before = {path: value for path, value, _default in settings(node.config)}
+    before = {path: value for path, value, _default in settings(node.live_config.remove_from(node.config))}
     after = {path: value for path, value, _default in settings(config)}
     changed = [path for path in after if after[path] != before.get(path) and path not in RENAMED_SETTINGS]
     secrets = [ClusterSecret(text) for text in config.all_cluster_secrets]
