@@ -1,13 +1,12 @@
 """Installs, upgrades, removes and purges the Debian package on an empty Debian that runs systemd.
 
-`make test-deb` builds the package and runs only this file. The tests share one machine and must run in order.
+`make test-deb` builds the package and runs this file. The tests share one machine and must run in order.
 The machine has no network, no compiler and no pip.
 
 The upgrade starts from a copy of the package with a lower version.
 """
 
 import json
-import platform
 import re
 import shlex
 import shutil
@@ -16,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cli.documented import ROOT, blocks_for
-from tests.support.network_namespace import machine_network
+from tests.support.cli.documented import blocks_for
 from tests.support.packaging.booted import Machine, booted, skip_unless_systemd_boots
+from tests.support.packaging.debian import bootstrap_debian, built_package
 
 pytestmark = [pytest.mark.nightly, pytest.mark.root]
 
@@ -58,35 +57,9 @@ def make_previous_package(package: Path, work: Path, target: Path) -> None:
     host("dpkg-deb", "--root-owner-group", "-Znone", "--build", tree, target)
 
 
-def bootstrap_debian(root: Path, package: Path) -> None:
-    """Create a minimal Debian. The package's dependencies are downloaded into apt's cache, not installed."""
-    (apt_options := root.with_name("apt.conf")).write_text(
-        host(
-            "apt-config",
-            "dump",
-            "--no-empty",
-            "Acquire::http",
-            "Acquire::Check-Valid-Until",
-            "Acquire::Check-Date",
-        )
-    )
-    download = f"APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get install --yes --download-only {package}"
-    options = [
-        "--variant=apt",
-        "--include=systemd,dbus",
-        f"--aptopt={apt_options}",
-        f"--customize-hook={download}",
-        "--skip=cleanup/apt",
-    ]
-    suite = platform.freedesktop_os_release()["VERSION_CODENAME"]
-    with machine_network():
-        host("unshare", "--mount", "mmdebstrap", *options, suite, root)
-
-
 @pytest.fixture(scope="module")
 def package() -> Path:
-    (package,) = ROOT.glob("dist/aspen_*.deb")
-    return package
+    return built_package()
 
 
 @pytest.fixture(scope="module")
@@ -101,7 +74,9 @@ def machine(tmp_path_factory, package):
     new.parent.mkdir(parents=True)
     shutil.copy(package, new)
     make_previous_package(package, work, old)
-    bootstrap_debian(work / "debian", package)
+    # The package's dependencies are downloaded into apt's cache, but not installed.
+    download = f"APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get install --yes --download-only {package}"
+    bootstrap_debian(work / "debian", f"--customize-hook={download}", "--skip=cleanup/apt")
     with booted(work, files, base=work / "debian") as machine:
         machine.write("/etc/apt/apt.conf.d/test", APT_SETTINGS)
         yield machine

@@ -5,7 +5,8 @@
 #
 # The root file system is an in-memory overlay of BASE, which is usually the host's. INSTALLED (possibly
 # empty) is layered on top, PACKAGES holds the program's dependencies, and SOURCES is the checkout to install
-# from. The network namespace is the caller's.
+# from. The network namespace is the caller's. If the directory WORK/disk exists, it holds the overlay
+# instead, so that the machine can boot again with its files.
 set -euo pipefail
 work="$1" installed="$2" packages="$3" sources="$4" base="$5"
 root="$work/root"
@@ -13,9 +14,15 @@ root="$work/root"
 mount --make-rprivate /
 mkdir -p "$root" "$work/memory"
 mount -t tmpfs tmpfs "$work/memory"
-mkdir -p "$work/memory/upper" "$work/memory/work"
-cp -a "$installed/." "$work/memory/upper/"
-mount -t overlay overlay -o "lowerdir=$base,upperdir=$work/memory/upper,workdir=$work/memory/work" "$root"
+disk="$work/disk"
+[[ -d "$disk" ]] || disk="$work/memory"
+is_first_boot=false
+if [[ ! -d "$disk/upper" ]]; then
+  is_first_boot=true
+  mkdir "$disk/upper" "$disk/work"
+  cp -a "$installed/." "$disk/upper/"
+fi
+mount -t overlay overlay -o "lowerdir=$base,upperdir=$disk/upper,workdir=$disk/work" "$root"
 mkdir -p "$root/opt/packages" "$root/usr/src/aspen"
 # PACKAGES also holds the Aspen that runs the tests. Hide it, so that the machine has only the one it installs.
 mkdir "$work/memory/packages" "$work/memory/packages-work"
@@ -37,9 +44,11 @@ ip link set lo up
 
 # Container images have a policy that keeps packages from starting or stopping their services. Servers have none.
 rm -f "$root/usr/sbin/policy-rc.d"
-# Don't start any of the host's services.
-rm -rf "$root"/etc/systemd/system/*
-: >"$root/etc/machine-id"
+if $is_first_boot; then
+  # Don't start any of the host's services.
+  rm -rf "$root"/etc/systemd/system/*
+  : >"$root/etc/machine-id"
+fi
 cat >"$root/etc/systemd/system/test.target" <<'UNIT'
 [Unit]
 Requires=sysinit.target dbus.socket

@@ -66,11 +66,11 @@ class Machine:
     """A booted system."""
 
     def __init__(self, pid: int) -> None:
-        self._pid = pid
+        self.pid = pid
 
     def run(self, *command: str, timeout_s: float = 60) -> subprocess.CompletedProcess[str]:
         """Run a command on the machine without checking its exit code."""
-        enter = ["nsenter", "--target", str(self._pid), "--all", "--root", "--wd", "--"]
+        enter = ["nsenter", "--target", str(self.pid), "--all", "--root", "--wd", "--"]
         return subprocess.run([*enter, *command], capture_output=True, text=True, timeout=timeout_s)
 
     def do(self, *command: str, timeout_s: float = 60) -> str:
@@ -102,8 +102,8 @@ class Machine:
         return self.run("journalctl", "--no-pager", "--output", "cat", "--lines", "60", *sources).stdout
 
     def write(self, path: str, text: str) -> None:
-        Path(f"/proc/{self._pid}/root{path}").parent.mkdir(parents=True, exist_ok=True)
-        Path(f"/proc/{self._pid}/root{path}").write_text(text)
+        Path(f"/proc/{self.pid}/root{path}").parent.mkdir(parents=True, exist_ok=True)
+        Path(f"/proc/{self.pid}/root{path}").write_text(text)
 
 
 def install(into: Path) -> None:
