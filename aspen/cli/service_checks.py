@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from aspen.client.services import Services
     from aspen.client.zones import NodeZones
     from aspen.operations.checks import CheckConfig, CheckedAddress, CheckStatus, CheckWritten, ServiceAlias
+    from aspen.operations.registry import ListedInstance
 
 Name = Annotated[str, argument("SERVICE", "Name of the service. May contain a-z, 0-9 and -.")]
 _AUDIENCE_RULES: Final = ("public-service", "alias-publishes")
@@ -151,13 +152,17 @@ def check(
     for alias in aliases:
         for warning in alias.warnings:
             warn(f"{_name_in_view(alias)}: {warning}")
+    registered = finish(_registered_instances(services, service))
+    if registered:
+        warn(_describe_registered(service, registered))
+    served_ttl_s = min([config.ttl_s, *(instance.ttl_s for instance in registered if instance.passing)])
     if dry_run:
         planned = [
             {"zone": alias.zone, "name": alias.name, "dropped": alias.dropped, "cname": alias.cname}
             for alias in aliases
         ]
         document = {**msgspec.to_builtins(preview), "aliases": planned}
-        nodes.show(document, "\n".join(_preview_lines(preview, aliases)))
+        nodes.show(document, "\n".join(_preview_lines(preview, aliases, served_ttl_s)))
         return
 
     written = finish(services.check(service, config))
@@ -181,7 +186,7 @@ def check(
                 nodes.note(f"{_name_in_view(alias)} loses {dropped}, which the service doesn't have")
         status = finish(services.check_status(service))
     effect = {"changed": written.changed, "added": written.added, "removed": written.removed}
-    nodes.show(msgspec.to_builtins(status) | effect, "\n".join(_result_lines(status, written)))
+    nodes.show(msgspec.to_builtins(status) | effect, "\n".join(_result_lines(status, written, served_ttl_s)))
 
 
 def _parse_via(pairs: Sequence[str]) -> dict[str, str]:
@@ -194,6 +199,23 @@ def _parse_via(pairs: Sequence[str]) -> dict[str, str]:
         if via.setdefault(address, other) != other:
             raise InputError(f"--via names {address!r} twice")
     return via
+
+
+async def _registered_instances(services: Services, service: str) -> list[ListedInstance]:
+    """Return the instances that register themselves, as opposed to the addresses that the voters check."""
+    status = await read_check_status(services, service, "consistent")
+    checked_ids = {address.id for address in status.addresses} if status else set()
+    instances = (await services.instances(service)).instances
+    return [instance for instance in instances if instance.id not in checked_ids]
+
+
+def _describe_registered(service: str, instances: Sequence[ListedInstance]) -> str:
+    listed = _list_addresses([f"{instance.id} ({', '.join(instance.addresses)})" for instance in instances])
+    return (
+        f"{service} also has registered instances: {printable(listed)}. While they pass their own checks, "
+        "they are served as primary addresses, and keep backups out of DNS. "
+        "To leave them out, choose another service name"
+    )
 
 
 async def _plan_alias(name: str, preview: CheckWritten, client: NodeCalls) -> _NewAlias:
@@ -293,7 +315,7 @@ def _confirm_if_nothing_passes(output: Output, status: CheckStatus, aliases: Seq
     output.confirm(explanation, f"Point {names} at it anyway?", "--yes", outcome=outcome)
 
 
-def _preview_lines(preview: CheckWritten, aliases: Sequence[_NewAlias]) -> Iterator[str]:
+def _preview_lines(preview: CheckWritten, aliases: Sequence[_NewAlias], served_ttl_s: int) -> Iterator[str]:
     config = preview.config
     for address in preview.removed:
         yield f"-{address}"
@@ -303,19 +325,19 @@ def _preview_lines(preview: CheckWritten, aliases: Sequence[_NewAlias]) -> Itera
     yield f"{preview.service} {effect} {_describe_schedule(config, preview.voters)}"
     for alias in aliases:
         loss = f", and lose {', '.join(alias.dropped)}" if alias.dropped else ""
-        yield f"{_name_in_view(alias)} would be an ALIAS of {preview.names[0]}, TTL {config.ttl_s}{loss}"
+        yield f"{_name_in_view(alias)} would be an ALIAS of {preview.names[0]}, TTL {served_ttl_s}{loss}"
         if alias.cname:
             yield f"{_name_in_view(alias)} would no longer be a CNAME of {alias.cname}"
     yield _describe_failover_time(config, preview.failover_ms)
     yield "dry run, nothing was changed"
 
 
-def _result_lines(status: CheckStatus, written: CheckWritten) -> Iterator[str]:
+def _result_lines(status: CheckStatus, written: CheckWritten, served_ttl_s: int) -> Iterator[str]:
     if written.removed:
         yield f"removed {_list_addresses(written.removed)}"
     yield f"{status.service}: {_count_passing(status)}; {_describe_schedule(status.config, status.voters)}"
     for alias in status.aliases:
-        ttl_s = min(alias.ttl, status.config.ttl_s)
+        ttl_s = min(alias.ttl, served_ttl_s)
         yield f"{_name_in_view(alias)} is an ALIAS of {alias.target}, TTL {ttl_s}"
     if status.names and not status.aliases:
         yield f"the addresses are served as {status.names[0]}; use --name to serve them under your own name"
@@ -376,9 +398,7 @@ async def uncheck(
 
     services = Services(nodes.kv)
     status = await services.check_status(service)
-    checked_ids = {address.id for address in status.addresses}
-    instances = (await services.instances(service)).instances
-    has_registered = any(instance.id not in checked_ids for instance in instances)
+    has_registered = bool(await _registered_instances(services, service))
     served = [address.address for address in status.addresses if address.in_dns]
     kept = [] if keep_alias or has_registered else served
     # Change the names first, so that they have addresses at all times.
