@@ -15,7 +15,7 @@ A few exceptions that are only used within one package are defined there instead
     ├── BackupError, CannotSign
     ├── HttpError               a rejected HTTP request
     │   └── ViewError, ForwardError, CheckError   raised by `ViewClient`, `ForwardClient` and `CheckClient`
-    ├── StorageError            a disk or LMDB failure: StorageFull, StorageSetBack
+    ├── StorageError            a disk or LMDB failure: StorageFull, StoreDamaged, StorageSetBack
     ├── RemovedError, DuplicateNodeError, JoinError, NetworkError
     ├── ClientError             raised by `aspen.client`, with a subclass for each outcome
     └── StatusError             each subclass has a fixed `code` and HTTP status
@@ -296,6 +296,10 @@ class StorageError(AspenError):
 
 class StorageFull(StorageError):
     """The disk, the disk quota or the LMDB map is full. Nothing was changed."""
+
+
+class StoreDamaged(StorageError):
+    """A scan has found that the store's file no longer contains what was written to it."""
 
 
 class StorageSetBack(StorageError):

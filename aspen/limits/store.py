@@ -33,6 +33,16 @@ STORE_READERS_EXIT_MS: Final = 10_000
 # A disk with less free space than this counts as full.
 STORE_MIN_FREE_BYTES: Final = 65_536
 
+# A scan reads this much of the store in one step, and then sleeps to let the event loop run.
+STORE_SCAN_STEP_BYTES: Final = 131_072
+STORE_SCAN_SLEEP_MS: Final = 0.2
+
+# A store up to this size is scanned at every start. A larger one would delay the first answers.
+STORE_STARTUP_SCAN_BYTES: Final = 8 * 1_048_576
+
+# Maximum number of attempts to begin a scan between two commits.
+STORE_PIN_TRIES: Final = 1_000
+
 # --- Preloading the store into the page cache ----------------------------------------------------
 
 # The preloader checks at this interval whether the store has grown or been replaced.

@@ -4,6 +4,9 @@ A `Checkpoint` command starts a check. After applying it, each member commits it
 background thread hashes the state in a read transaction while writes continue. The member then proposes its
 hash as a `CheckpointReport`, so every member receives all the hashes. Reports aren't part of the state. Only
 the last few are kept, in memory.
+
+The thread first scans the same version of the store, so a member knows whether it is intact when it reports,
+and LMDB never reads a page that would make it abort.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
 from contextvars import copy_context
 from typing import Any
 
@@ -19,15 +23,18 @@ import blake3
 import lmdb
 import structlog
 
+from aspen.errors import StorageError, StoreDamaged
 from aspen.limits import (
     HASH_BATCH_BYTES,
     HASH_BATCH_PAIRS,
     HASH_BATCH_SLEEP_MS,
     HASH_CHECKS_KEPT,
     RAFT_MEMBERS,
+    STORE_SCAN_SLEEP_MS,
 )
 from aspen.state.commands import CheckpointReport
 from aspen.state.store.environment import STATE_TABLES, Store, Txn
+from aspen.state.store.integrity import Version
 from aspen.state.store.logical import LogicalState, Pair
 
 log = structlog.get_logger("aspen.state")
@@ -68,8 +75,7 @@ class StateHashChecks:
             return
         self.last_active_s = time.monotonic()
         self._aborted = threading.Event()
-        txn = self._store.environment.begin()
-        arguments = (self._hash, index, txn, self._store.tables, self._aborted)
+        arguments = (self._hash, index, self._store.pin(), self._aborted)
         context = copy_context()  # It names the node in the log.
         thread = threading.Thread(target=context.run, args=arguments, name="aspen-hash", daemon=True)
         thread.start()
@@ -81,14 +87,17 @@ class StateHashChecks:
         if self._thread is not None:
             self._thread.join()
 
-    def _hash(self, index: int, txn: Txn, tables: dict[str, Any], aborted: threading.Event) -> None:
+    def _hash(self, index: int, version: Version, aborted: threading.Event) -> None:
         began_s = time.monotonic()
         try:
-            with txn:
-                digest = hash_state(txn, tables, aborted)
-        except (lmdb.CorruptedError, lmdb.PageNotFoundError) as error:
+            with closing(version):
+                digest = _scan_and_hash(version, aborted)
+        except (StoreDamaged, lmdb.CorruptedError, lmdb.PageNotFoundError) as error:
             log.error("state_unreadable", index=index, error=str(error))
             digest = os.urandom(blake3.blake3.digest_size)  # A random hash matches no other member's.
+        except StorageError as error:
+            log.warning("state_hash_skipped", index=index, reason=str(error))
+            digest = None
         self.last_active_s = time.monotonic()
         if digest is not None:
             self.hash_duration_s = self.last_active_s - began_s
@@ -110,6 +119,19 @@ class StateHashChecks:
     def reports(self, index: int) -> dict[int, bytes]:
         """Return the hashes that have been reported for the check at `index`, by node ID."""
         return dict(self._reports.get(index, {}))
+
+
+def _scan_and_hash(version: Version, aborted: threading.Event) -> bytes | None:
+    """Damaged rows are hashed too: if the hashes still agree, the fault may lie with the check itself."""
+    for _ in version.verify(allow_damage=True):
+        if aborted.wait(STORE_SCAN_SLEEP_MS / 1000):
+            return None
+    try:
+        return hash_state(version.txn, version.tables, aborted)
+    except Exception as error:  # A damaged renewal journal can fail to decode in any way.
+        if version.findings is not None and (damage := version.findings.verdict()) is not None:
+            raise StoreDamaged(damage.reason) from error
+        raise
 
 
 def hash_state(txn: Txn, tables: dict[str, Any], aborted: threading.Event | None = None) -> bytes | None:

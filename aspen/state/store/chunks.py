@@ -18,6 +18,7 @@ from aspen.base.files import DECODE_ERRORS
 from aspen.errors import StorageError
 from aspen.limits import SNAPSHOT_CHUNK_BYTES
 from aspen.state.store.environment import STATE_TABLES, Txn
+from aspen.state.store.integrity import Version
 from aspen.state.store.logical import LogicalState, Pair, count_entries
 
 _CHECKSUM: Final = struct.Struct(">I")
@@ -68,6 +69,12 @@ def decode_chunk(frame_untrusted: bytes) -> Chunk:
 def count_pairs(txn: Txn, tables: dict[str, Any]) -> int:
     """Return the total number of pairs in all tables, for progress reports."""
     return sum(count_entries(txn, tables, name) for name in STATE_TABLES)
+
+
+def read_verified_chunks(version: Version, position: Position) -> Iterator[Chunk | None]:
+    """Like `read_chunks`, but scan the version first. Raises `StoreDamaged` before the first chunk."""
+    yield from version.verify()
+    yield from read_chunks(version.txn, version.tables, position)
 
 
 def read_chunks(txn: Txn, tables: dict[str, Any], position: Position) -> Iterator[Chunk | None]:

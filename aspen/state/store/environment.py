@@ -10,6 +10,8 @@
 - **Folders.** Each environment has its own folder, `state-<n>`, and the file `current` names the active one.
   A snapshot is received into the next folder and activated by atomically replacing `current`, so a crash
   leaves either the old or the new state. Inactive folders are removed at the next start.
+- **Damage.** Every write goes through `write_to`, which maintains a checksum (see `checksum`). A scan
+  compares the file with it, and `Store.integrity` has the verdict.
 - **Errors.** If the disk is full (`StorageFull`), nothing was changed and the transaction can be retried.
   Nothing is retried after a failed sync, because the disk can no longer be trusted.
 """
@@ -23,20 +25,33 @@ import re
 import shutil
 import stat
 import threading
+import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol, Self
+from weakref import WeakKeyDictionary, WeakSet
 
 import lmdb
 
 from aspen import limits
 from aspen.base.files import directory_contents, replace_file, sync_directory
-from aspen.errors import StorageError, StorageFull
+from aspen.errors import StorageError, StorageFull, StoreDamaged
+from aspen.state.store.checksum import (
+    EMPTY_SEAL,
+    LOST_NOTHING,
+    LOST_ROWS,
+    META_SEAL,
+    SummingTxn,
+    is_outdated,
+    sum_meta_rows,
+)
 from aspen.state.store.durable_root import DurableRoot, data_file_size, restore_root
+from aspen.state.store.integrity import DataFile, Integrity, Version
 from aspen.state.store.renewals.journal import RenewalJournal
 from aspen.state.store.renewals.rows import JOURNAL_TABLE
+from aspen.state.store.scan import Damage
 from aspen.state.store.schema import (
     SCHEMA,
     SCHEMA_WITH_LOG,
@@ -46,7 +61,7 @@ from aspen.state.store.schema import (
 )
 
 Txn = Any
-"""An `lmdb.Transaction`. py-lmdb ships no type information."""
+"""An `lmdb.Transaction`, or a `SummingTxn` for writing. py-lmdb ships no type information."""
 
 DISK_FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 """The `errno` values for a full disk or an exhausted quota."""
@@ -90,9 +105,13 @@ they are identical on all members at the same applied index."""
 TABLES: Final = ("meta", "log", JOURNAL_TABLE, *STATE_TABLES)
 """All tables. The first three are local to this node and aren't replicated."""
 CURRENT_FILE: Final = "current"
+DAMAGED_FOLDER: Final = "damaged-store"
+_FIRST_FOLDER: Final = "state-1"
 _FOLDER: Final = re.compile(r"state-\d+")
 META_APPLIED: Final = b"applied"
 """The key under which the last applied entry's position is stored. It is absent until an entry is applied."""
+_SEAL_PLACES: Final[WeakKeyDictionary[Any, tuple[Any, str]]] = WeakKeyDictionary()
+"""The table `meta` and the folder name of each environment, which `open_tables` notes for `write_to`."""
 
 
 def allocate(descriptor: int, size: int) -> None:
@@ -157,6 +176,12 @@ class Store:
         self.data_dir = data_dir
         self._read_only = read_only
         self.map_bytes = map_bytes
+        self.integrity = Integrity(data_dir / folder)
+        self.keep_when_replaced = False
+        """Set this to make `switch` keep the old environment although no scan has found it damaged."""
+        self._versions: WeakSet[Version] = WeakSet()
+        self._versions_lock = threading.Lock()
+        self._accept_lock = threading.Lock()
         self._open(folder)
         self.before_close: list[Callable[[], None]] = []
         """Callbacks that run before the environment is closed. They must end all open transactions."""
@@ -174,7 +199,9 @@ class Store:
                 path, read_only=self._read_only, map_bytes=self.map_bytes, sync=not has_durable_root
             )
             self._durable_root = DurableRoot(self.environment, path) if has_durable_root else None
-        self.tables = open_tables(self.environment, create=not self._read_only)
+            self._opened_txn_id: int = self.environment.info()["last_txnid"]
+            self.tables = open_tables(self.environment, create=not self._read_only)
+            self._data_file = DataFile(path)
         self.packets_table = self.tables["packets"]
         self.renewals = RenewalJournal(self.tables, self.read)
 
@@ -188,7 +215,9 @@ class Store:
         folder = current_folder(data_dir)
         if folder is None and read_only:
             raise StorageError(f"can't open the store in {data_dir}: it doesn't exist")
-        store = cls(data_dir, folder or "state-1", read_only=read_only, map_bytes=map_bytes)
+        if not read_only:
+            _refuse_orphaned_stores(data_dir, folder)
+        store = cls(data_dir, folder or _FIRST_FOLDER, read_only=read_only, map_bytes=map_bytes)
         store._check_schema()
         if folder is None:
             make_current(data_dir, store.folder)
@@ -209,6 +238,24 @@ class Store:
                 f"the store in {self.data_dir} has schema {schema}; "
                 f"this version supports schemas up to {SCHEMA_WITH_RENEWALS}"
             )
+        elif not self._read_only:
+            self._renew_outdated_seal()
+
+    def _renew_outdated_seal(self) -> None:
+        """Compute a new checksum if an older version was the last to write to the store."""
+        with closing(self.pin()) as version:
+            stored = version.txn.get(META_SEAL, db=self.tables["meta"])
+            if not is_outdated(stored, self._opened_txn_id, self.folder):
+                return
+            scan = version.read_all()
+        loss = (scan.seal or EMPTY_SEAL).loss
+        if scan.fault:
+            self.integrity.request_scan()
+        if scan.incomplete & set(TABLES):
+            loss = max(loss, LOST_ROWS)
+        with self.write() as txn:
+            txn.reseal(scan.data_sum, sum_meta_rows(scan.meta_rows), loss)
+        self.sync()
 
     def reopen_after_upgrade(self) -> None:
         """Reopen the environment after its upgrade to `SCHEMA`, so that transactions can skip the fsync."""
@@ -229,10 +276,10 @@ class Store:
 
     def next_folder(self) -> str:
         """Return the folder name for the next environment."""
-        return f"state-{int(self.folder.removeprefix('state-')) + 1}"
+        return folder_after(self.folder)
 
     def switch(self, folder: str) -> None:
-        """Switch to the environment in `folder`, and delete the old environment.
+        """Switch to the environment in `folder`, and delete the old one unless it is damaged.
 
         No transaction may be open on the old environment, and the file `current` must already name `folder`.
         """
@@ -241,6 +288,14 @@ class Store:
         old_path = self.path
         self._open(folder)
         old.close()
+        damage = self.integrity.damage
+        self.integrity.reset(self.path)
+        should_keep = self.keep_when_replaced or damage is not None
+        self.keep_when_replaced = False
+        if should_keep:
+            with suppress(OSError):  # The copy is only for a bug report.
+                if shutil.disk_usage(old_path).free > data_file_size(old_path):
+                    keep_damaged(old_path, damage)
         if not self._read_only:
             # Worker processes can keep reading the deleted file until they switch too. Delete it in a thread,
             # because deleting a large file is slow.
@@ -257,6 +312,40 @@ class Store:
             return self.environment.begin()
         except lmdb.Error as error:
             raise StorageError(f"the store can't be read: {error}") from error
+
+    def pin(self) -> Version:
+        """Begin a read transaction whose version can be scanned. Raises `StorageError`."""
+        with self._versions_lock, _storage_errors("the store can't be read"):
+            if self._data_file.file.closed:
+                raise StorageError("the store can't be read: it is closed")
+            version = Version(self.environment, self.tables, self._data_file, self.integrity)
+            self._versions.add(version)
+            return version
+
+    def scan(self) -> Damage | None:
+        """Scan the newest version and return the verdict. Raises `StorageError` if it is interrupted."""
+        with closing(self.pin()) as version, suppress(StoreDamaged):
+            for _ in version.verify():
+                time.sleep(limits.STORE_SCAN_SLEEP_MS / 1000)
+        return self.integrity.damage
+
+    def accept(self) -> None:
+        """Declare the rows to be right as they are. Raises `StoreDamaged` if they can't all be read."""
+        with self._accept_lock, closing(self.pin()) as version:
+            scan = version.read_all()
+            damage = scan.verdict()
+            if damage is not None and (damage.is_empty or not damage.is_readable):
+                raise StoreDamaged(damage.reason)
+            # Writes have continued during the scan, but they don't change by how much the sums are wrong.
+            seal = scan.seal or EMPTY_SEAL
+            data_error = scan.data_sum - seal.data_sum
+            meta_error = sum_meta_rows(scan.meta_rows) - seal.meta_sum
+            with self.write() as txn:
+                if scan.folder != self.path:
+                    raise StorageError("the store has been replaced in the meantime")
+                txn.reseal(txn.data_sum + data_error, txn.meta_sum + meta_error, LOST_NOTHING)
+            self.sync()
+        self.scan()
 
     @contextmanager
     def write(self) -> Iterator[Txn]:
@@ -289,6 +378,10 @@ class Store:
     def _prepare_to_close(self) -> None:
         for callback in self.before_close:
             callback()
+        with self._versions_lock:
+            for version in self._versions:
+                version.close()
+            self._data_file.file.close()
         if self._durable_root is not None:
             self._durable_root.close()
 
@@ -351,10 +444,13 @@ def _lmdb_0_9_options() -> dict[str, Any]:
 
 @contextmanager
 def write_to(environment: Any) -> Iterator[Txn]:
-    """Run a write transaction on any environment. Raises the same errors as `Store.write`."""
+    """Run a write transaction on any environment with open tables. Raises as `Store.write` does."""
+    meta, folder = _SEAL_PLACES[environment]
     try:
-        with environment.begin(write=True) as txn:
+        with environment.begin(write=True) as lmdb_txn:
+            txn = SummingTxn(lmdb_txn, meta)
             yield txn
+            txn.write_seal(folder)
     except lmdb.MapFullError as error:
         size_mib = environment.info()["map_size"] // 1_048_576
         raise StorageFull(
@@ -392,9 +488,11 @@ def open_tables(environment: Any, *, create: bool) -> dict[str, Any]:
                 if txn.get(JOURNAL_TABLE.encode()) is None:
                     names.remove(JOURNAL_TABLE)
         with environment.begin(write=True) if create else nullcontext() as txn:
-            return {name: environment.open_db(name.encode(), txn, create=create) for name in names}
+            tables = {name: environment.open_db(name.encode(), txn, create=create) for name in names}
     except lmdb.Error as error:
-        raise StorageError(f"the store is missing a table: {error}") from None
+        raise StorageError(f"the store is missing a table: {error}") from error
+    _SEAL_PLACES[environment] = tables["meta"], Path(environment.path()).name
+    return tables
 
 
 def pairs_under(
@@ -422,6 +520,35 @@ def current_folder(data_dir: Path) -> str | None:
     if not _FOLDER.fullmatch(folder):
         raise StorageError(f"{data_dir / CURRENT_FILE} does not name a state folder")
     return folder
+
+
+def folder_after(folder: str) -> str:
+    return f"state-{int(folder.removeprefix('state-')) + 1}"
+
+
+def _refuse_orphaned_stores(data_dir: Path, folder: str | None) -> None:
+    """Raise `StorageError` if `current` leads to no store, while others exist that opening would delete."""
+    if folder is not None and data_file_size(data_dir / folder):
+        return
+    stores = {path.parent.name for path in data_dir.glob("state-*/data.mdb")}
+    if stores - {folder or _FIRST_FOLDER}:
+        # A later folder may be a snapshot or a compaction that was never finished.
+        oldest = min(stores - {folder or ""}, key=lambda name: (len(name), name))
+        current = data_dir / CURRENT_FILE
+        problem = "is missing" if folder is None else f"names {folder}, which has no store"
+        raise StorageError(
+            f"{current} {problem}, but there is a store in {oldest}: "
+            f"if that is this node's latest data, run `echo {oldest} > {current}`"
+        )
+
+
+def keep_damaged(folder: Path, damage: Damage | None) -> None:
+    """Move a replaced environment to `DAMAGED_FOLDER`, in place of an earlier one. Raises `OSError`."""
+    kept = folder.with_name(DAMAGED_FOLDER)
+    if damage is not None and damage.has_lost_rows and kept.exists():
+        return  # This one was salvaged from the earlier one, which has more to tell.
+    shutil.rmtree(kept, ignore_errors=True)
+    folder.rename(kept)
 
 
 def make_current(data_dir: Path, folder: str) -> None:
