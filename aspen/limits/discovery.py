@@ -139,6 +139,11 @@ JOIN_SERVE_MS: Final = 20_000
 JOIN_TIMEOUT_MS: Final = 30_000
 # After trying every member, a new node waits this long before the next round.
 JOIN_RETRY_MS: Final = 500
+# A joining node inherits the settings of the member that admits it. It therefore asks the other members only
+# when the ticket's issuer has failed, or has had this long.
+JOIN_ISSUER_HEAD_START_MS: Final = 3_000
+# A joining node inherits at most this much JSON. Only a very long list of keys or networks exceeds it.
+JOIN_INHERITED_BYTES: Final = 262_144
 # A joining node reports its progress at this interval.
 JOIN_REPORT_MS: Final = 1_000
 

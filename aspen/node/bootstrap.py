@@ -29,6 +29,7 @@ from aspen.cluster.rejoin import find_archived_data
 from aspen.cluster.replacement import was_replaced
 from aspen.config import ClusterBootstrapConfig, parse_peer
 from aspen.config.joined import JOINED_FILE, Joined, read_joined, with_joined, write_joined
+from aspen.config.received import Received, write_received
 from aspen.discovery.core.bootstrap import (
     BootstrapCore,
     BootstrapRecord,
@@ -252,6 +253,8 @@ def record_admission(data_dir: Path, admission: Admission) -> None:
     """Store what the node needs in order to start as a member. Raises `OSError`."""
     joined = admission.joined
     register_secrets([joined.cookie])  # `cookie` is the cluster secret, if it was received on joining.
+    if admission.settings != Received():
+        write_received(data_dir, admission.settings)  # Once `joined.toml` exists, the node won't ask again.
     write_joined(data_dir, joined)
     # Delete the bootstrap promise, so that the node doesn't act on it again if it later loses its log.
     (data_dir / RECORD_FILE).unlink(missing_ok=True)

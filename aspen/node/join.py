@@ -21,12 +21,14 @@ from aspen.base.dial_outcomes import Outcome
 from aspen.base.z32 import encode_key
 from aspen.config import ClusterBootstrapConfig, format_address
 from aspen.config.joined import Joined
+from aspen.config.received import Received
+from aspen.config.shared import local_sources
 from aspen.discovery.core import join as protocol
 from aspen.discovery.core.gossip import TOPIC_CONTEXT
 from aspen.discovery.core.join import Admitted, JoinRequest, SignedTicket, Ticket
 from aspen.errors import ConfigError, InputError, JoinError, TicketError
 from aspen.identity import ClusterSecret, verify
-from aspen.limits import JOIN_RETRY_MS, JOIN_SERVE_MS, JOIN_TIMEOUT_MS, NET_DIAL_MS
+from aspen.limits import JOIN_ISSUER_HEAD_START_MS, JOIN_RETRY_MS, JOIN_SERVE_MS, JOIN_TIMEOUT_MS, NET_DIAL_MS
 from aspen.net.address_book import describe_failures
 from aspen.net.channel import Channel, Service
 from aspen.net.endpoint import ALPN_JOIN, ALPN_TICKET
@@ -50,6 +52,7 @@ class Admission(NamedTuple):
     joined: Joined
     admin_token: str = ""
     """The admin token of the member that issued a setup ticket, if it has one."""
+    settings: Received = Received()
 
 
 def clusterless_hello_factory() -> Callable[[], Hello]:
@@ -145,7 +148,20 @@ class JoinClient:
             ),
             learner=self._config.learner,
         )
-        return Admission(joined, admitted.admin_token)
+        return Admission(joined, admitted.admin_token, self._received_settings(admitted))
+
+    def _received_settings(self, admitted: Admitted) -> Received:
+        """Inherit nothing that would outlive its removal from the configuration files of all members.
+
+        That rules out the settings that this node has too, and all settings with `auto_cluster`, whose nodes
+        have the same configuration.
+        """
+        offered = admitted.own_settings if self._config.ticket else {}
+        local = local_sources(self._config)
+        inherited = {name: value for name, value in offered.items() if name not in local}
+        if inherited:
+            self._report(f"inherited the settings {', '.join(sorted(inherited))}")
+        return Received(inherited=inherited, shared=admitted.shared_settings)
 
     def _build_service(self, cluster_id: bytes, *, by_ticket: bool) -> Service:
         def admit(peer: AuthenticatedPeer) -> str | None:
@@ -189,7 +205,7 @@ class JoinClient:
         """Try all nodes until one admits this node, one returns a final error, or the deadline passes."""
         deadline = time.monotonic() + JOIN_TIMEOUT_MS / 1000
         while nodes:
-            attempts = [asyncio.create_task(self._request_from(channel, node, request)) for node in nodes]
+            attempts = self._start_requests(channel, nodes, request)
             try:
                 for done in asyncio.as_completed(attempts):
                     if (admitted := await done) is not None:
@@ -209,6 +225,21 @@ class JoinClient:
         if failures := self._peering.failures():
             message += f": {describe_failures(failures)}"
         raise JoinError("unanswered" if self._outcome_unknown else "unreachable", message)
+
+    def _start_requests(
+        self, channel: Channel, nodes: Sequence[bytes], request: JoinRequest
+    ) -> list[asyncio.Task[Admitted | None]]:
+        """Ask all nodes. A signed ticket's issuer has a head start, so that its settings are inherited."""
+        ticket = protocol.parse_ticket(self._config.ticket) if self._config.ticket else None
+        if not isinstance(ticket, SignedTicket) or ticket.issuer not in nodes:
+            return [asyncio.create_task(self._request_from(channel, node, request)) for node in nodes]
+        first = asyncio.create_task(self._request_from(channel, ticket.issuer, request))
+
+        async def request_later(node: bytes) -> Admitted | None:
+            await asyncio.wait([first], timeout=JOIN_ISSUER_HEAD_START_MS / 1000)
+            return await self._request_from(channel, node, request)
+
+        return [first, *(asyncio.create_task(request_later(node)) for node in nodes if node != ticket.issuer)]
 
     def _mark_unlisted_hosts(self, nodes: Sequence[bytes]) -> None:
         """Record why other bootstrap hosts aren't dialled: only the ticket's nodes are trusted with it."""

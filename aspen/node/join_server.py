@@ -15,8 +15,9 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
+import msgspec
 import structlog
 from prometheus_client.metrics_core import Metric
 
@@ -278,7 +279,25 @@ class JoinServer(Part):
         config = self.node.config
         cluster_secret = "" if ticket is None else config.cluster_secret
         admin_token = config.admin_token if ticket is not None and ticket.is_setup else None
-        return join.Admitted(roster.cluster_id, node_id, cluster_secret, members, admin_token or "")
+        live_config = self.node.live_config
+        return join.Admitted(
+            roster.cluster_id,
+            node_id,
+            cluster_secret,
+            members,
+            admin_token or "",
+            own_settings=_within_limit(live_config.unshared_values()),
+            shared_settings=dict(live_config.shared_values),
+        )
+
+
+def _within_limit(values: dict[str, Any]) -> dict[str, Any]:
+    """Leave out the largest settings if necessary, because their size must not make a join fail."""
+    kept = dict(sorted(values.items(), key=lambda item: len(msgspec.json.encode(item))))
+    while len(msgspec.json.encode(kept)) > limits.JOIN_INHERITED_BYTES:
+        name, _value = kept.popitem()
+        log.warning("setting_too_large_to_inherit", setting=name)
+    return kept
 
 
 def _choose_node_id(roster: Roster, endpoint_id: bytes, requested_id: int) -> int | join.Declined:

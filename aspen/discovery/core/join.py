@@ -36,7 +36,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from io import BytesIO
 from itertools import pairwise
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -295,6 +295,10 @@ class Admitted(msgspec.Struct, frozen=True, array_like=True, tag="admitted"):
     members: tuple[JoinMember, ...]
     admin_token: str = ""
     """The member's admin token, in exchange for a setup ticket."""
+    own_settings: dict[str, Any] = {}
+    """The shareable settings that the member has configured or inherited, by dotted name."""
+    shared_settings: dict[str, Any] = {}
+    """The cluster's values, which the node needs before it has a replica."""
 
 
 class Declined(msgspec.Struct, frozen=True, array_like=True, tag="declined"):
