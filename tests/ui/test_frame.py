@@ -110,7 +110,7 @@ def test_membership_changes(browser, tmp_path, request):
         assert lost.node_id not in own.roles()
 
         button(page, "Add member").click()
-        ticket = page.get_by_text("aspen cluster join").inner_text().split()[3]
+        ticket = page.get_by_text("aspen setup --join").inner_text().split()[3]
         look_twice("add")
         new = NodeProcess(4, tmp_path / "new")
         new.settings = {"ASPEN_TICKET": ticket, "ASPEN_NODE_NAME": "db-4"}

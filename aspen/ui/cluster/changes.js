@@ -34,7 +34,7 @@ export function promote(member) {
 /** Show the join command, and wait until a new member appears. */
 export function addMember(signal) {
   return attempt(async () => {
-    const { ticket, expires_at_s: expiresS } = await json("/cluster-ticket?signed=true", { signal });
+    const { ticket, expires_at_s: expiresS } = await json("/cluster-ticket?setup=true", { signal });
     const existingIds = live.status.members.map((member) => member.node_id);
     const finished = new AbortController();
     const dialogSignal = AbortSignal.any([signal, finished.signal]);
@@ -46,12 +46,12 @@ export function addMember(signal) {
       }
     }, dialogSignal);
     const content = [
-      codeBlock("Install Aspen on the new machine, then run:", `aspen cluster join ${ticket}`),
+      codeBlock("Install Aspen on the new machine, then run as root:", `aspen setup --join ${ticket}`),
       note(
         "Keep the ticket secret. ",
-        `Anyone who has it can join and read all data until ${formatDateTime(expiresS * 1_000)}.`,
+        `Anyone who has it can join and get the admin token until ${formatDateTime(expiresS * 1_000)}.`,
       ),
-      note("To serve DNS to other machines, add ", h("code", null, "--host"), " with the machine’s address."),
+      note("In a container, set ", h("code", null, "ASPEN_TICKET"), " to the ticket instead."),
       h("p", { role: "status" }, badge("off", "Waiting for the new member…")),
     ];
     await dialog("Add member", content, { signal: dialogSignal });

@@ -5,6 +5,7 @@ import { mayRead } from "../rights.js";
 import * as load from "./load.js";
 import * as members from "./members.js";
 import * as notifications from "./notifications.js";
+import * as settings from "./settings.js";
 
 export const title = "Cluster";
 
@@ -13,7 +14,10 @@ export function mount(root, context) {
     ["Members", "#/cluster", members],
     ["Metrics", "#/cluster/load", load],
   ];
-  if (mayRead("admin")) tabs.push(["Notifications", "#/cluster/notifications", notifications]);
+  if (mayRead("admin")) {
+    tabs.push(["Settings", "#/cluster/settings", settings]);
+    tabs.push(["Notifications", "#/cluster/notifications", notifications]);
+  }
   const [, href, tab] = tabs.find((entry) => entry[1] === `#/cluster/${context.rest}`) ?? tabs[0];
   const head = heading(title);
   const element = h("div");
