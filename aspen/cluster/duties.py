@@ -260,9 +260,13 @@ class PacketExpiry:
     name: Final = "packet expiry"
 
     def __init__(
-        self, proposer: Proposer, packets: LmdbPackets, cutoff_ms: Cutoff, packets_ms: int, tombstones_ms: int
+        self,
+        proposer: Proposer,
+        packets: LmdbPackets,
+        cutoff_ms: Cutoff,
+        lifetimes_ms: Callable[[], tuple[int, int]],
     ) -> None:
-        """`packets_ms` and `tombstones_ms` are lifetimes, measured from the last publication.
+        """`lifetimes_ms` returns the lifetimes of packets and of tombstones, from the last publication.
 
         `cutoff_ms` is a function that converts a lifetime into a timestamp. Anything published before that
         timestamp has expired.
@@ -270,15 +274,19 @@ class PacketExpiry:
         self._proposer = proposer
         self._packets = packets
         self._compute_cutoff_ms = cutoff_ms
-        self._packet_lifetime_ms = packets_ms
-        self._tombstone_lifetime_ms = tombstones_ms
+        self._lifetimes_ms = lifetimes_ms
+        self._set_interval(min(lifetimes_ms()))
+
+    def _set_interval(self, lifetime_ms: int) -> None:
         # Run as often as a packet can be renewed, which is several times per lifetime, within fixed limits.
-        interval_ms = min(packets_ms, tombstones_ms) // limits.PKARR_RENEW_DIVISOR
+        interval_ms = lifetime_ms // limits.PKARR_RENEW_DIVISOR
         self.interval_ms = min(max(interval_ms, limits.PKARR_EXPIRE_MIN_MS), limits.PKARR_EXPIRE_MAX_MS)
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
-        packet_cutoff_ms = self._compute_cutoff_ms(self._packet_lifetime_ms)
-        tombstone_cutoff_ms = self._compute_cutoff_ms(self._tombstone_lifetime_ms)
+        packets_ms, tombstones_ms = self._lifetimes_ms()
+        self._set_interval(min(packets_ms, tombstones_ms))
+        packet_cutoff_ms = self._compute_cutoff_ms(packets_ms)
+        tombstone_cutoff_ms = self._compute_cutoff_ms(tombstones_ms)
         if not self._packets.has_expired(packet_cutoff_ms, tombstone_cutoff_ms):
             return False
         result = await self._proposer.propose(PacketsExpire(packet_cutoff_ms, tombstone_cutoff_ms))

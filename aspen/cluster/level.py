@@ -1,4 +1,4 @@
-"""Publishes this member's feature level, name, version and dashboard address in the replicated settings.
+"""Publishes this member's feature level, name, version, dashboard address and configuration.
 
 On the leader, this also raises the cluster's feature level once all members support it (see `state.level`),
 and deletes the settings of removed members.
@@ -13,6 +13,7 @@ from typing import Any, Final
 import structlog
 
 from aspen.base.internal_errors import log_internal_error
+from aspen.base.tasks import wait_at_most
 from aspen.cluster.proposer import ClusterProposer
 from aspen.errors import ProposalError
 from aspen.identity import EndpointId
@@ -26,6 +27,7 @@ from aspen.state.level import (
     cluster_level,
     member_level,
 )
+from aspen.state.member_config import MemberConfig
 from aspen.state.setting_kinds import SettingKind, json_codec
 from aspen.state.settings import LmdbSettings
 from aspen.telemetry.logs import set_member_names
@@ -48,6 +50,8 @@ class Process(ProcessLabel, frozen=True):
     dns_address: str = ""
     """The first address of the member's DNS listener, as configured (`0.0.0.0:53`), if it has one."""
     other_dns_addresses: tuple[str, ...] = ()
+    config: MemberConfig | None = None
+    """The settings that a leader acts on. Older versions don't publish them."""
 
 
 PROCESSES: Final = SettingKind(PROCESS_LABELS.prefix, json_codec(Process))
@@ -82,6 +86,12 @@ class MemberSettingsUpdater:
         self._published = published
         self._reachable_nodes = reachable_nodes
         self._record_membership = record_membership
+        self._has_news = asyncio.Event()
+
+    def publish(self, kind: SettingKind[Any], value: object) -> None:
+        """Replace one of this member's values, and propose it soon."""
+        self._published = {**self._published, kind: value}
+        self._has_news.set()
 
     async def update(self) -> None:
         """Propose changes to any settings that are out of date. Raises `ProposalError`."""
@@ -125,6 +135,7 @@ class MemberSettingsUpdater:
 
     async def run_forever(self) -> None:
         while True:
+            self._has_news.clear()
             interval_ms = CLUSTER_LEVEL_CHECK_MS
             try:
                 await self.update()
@@ -134,4 +145,4 @@ class MemberSettingsUpdater:
                 log.info("feature_level_update_postponed", reason=str(error))
             except Exception:
                 log_internal_error(log, "feature_level_update_failed")
-            await asyncio.sleep(interval_ms / 1000)
+            await wait_at_most(self._has_news.wait(), interval_ms)

@@ -75,6 +75,18 @@ CLUSTER_LEVEL_WAIT_MS: Final = 5_000
 # Any other proposal waits only this long, because an older command may be able to take its place.
 PROPOSAL_LEVEL_WAIT_MS: Final = 1_000
 
+# --- Members with different settings -----------------------------------------------------------
+
+# A member tells the others at most this many entries of `allowed_keys`, `forward_for` and `subnet_from`.
+MEMBER_CONFIG_ITEMS: Final = 1_000
+# The leader checks at this interval whether another voter has settings that it lacks and the data needs.
+SETTINGS_HANDOVER_CHECK_MS: Final = 500
+# It hands over once that has lasted this long. The other voter may be shutting down, or about to publish a
+# change of the shared settings.
+SETTINGS_HANDOVER_DELAY_MS: Final = 3_000
+# The rate per second and the burst size of one node's handovers.
+SETTINGS_HANDOVER_RATE: Final = (1 / 120, 3)
+
 # --- State hash checks -------------------------------------------------------------------------
 
 # In a state hash check, every member hashes its replica at the same log index, and the hashes are compared.

@@ -25,6 +25,7 @@ from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.problems import codes
 from aspen.problems.report import Observation
+from aspen.state.member_config import Needs
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZones
 from aspen.telemetry.metrics import gauge
@@ -38,14 +39,26 @@ from aspen.zones.aliases.watch import AliasWatch
 class NodeAliases(Part):
     def __init__(self, node: NodeBase, dns: NodeDns | None) -> None:
         super().__init__(node)
-        resolver = alias_resolver(node.config.dns_server)
+        self._config = node.config.dns_server
+        resolver = alias_resolver(self._config)
         self.reader = Aliases(node.settings, node.proposer, lambda: dns.context if dns else None, resolver)
-        self._watch = AliasWatch(self.reader, node.zones, self.change_counters, node.consensus.leading_term)
+        self._watch = AliasWatch(
+            self.reader, node.zones, self.change_counters, node.consensus.leading_term, node.member_configs
+        )
         self.reader.watch = self._watch
         self._updater = AliasUpdater(self.reader, self._watch, node.zone_changes.commit)
 
     def change_counters(self) -> ChangeCounters:
         return ChangeCounters(self.node.settings_generation, self.node.consensus.driver.applied_index)
+
+    def needs(self) -> Needs:
+        return self._watch.needs()
+
+    def on_config_changed(self) -> None:
+        config = self.node.config.dns_server
+        if (config.alias_outside, config.resolvers) != (self._config.alias_outside, self._config.resolvers):
+            self.reader.resolver = alias_resolver(config)
+        self._config = config
 
     async def start(self) -> None:
         self.resources.push_async_callback(self._watch.close)

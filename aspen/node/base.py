@@ -31,6 +31,7 @@ from aspen.cluster.clock_file import load_clock
 from aspen.cluster.duties import LeaderTask, LeaderTaskRunner
 from aspen.cluster.early_start import EarlyStart, dns_settings
 from aspen.cluster.hash_check import LocalHashes
+from aspen.cluster.member_configs import read_member_configs
 from aspen.cluster.proposer import ClusterProposer
 from aspen.config import ClusterBootstrapConfig
 from aspen.config.forwarding import parse_resolver
@@ -51,6 +52,7 @@ from aspen.raft.node.cluster import Consensus, Timing
 from aspen.raft.node.writer import Retention
 from aspen.state.kv.reader import LmdbKv
 from aspen.state.machine import Machine
+from aspen.state.member_config import MemberConfigs
 from aspen.state.packets.table import LmdbPackets, PacketClock
 from aspen.state.ports import Proposer
 from aspen.state.zones.reader import LmdbZones
@@ -184,6 +186,8 @@ class NodeBase:
     """The address of the QUIC endpoint. `Network` sets it after binding."""
     settings_generation = 0
     """The writer thread increments this whenever a cluster setting may have changed."""
+    _member_configs: tuple[object, MemberConfigs] | None = None
+    """The inputs and the result of the last call to `member_configs`."""
 
     def __init__(self, config: ClusterBootstrapConfig, identity: Identity, early_start: EarlyStart) -> None:
         self.live_config = early_start.live_config
@@ -290,6 +294,14 @@ class NodeBase:
 
     def _packet_cutoff_ms(self) -> int:
         return self.cluster_clock.cutoff_ms(self.config.pkarr.retention_secs * 1_000)
+
+    def member_configs(self) -> MemberConfigs:
+        """Return the settings of all members. Leader tasks use these instead of `config`."""
+        roster = self.consensus.roster
+        inputs = (self.settings_generation, self.config, roster)
+        if self._member_configs is None or self._member_configs[0] != inputs:
+            self._member_configs = inputs, read_member_configs(self.config, roster, self.settings)
+        return self._member_configs[1]
 
     def is_clock_settled(self) -> bool:
         """Return True if the clock is reliable enough for the waits of a key rollover."""

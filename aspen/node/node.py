@@ -45,6 +45,7 @@ from aspen.node.joining_http import JoiningHttp
 from aspen.node.kv import NodeKv
 from aspen.node.lag import NodeLag
 from aspen.node.leader_tasks import LeaderTasks
+from aspen.node.member_configs import ConfigDifferences
 from aspen.node.membership import Membership
 from aspen.node.metrics import NodeMetrics
 from aspen.node.network import Network, TcpPort
@@ -196,6 +197,7 @@ class Node(NodeBase):
             currency,
             connectivity,
             self.status_source,
+            ConfigDifferences(self, self.aliases, self.status_source.reachability),
             self.problems,
             NodeMetrics(self, dns, self.problems),
             self.rotation,

@@ -64,7 +64,11 @@ class Pkarr(Part):
         admission = KeyAdmission(self._capacity, node.packets, node.settings, node.cluster_secrets.current)
         self._policy = policy = PublishPolicy(_publish_rules(config), node.settings, admission)
         self._eviction = PacketEviction(
-            node.proposer, node.packets, LmdbAdmissions(node.store), self._capacity, policy.allowed_keys
+            node.proposer,
+            node.packets,
+            LmdbAdmissions(node.store),
+            self._cluster_capacity,
+            self._protected_keys,
         )
         client_dht = self.dht if uses_dht_for_clients else None
         future_ms = config.pkarr.future_secs * 1_000
@@ -97,12 +101,20 @@ class Pkarr(Part):
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         node = self.node
-        tombstones_ms = node.config.pkarr.tombstone_secs * 1_000
         cutoff_ms = node.cluster_clock.expiry_cutoff_ms
-        yield PacketExpiry(
-            node.proposer, node.packets, cutoff_ms, self._retention.retention_ms, tombstones_ms
-        )
+        yield PacketExpiry(node.proposer, node.packets, cutoff_ms, self._lifetimes_ms)
         yield self._eviction
+
+    def _lifetimes_ms(self) -> tuple[int, int]:
+        members = self.node.member_configs()
+        return members.retention_secs * 1_000, members.tombstone_secs * 1_000
+
+    def _cluster_capacity(self) -> Capacity:
+        members = self.node.member_configs()
+        return Capacity(members.max_packets, members.max_mib * 1_048_576)
+
+    def _protected_keys(self) -> frozenset[bytes]:
+        return self._policy.allowed_keys() | self.node.member_configs().allowed_keys
 
     def metrics(self) -> Iterator[Metric]:
         help_text = "Packet PUT requests, by result."
@@ -132,6 +144,7 @@ def _publish_rules(config: ClusterBootstrapConfig) -> PublishRules:
         trusted_proxies=config.proxy_networks,
         denied=frozenset(map(decode_key, pkarr.denied_keys)),
         allowed=frozenset(map(decode_key, pkarr.allowed_keys)),
+        is_open=pkarr.open_publishing,
     )
 
 

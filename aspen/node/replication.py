@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import structlog
+from msgspec.structs import replace
 from prometheus_client.metrics_core import Metric
 
 from aspen.cluster.divergence import Divergence, PeriodicHashCheck
 from aspen.cluster.duties import LeaderTask
 from aspen.cluster.hash_check import HashCheckRunner
 from aspen.cluster.level import PROCESSES, MemberSettingsUpdater, Process, member_process
+from aspen.cluster.member_configs import member_config
 from aspen.config import format_address
 from aspen.config.listen_addresses import advertised_address
 from aspen.http.admin.health import Check, HealthState
@@ -42,12 +44,13 @@ class Replication(Part):
     def __init__(self, node: NodeBase, network: Network, process: Process) -> None:
         super().__init__(node)
         self._network = network
+        self._process = process
         config = node.config
         dashboard = format_address(advertised_address(config.admin_addresses or config.http_addresses))
         self._level = MemberSettingsUpdater(
             node.cluster_proposer,
             LEVEL,
-            {DASHBOARDS: dashboard, PROCESSES: process},
+            {DASHBOARDS: dashboard, PROCESSES: self._process_with_config()},
             network.reachable_nodes,
             node.membership_audit.catch_up,
         )
@@ -81,6 +84,12 @@ class Replication(Part):
             self.run_in_background(
                 initial_sync.run(consensus.read_barrier, self._notify_parts), "initial sync"
             )
+
+    def _process_with_config(self) -> Process:
+        return replace(self._process, config=member_config(self.node.config))
+
+    def on_config_changed(self) -> None:
+        self._level.publish(PROCESSES, self._process_with_config())
 
     def on_progress(self) -> None:
         if self._settings_generation != self.node.settings_generation:

@@ -16,7 +16,7 @@ from prometheus_client.metrics_core import Metric
 from aspen import limits
 from aspen.base.backlog import Backlog
 from aspen.cluster.duties import ConditionalLeaderTask, LeaderTask, ZoneGarbageCollection
-from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.dns.wire.name import name_to_text
 from aspen.errors import InputError, StorageError
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.admin.problems import zone_subject
@@ -83,7 +83,7 @@ class Zones(Part):
             node.zones,
             self._transfers,
             node.consensus.leading_term,
-            [name_from_text(origin) for origin in node.config.dns_server.all_origins],
+            lambda: node.member_configs().origins.union(node.zone_changes.origins),
         )
         self._catalog_producer = CatalogTask(node.dnssec.changes, self._unlisted_zones)
         self._history_expiry = HistoryExpiry(

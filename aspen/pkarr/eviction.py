@@ -146,13 +146,13 @@ class PacketEviction:
         proposer: Proposer,
         packets: LmdbPackets,
         admissions: LmdbAdmissions,
-        capacity: Capacity,
+        capacity: Callable[[], Capacity],
         allowed_keys: Callable[[], frozenset[bytes]],
     ) -> None:
         self._proposer = proposer
         self._packets = packets
         self._admissions = admissions
-        self._capacity = capacity
+        self._current_capacity = capacity
         self._allowed_keys = allowed_keys
         self._steady_count: int | None = None
         """The packet count to maintain while the table is above `max_bytes`, but not yet oversized."""
@@ -164,6 +164,10 @@ class PacketEviction:
         self.interval_ms = limits.PKARR_CAPACITY_NEAR_MS
         self.evicted = 0
         """The number of packets and tombstones that this node has evicted as the leader."""
+
+    @property
+    def _capacity(self) -> Capacity:
+        return self._current_capacity()
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         """Evict packets if necessary. `led_for_ms` is the time since this node became the leader.

@@ -105,6 +105,14 @@ VOTERS_MISSING: Final = _define(
     "The cluster has too few voters",
     "Start a node with an empty data directory, and check its log if it doesn't join.",
 )
+SETTINGS_DIFFER: Final = _define(
+    "settings_differ",
+    "warning",
+    "cluster",
+    "The members disagree on settings that should be equal",
+    "Share one value with `aspen config set`, and remove the local values that `aspen config list` shows.",
+    needs_leader=True,
+)
 MEMBER_DIVERGED: Final = _define(
     "member_diverged",
     "critical",

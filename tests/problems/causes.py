@@ -16,6 +16,7 @@ import dns.query
 from structlog.contextvars import get_contextvars
 
 from aspen.cluster.currency import Currency
+from aspen.config.shared import with_values
 from aspen.dns.resolvers import Outcome
 from aspen.node import aliases, checks, clock, front_end, health, leader_tasks, pkarr, status, tls, zones
 from aspen.node.connectivity import Connectivity, SoleRelay
@@ -187,6 +188,11 @@ def _without_apprise(scene):
         yield
 
 
+def _other_origin(scene):
+    config = with_values(scene.victim.config, {"dns_server.origins": ["other.test"]})
+    return patch.object(scene.victim, "config", config)
+
+
 _LEADERLESS = Fake(
     removed=False, roster=Fake(members=[1]), driver=Fake(leader_id=0, leaders=Fake(without_ms=0))
 )
@@ -206,6 +212,7 @@ CAUSES = {
     "voters_missing": _reading(status.check_members, status.Reachability(voters=3), 5),
     "member_diverged": lambda scene: patch.object(scene.victim._replication.divergence, "diverged", {3}),
     "data_split": lambda scene: patch.object(scene.victim._replication.divergence, "is_split", True),
+    "settings_differ": _other_origin,
     "backups_stopped": _old_backups,
     "work_overdue": _reading(leader_tasks._check_tasks, _OVERDUE),
     "disk_full": partial(_disk, 96),

@@ -308,6 +308,7 @@ class Intake:
         self, put: Put, packet: SignedPacket, stored: PacketRecord | None, now_us: int, has_lists: bool
     ) -> PacketAge:
         """Apply the publishing policy and return the packet's age. Raises `AspenError` to reject the PUT."""
+        self.policy.check_open(put.public_key)
         self._check_future(packet, now_us)
         age = PacketAge.NEWER if stored is None else self._compare(packet, stored, now_us // 1_000)
         # Conditions with entity tags must be checked against the cluster's current state. The replica may
@@ -458,7 +459,7 @@ class Intake:
     # --- Packets from the DHT -----------------------------------------------------------------
 
     async def store_from_dht(self, packet: SignedPacket) -> None:
-        """Replicate a packet that was found in the DHT, subject to the same rules as a PUT.
+        """Replicate a packet that was found in the DHT, subject to the same lists and capacity as a PUT.
 
         Raises `AspenError` if the packet is rejected or can't be proposed now.
         """
@@ -470,7 +471,7 @@ class Intake:
             await self._proposer.propose(self.policy.admission.with_sources(put, []))
 
     def is_allowed(self, public_key: bytes) -> bool:
-        """Return True if a key may publish. Keys that may not publish aren't looked up in the DHT either."""
+        """Return True unless the lists exclude a key. Excluded keys aren't looked up in the DHT."""
         try:
             self.policy.check(public_key)
         except errors.HttpError:

@@ -38,6 +38,10 @@ ALLOWED: Final = SettingKind[str](
 """The cluster's lists. Each maps a key in z-base-32 to the reason for its listing."""
 LIMITS: Final = ("put_per_address", "put_per_key", "put_in_all", "get_per_address", "watches")
 _DENIED_MESSAGE: Final = "this key is on the pkarr relay's deny list"
+_CLOSED_MESSAGE: Final = (
+    "this pkarr relay accepts packets only for allowed keys: its operator can allow this key, or set "
+    "pkarr.open_publishing"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +59,8 @@ class PublishRules:
     denied: frozenset[bytes]
     allowed: frozenset[bytes]
     """If this set or the cluster's allow list is non-empty, only the listed keys may publish."""
+    is_open: bool
+    """If False, clients may publish only for the listed keys, even if there are none."""
 
 
 class PublishPolicy:
@@ -99,6 +105,14 @@ class PublishPolicy:
     def has_lists(self) -> bool:
         """Return True if this node has an allow list, or the cluster has an allow list or a deny list."""
         return bool(self._rules.allowed) or self._settings.any_under(_LISTS_PREFIX)
+
+    def check_open(self, public_key: bytes) -> None:
+        """Raise `HttpError` if publishing is closed for a key. Unlike the lists, this spares DHT lookups."""
+        rules = self._rules
+        if rules.is_open or public_key in rules.allowed:
+            return
+        if not ALLOWED.exists(self._settings, encode_key(public_key)):
+            raise HttpError(403, "not_allowed", _CLOSED_MESSAGE)
 
     def check(
         self,

@@ -25,7 +25,7 @@ class ExternalTargets:
     """Keeps the leader's lookups up to date in the background. All times are those passed to `track`."""
 
     def __init__(self, client: DnsClient, is_leader: Callable[[], bool]) -> None:
-        self._client = client
+        self.client = client
         self._is_leader = is_leader
         self.results: dict[OutsideName, Lookup] = {}
         """The latest result for each name that has been looked up."""
@@ -106,7 +106,7 @@ class ExternalTargets:
         try:
             while lane.queue and self._is_leader():
                 name = lane.queue.popleft()
-                lookup = await look_up(self._client, name)
+                lookup = await look_up(self.client, name)
                 if name in self._due_ms:
                     due_ms = self._waiting_since_ms.pop(name, self._now_ms)
                     # A failed lookup must be repeated before its aliases are overdue, however long it took.

@@ -19,6 +19,7 @@ from aspen.state.zones.aliases import Alias
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.aliases.changes import Source
 from aspen.zones.aliases.comparison import NO_DIFFERENCE, Difference
+from aspen.zones.aliases.local_settings import Dependence
 from aspen.zones.aliases.resolution import UNKNOWN, Resolved
 from aspen.zones.lookup.audiences import Viewpoint
 
@@ -43,6 +44,7 @@ class Target:
     aliases: set[TrackedAlias] = field(default_factory=set)
     sources: Collection[Source] = ()
     resolved: Resolved = UNKNOWN
+    dependence: Dependence = field(default_factory=Dependence)
 
     def __str__(self) -> str:
         return name_to_text(self.pattern.target)

@@ -48,7 +48,7 @@ from aspen.zones.aliases.targets import Lookup, look_up
 from aspen.zones.lookup.audiences import Clients, stored_zones
 
 TYPE: Final = "ALIAS"
-ENABLE_HINT: Final = "to follow external names, set dns_server.alias_outside on every node"
+ENABLE_HINT: Final = "to follow external names, run `aspen config set dns_server.alias_outside true`"
 LOOP: Final = "it leads back to the ALIAS"
 
 

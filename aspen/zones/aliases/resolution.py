@@ -56,6 +56,8 @@ class Resolved(NamedTuple):
     """The apex, the owner name and the variant that the addresses come from, if they are in a zone."""
     is_hidden: bool = False
     """True if the addresses are those of the last resort."""
+    names: tuple[bytes, ...] = ()
+    """The target, and the names to which CNAME records have led the cluster's own lookup."""
 
 
 UNKNOWN: Final = Resolved({})
@@ -79,7 +81,7 @@ def approvals(clients: Clients, alias: Alias, old: Alias | None) -> tuple[str, .
         view = zone.view or lookup.viewpoint.main_view
         if is_wanted and actor_may_read(zone_resource(zone.apex, view)):
             approved.add(name_to_text(zone.apex))
-    origin = _origin_of_checked_service(LmdbSettings(clients.zones.store), alias.canonical_target)
+    origin = origin_of_checked_service(LmdbSettings(clients.zones.store), alias.canonical_target)
     if (
         old is None
         and origin is not None
@@ -96,7 +98,7 @@ def missing_approvals(clients: Clients, alias: Alias) -> tuple[str, ...]:
     return tuple(zone for zone in approvals(clients, alias, old=alias) if zone not in alias.approved)
 
 
-def _origin_of_checked_service(settings: LmdbSettings, name: bytes) -> bytes | None:
+def origin_of_checked_service(settings: LmdbSettings, name: bytes) -> bytes | None:
     """Return the origin in `<service>.service.<origin>`, if that service has a health check."""
     match label_offsets(name):
         case [_, end, origin_offset, *_] if is_service_name(name, name[origin_offset:]):
@@ -136,7 +138,7 @@ def resolve_target(
                 return rules.apply(lookup.common_answer(target, revealed=approved))._replace(is_hidden=True)
         return rules.apply(answer)
     except UnknownKey:
-        return Resolved({}, "the cluster has no packet for its key")
+        return Resolved({}, "the cluster has no packet for its key", names=(target,))
 
 
 def _is_hidden_service(lookup: AudienceLookup, hop: Hop) -> bool:
@@ -167,6 +169,9 @@ class _Rules(NamedTuple):
         return not result.chain and not any(result.addresses.values())
 
     def apply(self, answer: Addresses) -> Resolved:
+        return self._take(answer)._replace(names=tuple(hop.name for hop in answer.ipv4.hops))
+
+    def _take(self, answer: Addresses) -> Resolved:
         if error := self._obstacle(answer):
             return self._from_secondaries(answer) or Resolved({}, error)
         last = answer.ipv4.hops[-1]

@@ -25,6 +25,7 @@ from aspen.dns.answer.explain import OutsideName
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
 from aspen.dns.zones.placeholder import ADDRESS_TYPES
 from aspen.state.alias_index import AliasIndex
+from aspen.state.member_config import MemberConfigs, Needs
 from aspen.state.zones.aliases import Alias, read_aliases
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import in_view
@@ -33,6 +34,7 @@ from aspen.zones.aliases.comparison import NO_DIFFERENCE, Comparison, Difference
 from aspen.zones.aliases.external import ExternalTargets
 from aspen.zones.aliases.failures import NOT_UPDATED, AliasFailure, AliasFailures
 from aspen.zones.aliases.graph import AliasGraph, Pattern, Target, TrackedAlias
+from aspen.zones.aliases.local_settings import LocalSettings, needs_of
 from aspen.zones.aliases.placeholders import may_write_placeholders
 from aspen.zones.aliases.reader import ENABLE_HINT, Aliases
 from aspen.zones.aliases.resolution import UNKNOWN, Resolved, resolve_target
@@ -54,6 +56,7 @@ class AliasWatch:
         zones: LmdbZones,
         counters: Callable[[], ChangeCounters],
         leading_term: Callable[[], int | None],
+        members: Callable[[], MemberConfigs],
         clock: Callable[[], int] = monotonic_ms,
     ) -> None:
         """`leading_term` returns the current Raft term if this node is the leader, and None otherwise."""
@@ -61,11 +64,11 @@ class AliasWatch:
         self._zones = zones
         self._counters = counters
         self.leading_term = leading_term
+        self._members = members
+        self._local: LocalSettings | None = None
         self.clock = clock
-        self.lookups: ExternalTargets | None = None
+        self.lookups = self._create_lookups()
         """The lookups of external targets, or None if this node doesn't follow them."""
-        if aliases.resolver is not None:
-            self.lookups = ExternalTargets(aliases.resolver, lambda: leading_term() is not None)
         self.term: int | None = None
         """The `leading_term` for which the last refresh was made."""
         self.backlog = Backlog[TrackedAlias]("aliases", clock=clock)
@@ -83,6 +86,12 @@ class AliasWatch:
         """The apex, owner name and view of each alias that has become outdated, or has stopped being so."""
         self._audit: Iterator[TrackedAlias] = iter(())
 
+    def _create_lookups(self) -> ExternalTargets | None:
+        resolver = self._aliases.resolver
+        return (
+            None if resolver is None else ExternalTargets(resolver, lambda: self.leading_term() is not None)
+        )
+
     async def close(self) -> None:
         if self.lookups is not None:
             await self.lookups.reset()
@@ -93,6 +102,7 @@ class AliasWatch:
             self._changes = None  # The last refresh may have lost some.
         with self.comparisons.attempt(_REFRESH):
             term = self.leading_term()
+            await self._follow_resolver()
             await self._load_aliases()
             if term != self.term:
                 await self._begin_term()
@@ -117,7 +127,19 @@ class AliasWatch:
         tracked.difference = tracked.difference._replace(updates=(), is_replaced=False)
         self._stale_aliases.add(tracked)
 
+    def needs(self) -> Needs:
+        """Return the settings that a leader needs to keep the aliases up to date."""
+        return needs_of(target.dependence for target in self._graph.targets.values())
+
     # --- what to examine ----------------------------------------------------------------------
+
+    async def _follow_resolver(self) -> None:
+        """Start the lookups over if `alias_outside` or the resolvers have changed."""
+        in_use = None if self.lookups is None else self.lookups.client
+        if in_use is not self._aliases.resolver:
+            await self.close()
+            self.lookups = self._create_lookups()
+            self._changes = None
 
     async def _load_aliases(self) -> None:
         counter = self._counters().settings
@@ -190,7 +212,15 @@ class AliasWatch:
         served = self._aliases.served()
         if served is None:
             return
-        self._changes = self._changes or SourceChanges(served, self._zones)
+        members = self._members()
+        local = self._local
+        if self._changes is None or local is None or local.members != members or local.served is not served:
+            # The addresses are for the clients of all members, not only for those of this one.
+            policy = served.policy._replace(
+                upstream_clients=members.forward_for, subnet_clients=members.subnet_from
+            )
+            self._changes = SourceChanges(served._replace(policy=policy), self._zones)
+            self._local = LocalSettings(members, served, self._aliases.settings)
         changed = await self._changes.poll(self._counters(), self._graph.dependents, self.clock())
         if self.lookups is not None:
             changed.update(self.lookups.take_changed())
@@ -239,14 +269,19 @@ class AliasWatch:
                 self.comparisons.mark_done(target)
 
     def _resolve(self, target: Target, *, is_leader: bool) -> Resolved:
-        if self._changes is None:
+        local = self._local
+        if self._changes is None or local is None:
             return _NO_DNS if is_leader else UNKNOWN
         sources: set[Source] = set()
         name, viewpoint, approved = target.pattern
         lookup = self._changes.recording(viewpoint, sources)
-        lookups = None if self.lookups is None else partial(_read_lookup, self.lookups, sources)
+        is_followed = self.lookups is not None or local.members.follows_external_names
+        lookups = partial(_read_lookup, self.lookups, sources) if is_followed else None
         resolved = resolve_target(lookup, name, approved, lookups, target.resolved)
         self._graph.set_sources(target, sources)
+        target.dependence = local.dependence(resolved)
+        if obstacle := local.obstacle(resolved):
+            return Resolved({}, obstacle, resolved.external_name) if is_leader else UNKNOWN
         return resolved
 
     async def _compare_aliases(self, wall_s: int, *, is_leader: bool) -> set[OutsideName]:
@@ -357,6 +392,6 @@ class AliasWatch:
         return AliasFailure(name_to_text(alias.owner), alias.target, tracked.since_s, reason, alias.view)
 
 
-def _read_lookup(lookups: ExternalTargets, sources: set[Source], name: OutsideName) -> Lookup | None:
+def _read_lookup(lookups: ExternalTargets | None, sources: set[Source], name: OutsideName) -> Lookup | None:
     sources.add(name)
-    return lookups.results.get(name)
+    return None if lookups is None else lookups.results.get(name)

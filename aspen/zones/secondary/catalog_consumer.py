@@ -90,9 +90,9 @@ class CatalogConsumer:
         zones: LmdbZones,
         transfers: TransferClient,
         leading_term: Callable[[], int | None],
-        origins: Collection[bytes],
+        origins: Callable[[], Collection[bytes]],
     ) -> None:
-        """`origins` are the names of the pkarr origins, which a catalog must not be able to hide."""
+        """`origins` returns all members' pkarr origins, which a catalog must not be able to hide."""
         self._proposer = proposer
         self._zones = zones
         self._leading_term = leading_term
@@ -135,7 +135,7 @@ class CatalogConsumer:
         inputs = self._inputs()
         configs = await self._load_catalogs()
         usable = {apex: each.content for apex, each in self._versions.items() if each.content is not None}
-        planner = CatalogPlanner(self._zones, self._origins, configs.values(), usable)
+        planner = CatalogPlanner(self._zones, self._origins(), configs.values(), usable)
         plans = []
         for zone_id, config in configs.items():
             if config.apex in self._versions:

@@ -13,7 +13,12 @@ class AliasTasks:
         self._node = node
         aliases = node.aliases.reader
         self.watch = AliasWatch(
-            aliases, node.zones, node.aliases.change_counters, lambda: self.term, lambda: self.now_ms
+            aliases,
+            node.zones,
+            node.aliases.change_counters,
+            lambda: self.term,
+            node.member_configs,
+            lambda: self.now_ms,
         )
         aliases.watch = self.watch
         self.updater = AliasUpdater(aliases, self.watch, node.zone_changes.commit)

@@ -68,7 +68,7 @@ class State(OneMember):
 
     def expiry(self, packets_ms: int, tombstones_ms: int) -> Any:
         """Set up the periodic leader task that expires packets."""
-        return PacketExpiry(self, self.packets, self._cutoff_ms, packets_ms, tombstones_ms)
+        return PacketExpiry(self, self.packets, self._cutoff_ms, lambda: (packets_ms, tombstones_ms))
 
     def page(self, from_index: int, limit: int) -> tuple[list[tuple[Any, ...]], bool] | None:
         """Return a page of changes and whether more follow, or None if some changes were lost.
