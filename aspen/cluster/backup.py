@@ -1,10 +1,8 @@
 """Online backups.
 
-A backup reads the state in a single read transaction, one chunk at a time, in a worker thread. The next chunk
-is read only after the client has received the previous one, so only one chunk is in memory.
-
-Writes continue during a backup, but LMDB can't reuse pages that are visible to an open transaction. For that
-reason the number of concurrent backups is limited, and a client that stops reading is disconnected.
+A backup reads the state in a single read transaction, one chunk at a time, in a worker thread, while writes
+continue. The chunks pass through a spool, so that a slow client doesn't keep the transaction open. The number
+of concurrent backups is limited, and a client that stops reading is disconnected.
 
 A backup starts with a read barrier, so it has every write that was acknowledged before it. A node that isn't
 current can still be backed up, because after a loss of quorum there is nothing better. The header says so.
@@ -15,12 +13,13 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import AsyncGenerator, Callable, Iterator
+from contextlib import closing
 from typing import Any, Protocol
 
 import structlog
 
 from aspen import __version__
-from aspen.base.tasks import Pace
+from aspen.base.spool import Spool
 from aspen.cluster.currency import Currency
 from aspen.cluster.divergence import Divergence
 from aspen.cluster.proposer import ClusterProposer
@@ -66,7 +65,7 @@ class Backups:
         self._store.before_close.append(self._abort_all)
 
     def _abort_all(self) -> None:
-        """Abort all backups, because the store is closing or replacing its LMDB environment."""
+        """Abort the backups that still read the store, which is closing or replacing its environment."""
         for transaction in list(self._transactions):
             transaction.close()
 
@@ -97,19 +96,16 @@ class Backups:
             header = await asyncio.to_thread(transaction.call, self._build_header, currency)
             # `pairs_total` is the number of key-value pairs in all tables together.
             log.info("backup_started", index=header.index, pairs=header.pairs_total)
-            encoder = Encoder()
-            yield encoder.begin(header)
-            chunks = transaction.call(read_chunks, Position())
-            pace = Pace()
-            while True:
-                with pace:  # The thread holds the GIL, so it competes with the event loop.
-                    data = await asyncio.to_thread(transaction.call, _encode_next, encoder, chunks)
-                if data is None:
-                    break
-                if data:
+            spool = Spool(
+                _encode(transaction, header),
+                self._store.data_dir,
+                release=transaction.close,
+                on_no_space=lambda reason: log.warning("backup_not_spooled", reason=reason),
+                in_thread=True,
+            )
+            with closing(spool):
+                while (data := await spool.take()) is not None:
                     yield data
-                await pace.throttle()
-            yield encoder.end()
             log.info("backup_completed", index=header.index)
             self.completed += 1
             if currency is Currency.CURRENT:
@@ -170,6 +166,15 @@ class _ReadTransaction:
             if self._txn is not None:
                 self._txn.abort()
                 self._txn = None
+
+
+def _encode(transaction: _ReadTransaction, header: Header) -> Iterator[bytes]:
+    encoder = Encoder()
+    yield encoder.begin(header)
+    chunks = transaction.call(read_chunks, Position())
+    while (data := transaction.call(_encode_next, encoder, chunks)) is not None:
+        yield data
+    yield encoder.end()
 
 
 def _encode_next(

@@ -188,3 +188,14 @@ RESTART_PAUSE_MS: Final = 500
 # For the dashboard's charts, a node samples a few metrics at this interval, and keeps five minutes of them.
 METRICS_HISTORY_INTERVAL_MS: Final = 2_000
 METRICS_HISTORY_SAMPLES: Final = 151
+
+# --- The spool -----------------------------------------------------------------------------------
+
+# After this time, the rest of a zone transfer, export, backup or snapshot is written to temporary files, so
+# that its read transaction can end. A spool that is out of space retries at the same interval.
+SPOOL_DELAY_MS: Final = 2_000
+# The total size of these files, and the size at which a new one is started.
+SPOOL_BYTES: Final = 4 * 1024**3
+SPOOL_FILE_BYTES: Final = 32 * 1_048_576
+# They leave this much of the disk free, or as much as they take, whichever is more.
+SPOOL_RESERVE_BYTES: Final = 256 * 1_048_576

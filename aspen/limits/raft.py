@@ -223,6 +223,10 @@ SNAPSHOT_FRAME_BYTES: Final = 2 * 1_048_576
 # open, so at most this many exist at a time.
 SNAPSHOT_OFFERS: Final = 2
 
+# The sender keeps this much of what it has sent, so that an interrupted transfer can resume. It exceeds what
+# the stream's and the kernels' buffers can lose.
+SNAPSHOT_RESUME_BYTES: Final = 24 * 1_048_576
+
 # An offer expires if the member hasn't requested the snapshot within this time.
 SNAPSHOT_REQUEST_TIMEOUT_MS: Final = 4_000
 

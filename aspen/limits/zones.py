@@ -12,10 +12,6 @@ DNS_TRANSFERS: Final = 16
 DNS_TRANSFER_WAIT_MS: Final = 5_000
 # This many further slots are only for clients that have no transfer running.
 DNS_SPARE_TRANSFERS: Final = 32
-# After this time, the rest of a transfer is written to a temporary file, so that its transaction can end.
-DNS_TRANSFER_SPOOL_MS: Final = 5_000
-# These files leave this much of the disk free.
-DNS_TRANSFER_SPOOL_RESERVE_BYTES: Final = 256 * 1_048_576
 
 # A transfer yields to the event loop after encoding this many records.
 DNS_TRANSFER_RECORDS: Final = 50

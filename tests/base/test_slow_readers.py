@@ -22,6 +22,7 @@ from aspen.base.progress_deadline import ProgressDeadline
 from aspen.client import Client, NodeClient
 from aspen.client.plain import BlockingClusterClient, BlockingNodeClient, finish
 from aspen.errors import ClientUnavailable
+from aspen.state.store.backup_format import Decoder
 from tests.support.http.front_end import dot_address, start_with_workers
 from tests.support.http.http2_client import OPERATOR, TOKEN, Http2
 from tests.support.http.http_fakes import Connection, get
@@ -90,6 +91,11 @@ async def start(nodes, workers=0, **settings):
 
 def texts(kilobytes):
     return "".join(f"h{number} TXT {('x' * 250 + ' ') * 4}\n" for number in range(kilobytes))
+
+
+def oldest_read_version(environment):
+    versions = [line.split()[-1] for line in environment.readers().splitlines()]
+    return min((int(version) for version in versions if version.isdigit()), default=2**64)
 
 
 def outcomes(logs):
@@ -167,21 +173,17 @@ async def test_a_slow_transfer_ends_its_transaction_and_keeps_its_version(
     node = await nodes.start(DNS_TCP_WRITE_MS=10**9)
     await load_zone(node, texts(900))
     if not has_space:
-        nodes.limit(DNS_TRANSFER_SPOOL_RESERVE_BYTES=2**60)
+        nodes.limit(SPOOL_RESERVE_BYTES=2**60)
     environment = node.node.store.environment
-
-    def oldest_read_version():
-        versions = [line.split()[-1] for line in environment.readers().splitlines()]
-        return min((int(version) for version in versions if version.isdigit()), default=2**64)
 
     with capture_logs() as logs:
         slow = await connect(node.dns_address)
         records = (await slow.start_transfer()).answer
         version = environment.info()["last_txnid"]
         await load_zone(node, texts(1))
-        turn_clock(limits.DNS_TRANSFER_SPOOL_MS / 1_000)
+        turn_clock(limits.SPOOL_DELAY_MS / 1_000)
         if has_space:
-            await eventually(lambda: oldest_read_version() > version, "the end of the transaction")
+            await eventually(lambda: oldest_read_version(environment) > version, "the end of the transaction")
         else:
             await eventually(lambda: outcomes(logs), "the warning")
             assert outcomes(logs) == [("zone_transfer_not_spooled", "too little space is free")]
@@ -189,6 +191,39 @@ async def test_a_slow_transfer_ends_its_transaction_and_keeps_its_version(
         records += dns.message.from_wire(await slow.message(), one_rr_per_rrset=True).answer
     assert records[0] == records[-1]
     assert len({record.name for record in records if record.rdtype == TXT}) == 900
+
+
+@pytest.mark.parametrize("has_space", [True, False])
+async def test_slow_exports_and_backups_end_their_transactions(connect, turn_clock, nodes, has_space):
+    node = await start(nodes, admin_token=TOKEN)
+    await load_zone(node, texts(1_500))
+    for name in "abc":
+        await set_keys(node, **{name: os.urandom(600_000)})
+    if not has_space:
+        nodes.limit(SPOOL_RESERVE_BYTES=2**60)
+    environment = node.node.store.environment
+    powerdns = "/api/v1/servers/localhost/zones/zone.example."
+    native = "/v1/zones/zone.example"
+
+    async def download_slowly(path):
+        link = await connect(node.https_address, "http/1.1")
+        link.write(get(path, f"Authorization: Bearer {TOKEN}\r\nX-API-Key: {TOKEN}\r\n"))
+        with closing(HTTPResponse(link.sock)) as response, capture_logs() as logs:
+            await asyncio.to_thread(response.begin)
+            version = environment.info()["last_txnid"]
+            await set_keys(node, later=b"")
+            turn_clock(limits.SPOOL_DELAY_MS / 1_000)
+            if has_space:
+                await eventually(lambda: oldest_read_version(environment) > version, f"the spool of {path}")
+            else:
+                await eventually(lambda: any(each["event"].endswith("_not_spooled") for each in logs), path)
+            return await asyncio.to_thread(response.read)
+
+    for path in (f"{native}/export", f"{native}/source", powerdns, f"{powerdns}/export"):
+        assert (await download_slowly(path)).count(b"x" * 250) == 4 * 1_500
+    decoder = Decoder()
+    list(decoder.feed(await download_slowly("/v1/cluster/backup")))
+    assert decoder.trailer is not None
 
 
 @pytest.mark.parametrize("workers", [0, 1])

@@ -23,7 +23,7 @@ ZONE = "/v1/zones/example.com"
 async def test_pause_matches_work_time_within_limits(nodes):
     node = await nodes.start(ZONE_EXPORT_LINES=1)
     await node.post(ZONE + "/import", b"@ SOA n. h. 1 2 3 4 5\n@ NS n.\na TXT x\nb TXT x\nc TXT x\nd TXT x\n")
-    pauses = nodes.record_pauses(0.0004, 0.0005, 0.0003, 0.005, 0.0001, 7.0, PACE_SLICE_MS / 1_000)
+    pauses = nodes.record_pauses(0.0004, 0.0005, 0.0003, 0.005, 0.0001, 7.0, PACE_SLICE_MS / 1_000, 0.0)
     await node.get(ZONE + "/export")
     assert pauses == pytest.approx([0.0012, 0.005, PACE_MAX_SLEEP_MS / 1_000, PACE_SLICE_MS / 1_000])
 
@@ -42,10 +42,10 @@ async def test_export_and_check_yield_between_batches(nodes, empty_node):
     pauses = nodes.record_pauses()
     assert ((await empty_node.get(ZONE + "/export")).body.count(b"\n"), len(pauses)) == (
         4 * ZONE_EXPORT_LINES,
-        4,
+        5,  # The last pause precedes the final write.
     )
     assert (await empty_node.get(ZONE + "/check")).json["problems"] == 0
-    assert len(pauses) == 4 + -(-names // ZONE_CHECK_NAMES)
+    assert len(pauses) == 5 + -(-names // ZONE_CHECK_NAMES)
 
 
 async def open_watches(node, key: str, count: int):

@@ -26,6 +26,7 @@ ALLOWED = {
     "the rules by which a secret is too weak": "base.token_secrets",
     "the rules by which addresses are ranked and evicted": "base.dial_outcomes net.address_book",
     "the rules by which a UDP worker pauses": "nameserver.pacing",
+    "the bound on the spool's space": "base.spool",
     "the rules by which a long task yields": "base.tasks",
     "the rule that an edit keeps its work after a conflict": "zones.edit.source",
     "the rule that tells a slow peer from one that has stopped": "base.progress_deadline",

@@ -3,8 +3,8 @@
 The leader's SNAP message doesn't contain the state. It carries a log position and the ID of an *offer*, an
 open LMDB read transaction that pins the state at exactly that position. The member fetches the state chunk by
 chunk, on a stream separate from the Raft messages, and writes it into a new LMDB environment. The member's
-Raft core sees the SNAP message only after the transfer is complete. Each side holds only one chunk in memory
-at a time.
+Raft core sees the SNAP message only after the transfer is complete. The chunks pass through a spool, so that
+a slow member doesn't keep the transaction open.
 
 An interrupted transfer resumes after the last chunk that was written. If an offer is withdrawn before the
 transfer succeeds, the leader's Raft core is notified and makes a new offer.
@@ -20,7 +20,8 @@ import secrets
 import shutil
 import threading
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
@@ -31,6 +32,7 @@ import structlog
 from aspen import limits
 from aspen.base.files import DECODE_ERRORS
 from aspen.base.progress_timer import progress_timeout
+from aspen.base.spool import Spool
 from aspen.errors import AspenError, RaftWireError, StorageError, StorageFull
 from aspen.raft.core.log import LogUnavailable
 from aspen.raft.core.messages import Message, Snapshot, SnapshotMetadata
@@ -115,10 +117,54 @@ def decode_reference(message: Message) -> SnapshotReference:
 # --- the sender --------------------------------------------------------------------------------
 
 
+class _Frames:
+    """The encoded chunks of an offer. They are read from `txn` once, however often the transfer resumes."""
+
+    def __init__(self, store: Store, txn: Txn) -> None:
+        self.pair_count = count_pairs(txn, store.tables)
+        self._txn = txn
+        self._spool = Spool(
+            _encode_state(txn, store.tables),
+            store.data_dir,
+            release=txn.abort,
+            on_no_space=lambda reason: log.warning("snapshot_not_spooled", reason=reason),
+        )
+        self._taking = asyncio.Lock()  # An interrupted stream may still be open when the next one starts.
+        self._recent: deque[bytes] = deque()
+        """The latest frames, which the member may not have received."""
+        self._first_sequence = 0
+
+    def can_resume_at(self, sequence: int) -> bool:
+        return 0 <= sequence - self._first_sequence <= len(self._recent)
+
+    async def get(self, sequence: int) -> bytes | None:
+        """Return a recent frame or the next one, or None after the last."""
+        async with self._taking:
+            if not self.can_resume_at(sequence):
+                raise ConnectionError("the transfer has resumed on another stream")
+            if sequence - self._first_sequence < len(self._recent):
+                return self._recent[sequence - self._first_sequence]
+            frame = await self._spool.take()
+            if frame is not None:
+                self._recent.append(frame)
+                while sum(map(len, self._recent)) > limits.SNAPSHOT_RESUME_BYTES:
+                    self._recent.popleft()
+                    self._first_sequence += 1
+            return frame
+
+    def close(self) -> None:
+        self._spool.close()
+        self._txn.abort()
+
+
+def _encode_state(txn: Txn, tables: dict[str, Any]) -> Iterator[bytes]:
+    for chunk in read_chunks(txn, tables, Position()):
+        yield b"" if chunk is None else encode_chunk(chunk)
+
+
 @dataclass(slots=True)
 class _Offer:
-    txn: Txn
-    tables: dict[str, Any]
+    frames: _Frames
     snapshot: Snapshot
     last_used_s: float
     """The time at which the offer was created, or its last stream ended."""
@@ -137,8 +183,7 @@ class _Offer:
 class SnapshotOffers:
     """The snapshots that members can fetch from this node.
 
-    Each offer is an open read transaction, which prevents LMDB from reusing the pages that it can see. Offers
-    are therefore limited in number and lifetime.
+    Each offer holds a read transaction or space in the spool, so offers are limited in number and lifetime.
     """
 
     def __init__(self, log_storage: RaftStorage, node_id: int, on_withdrawn: Callable[[int], None]) -> None:
@@ -163,7 +208,7 @@ class SnapshotOffers:
         offer_id = secrets.token_bytes(16)
         reference = _ENCODER.encode(SnapshotReference(offer_id, self._node_id, roster))
         snapshot = Snapshot(reference, SnapshotMetadata(roster.conf_state, index, term))
-        self._offers[offer_id] = _Offer(txn, self._store.tables, snapshot, self._clock())
+        self._offers[offer_id] = _Offer(_Frames(self._store, txn), snapshot, self._clock())
         return snapshot
 
     def expire(self) -> None:
@@ -213,7 +258,7 @@ class SnapshotOffers:
     def _withdraw(self, offer_id: bytes, reason: str) -> None:
         """Withdraw an offer, interrupting its streams."""
         offer = self._offers.pop(offer_id)
-        offer.txn.abort()
+        offer.frames.close()
         if offer.node_id:
             if not offer.is_complete:
                 log.info("snapshot_offer_withdrawn", to=offer.node_id, reason=reason)
@@ -228,7 +273,7 @@ class SnapshotOffers:
     def close(self) -> None:
         """Withdraw all offers, interrupting their streams."""
         for offer in self._offers.values():
-            offer.txn.abort()
+            offer.frames.close()
         self._offers.clear()
 
     async def serve(self, node_id: int, stream: SnapshotStream) -> None:
@@ -237,6 +282,9 @@ class SnapshotOffers:
             request = await stream.receive()
             fetch = _FETCH_DECODER.decode(request or b"")
             offer = self._offers.get(fetch.offer_id)
+            if offer is not None and not offer.frames.can_resume_at(fetch.position.sequence):
+                self._withdraw(fetch.offer_id, "too much was lost to resume the transfer")
+                offer = None
             if offer is None:
                 await stream.send(_ENCODER.encode(Manifest(offer_exists=False)))
                 return
@@ -261,17 +309,13 @@ class SnapshotOffers:
             stream.close()
 
     async def _send(self, offer_id: bytes, offer: _Offer, position: Position, stream: SnapshotStream) -> None:
-        pair_count = count_pairs(offer.txn, offer.tables)
-        await stream.send(_ENCODER.encode(Manifest(offer_exists=True, pair_count=pair_count)))
-        if offer_id not in self._offers:  # The offer was withdrawn during the send.
+        await stream.send(_ENCODER.encode(Manifest(offer_exists=True, pair_count=offer.frames.pair_count)))
+        sequence = position.sequence
+        while offer_id in self._offers and (frame := await offer.frames.get(sequence)) is not None:
+            await stream.send(frame)
+            sequence += 1
+        if offer_id not in self._offers:  # The offer was withdrawn meanwhile.
             return
-        for chunk in read_chunks(offer.txn, offer.tables, position):
-            if chunk is None:  # No chunk is ready yet. Yield to the event loop.
-                await asyncio.sleep(0)
-            else:
-                await stream.send(encode_chunk(chunk))
-            if offer_id not in self._offers:  # The offer was withdrawn, and its transaction is closed.
-                return
         await stream.send(_END_FRAME)
         offer.is_complete = True
         # Megabytes may still be buffered. The offer must last until the member has them and ends the stream.

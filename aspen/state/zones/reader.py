@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext
 from itertools import chain, islice
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from aspen.dns.dnssec.records import NSEC3PARAM, join_dnssec
@@ -37,7 +38,7 @@ from aspen.dns.zones.zone import (
 from aspen.errors import ZoneError
 from aspen.limits import ZONES
 from aspen.state.settings import LmdbSettings
-from aspen.state.store.environment import TableStore, Txn, pairs_under
+from aspen.state.store.environment import Store, TableStore, Txn, pairs_under
 from aspen.state.zones.aliases import Alias, alias_setting, get_alias, read_aliases
 from aspen.state.zones.annotation_table import annotations_id, as_annotations
 from aspen.state.zones.catalog_apex import CATALOG_APEX
@@ -114,7 +115,16 @@ class LmdbZone:
         return self
 
     def __exit__(self, kind: object, error: object, traceback: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """End the read transaction. This may be called more than once."""
         self._txn.abort()
+
+    @property
+    def data_dir(self) -> Path:
+        assert isinstance(self._store, Store)  # Dry runs serve no transfers or exports.
+        return self._store.data_dir
 
     @property
     def serial(self) -> int:

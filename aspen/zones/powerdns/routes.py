@@ -256,7 +256,7 @@ class PowerDnsRoutes:
             chunks = representations.zone_json(
                 zone, fields, rrsets, with_disabled=call.query.get("include_disabled", True)
             )
-            return await send_zone(call, apex, JSON, chunks)
+            return await send_zone(call, base, JSON, chunks)
 
     async def export(self, call: Call, name: ZoneName) -> web.StreamResponse:
         apex = name.apex
@@ -264,7 +264,7 @@ class PowerDnsRoutes:
         with self._zones.existing(apex) as zone:
             marker = export_marker(zone.settings, name.view)
             lines = representations.export(self._rrsets(in_view(zone, name.view)), marker, as_json=as_json)
-            return await send_zone(call, apex, JSON if as_json else "text/plain; charset=us-ascii", lines)
+            return await send_zone(call, zone, JSON if as_json else "text/plain; charset=us-ascii", lines)
 
     def _rrsets(self, zone: LmdbZone, only_owner: bytes | None = None) -> Iterable[UserRRset]:
         if zone.secondary_status and zone.secondary_status.awaits_first_transfer:

@@ -23,6 +23,7 @@ import structlog
 
 from aspen import limits
 from aspen.base.ratelimit import client_key
+from aspen.base.spool import Spool
 from aspen.dns.answer import transfer
 from aspen.dns.answer.respond import AnswerContext, DnsTransport, Reply, answer, error_reply, size_limit
 from aspen.dns.answer.settings import Staleness
@@ -70,7 +71,6 @@ from aspen.zones.primary.request import (
     RefusalLog,
     read_rcode,
 )
-from aspen.zones.primary.spool import Spool
 from aspen.zones.primary.transfer_slots import TransferSlots
 from aspen.zones.primary.update import Updates, parse_update_zone
 
@@ -341,14 +341,14 @@ class PrimaryHandler:
             options = expire_option(seconds_until_expiry(zone, int(self._now_s())))
         messages = transfer.transfer_messages(request.message, query, records, tsig_bytes, options)
         if form is TransferKind.SOA:
-            await self._send_messages(messages, send, reading)
+            await self._send_messages(zone, messages, send, reading)
             self.transfers[form] += 1
             return None
         name = ZoneName(zone.apex, zone.view)
         receipt = partial(self._record_transfer, name, zone.serial, form, request.client_text)
         try:
             async with asyncio.timeout(limits.DNS_TRANSFER_MS / 1_000):
-                await self._send_messages(messages, send, reading)
+                await self._send_messages(zone, messages, send, reading)
         except TimeoutError:
             receipt(f"the transfer took longer than {limits.DNS_TRANSFER_MS // 1_000} seconds")
             raise
@@ -395,12 +395,19 @@ class PrimaryHandler:
             return None
         return await self._barrier(zone.settings.consistency)
 
-    async def _send_messages(self, messages: Iterator[bytes], send: Send, reading: ExitStack) -> None:
+    async def _send_messages(
+        self, zone: LmdbZone, messages: Iterator[bytes], send: Send, reading: ExitStack
+    ) -> None:
         """Don't yield after the last message, or a client that then disconnects would seem to abort."""
-        with closing(Spool(messages, self._zones.store, reading.close)) as spool:
+        spool = Spool(
+            messages,
+            zone.data_dir,
+            release=reading.close,
+            on_no_space=lambda reason: log.warning("zone_transfer_not_spooled", reason=reason),
+        )
+        with closing(spool):
             while (message := await spool.take()) is not None:
-                if message:  # An empty message is only an opportunity to yield to the event loop.
-                    await send(message)
+                await send(message)
 
 
 def _failure_reply(request: DnsRequest, failure: Outcome) -> bytes:

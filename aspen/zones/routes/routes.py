@@ -7,6 +7,7 @@ from the local replica.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import closing
 from functools import partial
 from itertools import islice
 
@@ -16,6 +17,7 @@ from aiohttp import web
 from msgspec.structs import asdict
 
 from aspen import limits
+from aspen.base.spool import Spool
 from aspen.base.tasks import Pace
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.dnssec.keys import Role, StoredKey
@@ -340,7 +342,7 @@ class ZoneRoutes:
             # Only comments need more than ASCII.
             charset = "utf-8" if zone.annotation_revision else "us-ascii"
             media_type = f"{operations.ZONE_FILE_MEDIA_TYPE}; charset={charset}"
-            return await send_zone(call, name.apex, media_type, lines)
+            return await send_zone(call, shown, media_type, lines)
 
     async def check(self, call: Call, zone_name: ZoneName) -> ZoneChecked:
         apex = zone_name.apex
@@ -483,32 +485,43 @@ def _secondary_details(zone: SecondaryZone | None) -> SecondaryDetails | None:
     )
 
 
-async def send_zone(call: Call, apex: bytes, media_type: str, chunks: Iterable[str]) -> web.StreamResponse:
-    """Stream a text response of any length, regularly yielding to other requests."""
+async def send_zone(call: Call, zone: LmdbZone, media_type: str, chunks: Iterable[str]) -> web.StreamResponse:
+    """Stream a text response of any length, and close `zone` as soon as `chunks` has been read from it."""
     headers = call.headers | {"Content-Type": media_type}
     response = web.StreamResponse(status=call.route.operation.status, headers=headers)
     await response.prepare(call.request)
-    pace = Pace()
-    remaining = iter(() if call.request.method == "HEAD" else chunks)
-    unsent = bytearray()  # Batches are too small to be worth a system call each.
+    name = name_to_text(zone.apex)
+    spool = Spool(
+        _encode_parts(iter(() if call.request.method == "HEAD" else chunks)),
+        zone.data_dir,
+        release=zone.close,
+        on_no_space=lambda reason: log.warning("zone_export_not_spooled", zone=name, reason=reason),
+    )
     try:
-        while True:
-            with pace:
-                batch = _next_batch(remaining)
-                unsent += "".join(batch).encode()
-            if not batch or len(unsent) >= limits.ZONE_EXPORT_CHARS:
-                await response.write(bytes(unsent))
-                unsent.clear()
-            if not batch:
-                break
-            await pace.throttle()
+        with closing(spool):
+            while (part := await spool.take()) is not None:
+                await response.write(part)
     except Exception as error:  # The client stopped reading, or the store failed.
         # Abort the connection, so that a partial zone can't be mistaken for a complete one.
-        log.warning("zone_export_aborted", zone=name_to_text(apex), error=repr(error))
+        log.warning("zone_export_aborted", zone=name, error=repr(error))
         get_exchange(call.request).abort()
         return response
     await response.write_eof()
     return response
+
+
+def _encode_parts(chunks: Iterator[str]) -> Iterator[bytes]:
+    """Join `chunks` into parts that are worth a system call. Yield b"" while a part is incomplete."""
+    part = bytearray()
+    while batch := _next_batch(chunks):
+        part += "".join(batch).encode()
+        if len(part) < limits.ZONE_EXPORT_CHARS:
+            yield b""
+        else:
+            yield bytes(part)
+            part.clear()
+    if part:
+        yield bytes(part)
 
 
 def _next_batch(chunks: Iterator[str]) -> list[str]:

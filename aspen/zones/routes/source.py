@@ -90,7 +90,7 @@ class SourceRoutes:
                 async for (item,) in Pace().batches(source.maintained.items(), 1):
                     document.maintained += from_node(*item)
                 rrsets = source.rrsets(Clients(self._zones))
-            return await send_zone(call, name.apex, "application/json", _json_chunks(document, rrsets))
+            return await send_zone(call, zone, "application/json", _json_chunks(document, rrsets))
 
     def _policy(self, zone: LmdbZone) -> PolicyChange | None:
         keys = self._dnssec.keys_of(zone.apex)

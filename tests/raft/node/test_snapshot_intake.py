@@ -77,6 +77,37 @@ async def test_an_offer_lasts_while_the_member_takes_buffered_data(tmp_path, tur
         store.close()
 
 
+async def test_a_slow_snapshot_ends_its_transaction_and_can_still_resume(tmp_path, turn_clock, monkeypatch):
+    monkeypatch.setattr("aspen.limits.SNAPSHOT_RESUME_BYTES", 1_000_000)
+    store = Store.open(tmp_path)
+    with store.write() as txn:
+        for number in range(6):  # Each of these is a chunk.
+            txn.put(bytes([number]), bytes(300_000), db=store.tables["kv"])
+    offers = SnapshotOffers(Mock(store=store, read_applied=lambda _: (1, 1, Roster())), 1, Mock())
+
+    def readers():
+        return sum(line.split()[-1].isdigit() for line in store.environment.readers().splitlines())
+
+    async def fetch_from(sequence):
+        request = msgpack.encode(FetchRequest(offer_id, Position(sequence)))
+        stream = Mock(send=AsyncMock(), receive=AsyncMock(side_effect=[request, None]), moved_bytes=lambda: 0)
+        await offers.serve(2, stream)
+        return [call.args[0] for call in stream.send.call_args_list]
+
+    try:
+        readers_before = readers()
+        offer_id = msgpack.decode(offers.offer().data, type=SnapshotReference).offer_id
+        assert readers() == readers_before + 1
+        await eventually(lambda: turn_clock(1) or readers() == readers_before, "the end of the transaction")
+        manifest, *chunks, end = await fetch_from(0)
+        assert len(chunks) == 6
+        assert await fetch_from(3) == [manifest, *chunks[3:], end]
+        assert await fetch_from(2) == [msgpack.encode(Manifest(offer_exists=False))]
+    finally:
+        offers.close()
+        store.close()
+
+
 async def test_a_new_leader_supersedes_a_transfer_without_progress(tmp_path, monkeypatch):
     monkeypatch.setattr("aspen.limits.SNAPSHOT_SUPERSEDE_MS", 10)
     answers = [msgpack.encode(Manifest(True)), b""]

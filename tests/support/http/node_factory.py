@@ -113,7 +113,7 @@ class NodeFactory:
 
         for module in (
             "zones.edit.importing",
-            "zones.routes.routes",
+            "base.spool",
             "zones.review.zone_check",
             "http.server.sse",
         ):

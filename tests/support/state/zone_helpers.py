@@ -183,7 +183,7 @@ def op(operation: str, name: str, rrtype: str | None = None, *data: str, **more:
 def hook_transfer_yields(monkeypatch: Any) -> AsyncMock:
     """Install a hook that is awaited whenever an outgoing transfer would yield to the event loop."""
     rest = AsyncMock()
-    monkeypatch.setattr("aspen.zones.primary.spool.Pace", lambda: Pace(itertools.count().__next__, rest))
+    monkeypatch.setattr("aspen.base.spool.Pace", lambda: Pace(itertools.count().__next__, rest))
     return rest
 
 
