@@ -65,6 +65,7 @@ SECTIONS: Final = {
     "tokens": "Tokens",
     "grants": "Users and groups",
     "health": "Health and metrics",
+    "config": "Shared settings",
     "notifications": "Notifications",
     "ui": "Dashboard",
 }

@@ -60,8 +60,9 @@ from aspen.config import (
 )
 from aspen.config.listen_addresses import LISTEN_SETTINGS
 from aspen.config.sections import PkarrConfig
+from aspen.config.shared import shareable_settings
 from aspen.config.sources import NODE_DEFAULTS, option_settings
-from aspen.config.values import struct_setting_types
+from aspen.config.values import Sharing, struct_setting_types
 from aspen.node import Node, bootstrap_node
 from aspen.operations import kv_types
 
@@ -189,9 +190,15 @@ def settings_page(page: str) -> str:
     for section, struct in SECTIONS:
         blocks.append(f"## `[{section}]`" if section else "## Top-level settings")
         blocks.append(
-            table(("Setting", "Type", "Default", "Flag", "Description"), _setting_rows(section, struct))
+            table(
+                ("Setting", "Type", "Default", "Flag", "Shared", "Description"),
+                _setting_rows(section, struct),
+            )
         )
     return _replace_generated(page, blocks)
+
+
+_SHARING: Final = {None: "", Sharing.LIVE: "live", Sharing.AT_START: "restart"}
 
 
 def _setting_rows(section: str, struct: type[msgspec.Struct]) -> Iterator[tuple[str, ...]]:
@@ -209,7 +216,15 @@ def _setting_rows(section: str, struct: type[msgspec.Struct]) -> Iterator[tuple[
             if path in LISTEN_SETTINGS:
                 value_type += " or [list](cluster.md#several-addresses)"
             default = _setting_default(path, field)
-            yield f"`{field.name}`", value_type, default, flags.get(path, ""), docs.get(field.name, "")
+            sharing = _SHARING[shareable_settings().get(path)]
+            yield (
+                f"`{field.name}`",
+                value_type,
+                default,
+                flags.get(path, ""),
+                sharing,
+                docs.get(field.name, ""),
+            )
 
 
 def _setting_default(path: str, field: Any) -> str:

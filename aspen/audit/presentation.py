@@ -53,6 +53,7 @@ _TOPICS: Final = {
     "ticket": Topic("access", "signed ticket"),
     "tsig_key": Topic("settings", "TSIG key"),
     "destination": Topic("settings", "notification destination"),
+    "config": Topic("settings", "shared settings"),
     "health_check": Topic("settings", "health check"),
     "instance": Topic("settings", "service instance"),
     "view": Topic("settings", "view", ALL_ZONES),

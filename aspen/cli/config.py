@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from aspen.cli.command import Group, Options, argument, option
 from aspen.cli.common import Output, print_json, print_table
+from aspen.cli.shared_config import list_settings, set_settings, unset_settings
 from aspen.errors import CertificateError, ConfigError, TicketError
 from aspen.limits import CONFIG_TEXT_CHARS
 
@@ -18,9 +19,13 @@ if TYPE_CHECKING:
     from aspen.config.sources import LoadedConfig, Problems
 
 app = Group(
-    "Show and check a node's configuration.\n\n"
-    "Later sources override earlier ones: defaults, ASPEN_* variables, TOML file, flags of `aspen node run`."
+    "Change the cluster's settings, and check a node's own.\n\n"
+    "Later sources override earlier ones: defaults, the cluster, ASPEN_* variables, TOML file, flags of "
+    "`aspen node run`."
 )
+app.command("set", example="aspen config set resolvers 9.9.9.9,1.1.1.1 forward_for 10.0.0.0/8")(set_settings)
+app.command("unset")(unset_settings)
+app.command("list")(list_settings)
 
 # These required settings are often supplied only when the node is started. If one is missing, a placeholder
 # takes its place, so that the rest of the configuration can still be validated.
@@ -103,6 +108,7 @@ def load_node_config(
     """
     from aspen.cli.node.installed import as_unit_user, find_unit
     from aspen.config.security import apply_security_defaults
+    from aspen.config.shared import with_received
     from aspen.config.sources import NODE_DEFAULTS, load_config
 
     unit = find_unit(file)
@@ -115,6 +121,7 @@ def load_node_config(
             defaults=NODE_DEFAULTS,
             problems=problems,
         )
+        loaded = with_received(loaded)
     overridden = apply_security_defaults(loaded.config)
     for path in overridden:
         loaded.sources[path] += " (overruled)"

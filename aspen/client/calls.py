@@ -57,6 +57,7 @@ from aspen.operations import (
     zones,
 )
 from aspen.operations import audit as audit_log
+from aspen.operations.config import CHANGE_CONFIG, CONFIG, ClusterConfig, ConfigChange
 from aspen.operations.folders import FolderChanged, FolderPreview
 from aspen.operations.notifications import Destination
 from aspen.operations.problems import PROBLEMS, ProblemList
@@ -1093,6 +1094,18 @@ class NodeCalls(KvCalls):
         """Revoke the grant of a user or group. Raises `ClientNotFound` if it has none."""
         response = await self.perform(grants.REVOKE_GRANT, Json, to_bytes(subject, "a subject"))
         return cast("responses.GrantRevoked", response)
+
+    async def config(self) -> ClusterConfig:
+        """Return the `settings` that can be shared, with each member's value and its source."""
+        return await self.perform(CONFIG, ClusterConfig)
+
+    async def set_config(self, values: Mapping[str, Any]) -> ClusterConfig:
+        """Change settings for the whole cluster, all or none. Return them as `config` does."""
+        return await self.perform(CHANGE_CONFIG, ClusterConfig, body=ConfigChange(set=dict(values)))
+
+    async def unset_config(self, *names: str) -> ClusterConfig:
+        """Remove the cluster's values of settings. Return them as `config` does."""
+        return await self.perform(CHANGE_CONFIG, ClusterConfig, body=ConfigChange(unset=list(names)))
 
     async def notifications(self) -> list[Destination]:
         """Return the destinations of notifications, each with its `name`, `service` and `failure`."""

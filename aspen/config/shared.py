@@ -15,8 +15,9 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from aspen.config.cluster import ClusterBootstrapConfig, setting_types
-from aspen.config.sources import convert_value, suggestion
+from aspen.config.cluster import ClusterBootstrapConfig, setting_types, shareable_errors
+from aspen.config.received import read_received
+from aspen.config.sources import LoadedConfig, convert_value, suggestion
 from aspen.config.values import Sharing, declared_settings, settings, shortened
 from aspen.errors import ConfigError
 
@@ -103,3 +104,23 @@ def adopt(wanted: Values, last: Values, find_error: Callable[[Values], str]) -> 
                 values = candidate
                 has_progressed = True
     return Adoption(values, errors)
+
+
+def with_received(loaded: LoadedConfig) -> LoadedConfig:
+    """Add the values that a node last adopted, without opening its store. Raises `ConfigError`."""
+    local = loaded.config
+
+    def find_error(values: Values) -> str:
+        try:
+            return next(shareable_errors(with_values(local, values), local.dns_addresses), "")
+        except ConfigError as error:
+            return str(error)
+
+    received = read_received(local.data_path)
+    if not received.adopted or find_error({}):  # A node's own configuration must be valid by itself.
+        return loaded
+    overridden = local_sources(local)
+    wanted = {name: value for name, value in received.adopted.items() if name not in overridden}
+    values = adopt(wanted, {}, find_error).values
+    sources = {name: "inherited" if received.is_inherited(name) else "cluster" for name in values}
+    return LoadedConfig(with_values(local, values), loaded.sources | sources, loaded.old_names)

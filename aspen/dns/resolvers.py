@@ -92,6 +92,10 @@ class Resolvers:
         self._timer: asyncio.Handle | None = None
         self._timer_at_s = inf
 
+    @property
+    def is_idle(self) -> bool:
+        return not self._pending
+
     async def close(self) -> None:
         while self._pending:
             next(iter(self._pending.values())).finish(Unanswered(_UNREACHABLE, "the node is stopping"))

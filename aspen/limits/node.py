@@ -135,6 +135,13 @@ TCP_MISSING_MS: Final = 10_000
 CONFIG_FILE_BYTES: Final = 1_048_576
 # Maximum length of a string in a configuration file, an environment variable or a flag.
 CONFIG_TEXT_CHARS: Final = 8_192
+# Maximum size of all shared settings together, as JSON.
+SHARED_SETTINGS_BYTES: Final = 32_768
+# How often a change of the shared settings is tried while other clients change them too.
+SHARED_SETTINGS_ATTEMPTS: Final = 8
+# How long `aspen config` waits for a member to apply the latest change, and for its whole answer.
+SHARED_SETTINGS_CATCH_UP_MS: Final = 1_500
+SHARED_SETTINGS_MEMBER_TIMEOUT_MS: Final = 2_500
 # Maximum number of components in a dotted TOML key. Parsing time is quadratic in that number.
 CONFIG_KEY_PARTS: Final = 64
 # An error message lists at most this many similar problems, and counts the rest.

@@ -17,6 +17,7 @@ import structlog
 
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.networks import UNKNOWN_ADDRESS, unmapped
+from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.respond import DnsTransport, error_reply, servfail
 from aspen.dns.answer.response_stats import ResponseTally
 from aspen.dns.cache.responder import Outcome, Responder
@@ -52,7 +53,6 @@ class MessageAnswers:
     ) -> None:
         """`defer` handles the messages that can't be answered immediately."""
         self._responder = responder
-        self.context = responder.context
         self.padding = padding
         self.defer = defer
         self.upstream: UpstreamAnswers | None = None
@@ -74,6 +74,10 @@ class MessageAnswers:
         self._batch: list[bytes] = []
         """The replies that `on_answer` hasn't received yet."""
         self._failure_logged_at = -float("inf")
+
+    @property
+    def context(self) -> AnswerContext:
+        return self._responder.context
 
     def answer(self, query_untrusted: bytes, client: bytes = UNKNOWN_ADDRESS) -> bytes | None:
         """Return the reply to a query from `client`, a packed IP address.

@@ -62,6 +62,8 @@ class UdpWorkers:
 
         Queries that the workers forward are queued until `serve_forwarded` is called.
         """
+        self.settings = settings
+        """The settings that the workers have got last, at their start or through `settings_file`."""
         self._on_crash = on_crash
         self._sockets = list(sockets)
         self._sockets_by_worker = list(zip(*group_by_address(sockets), strict=True))

@@ -132,6 +132,7 @@ class UdpAnswers:
         """It may be replaced between batches, by one with the same settings."""
         self._policy = responder.context.policy
         self.limiter = ResponseRateLimiter(rrl, processes)
+        self._processes = processes
         self.must_forward = False
         """True if the last query must be forwarded to the node process."""
         self.upstream_count = 0
@@ -155,6 +156,11 @@ class UdpAnswers:
         self._is_node_behind = is_node_behind
         self._large_replies = LargeReplyLimiter()
         self._next_deferred_tick_s = 0.0
+
+    def follow_settings(self, rrl: RrlSettings = _NO_LIMIT) -> None:
+        """Adopt the policy of the responder's new context, and start rate limiting afresh."""
+        self._policy = self.responder.context.policy
+        self.limiter = ResponseRateLimiter(rrl, self._processes)
 
     def use_cookies(self, maker: CookieMaker | None) -> None:
         """Switch to the cluster's current cookie secrets. If `maker` is None, cookies are ignored."""

@@ -144,6 +144,9 @@ class UpstreamAnswers:
         self.latency = Histogram()
         """The time that answered queries have waited, in seconds."""
 
+    def use_context(self, context: AnswerContext) -> None:
+        self._context = context
+
     async def close(self) -> None:
         await self._tasks.stop()
 
@@ -408,6 +411,11 @@ class UpstreamDatagrams:
         self.answers = UdpAnswers(Responder(context), policy=settings.cookies, rrl=settings.rrl)
         self.on_answer: Callable[[bytes, UpstreamReply], None] | None = None
         """A callback that receives the client's packed address and each reply."""
+
+    def use_settings(self, context: AnswerContext, settings: DnsSettings) -> None:
+        self._policy = context.policy
+        self.answers.responder.use_context(context)
+        self.answers.follow_settings(settings.rrl)
 
     def accepts(self, query_untrusted: bytes, peer: Any) -> bool:
         return may_ask_upstream(self._policy, query_untrusted, packed_address(peer))

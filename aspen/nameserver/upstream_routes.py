@@ -70,6 +70,8 @@ class UpstreamRoutes:
         general_slots = min(limits.DNS_UPSTREAM_WAITING, max(limits.DNS_UPSTREAM_WAITING_MIN, affordable))
         rule_slots = min(limits.FORWARD_RULES_WAITING, max(limits.FORWARD_RULES_WAITING_MIN, affordable))
         self._general = Route(general, _Slots(general_slots))
+        self._replaced: list[Resolvers] = []
+        """Former general resolvers, for which queries may still be waiting."""
         self._by_rule: dict[Rule, Route] = {}
         self._rule_slots = _Slots(rule_slots)
         self._retired_shared_count = 0
@@ -98,6 +100,19 @@ class UpstreamRoutes:
             self._by_rule[rule] = Route(resolvers, _Slots(pool.total // 2), pool, rule.servers)
         return self._by_rule[rule]
 
+    def replace_general(self, general: Resolvers) -> None:
+        """Send new queries to other resolvers. The waiting ones still get their answers."""
+        self._replaced.append(self._general.resolvers)
+        self._retired_shared_count += self._general.resolvers.shared_count
+        self._general.resolvers = general
+
+    async def close_replaced(self) -> None:
+        """Stop probing the former general resolvers, unless a query is still waiting for them."""
+        for resolvers in self._replaced.copy():
+            if resolvers.is_idle:
+                await resolvers.close()
+                self._replaced.remove(resolvers)
+
     async def keep_only(self, rules: Collection[Rule]) -> None:
         """Stop probing the servers of all other rules, unless a query is still waiting for them."""
         for rule, route in list(self._by_rule.items()):
@@ -107,5 +122,7 @@ class UpstreamRoutes:
                 await route.resolvers.close()
 
     async def close(self) -> None:
+        for resolvers in self._replaced:
+            await resolvers.close()
         for route in [self._general, *self._by_rule.values()]:
             await route.resolvers.close()

@@ -56,13 +56,14 @@ from aspen.nameserver.pacing import Pacer
 from aspen.nameserver.query_sampler import QuerySampler
 from aspen.nameserver.query_samples import WorkerChannel
 from aspen.nameserver.registry_reader import RegistryReader
+from aspen.nameserver.settings_file import read_settings
 from aspen.nameserver.udp_answers import COUNTER_COUNT, UdpAnswers, WorkerMetric
 from aspen.state.kv.reader import LmdbKvSource
 from aspen.state.packets.overdue import OverduePackets
 from aspen.state.packets.table import LmdbPackets, LmdbRecords, PacketClock, SnapshotRecords
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import Store
-from aspen.state.store.status_page import CHANGES, EPOCH, FILTERS_VERSION, HEARTBEAT_COUNTER, StatusPage
+from aspen.state.store.status_page import CHANGES, EPOCH, HEARTBEAT_COUNTER, NOTICES, StatusPage
 from aspen.state.zones.reader import SharedSnapshotZones
 from aspen.state.zones.view_reader import ViewReader
 from aspen.telemetry.descriptors import close_inherited
@@ -135,6 +136,8 @@ class Worker:
 
     def __init__(self, options: WorkerOptions) -> None:
         self._options = options
+        self._settings = options.settings
+        self._settings_version = 0
         self._is_stopping = False
         self._ticks = 0
         self._status_page = StatusPage.open(Path(options.status_page))
@@ -182,7 +185,7 @@ class Worker:
         shared_counters = self._status_page.words
         sampler = self._sampler
         pacer = Pacer(len(self._sockets))
-        filters_version = _NEVER_READ
+        notices = _NEVER_READ
         is_waiting_for_data = self._context.status.staleness is Staleness.NO_DATA
         self._counters.add(HEARTBEAT_COUNTER, 1)  # The first heartbeat signals that the worker is ready.
         next_tick_s = time.monotonic() + _TICK_S
@@ -196,14 +199,15 @@ class Worker:
                     self._tick()  # The node already reports that it is ready, so start answering now.
                 if shared_counters[CHANGES] != self._seen_changes:
                     self._refresh()
+                # This comes last, so that a worker that has seen the initial sync end has the settings too.
+                if shared_counters[NOTICES] != notices:
+                    notices = shared_counters[NOTICES]
+                    self._read_notices()
                 for slot in answers.serve(datagrams, sizes):
                     if forward_to_node(self._node_socket, datagrams.copy_for_forwarding(slot, sizes[slot])):
                         answers.event_counts[WorkerMetric.FORWARDED] += 1
                 now_s = time.monotonic()
                 if sampler is not None:
-                    if shared_counters[FILTERS_VERSION] != filters_version:
-                        filters_version = shared_counters[FILTERS_VERSION]
-                        sampler.set_filters(self._samples.read_filters())
                     sampler.sample_batch(datagrams, len(sizes), now_s)
                 if now_s >= next_tick_s:
                     next_tick_s = now_s + _TICK_S
@@ -214,6 +218,21 @@ class Worker:
             self._publish_counters()
             if self._store is not None:
                 self._store.close()
+
+    def _read_notices(self) -> None:
+        """Take over the filters of the query watches, and the settings if they have changed."""
+        if self._sampler is not None:
+            self._sampler.set_filters(self._samples.read_filters())
+        version = self._status_page.settings_version
+        if version == self._settings_version:
+            return
+        assert self._store is not None  # The constructor has opened it.
+        self._settings_version = version
+        self._settings = read_settings(Path(self._options.data_dir))
+        self._context = self._context.with_settings(self._settings, LmdbKvSource(self._store))
+        self._answers.responder.use_context(self._context)
+        self._answers.follow_settings(self._settings.rrl)
+        self._update_signing_keys()
 
     def _refresh(self) -> None:
         """Invalidate cached data that the node process has changed."""
@@ -262,7 +281,7 @@ class Worker:
         self._cluster_settings = LmdbSettings(store)
         zones = SharedSnapshotZones(store)
         views = ViewReader(zones, is_shared=True)
-        settings = options.settings
+        settings = self._settings
         clock = PacketClock(self._status_page.wall_ms, lambda: self._status_page.packet_cutoff_ms)
         records: PacketSource
         self._readers = (zones, views)

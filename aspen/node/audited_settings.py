@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from aspen.checks.store import CHECK_CONFIGS
+from aspen.cluster.live_config import SHARED_VALUES
 from aspen.http.grants import GRANTS
 from aspen.http.tokens import HAS_SUPPLIED_SECRETS, STORED_TOKENS
 from aspen.notifications.destinations import DESTINATIONS
@@ -40,6 +41,7 @@ AUDITED_SETTINGS: Final[tuple[Declaration[Any], ...]] = (
     GRANTS,
     HAS_SUPPLIED_SECRETS,
     OVERDUE_WORK,
+    SHARED_VALUES,
     STORED_ALIASES,
     STORED_TOKENS,
     STORED_TSIG_KEYS,

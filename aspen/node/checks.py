@@ -63,6 +63,9 @@ class NodeChecks(Part):
             allow_local=allow_local,
         )
 
+    def on_config_changed(self) -> None:
+        self.admin.origins = self.node.config.dns_server.all_origins
+
     def _now_ms(self) -> int:
         """Return the time on the monotonic clock with which Raft timestamps the messages of its peers."""
         return self.node.consensus.driver.now_ms()

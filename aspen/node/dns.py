@@ -44,6 +44,7 @@ from aspen.nameserver.forward import Defer
 from aspen.nameserver.members_file import write_nodes
 from aspen.nameserver.origin_keys import OriginKeys
 from aspen.nameserver.registry_reader import RegistryReader
+from aspen.nameserver.settings_file import write_settings
 from aspen.nameserver.sockets import is_wildcard
 from aspen.nameserver.stream import TcpServer
 from aspen.nameserver.udp import InProcessUdp, UdpWorkers, WorkerHeartbeats
@@ -117,10 +118,12 @@ class NodeDns(Part):
         self.context = context
         self.responder = Responder(context)
         """All transports of this process share its cache."""
-        self._origin_keys = OriginKeys(context.online, node.settings, context.origins, node.dnssec.keys_of)
+        self._origin_keys = OriginKeys(
+            context.online, node.settings, node.zone_changes.origins, node.dnssec.keys_of
+        )
         self._origin_keys.reload()
         self.primary = primary = PrimaryHandler(
-            node.tsig_keys, node.dnssec.changes, lambda: context, node.now_s
+            node.tsig_keys, node.dnssec.changes, lambda: self.context, node.now_s
         )
         self._cookies = cluster_cookies(node.settings, lambda: node.status_page.generation)
         self._dht_answers: DhtAnswers | None = None
@@ -130,12 +133,13 @@ class NodeDns(Part):
         if self.settings.use_dht_fallback:
             self._dht_answers = DhtAnswers(self.responder, self.settings, self._cookies, primary.datagram)
             self.defer = with_dht_lookups(primary.stream)
-        self._upstream: NodeUpstream | None = None
-        """Forwards queries to resolvers. This is None unless `forward_for` is set."""
-        if self.settings.forward_for:
-            self._upstream = NodeUpstream(
-                node.config.dns_server, context, self.settings, primary, self._cookies, node.settings
-            )
+        self._upstream = NodeUpstream(
+            node.config.dns_server, context, self.settings, primary, self._cookies, node.settings
+        )
+        """Forwards queries to resolvers. It is idle while `forward_for` is empty."""
+        self._transports: list[MessageAnswers] = []
+        self._has_udp = False
+        self._settings_error = ""
         self._doh = MessageAnswers(self.responder, Padding.IF_REQUESTED, defer=self.defer)
         self.tcp = TcpServer(self.responder, defer=self.defer, proxies=node.proxies)
         if self.settings.cookies is not CookiePolicy.OFF:
@@ -173,11 +177,9 @@ class NodeDns(Part):
         self.notifier = Notifier(node.zones, node.tsig_keys, leading_term, node.now_s, self.local_hosts)
         self.notifier.start()
         self.resources.push_async_callback(self.notifier.close)
-        upstream_datagrams = None
-        if self._upstream is not None:
-            self.resources.push_async_callback(self._upstream.close)
-            upstream_datagrams = self._upstream.datagrams
-            self.run_in_background(self._upstream.retire_rules_forever(), "forwarding rules")
+        upstream_datagrams = self._upstream.datagrams
+        self.resources.push_async_callback(self._upstream.close)
+        self.run_in_background(self._upstream.retire_servers_forever(), "forwarding rules")
         self.resources.push_async_callback(self.tcp.close)
         self.addresses = [await self.tcp.start_on(sock) for sock in tcp_sockets]
         if early_start.workers is not None:
@@ -200,10 +202,11 @@ class NodeDns(Part):
         if self.settings.takes_samples:
             self.resources.callback(self.queries.close)
             self.queries.start(self.udp)
-            if upstream_datagrams is not None:
-                upstream_datagrams.on_answer = partial(self._sample_upstream_reply, "udp")
-        if self._upstream is not None:
-            self._upstream.check_listen_addresses(self.addresses)
+            upstream_datagrams.on_answer = partial(self._sample_upstream_reply, "udp")
+        self._has_udp = True
+        node.live_config.listen_on(self.addresses)
+        node.follow_config()
+        self._upstream.check_listen_addresses(self.addresses)
         self.add_transport("tcp", self.tcp)
         self.add_transport("https", self._doh)
         self._refresh()
@@ -215,8 +218,7 @@ class NodeDns(Part):
 
     def add_transport(self, name: str, answers: MessageAnswers) -> None:
         """Enable metrics, the slow log, sampling and forwarding for a transport."""
-        if self._upstream is not None:
-            answers.upstream = self._upstream.answers
+        self._add_forwarding(answers)
         self._tallies[name] = answers.tally
         answers.slow_log = SlowLog(self.node.config.slow_operation_ms)
         if self.settings.takes_samples:
@@ -241,10 +243,12 @@ class NodeDns(Part):
     def query_as_route(self) -> QueryAsRoute:
         """Return the route behind `aspen dig --as`, whose answers appear in no metrics and no query log."""
         answers = MessageAnswers(self.responder, defer=self.defer)
-        answers.upstream = None if self._upstream is None else self._upstream.answers
-        config = self.node.config
-        clients = ClientAddressResolver(config.proxy_networks)
-        return QueryAsRoute(answers, self.primary, self.node.tsig_keys, config.dns_server.resolvers, clients)
+        self._add_forwarding(answers)
+        node = self.node
+        clients = ClientAddressResolver(node.config.proxy_networks)
+        return QueryAsRoute(
+            answers, self.primary, node.tsig_keys, lambda: node.config.dns_server.resolvers, clients
+        )
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         yield CookieSecretRotation(self.node.proposer, self.node.settings)
@@ -253,7 +257,7 @@ class NodeDns(Part):
         yield self.notifier.backlog
 
     def checks(self) -> Iterator[Check]:
-        if self._upstream is not None:
+        if self.settings.forward_for:
             yield self._upstream.check()
             yield self._upstream.check_rules()
 
@@ -274,6 +278,50 @@ class NodeDns(Part):
         if was_syncing and not self.node.early_start.initial_sync.is_pending:
             self._refresh()  # Start answering now rather than at the next periodic refresh.
         self.notifier.on_progress()
+
+    # --- shared settings ----------------------------------------------------------------------
+
+    def on_config_changed(self) -> None:
+        """Switch all transports to the new settings. Their sockets and connections stay open."""
+        config = self.node.config
+        settings = dns_settings(config)
+        if settings != self.settings:
+            self.settings = settings
+            self.context = self.context.with_settings(settings, LmdbKvSource(self.node.store))
+            self.queries.context = self.context
+            self.responder.use_context(self.context)
+            self._origin_keys.reload()
+        self._upstream.reconfigure(config.dns_server, self.context, settings)
+        self._connect_upstream()
+        if self._dht_answers is not None:
+            self._dht_answers.answers.follow_settings()
+        if self._has_udp:
+            if isinstance(self.udp, InProcessUdp):
+                self.udp.answers.follow_settings(settings.rrl)
+            self._refresh_workers()
+
+    def _add_forwarding(self, answers: MessageAnswers) -> None:
+        self._transports.append(answers)
+        self._connect_upstream()
+
+    def _connect_upstream(self) -> None:
+        for answers in self._transports:
+            answers.upstream = self._upstream.answers if self.settings.forward_for else None
+
+    def _send_settings(self, workers: UdpWorkers) -> None:
+        if workers.settings == self.settings:
+            self._settings_error = ""
+            return
+        try:
+            write_settings(self.node.config.data_path, self.settings)
+        except OSError as error:  # The next periodic refresh tries again.
+            if not self._settings_error:
+                log.warning("settings_not_written", error=str(error))
+            self._settings_error = f"its UDP workers can't be updated ({error.strerror})"
+        else:
+            workers.settings = self.settings
+            self._page.settings_version += 1
+            self._page.notices += 1
 
     # --- staleness ----------------------------------------------------------------------------
 
@@ -369,6 +417,7 @@ class NodeDns(Part):
         self._origin_keys.reload()
         if isinstance(self.udp, UdpWorkers):
             self.udp.send_signing_keys(self._origin_keys.messages)
+            self._send_settings(self.udp)
             self.heartbeats.observe(
                 self._read_heartbeats(), self.udp.restarts, self.node.clock.monotonic_ms()
             )
@@ -404,11 +453,11 @@ class NodeDns(Part):
 
     def metrics(self) -> Iterator[Metric]:
         udp = self._udp_tally()
-        if self._upstream is not None:
+        if self.settings.forward_for:
             yield from self._upstream.metrics(limited_in_workers=udp[WorkerMetric.UPSTREAM_LIMITED])
-            # This process truncates and rate-limits the replies that come from resolvers.
-            for metric in (WorkerMetric.TRUNCATED, WorkerMetric.LIMITED, WorkerMetric.SLIPPED):
-                udp[metric] += self._upstream.datagrams.answers.event_counts[metric]
+        # This process truncates and rate-limits the replies that come from resolvers.
+        for metric in (WorkerMetric.TRUNCATED, WorkerMetric.LIMITED, WorkerMetric.SLIPPED):
+            udp[metric] += self._upstream.datagrams.answers.event_counts[metric]
         labels = ["transport", "rcode"]
         queries = CounterMetricFamily("aspen_dns_queries", "Queries answered.", labels=labels)
         latencies = HistogramMetricFamily(

@@ -22,12 +22,15 @@ class ForwardRules(Part):
         super().__init__(node)
         self._dns = dns
         self._addresses_of = addresses_of
-        self.admin = ForwardAdmin(node.zone_changes, node.config.dns_server, self._is_member)
+        self.admin = ForwardAdmin(node.zone_changes, node.config.dns_server, self.is_member)
+
+    def on_config_changed(self) -> None:
+        self.admin.config = self.node.config.dns_server
 
     def routes(self, http: HttpServer) -> None:
         ForwardRoutes(self.admin).add_routes(http.router)
 
-    def _is_member(self, server: Address) -> bool:
+    def is_member(self, server: Address) -> bool:
         """Return True if this node or another member is known to answer DNS queries at an address."""
         if self._dns is not None and any(is_own_address(server, own) for own in self._dns.addresses):
             return True

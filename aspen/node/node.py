@@ -55,6 +55,7 @@ from aspen.node.problems import NodeProblems
 from aspen.node.profiles import NodeProfiles
 from aspen.node.queries import NodeQueries
 from aspen.node.replication import Replication
+from aspen.node.shared_config import SharedConfig
 from aspen.node.status import NodeStatus
 from aspen.node.tls import EncryptedDns, Tls
 from aspen.node.zones import Zones
@@ -158,6 +159,9 @@ class Node(NodeBase):
         self.status_source = NodeStatus(
             self, self, network, membership.process, dns, self._replication.divergence, currency, connectivity
         )
+        self.shared_config = SharedConfig(
+            self, network, self.status_source.reachability, forward_rules.is_member
+        )
         self.rotation = IdentityRotation(self)
         self.health = NodeHealth(
             self,
@@ -174,6 +178,7 @@ class Node(NodeBase):
         # The parts start in this order and stop in reverse.
         parts = (
             self._replication,
+            self.shared_config,
             network,
             self.discovery.relays,
             NodeClock(self, network),

@@ -59,8 +59,8 @@ class Pkarr(Part):
         uses_dht_for_clients = config.dns_server.enable_dht_fallback or config.publishes_to_dht
         uses_dht_for_discovery = iroh.enable_pkarr and iroh.enable_pkarr_dht
         self.dht = Dht(node, self) if uses_dht_for_clients or uses_dht_for_discovery else None
-        self._retention = PacketRetention(config.pkarr.retention_secs * 1_000, config.pkarr.strict_ttl)
-        self._capacity = Capacity(config.pkarr.max_packets, config.pkarr.max_mib * 1_048_576)
+        self._retention = _retention(config)
+        self._capacity = _capacity(config)
         admission = KeyAdmission(self._capacity, node.packets, node.settings, node.cluster_secrets.current)
         self._policy = policy = PublishPolicy(_publish_rules(config), node.settings, admission)
         self._eviction = PacketEviction(
@@ -87,6 +87,14 @@ class Pkarr(Part):
         self._watch = PacketWatch(
             events, proposer, lambda: node.consensus.driver.applied_index, policy, node.stall_guard
         )
+
+    def on_config_changed(self) -> None:
+        config = self.node.config
+        self._capacity = _capacity(config)
+        self._policy.admission.use_capacity(self._capacity)
+        self._policy.use_rules(_publish_rules(config))
+        self.intake.retention = self._retention = _retention(config)
+        self.intake.future_ms = config.pkarr.future_secs * 1_000
 
     def on_progress(self) -> None:
         self._watch.on_entries_applied()
@@ -131,6 +139,14 @@ class Pkarr(Part):
         yield gauge("aspen_pkarr_max_bytes", help_text, self._capacity.max_bytes)
         help_text = "The setting `future_secs`."
         yield gauge("aspen_pkarr_future_seconds", help_text, self.node.config.pkarr.future_secs)
+
+
+def _retention(config: ClusterBootstrapConfig) -> PacketRetention:
+    return PacketRetention(config.pkarr.retention_secs * 1_000, config.pkarr.strict_ttl)
+
+
+def _capacity(config: ClusterBootstrapConfig) -> Capacity:
+    return Capacity(config.pkarr.max_packets, config.pkarr.max_mib * 1_048_576)
 
 
 def _publish_rules(config: ClusterBootstrapConfig) -> PublishRules:

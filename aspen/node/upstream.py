@@ -55,7 +55,7 @@ class NodeUpstream:
     ) -> None:
         """Raises `ConfigError` if a resolver's address is unusable."""
         self._config = config
-        self._resolvers = Resolvers([parse_resolver(text) for text in config.resolvers])
+        self._resolvers = Resolvers(_general_servers(config))
         self._cluster_settings = cluster_settings
         self._routes = UpstreamRoutes(self._resolvers, file_limit())
         self.answers = UpstreamAnswers(
@@ -63,16 +63,25 @@ class NodeUpstream:
         )
         self.datagrams = UpstreamDatagrams(self.answers, context, settings, cookies)
 
+    def reconfigure(self, config: DnsServerConfig, context: AnswerContext, settings: DnsSettings) -> None:
+        if _general_servers(config) != _general_servers(self._config):
+            self._resolvers = Resolvers(_general_servers(config))
+            self._routes.replace_general(self._resolvers)
+        self._config = config
+        self.answers.use_context(context)
+        self.datagrams.use_settings(context, settings)
+
     async def close(self) -> None:
         await self.answers.close()
         await self._routes.close()
 
-    async def retire_rules_forever(self) -> None:
-        """Stop probing the servers of rules that have been changed or deleted."""
+    async def retire_servers_forever(self) -> None:
+        """Stop probing former resolvers, and the servers of rules that no longer apply."""
         while True:
             await asyncio.sleep(limits.DNS_UPSTREAM_PROBE_MS / 1_000)
+            await self._routes.close_replaced()
             if self._routes.used_rules():
-                await self._routes.keep_only(self._rule_names())
+                await self._routes.keep_only(self._rule_names() if self._config.forward_for else ())
 
     def _rule_names(self) -> dict[Rule, str]:
         return {compile_rule(rule): name for name, rule in FORWARD_RULES.all(self._cluster_settings).items()}
@@ -134,6 +143,11 @@ class NodeUpstream:
             for outcome in Outcome:
                 requests.add_metric([resolver.text, outcome.value], resolver.outcomes[outcome])
         yield requests
+
+
+def _general_servers(config: DnsServerConfig) -> list[Address]:
+    """While forwarding is off, `resolvers` serves other purposes, and may have host names."""
+    return [parse_resolver(text) for text in config.resolvers] if config.forward_for else []
 
 
 def _observe(servers: Resolvers, some_fail: Code, all_fail: Code, rule: str = "") -> Observation:

@@ -53,7 +53,7 @@ class QueryRecorder:
     ) -> None:
         self.is_enabled = settings.has_statistics
         """Whether there are statistics and watches. The query log has its own setting."""
-        self._context = context
+        self.context = context
         self._zones = zones
         self._status_page = status_page
         self._prefixes = prefixes
@@ -127,7 +127,7 @@ class QueryRecorder:
 
     def _update_filters(self) -> None:
         self._seen_zone_changes = self._zones.change_counter()
-        self._publish([watch.sampler_filter(self._context, self._zones) for watch in self._watches.values()])
+        self._publish([watch.sampler_filter(self.context, self._zones) for watch in self._watches.values()])
 
     def _publish(self, filters: list[QueryFilter]) -> None:
         if filters == self._filters:
@@ -136,7 +136,7 @@ class QueryRecorder:
         self.sampler.set_filters(filters)
         if self._channel is not None:
             self._channel.replace_filters(filters)
-            self._status_page.filters_version += 1
+            self._status_page.notices += 1
 
     def _tick(self) -> None:
         self._timer = self._loop.call_later(_TICK_S, self._tick)
@@ -157,7 +157,7 @@ class QueryRecorder:
 
     def _receive(self, report: Report) -> None:
         try:
-            with reading_sources(self._context) as sources:
+            with reading_sources(self.context) as sources:
                 self._record(report, sources)
         except Exception as error:  # The replica is unreadable. The caller may have a reply to send.
             if not self._is_failing:

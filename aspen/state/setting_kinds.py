@@ -104,6 +104,11 @@ class Setting(Declaration[T]):
     def delete(self) -> SettingDelete:
         return SettingDelete(self.prefix)
 
+    def swap(self, stored: bytes | None, value: T) -> SettingsSwap:
+        """Return the command that stores `value` if the setting still equals `stored`."""
+        digest = settings_digest({} if stored is None else {self.name: stored})
+        return SettingsSwap(self.name, digest, ((self.name, self.codec.encode(value)),))
+
 
 class SettingKind(Declaration[T]):
     """Settings that each hold one object. A name consists of the prefix and the object's *key*."""

@@ -146,10 +146,6 @@ class AnswerContext(NamedTuple):
         Raises `ConfigError` if the settings are invalid.
         """
         origins = compile_origins(settings)
-        kv_subtrees: list[KvSubtree] = []
-        if kv_store is not None and settings.kv_prefix is not None:
-            for name in sorted(origins, key=len, reverse=True):
-                kv_subtrees.append(KvSubtree(origins[name].zone, kv_store, settings.kv_prefix.encode()))
         current = with_stored_zones(origins, zones)
         policy = compile_policy(settings)
         members = members or MemberRecords()
@@ -164,11 +160,21 @@ class AnswerContext(NamedTuple):
             ReplicaStatus(),
             members,
             online,
-            kv_subtrees,
+            _kv_subtrees(origins, kv_store, settings.kv_prefix),
             services,
             Rotation(),
             zones,
             view_source,
+        )
+
+    def with_settings(self, settings: DnsSettings, kv_store: KvSource) -> AnswerContext:
+        """Return a context for the same data, with other origins and another policy."""
+        origins = compile_origins(settings)
+        return self._replace(
+            configured_origins=origins,
+            origins=with_stored_zones(origins, self.zones),
+            policy=compile_policy(settings),
+            kv_subtrees=_kv_subtrees(origins, kv_store, settings.kv_prefix),
         )
 
     def seen_by(self, views: ViewNames) -> AnswerContext:
@@ -201,6 +207,13 @@ class AnswerContext(NamedTuple):
             ):
                 self.origins[name] = origin
                 self.status.origins_version += 1
+
+
+def _kv_subtrees(origins: Origins, store: KvSource | None, prefix: str | None) -> list[KvSubtree]:
+    if store is None or prefix is None:
+        return []
+    names = sorted(origins, key=len, reverse=True)
+    return [KvSubtree(origins[name].zone, store, prefix.encode()) for name in names]
 
 
 # --- selecting the source ---------------------------------------------------------------------------

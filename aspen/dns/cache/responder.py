@@ -71,6 +71,16 @@ class Responder:
         self._zones_version: object = None
         self._governing_settings: object = None
 
+    def use_context(self, context: AnswerContext) -> None:
+        """Switch to the result of `with_settings`, and forget all replies. Call this between batches."""
+        self.context = context
+        self.cache.entries.clear()
+        self.cache = ReplyCache(context, self.changes)
+        self._allowed_clients = context.policy.allowed_clients
+        self._subnet_clients = context.policy.subnet_clients
+        self._zones_version = None
+        self._circumstances = None  # This makes the next batch clear the rest.
+
     # --- batches ------------------------------------------------------------------------------
 
     def _begin_batch(self) -> None:

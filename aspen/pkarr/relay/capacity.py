@@ -109,6 +109,10 @@ class KeyAdmission:
         """Until this time, the store is known to be below its limits, so `check` doesn't read its size."""
         self._has_feature_level = False
 
+    def use_capacity(self, capacity: Capacity) -> None:
+        self._capacity = capacity
+        self._has_room_until_s = 0.0
+
     def check(self, address: str | None) -> None:
         """Raise `HttpError` 507 if there is no room for a new key from `address`.
 

@@ -164,7 +164,7 @@ class Intake:
         self.network = network
         self.retention = life
         self._clock = clock
-        self._future_ms = future_ms
+        self.future_ms = future_ms
         self._renewal_delay = RenewalDelay()
         self._unverified: list[Put] = []
         self._new_packets: list[_Verified] = []
@@ -385,11 +385,11 @@ class Intake:
 
     def _check_future(self, packet: SignedPacket, now_us: int) -> None:
         ahead_us = packet.timestamp_us - now_us
-        if ahead_us > self._future_ms * 1_000:
+        if ahead_us > self.future_ms * 1_000:
             raise errors.PacketError(
                 "timestamp",
                 f"the packet's timestamp is {ahead_us // 1_000_000} seconds ahead of this node's clock; "
-                f"the limit is {self._future_ms // 1_000} seconds",
+                f"the limit is {self.future_ms // 1_000} seconds",
             )
 
     def _compare(self, packet: SignedPacket, stored: PacketRecord, now_ms: int) -> PacketAge:

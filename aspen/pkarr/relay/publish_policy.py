@@ -67,18 +67,22 @@ class PublishPolicy:
     """Enforces the policy. A failed check raises `HttpError` with status 403, 429 or 507."""
 
     def __init__(self, rules: PublishRules, settings: LmdbSettings, admission: KeyAdmission) -> None:
-        self._rules = rules
         self._settings = settings
         self.admission = admission
         self.addresses = ClientAddressResolver(rules.trusted_proxies)
-        self._address_put_limiter = RateLimiter(rules.put_per_address)
-        self._key_put_limiter = RateLimiter(rules.put_per_key)
-        self._global_put_limiter = RateLimiter(rules.put_in_all, peers=1)
-        self._address_get_limiter = RateLimiter(rules.get_per_address)
         # The total number of streams is limited by the listeners, so only the per-client limit applies here.
         self._watches: ConcurrencyLimiter[object] = ConcurrencyLimiter(sys.maxsize, PKARR_WATCHES_PER_CLIENT)
         self.limited: Counter[str] = Counter()
         """Counts rate-limited requests by the limit that they exceeded (see `LIMITS`)."""
+        self.use_rules(rules)
+
+    def use_rules(self, rules: PublishRules) -> None:
+        """Enforce other rules. The rate limits start counting afresh."""
+        self._rules = rules
+        self._address_put_limiter = RateLimiter(rules.put_per_address)
+        self._key_put_limiter = RateLimiter(rules.put_per_key)
+        self._global_put_limiter = RateLimiter(rules.put_in_all, peers=1)
+        self._address_get_limiter = RateLimiter(rules.get_per_address)
 
     def client_for_request(self, request: Request) -> str | None:
         """Return the rate limit key for a request's client, or None if the client is exempt."""

@@ -51,8 +51,10 @@ DNS_BEHIND: Final = 9
 """1 while the node is behind a working majority (`cluster.lag`), and otherwise 0."""
 NODE_ID: Final = 10
 """The node's ID, for the workers' log. A new node may get its ID only after the workers have started."""
-FILTERS_VERSION: Final = 11
-"""Incremented when the filters of the query watches change (`nameserver.query_samples`)."""
+NOTICES: Final = 11
+"""Incremented after `SETTINGS_VERSION`, and when the watches' filters change (`nameserver.query_samples`)."""
+SETTINGS_VERSION: Final = 12
+"""Incremented when the DNS settings change (`nameserver.settings_file`). It is 0 until they first do."""
 
 _RING_START: Final = 64
 CHANGE_MARK_BYTES: Final = 8
@@ -98,7 +100,8 @@ class StatusPage:
     dns_staleness = _word_property(DNS_STALENESS)
     dns_behind = _word_property(DNS_BEHIND)
     members_version = _word_property(MEMBERS_VERSION)
-    filters_version = _word_property(FILTERS_VERSION)
+    notices = _word_property(NOTICES)
+    settings_version = _word_property(SETTINGS_VERSION)
     clock_offset_ms = _word_property(CLOCK_OFFSET)
     packet_cutoff_ms = _word_property(PACKET_CUTOFF)
 

@@ -55,7 +55,7 @@ class ForwardAdmin:
         self._zones = changes.zones
         self._delegations = changes.delegations
         self._settings = LmdbSettings(changes.zones.store)
-        self._config = config
+        self.config = config
         self._is_member = is_member
         self._lock = asyncio.Lock()
         """Queues the requests to this node, so that they don't make each other start over."""
@@ -128,7 +128,7 @@ class ForwardAdmin:
         return ForwardDetails(**msgspec.structs.asdict(rule), warnings=warnings)
 
     def _client_warnings(self, rule: ForwardRule) -> Iterator[str]:
-        served = networks(tuple(self._config.forward_for))
+        served = networks(tuple(self.config.forward_for))
         if not served:
             yield "the rule has no effect on this node, because dns_server.forward_for lists no clients"
         if not rule.view:
@@ -138,7 +138,7 @@ class ForwardAdmin:
             yield f"the rule has no effect, because the view {rule.view} has no networks"
             return
         # A trusted resolver can select any view with its Client Subnet option.
-        clients = networks(view.networks).union(networks(tuple(self._config.subnet_from)))
+        clients = networks(view.networks).union(networks(tuple(self.config.subnet_from)))
         if served and not served.overlaps(clients):
             yield (
                 f"the rule has no effect on this node, because no client of the view {rule.view} is in "
@@ -153,7 +153,7 @@ class ForwardAdmin:
 
     def _zone_warnings(self, rule: ForwardRule) -> Iterator[str]:
         compiled = compile_rule(rule)
-        origins = {name_from_text(origin).lower() for origin in self._config.all_origins} - {ROOT}
+        origins = {name_from_text(origin).lower() for origin in self.config.all_origins} - {ROOT}
         zone = self._zones.find(compiled.suffix, (rule.view,) if rule.view else ())
         if compiled.suffix in origins:
             yield f"the rule has no effect, because the cluster serves {rule.suffix} as a pkarr origin"

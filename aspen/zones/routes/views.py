@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from ipaddress import ip_address
 from typing import Annotated, Any
 
@@ -146,7 +146,7 @@ class QueryAsRoute:
         answers: MessageAnswers,
         primary: PrimaryHandler,
         keys: TsigKeys,
-        resolvers: Sequence[str],
+        resolvers: Callable[[], Sequence[str]],
         clients: ClientAddressResolver,
     ) -> None:
         self._answers = answers
@@ -167,7 +167,7 @@ class QueryAsRoute:
         matches = _find_matches(table, client, key)
         message = await self._answer(query, client, (host, 0), key)
         # The metrics and the health checks name the resolvers to the same readers.
-        resolvers = self._resolvers if call.caller.may_read("cluster") else ()
+        resolvers = self._resolvers() if call.caller.may_read("cluster") else ()
 
         async def describe() -> list[LookupStep]:
             return describe_query(self._answers.context, query, client, key, message, resolvers)

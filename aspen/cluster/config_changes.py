@@ -1,0 +1,108 @@
+"""Validates and commits changes of the shared settings.
+
+The values must be valid by themselves, on top of the defaults, because a member that joins later has nothing
+else. The verdict therefore doesn't depend on the configuration of the node that is asked.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from aspen import limits
+from aspen.cluster.live_config import SHARED_VALUES, check_values
+from aspen.config import ClusterBootstrapConfig
+from aspen.config.cluster import shareable_warnings
+from aspen.config.forwarding import parse_resolver
+from aspen.config.shared import Values, shareable_name, shareable_settings, with_values
+from aspen.config.sources import convert_value
+from aspen.errors import ConfigError, HttpError, InputError
+from aspen.identity import Address
+from aspen.operations.config import ConfigChange
+from aspen.state.level import SHARED_SETTINGS_LEVEL
+from aspen.state.ports import Consistency, Proposer, propose_setting
+from aspen.state.settings import LmdbSettings
+
+IsMember = Callable[[Address], bool]
+"""Returns True if a member answers DNS queries at an address."""
+
+
+async def change_config(
+    proposer: Proposer, settings: LmdbSettings, change_untrusted: ConfigChange, is_member: IsMember
+) -> list[str]:
+    """Commit a change, and return the dotted names of its settings. Raises `InputError` if it is invalid."""
+    try:
+        change = _parse(change_untrusted)
+        await proposer.require_level(SHARED_SETTINGS_LEVEL, "shares settings")
+        for _ in range(limits.SHARED_SETTINGS_ATTEMPTS):
+            await proposer.barrier(Consistency.CONSISTENT)
+            stored = settings.get(SHARED_VALUES.name)
+            old = SHARED_VALUES.decode(stored) or {}
+            new = {
+                name: value for name, value in sorted((old | change.set).items()) if name not in change.unset
+            }
+            _check(new)
+            if not change.set.keys().isdisjoint({"dns_server.forward_for", "dns_server.resolvers"}):
+                _check_for_loops(new, is_member)
+            if await propose_setting(proposer, SHARED_VALUES.swap(stored, new)):
+                return [*change.set, *change.unset]
+    except ConfigError as error:
+        raise InputError(str(error)) from None
+    raise HttpError(409, "conflict", "other clients keep changing the shared settings: try again")
+
+
+def config_warnings(values: Values) -> list[str]:
+    return list(shareable_warnings(_over_defaults(values)))
+
+
+def _parse(change: ConfigChange) -> ConfigChange:
+    counts = Counter(map(shareable_name, [*change.set, *change.unset]))
+    if not counts:
+        raise ConfigError("name at least one setting to set or unset")
+    if repeated := [name for name, count in counts.items() if count > 1]:
+        raise ConfigError(f"{repeated[0]} is named more than once")
+    values = {shareable_name(name): value for name, value in change.set.items()}
+    return ConfigChange(
+        set={name: _parse_value(name, value) for name, value in values.items()},
+        unset=list(map(shareable_name, change.unset)),
+    )
+
+
+def _parse_value(name: str, value_untrusted: Any) -> Any:
+    value = convert_value(name, value_untrusted, is_text=isinstance(value_untrusted, str))
+    if isinstance(value, float) and not math.isfinite(value):  # JSON can't store it.
+        raise ConfigError(f"{name} must be finite: 0 means no limit")
+    return value
+
+
+def _over_defaults(values: Values) -> ClusterBootstrapConfig:
+    """Settings that only a newer version knows are left out."""
+    known = {name: value for name, value in values.items() if name in shareable_settings()}
+    return with_values(ClusterBootstrapConfig(), known)
+
+
+def _check(values: Values) -> None:
+    if len(msgspec.json.encode(values)) > limits.SHARED_SETTINGS_BYTES:
+        raise ConfigError(
+            f"the shared settings together must not exceed {limits.SHARED_SETTINGS_BYTES} bytes"
+        )
+    config = _over_defaults(values)
+    if config.dns_server.forward_for and not config.dns_server.resolvers:
+        raise ConfigError(
+            "a shared dns_server.forward_for requires shared dns_server.resolvers: set or unset them together"
+        )
+    check_values(config, listen=())
+
+
+def _check_for_loops(values: Values, is_member: IsMember) -> None:
+    dns = _over_defaults(values).dns_server
+    for text in dns.resolvers:
+        if dns.forward_for and is_member(parse_resolver(text)):
+            raise ConfigError(
+                f"dns_server.resolvers: {text} is a member of this cluster, so forwarded queries would loop: "
+                "name a recursive resolver"
+            )
