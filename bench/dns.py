@@ -55,7 +55,6 @@ from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.limits import DNSSEC_ONLINE_PER_S
 from aspen.state.packets.commands import PacketPut
 from aspen.state.store.environment import Store
-from aspen.state.store.status_page import StatusPage
 from aspen.telemetry.logs import configure
 from bench import dns_load as load
 from bench.dns_servers import (
@@ -77,6 +76,7 @@ from bench.dns_servers import (
     pin,
 )
 from bench.dns_views import OVERRIDE
+from bench.nodes import status_page_of
 
 HOT = 10_000
 MILLION = 1_000_000
@@ -210,7 +210,7 @@ def writing(folder: Path, data: Data) -> Iterator[None]:
 def write(folder: Path, keys: list[bytes]) -> None:
     os.sched_setaffinity(0, {load.LOAD_CORE})
     store = Store.open(folder)
-    page = StatusPage.open(folder / "status.page")
+    page = status_page_of(os.getppid())
     unqueried_keys = make_keys(2 * len(keys))[len(keys) :]
     due = time.monotonic()
     for number in range(1_000_000):

@@ -177,11 +177,11 @@ def aspen_over(
     store: Store, folder: Path, workers: int = 1, *, signed: bool = False, preload: bool = True
 ) -> Iterator[Server]:
     """Run UDP workers on an open store. This process acts as the node, so it also runs the preloader."""
-    page = StatusPage.create(folder / "status.page", workers=workers)
+    page = StatusPage.create(workers=workers)
     sockets = bind_udp(HOST, 0, workers)
     port = sockets[0].getsockname()[1]
     settings = DnsSettings(origins=(ORIGIN,))
-    udp = UdpWorkers(folder, sockets, settings, folder / "status.page")
+    udp = UdpWorkers(folder, sockets, settings, page.descriptor)
     if signed:
         udp.send_signing_keys(
             [msgspec.msgpack.encode((wire_name(ORIGIN), KeyRing((StoredKey(bytes(31) + b"\x07"),))))]

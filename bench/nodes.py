@@ -6,6 +6,7 @@ from tests.support.e2e.clients import HOST, Published, dns_query, http_request, 
 from tests.support.e2e.cluster import Cluster, NodeProcess, running, started
 from tests.support.e2e.ports import free_port
 from tests.support.e2e.processes import end_with_parent
+from tests.support.e2e.status_page import status_page_of
 from tests.support.waiting import wait_until
 
 __all__ = [
@@ -21,6 +22,7 @@ __all__ = [
     "running",
     "sign",
     "started",
+    "status_page_of",
     "texts",
     "wait_until",
 ]

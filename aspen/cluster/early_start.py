@@ -26,7 +26,7 @@ from aspen.state.level import check_level
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import DataDirectoryLock, Store
 from aspen.state.store.preload import Preloader
-from aspen.state.store.status_page import STATUS_PAGE_FILE, StatusPage
+from aspen.state.store.status_page import StatusPage
 
 
 def dns_settings(config: ClusterBootstrapConfig) -> DnsSettings:
@@ -88,7 +88,7 @@ class EarlyStart:
             self.initial_sync = InitialSync(self.store)
             self.live_config = LiveConfig(config, self.settings, self.initial_sync)
             worker_count = _worker_count(config.dns_server, sockets)
-            self.status_page = StatusPage.create(config.data_path / STATUS_PAGE_FILE, worker_count)
+            self.status_page = StatusPage.create(worker_count)
             """The status page in shared memory, through which the node and its DNS workers communicate."""
             stack.callback(self.status_page.close)
             self.status_page.node_id = config.node_id
@@ -103,7 +103,7 @@ class EarlyStart:
             config.data_path,
             udp,
             dns_settings(self.live_config.apply_to(config)),
-            config.data_path / STATUS_PAGE_FILE,
+            self.status_page.descriptor,
             log_format=config.log_format,
             log_level=config.log_level,
             on_crash=self.store.forget_dead_readers,

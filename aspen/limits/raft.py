@@ -127,8 +127,11 @@ assert LAG_POLL_MS + max(CONTACT_LOST_MS, LAG_ALLOWED_MS) + STALLED_WAIT_MS + 2 
 DISK_STALL_ELECTIONS: Final = 3
 DISK_STALL_MIN_MS: Final = 2_000
 
-# An idle node probes its disk at this interval.
-DISK_PROBE_MS: int = 5_000
+# An idle node probes its disk at this interval, so that it reports a stall within five minutes.
+DISK_PROBE_MS: int = 280_000
+
+# At this interval, the writer checks that its log hasn't been deleted, and whether the store is idle.
+WRITER_TICK_MS: int = 1_000
 
 # A member with a disk fault reports it to the other members at this interval.
 DISK_REPORT_MS: Final = 1_000

@@ -16,6 +16,9 @@ LMDB_MAP_BYTES: Final = 64 * 1024**3
 # Maximum number of concurrent read transactions.
 LMDB_READERS: Final = 512
 
+# While nothing is written, each process keeps at most this many read transactions open for reuse.
+LMDB_SPARE_READERS: Final = 4
+
 # Size of LMDB's lock file. Its 192-byte header includes the first reader's slot. Further slots take 64 bytes.
 LMDB_READERS_BYTES: Final = (LMDB_READERS - 1) * 64 + 192
 

@@ -52,7 +52,7 @@ class UdpWorkers:
         data_dir: Path,
         sockets: Sequence[socket.socket],
         settings: DnsSettings,
-        status_page_path: Path,
+        status_descriptor: int,
         *,
         log_format: LogFormat = LogFormat.AUTO,
         log_level: LogLevel = LogLevel.INFO,
@@ -83,7 +83,7 @@ class UdpWorkers:
                 samples_descriptor=samples_descriptor,
                 parent_pid=os.getpid(),
                 data_dir=str(data_dir),
-                status_page=str(status_page_path),
+                status_descriptor=status_descriptor,
                 settings=settings,
                 log_format=log_format,
                 log_level=log_level,
@@ -145,7 +145,6 @@ class UdpWorkers:
             self.samples.close()
 
     async def _spawn(self, options: WorkerOptions) -> asyncio.subprocess.Process:
-        descriptors = *options.descriptors, options.forward_descriptor, options.samples_descriptor
         return await asyncio.create_subprocess_exec(
             sys.executable,
             "-P",  # Don't import anything from the working directory.
@@ -153,7 +152,7 @@ class UdpWorkers:
             "aspen.nameserver.worker",
             msgspec.json.encode(options).decode(),
             stdin=asyncio.subprocess.DEVNULL,
-            pass_fds=[descriptor for descriptor in descriptors if descriptor >= 0],
+            pass_fds=options.inherited_descriptors,
         )
 
     async def _supervise(self, options: WorkerOptions) -> None:

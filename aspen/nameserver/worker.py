@@ -94,10 +94,15 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     """The inherited file descriptor for samples of the queries, or -1 if none are taken."""
     parent_pid: int
     data_dir: str
-    status_page: str
+    status_descriptor: int
     settings: DnsSettings
     log_format: LogFormat = LogFormat.AUTO
     log_level: LogLevel = LogLevel.INFO
+
+    @property
+    def inherited_descriptors(self) -> list[int]:
+        shared = self.status_descriptor, self.forward_descriptor, self.samples_descriptor
+        return [descriptor for descriptor in (*self.descriptors, *shared) if descriptor >= 0]
 
 
 def _only_socket(sock: socket.socket, proxy_from: Sequence[str]) -> Iterator[Datagrams]:
@@ -140,7 +145,7 @@ class Worker:
         self._settings_version = 0
         self._is_stopping = False
         self._ticks = 0
-        self._status_page = StatusPage.open(Path(options.status_page))
+        self._status_page = StatusPage.open(options.status_descriptor)
         set_node_id(self._status_page.node_id)
         self._counters = self._status_page.worker(options.index)
         self._published_totals = [0] * COUNTER_COUNT
@@ -325,6 +330,8 @@ class Worker:
         """Do the periodic work. This runs once per second."""
         set_node_id(self._status_page.node_id)
         self._release_readers()
+        if self._store is not None:
+            self._store.idle_reads.tick()
         self._publish_counters()
         self._answers.tick()
         self._ticks += 1
@@ -367,7 +374,7 @@ def _stop(_signal: int, _frame: object) -> NoReturn:
 
 def main() -> None:
     options = msgspec.json.decode(sys.argv[1], type=WorkerOptions)
-    close_inherited(keep=(*options.descriptors, options.forward_descriptor, options.samples_descriptor))
+    close_inherited(keep=options.inherited_descriptors)
     signal.signal(signal.SIGTERM, _stop)
     # Ctrl-C goes to the whole process group. Leave it to the parent to stop the workers.
     signal.signal(signal.SIGINT, signal.SIG_IGN)

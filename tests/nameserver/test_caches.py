@@ -47,7 +47,7 @@ def key(number):
 
 @pytest.fixture
 def page(tmp_path):
-    with closing(StatusPage.create(tmp_path / "page", workers=1)) as page:
+    with closing(StatusPage.create(workers=1)) as page:
         yield page
 
 

@@ -170,7 +170,8 @@ import json, os, socket, subprocess, sys
 _, pair = ends = socket.socketpair(type=socket.SOCK_DGRAM)
 options = json.loads(sys.argv[1]) | {"parent_pid": os.getpid(), "forward_descriptor": pair.fileno()}
 worker = [sys.executable, "-m", "aspen.nameserver.worker", json.dumps(options)]
-print(subprocess.Popen(worker, pass_fds=[*options["descriptors"], pair.fileno()]).pid, flush=True)
+descriptors = [*options["descriptors"], options["status_descriptor"], pair.fileno()]
+print(subprocess.Popen(worker, pass_fds=descriptors).pid, flush=True)
 sys.stdin.read()
 """
 
@@ -178,7 +179,11 @@ sys.stdin.read()
 async def test_worker_exits_with_its_parent(replica):
     sock = socket_at(0)
     command = [sys.executable, "-c", PARENT, replica.worker_options(sock.fileno())]
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "pass_fds": [sock.fileno()]}
+    pipes = {
+        "stdin": subprocess.PIPE,
+        "stdout": subprocess.PIPE,
+        "pass_fds": [sock.fileno(), replica.page.descriptor],
+    }
     with sock, subprocess.Popen(command, **pipes) as parent:  # noqa: ASYNC220
         pid = int(parent.stdout.readline())
         assert (await exchange(sock.getsockname()[1], QUERY)).answer

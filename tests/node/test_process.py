@@ -7,13 +7,13 @@ from contextlib import closing
 
 import pytest
 
-from aspen.state.store.status_page import StatusPage
 from tests.support.cli.documented import allocate_port_ranges
 from tests.support.e2e.clients import http_request, sign
 from tests.support.e2e.cluster import COOKIE, environment_without_aspen, running, wait_settled
 from tests.support.e2e.forked import ASPEN
 from tests.support.e2e.processes import session_members
 from tests.support.e2e.shell import interactive_shell
+from tests.support.e2e.status_page import status_page_of
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -24,7 +24,7 @@ TOKEN = "e2e-token-0b1946ac92492d23"
 def test_node_locks_its_data_stops_cleanly_and_restarts(single, single_node):
     packet = sign("kept=yes")
     session = single_node.pid
-    with closing(StatusPage.open(single_node.data_dir / "status.page")) as page:
+    with closing(status_page_of(single_node.pid)) as page:
         assert page.worker_count == len(single_node.workers_alive()) == 1
         generation = page.generation
         assert single_node.put(packet).status == 204

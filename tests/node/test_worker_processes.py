@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from aspen.state.store.status_page import HEARTBEAT_COUNTER, StatusPage
+from aspen.state.store.status_page import HEARTBEAT_COUNTER
 from tests.support.e2e.cluster import COOKIE, environment_without_aspen
 from tests.support.e2e.forked import ForkedAspen
 from tests.support.e2e.ports import free_port
 from tests.support.e2e.processes import children, dns_workers, session_members
+from tests.support.e2e.status_page import status_page_of
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -45,7 +46,7 @@ def test_workers_name_their_node_and_die_with_it_even_if_stopped(tmp_path):
             rejection = logged("proxy_header_rejected")
         assert (rejection["node"], rejection["proxy"]) == (1, "127.0.0.1")
 
-        with closing(StatusPage.open(tmp_path / "data" / "status.page")) as page:
+        with closing(status_page_of(node.pid)) as page:
             beats = page.worker(0).get(HEARTBEAT_COUNTER)
             wait_until(lambda: page.worker(0).get(HEARTBEAT_COUNTER) > beats + 1, "the DNS worker has the ID")
         with socket.socket(type=socket.SOCK_DGRAM) as client:

@@ -12,7 +12,7 @@ from aspen.errors import InvariantViolation, StorageError, StorageFull
 from aspen.identity import Identity
 from aspen.limits import LMDB_READERS, LMDB_READERS_BYTES
 from aspen.state.store.environment import DataDirectoryLock, Store
-from aspen.state.store.status_page import GENERATION, STATUS_PAGE_FILE, StatusPage
+from aspen.state.store.status_page import GENERATION, StatusPage
 from tests.support.state.state_member import Member
 from tests.support.state.stores import opened, put, rows
 
@@ -90,23 +90,14 @@ def test_full_disk_is_distinguished_from_a_failing_disk(tmp_path, monkeypatch, f
 
 def test_mapped_file_is_preallocated(tmp_path, monkeypatch):
     """Writing to a mapped page for which the disk has no space would kill the process."""
-    StatusPage.create(tmp_path / "page", workers=64).close()
     with opened(tmp_path) as store:
         assert store.environment.info()["max_readers"] == LMDB_READERS
         readers = (tmp_path / store.folder / "lock.mdb").stat()
     assert readers.st_size == LMDB_READERS_BYTES
-    for found in (readers, (tmp_path / "page").stat()):
-        assert found.st_blocks * 512 >= found.st_size
+    assert readers.st_blocks * 512 >= readers.st_size
     refuse_room(monkeypatch, errno.ENOSPC)
     with pytest.raises(StorageFull):
         opened(tmp_path / "another")
-
-
-def test_new_status_page_reuses_old_space_on_a_full_disk(tmp_path, monkeypatch):
-    refuse_room(monkeypatch, errno.ENOSPC, (tmp_path / "page").exists)
-    for _ in range(2):
-        StatusPage.create(tmp_path / "page", workers=1).close()
-    StatusPage.open(tmp_path / "page").close()
 
 
 def test_closed_store_and_unknown_schema_are_errors(tmp_path):
@@ -132,16 +123,15 @@ def test_reader_rejects_a_missing_or_invalid_store(size, tmp_path):
         opened(tmp_path)
 
 
-def test_status_page_is_shared_until_a_restart_replaces_it(tmp_path):
-    path = tmp_path / "status.page"
-    with closing(StatusPage.create(path, workers=2)) as node, closing(StatusPage.open(path)) as worker:
+def test_status_page_is_shared_until_a_restart_replaces_it():
+    with closing(StatusPage.create(workers=2)) as node, closing(StatusPage.open(node.descriptor)) as worker:
         node.generation = 7
         worker.worker(1).add(3, 5)
         worker.worker(1).add(3, 1)
         assert (worker.words[GENERATION], node.worker(1).get(3), node.worker(0).get(3)) == (7, 6, 0)
         with pytest.raises(InvariantViolation):
             worker.worker(2)
-        with closing(StatusPage.create(path, workers=1)) as new:
+        with closing(StatusPage.create(workers=1)) as new:
             node.worker(0).add(0, 1)
             assert (new.generation, new.worker(0).get(0)) == (0, 0)
 
@@ -149,8 +139,8 @@ def test_status_page_is_shared_until_a_restart_replaces_it(tmp_path):
 @pytest.mark.parametrize(("size", "message"), [(2**20, "not a status page"), (5, "too short")])
 def test_invalid_status_page_is_rejected(tmp_path, size, message):
     (tmp_path / "page").write_bytes(bytes(size))
-    with pytest.raises(StorageError, match=message):
-        StatusPage.open(tmp_path / "page")
+    with pytest.raises(StorageError, match=message), open(tmp_path / "page", "r+b") as file:
+        StatusPage.open(file.fileno())
 
 
 @pytest.fixture
@@ -167,8 +157,7 @@ def modes(folder, *names):
 def start(data_dir):
     """Set up the data directory as a starting node does."""
     lock = DataDirectoryLock(data_dir)
-    with opened(data_dir):
-        StatusPage.create(data_dir / STATUS_PAGE_FILE, 1).close()
+    Store.open(data_dir).close()
     lock.release()
 
 
@@ -177,7 +166,7 @@ def test_data_directory_is_made_private(tmp_path, careless_umask):
     for _ in range(2):
         start(data)
         assert modes(data, ".", "state-1") == [0o700] * 2
-        assert modes(data, "state-1/data.mdb", "state-1/lock.mdb", STATUS_PAGE_FILE) == [0o600] * 3
+        assert modes(data, "state-1/data.mdb", "state-1/lock.mdb") == [0o600] * 2
         for folder in (data, data / "state-1"):
             folder.chmod(0o755)
     identity = Identity.load_or_create(tmp_path / "keys" / "identity.key")

@@ -69,7 +69,7 @@ _CHECKSUMMED_FIELDS: Final = struct.Struct(">QQB")
 
 COMMIT_FILE: Final = "commit"
 """The name of the file that stores the commit index. It is written without fsync."""
-_DAMAGE_ADVICE: Final = (
+DAMAGE_ADVICE: Final = (
     "Writes that this node had acknowledged may be lost. Remove the node from its cluster, delete its data "
     "directory including identity.key, and join again. If it was the only member, restore a backup"
 )
@@ -243,7 +243,7 @@ class _Segment:
                     entry_offset += length
 
     def raise_damaged(self, offset: int, problem: str = "the log is damaged") -> NoReturn:
-        raise StorageError(f"{self.path}, byte {offset}: {problem}. {_DAMAGE_ADVICE}")
+        raise StorageError(f"{self.path}, byte {offset}: {problem}. {DAMAGE_ADVICE}")
 
 
 def _open_segment(path: Path, *, is_newest: bool) -> _Segment | None:
@@ -255,7 +255,7 @@ def _open_segment(path: Path, *, is_newest: bool) -> _Segment | None:
         data = _read_file(path)
         if is_newest and _is_zero_from(data, _SECTOR_BYTES):
             return None
-        raise StorageError(f"{path}, byte 0: the header is damaged. {_DAMAGE_ADVICE}")
+        raise StorageError(f"{path}, byte 0: the header is damaged. {DAMAGE_ADVICE}")
     magic, version, salt, first_record_number, prev_index, prev_term, *hard_state = _SEGMENT_HEADER.unpack(
         header
     )
@@ -493,6 +493,15 @@ class LogFiles:
             raise _write_error(self._segments[-1].path, error) from None
         self._unsynced = None
         self._sync_failed = False
+
+    def check_not_deleted(self) -> None:
+        """Raise `StorageError` if the newest segment was deleted. Writing to it would still succeed."""
+        if not self._segments:
+            return
+        path = self._segments[-1].path
+        exists = path.exists() if self._descriptor < 0 else os.fstat(self._descriptor).st_nlink > 0
+        if not exists:
+            raise StorageError(f"{path} was deleted while the node was running. {DAMAGE_ADVICE}")
 
     def probe(self) -> None:
         """Test the disk without changing the log, by rewriting and syncing a sector of the zero padding.

@@ -31,7 +31,7 @@ from aspen.limits import RAFT_LOG_CACHE_BYTES, RAFT_LOG_CACHE_ENTRIES, RAFT_LOG_
 from aspen.raft.core.log import LogCompacted, LogUnavailable
 from aspen.raft.core.messages import ConfState, Entry, HardState, Snapshot
 from aspen.raft.core.roster import Roster, decode_roster, encode_roster
-from aspen.raft.node.log_files import LogFiles, decode_entry, encode_entry
+from aspen.raft.node.log_files import DAMAGE_ADVICE, LogFiles, decode_entry, encode_entry
 from aspen.state.store.environment import META_APPLIED, Store, Txn, write_to
 from aspen.state.store.renewals.rows import META_EXTENT, read_extent
 from aspen.state.store.schema import SCHEMA, SCHEMA_WITH_LOG, SCHEMA_WITH_RENEWALS, put_schema, read_schema
@@ -95,9 +95,12 @@ class RaftStorage:
         self._cache_first_index = self._last_index + 1
         self._cache_bytes = 0
         if not self._compacted_index <= applied <= self._last_index:
+            extent = f"contains the entries from {self._compacted_index + 1} to {self._last_index}"
+            if self._last_index == self._compacted_index:
+                extent = "is empty"
             raise StorageError(
-                f"the state in {self.store.path} is at index {applied}, but its log contains the entries "
-                f"from {self._compacted_index + 1} to {self._last_index}: log files are missing"
+                f"the state in {self.store.path} is at index {applied}, but its log {extent}: "
+                f"log files are missing. {DAMAGE_ADVICE}"
             )
         # Applied entries are committed, even if the stored commit index lags behind.
         hard_state = files.hard_state
@@ -213,6 +216,9 @@ class RaftStorage:
         """Make the last `write` durable. Raises the same errors as `write`."""
         self._files.sync()
 
+    def check_not_deleted(self) -> None:
+        self._files.check_not_deleted()
+
     def probe(self) -> None:
         """Test that the disk completes a write and an fsync. Raises the same errors as `write`."""
         self._files.probe()
@@ -254,10 +260,17 @@ class RaftStorage:
                 txn.put(_META_IDENTITY, msgspec.msgpack.encode(record), db=self.store.tables["meta"])
             self.store.sync()
             self.node = record
+        elif self.node.node_id != node_id:
+            raise StorageError(
+                f"the data directory {self.store.data_dir} belongs to node {self.node.node_id}, not to node "
+                f"{node_id}: correct node_id or data_dir"
+            )
         elif self.node != record:
             raise StorageError(
-                f"the data directory {self.store.data_dir} belongs to node {self.node.node_id} "
-                "with another node ID or key"
+                f"the data directory {self.store.data_dir} belongs to node {node_id} with another key: "
+                f"{self.store.data_dir / 'identity.key'} was lost or replaced, or iroh.secret_key has "
+                "changed. Put the original key back. Without it, remove the node from its cluster, delete "
+                "its data directory, and join again. If it was the only member, restore a backup"
             )
 
     def change_key(self, node_id: int, endpoint_id: bytes) -> None:

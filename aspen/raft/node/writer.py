@@ -13,8 +13,8 @@ After a failed fsync the node stops, because it can't know which data the kernel
 different: nothing was written, so the thread retries, and reports no jobs until there is space again.
 
 A hung disk returns no error. The thread therefore sets a flag while it waits for the disk (`DiskWait`), and
-the event loop monitors that flag. When idle, the thread probes the disk, so that a fault is detected before a
-write runs into it.
+the event loop monitors that flag. When idle, the thread probes the disk, so that a fault is detected without
+a write too. It does so only every few minutes, because each probe wears the disk.
 """
 
 from __future__ import annotations
@@ -186,6 +186,7 @@ class StoreWriter:
             target=copy_context().run, args=(self._run,), name="aspen-writer", daemon=True
         )
         self._busy_since: float | None = None
+        self._ticked_at_s = self._disk_used_at_s = time.monotonic()
         self.disk_wait = DiskWait()
         self.report_processed = threading.Event()
         """Set by the event loop when it has processed an `on_durable` report."""
@@ -226,6 +227,7 @@ class StoreWriter:
     def _run(self) -> None:
         try:
             while self._dequeue_jobs():
+                self._tick()
                 if self._pending_install is not None and not (self._appends or self._applies):
                     job = self._pending_install
                     self._pending_install = None
@@ -238,7 +240,7 @@ class StoreWriter:
                     self._appends.append(job)
                 elif self._appends or self._applies:
                     self._write_and_apply()
-                else:
+                elif time.monotonic() - self._disk_used_at_s >= limits.DISK_PROBE_MS / 1000:
                     self._retry_while_full(self._probe)
                     # Report an empty list of jobs. If the disk was full, this signals that it has space
                     # again.
@@ -248,15 +250,23 @@ class StoreWriter:
         except Exception as error:
             self._on_failure(error)
 
+    def _tick(self) -> None:
+        now_s = time.monotonic()
+        if now_s - self._ticked_at_s >= limits.WRITER_TICK_MS / 1000:
+            self._ticked_at_s = now_s
+            with self.disk_wait:
+                self._storage.check_not_deleted()
+            self._store.idle_reads.tick()
+
     def _dequeue_jobs(self) -> bool:
-        """Dequeue all waiting jobs. If there is no work, block until a job arrives or a disk probe is due.
+        """Dequeue all waiting jobs. If there is no work, block until a job arrives or a tick is due.
 
         Return False if all jobs are finished and the thread should exit.
         """
         while self._pending_install is None and not self._stop_dequeued:
             try:
                 is_idle = not (self._appends or self._applies)
-                job = self._jobs.get(block=is_idle, timeout=limits.DISK_PROBE_MS / 1000)
+                job = self._jobs.get(block=is_idle, timeout=limits.WRITER_TICK_MS / 1000)
             except queue.Empty:
                 break
             if job is _STOP:
@@ -275,7 +285,7 @@ class StoreWriter:
         is_reported = False
         while True:
             try:
-                self._busy_since = time.monotonic()
+                self._busy_since = self._disk_used_at_s = time.monotonic()
                 return operation()
             except StorageFull as error:
                 if not is_reported:

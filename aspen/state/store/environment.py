@@ -48,6 +48,7 @@ from aspen.state.store.checksum import (
     sum_meta_rows,
 )
 from aspen.state.store.durable_root import DurableRoot, data_file_size, restore_root
+from aspen.state.store.idle_reads import IdleReads
 from aspen.state.store.integrity import DataFile, Integrity, Version
 from aspen.state.store.renewals.journal import RenewalJournal
 from aspen.state.store.renewals.rows import JOURNAL_TABLE
@@ -202,6 +203,7 @@ class Store:
             self._opened_txn_id: int = self.environment.info()["last_txnid"]
             self.tables = open_tables(self.environment, create=not self._read_only)
             self._data_file = DataFile(path)
+        self.idle_reads = IdleReads(self.environment)
         self.packets_table = self.tables["packets"]
         self.renewals = RenewalJournal(self.tables, self.read)
 
@@ -309,7 +311,7 @@ class Store:
     def read(self) -> Txn:
         """Begin a read transaction, which should be kept short. Raises `StorageError`."""
         try:
-            return self.environment.begin()
+            return self.idle_reads.begin()
         except lmdb.Error as error:
             raise StorageError(f"the store can't be read: {error}") from error
 

@@ -1,9 +1,12 @@
 """The status page: shared memory between the node process and its UDP workers.
 
-The page is a memory-mapped file of 64-bit words. The node publishes what a worker must check before each
+The page is an array of 64-bit words. The node publishes what a worker must check before each
 response: whether the data has changed, which LMDB environment is current, and whether the data may be stale.
 Querying LMDB for this would cost a microsecond per query. Each worker also publishes its counters on the
 page.
+
+The workers inherit the page as a file that exists only in memory. On a disk, the kernel would write it back
+twice a minute.
 
 No lock is needed, because every word has a single writer, and aligned 64-bit writes are atomic on the
 platforms that Python's mmap supports.
@@ -18,17 +21,13 @@ import mmap
 import os
 import time
 from collections.abc import Collection
-from pathlib import Path
 from typing import Final, NamedTuple, Self
 
+from aspen.base.linux import memory_file
 from aspen.errors import StorageError, invariant
 from aspen.limits import DNS_CHANGE_RING_SIZE, DNS_WORKERS
-from aspen.state.store.environment import allocate, private_opener
 
 MAGIC: Final = int.from_bytes(b"aspen\x00\x00\x03", "big")
-
-STATUS_PAGE_FILE: Final = "status.page"
-"""The file's name in the data directory."""
 
 # The indexes of the words that the node process writes.
 WORD_MAGIC: Final = 0
@@ -105,55 +104,34 @@ class StatusPage:
     clock_offset_ms = _word_property(CLOCK_OFFSET)
     packet_cutoff_ms = _word_property(PACKET_CUTOFF)
 
-    def __init__(self, mapping: mmap.mmap) -> None:
-        self._mapping = mapping
-        self.words = memoryview(mapping).cast("Q")
+    def __init__(self, descriptor: int) -> None:
+        self._mapping = mmap.mmap(descriptor, 0)
+        self.descriptor = os.dup(descriptor)
+        """The file descriptor that a worker needs to `open` the page."""
+        self.words = memoryview(self._mapping).cast("Q")
         self.worker_count = int(self.words[WORKER_COUNT])
 
     @classmethod
-    def create(cls, path: Path, workers: int) -> Self:
-        """Create the page for a starting node. Raises `StorageError` if the disk is full.
-
-        The page of a previous run is replaced rather than reused, so that any of its workers that are still
-        running can't write to the new page.
-        """
+    def create(cls, workers: int) -> Self:
+        """Create the page for a starting node."""
         invariant(0 <= workers <= DNS_WORKERS, "too many workers for the status page")
         word_count = _HEADER_WORDS + workers * COUNTERS_PER_WORKER
-        temporary_path = path.with_name(path.name + ".new")
-        try:
-            page = cls._create_file(temporary_path, word_count)
-        except OSError:
-            # The disk may be full. Free the space of the old page and try again.
-            path.unlink(missing_ok=True)
-            try:
-                page = cls._create_file(temporary_path, word_count)
-            except OSError as error:
-                raise StorageError(f"can't create the status page {path}: {error}") from None
+        with memory_file("status.page", bytes(word_count * _WORD_BYTES)) as file:
+            page = cls(file.fileno())
         page.words[WORKER_COUNT] = page.worker_count = workers
         page.words[WORD_MAGIC] = MAGIC
-        os.replace(temporary_path, path)
         return page
 
     @classmethod
-    def open(cls, path: Path) -> Self:
+    def open(cls, descriptor: int) -> Self:
         """Map the page of a running node. Raises `StorageError` if the file is invalid."""
-        try:
-            with open(path, "r+b") as file:
-                size = os.fstat(file.fileno()).st_size
-                if size < _HEADER_WORDS * _WORD_BYTES:
-                    raise StorageError(f"{path} is too short for a status page")
-                page = cls(mmap.mmap(file.fileno(), size - size % _WORD_BYTES))
-        except OSError as error:
-            raise StorageError(f"can't open the status page {path}: {error}") from None
+        if os.fstat(descriptor).st_size < _HEADER_WORDS * _WORD_BYTES:
+            raise StorageError("the inherited file is too short for a status page")
+        page = cls(descriptor)
         if page.words[WORD_MAGIC] != MAGIC:
-            raise StorageError(f"{path} is not a status page of this version")
+            page.close()
+            raise StorageError("the inherited file is not a status page of this version")
         return page
-
-    @classmethod
-    def _create_file(cls, path: Path, word_count: int) -> Self:
-        with open(path, "w+b", opener=private_opener) as file:
-            allocate(file.fileno(), word_count * _WORD_BYTES)
-            return cls(mmap.mmap(file.fileno(), word_count * _WORD_BYTES))
 
     def wall_ms(self) -> int:
         """Return the cluster time, or the system time while the node is still starting."""
@@ -203,4 +181,6 @@ class StatusPage:
 
     def close(self) -> None:
         self.words.release()
-        self._mapping.close()
+        if not self._mapping.closed:
+            self._mapping.close()
+            os.close(self.descriptor)

@@ -231,9 +231,8 @@ class Replica:
 
     def __init__(self, data_dir: Path) -> None:
         self.data_dir = data_dir
-        self.page_path = data_dir / "status.page"
         self.store = Store.open(data_dir)
-        self.page = StatusPage.create(self.page_path, workers=2)
+        self.page = StatusPage.create(workers=2)
 
     def put(self, records: str, key: bytes = KEY, timestamp_us: int = 1) -> None:
         with self.store.write() as txn:
@@ -254,7 +253,7 @@ class Replica:
 
     def worker_options(self, descriptor: int) -> str:
         """Return a worker process's argument, with placeholders for `parent_pid` and `forward_descriptor`."""
-        paths = {"data_dir": str(self.data_dir), "status_page": str(self.page_path)}
+        paths = {"data_dir": str(self.data_dir), "status_descriptor": self.page.descriptor}
         numbers = {"index": 0, "descriptors": (descriptor,), "forward_descriptor": 0, "parent_pid": 0}
         return msgspec.json.encode(WorkerOptions(settings=DnsSettings(), **paths, **numbers)).decode()
 
@@ -264,7 +263,7 @@ class Replica:
         started."""
         sockets = bind_udp(host, 0, count)
         settings = DnsSettings(rrl=RrlSettings(**rrl or {}))
-        udp = UdpWorkers(self.data_dir, sockets, settings, self.page_path, **options)
+        udp = UdpWorkers(self.data_dir, sockets, settings, self.page.descriptor, **options)
         await udp.start()
         try:
             yield udp, sockets[0].getsockname()[1]
