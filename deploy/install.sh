@@ -136,8 +136,8 @@ case "${1:-}" in
       echo "Aspen is staged in $destdir for packaging. It will run from $home."
     else
       echo "Aspen is installed in $home."
-      echo "Set the cluster secret in /etc/aspen/aspen.env, edit /etc/aspen/aspen.toml, and then run:"
-      echo "  systemctl enable --now aspen.service"
+      echo "To create a cluster, run: aspen setup"
+      echo "To join one, run: aspen setup --join TICKET"
     fi
     ;;
   help-files)

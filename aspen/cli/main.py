@@ -19,6 +19,7 @@ from aspen.cli.installed_token import find_installed_token
 
 COMMANDS: Final = {
     "dev": "dev.commands:dev",
+    "setup": "setup.commands:setup",
     "node": "node.run:app",
     "cluster": "cluster.commands:app",
     "problems": "problems:problems",
@@ -56,7 +57,7 @@ app = Group(
     "For help on a command, run `aspen help COMMAND` or add -h. The options --addr, --token and --json may "
     "come before or after the command. Durations take a unit, as in 500ms, 10s, 5m, 1h30m or 2d.",
     sections={
-        "Run nodes": ["dev", "node", "cluster", "config", "relay"],
+        "Run nodes": ["dev", "setup", "node", "cluster", "config", "relay"],
         "Serve DNS": ["zone", "record", "search", "view", "forward", "pkarr", "migrate", "export", "apply"],
         "Coordinate applications": ["kv", "service"],
         "Control access": ["token", "grant", "audit"],

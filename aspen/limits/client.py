@@ -59,6 +59,8 @@ DEV_LINE_BYTES: Final = 1_048_576
 
 # `aspen doctor` waits this long for each external service to respond.
 DOCTOR_TIMEOUT_MS: Final = 5_000
+# `aspen setup` waits this long for the service to start, and again for the node to become a voter.
+SETUP_WAIT_MS: Final = 120_000
 
 # --- `aspen export` and `aspen apply` -------------------------------------------------------------
 

@@ -71,14 +71,14 @@ def check_data_directory(data_dir: Path, *, running: bool) -> DoctorFinding:
         owner = data_dir.stat().st_uid
         message = f"{data_dir} is not readable and writable by user {user} (it belongs to user {owner})"
         return problem(topic, message, f"run as its owner, or: chown -R {user} {data_dir}")
-    holder = _lock_holder(data_dir / "lock")
+    holder = lock_holder(data_dir / "lock")
     if holder is not None and not running:
         hint = "pass that node's --addr and --token, or wait for the process to exit"
         return problem(topic, f"{data_dir} is in use by process {holder}, and no node answers", hint)
     return ok(topic, f"{data_dir} is readable and writable")
 
 
-def _lock_holder(lock: Path) -> str | None:
+def lock_holder(lock: Path) -> str | None:
     """Return the ID of the process that has locked the data directory, or None if it is not locked."""
     try:
         descriptor = os.open(lock, os.O_RDONLY | os.O_CLOEXEC)

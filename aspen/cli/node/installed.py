@@ -191,7 +191,7 @@ def _environment(unit: str, properties: dict[str, list[str]]) -> dict[str, str]:
         # and as `-/etc/aspen/aspen.env` in a unit file.
         file = value.partition(" (")[0].removeprefix("-")
         try:
-            environment |= _parse_environment_file(Path(file).read_text("utf-8"))
+            environment |= parse_environment_file(Path(file).read_text("utf-8"))
         except FileNotFoundError:
             is_optional = value.startswith("-") or "ignore_errors=yes" in value
             if not is_optional:
@@ -203,7 +203,7 @@ def _environment(unit: str, properties: dict[str, list[str]]) -> dict[str, str]:
     return environment
 
 
-def _parse_environment_file(text: str) -> Iterator[tuple[str, str]]:
+def parse_environment_file(text: str) -> Iterator[tuple[str, str]]:
     """Parse an `EnvironmentFile=` (systemd.exec(5)). Unlike in a shell, values may contain `#` and spaces."""
     for line in text.replace("\\\n", "").splitlines():
         name, equals, value = (part.strip() for part in line.partition("="))

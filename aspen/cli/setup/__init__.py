@@ -1,0 +1,1 @@
+"""`aspen setup`, which makes this machine a member of a production cluster. Start with `steps`."""

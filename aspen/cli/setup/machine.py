@@ -1,0 +1,150 @@
+"""The machine that is being set up: its files, its service account and systemd."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import pwd
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, suppress
+from pathlib import Path
+from typing import Any, Final
+
+from aspen import limits
+from aspen.base.files import create_file, decode_text, sync_directory
+from aspen.cli.doctor.machine import lock_holder
+from aspen.cli.node.installed import Unit, as_unit_user, find_unit, parse_environment_file
+from aspen.cli.setup.files import with_variables
+from aspen.config import ClusterBootstrapConfig
+from aspen.config.sources import NODE_DEFAULTS, load_config
+from aspen.errors import AspenError, ConfigError
+
+SERVICE: Final = "aspen.service"
+BACKUP_TIMER: Final = "aspen-backup.timer"
+SEE_LOG: Final = "see `journalctl --unit aspen.service`"
+
+
+class Machine:
+    def __init__(
+        self, config_dir: Path = Path("/etc/aspen"), data_dir: Path = Path("/var/lib/aspen")
+    ) -> None:
+        self.config_file = config_dir / "aspen.toml"
+        self.environment_file = config_dir / "aspen.env"
+        self.pending_file = config_dir / "setup-pending.json"
+        """The settings for a new cluster. The file exists until the cluster has stored them."""
+        self._default_data_dir = data_dir
+        unit = self._unit()
+        self.data_dir = Path(unit.flags.get("data_dir", data_dir))
+        self.has_service = bool(unit.active_state)
+        """Whether systemd is running, and has Aspen's units."""
+        self._account = pwd.getpwuid(os.geteuid())
+        with suppress(KeyError):  # Without systemd, the installation creates no account.
+            self._account = pwd.getpwnam(unit.user)
+
+    def _unit(self) -> Unit:
+        """Return the installed unit, or the equivalent of `run_command` if there is none."""
+        environment = dict(parse_environment_file(read_text(self.environment_file)))
+        flags = {"data_dir": str(self._default_data_dir)}
+        return find_unit(self.config_file) or Unit(SERVICE, environment, flags)
+
+    def variables(self) -> dict[str, str]:
+        return self._unit().environment
+
+    def config(self, overrides: Mapping[str, Any] | None = None) -> ClusterBootstrapConfig:
+        """Return the configuration as the service would see it now, without validating it."""
+        unit = self._unit()
+        return load_config(
+            config_file=self.config_file if self.config_file.exists() else None,
+            environment=unit.environment,
+            flags={**unit.flags, **(overrides or {})},
+            defaults=NODE_DEFAULTS,
+        ).config
+
+    def create_directories(self) -> None:
+        account = self._account
+        for directory, mode, owner in (
+            (self.config_file.parent, 0o750, os.geteuid()),
+            (self.data_dir, 0o700, account.pw_uid),
+        ):
+            directory.mkdir(mode, parents=True, exist_ok=True)
+            if not any(directory.iterdir()):
+                os.chown(directory, owner, account.pw_gid)
+
+    @contextmanager
+    def locked(self) -> Iterator[None]:
+        """Exclude other runs of the command, which could generate different secrets."""
+        descriptor = os.open(self.config_file.parent, os.O_RDONLY)
+        try:
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise AspenError("another `aspen setup` is running: wait until it has finished") from None
+            yield
+        finally:
+            os.close(descriptor)
+
+    def write(self, file: Path, text: str) -> None:
+        """Atomically replace a file with one that the service can read, but not change."""
+        file = file.resolve()
+        temporary = file.with_name(f"{file.name}.new")
+        temporary.unlink(missing_ok=True)
+        create_file(temporary, text.encode())
+        os.chown(temporary, os.geteuid(), self._account.pw_gid)
+        temporary.chmod(0o640)
+        temporary.replace(file)
+        sync_directory(file.parent)
+
+    def add_variables(self, variables: Mapping[str, str]) -> None:
+        self.write(self.environment_file, with_variables(read_text(self.environment_file), variables))
+
+    def as_service_user(self) -> AbstractContextManager[None]:
+        """Switch to the service's account, which must own everything in the data directory."""
+        return as_unit_user(self._unit())
+
+    def is_node_running(self) -> bool:
+        return lock_holder(self.data_dir / "lock") is not None
+
+    def stop_node(self) -> None:
+        if self.has_service:
+            systemctl("stop", SERVICE)
+        if self.is_node_running():
+            raise AspenError(f"a node is running in {self.data_dir}: stop it, and run this command again")
+
+    def run_command(self) -> str:
+        """Return the shell command with which root runs the node in the foreground."""
+        words = [sys.argv[0], "node", "run", f"--config={self.config_file}", f"--data-dir={self.data_dir}"]
+        account = self._account
+        if account.pw_uid != os.geteuid():
+            user = [f"--reuid={account.pw_name}", f"--regid={account.pw_gid}", "--init-groups"]
+            port_53 = ["--inh-caps=+net_bind_service", "--ambient-caps=+net_bind_service"]
+            words = ["setpriv", *user, *port_53, *words]
+        return f"(set -a; . {shlex.quote(str(self.environment_file))}; exec {shlex.join(words)})"
+
+
+def read_text(file: Path) -> str:
+    """Return a file's text, which is empty if the file doesn't exist."""
+    try:
+        return decode_text(file.read_bytes())
+    except FileNotFoundError:
+        return ""
+    except UnicodeDecodeError:
+        raise ConfigError(f"{file} is not UTF-8 text") from None
+
+
+def systemctl(*arguments: str) -> None:
+    command = ["systemctl", "--quiet", *arguments]
+    try:
+        result = subprocess.run(  # noqa: S603  constant commands, no shell
+            command, capture_output=True, text=True, timeout=limits.SETUP_WAIT_MS / 1_000, check=False
+        )
+    except subprocess.TimeoutExpired:
+        outcome = "hasn't finished"
+    else:
+        if result.returncode == 0:
+            return
+        reason = result.stderr.partition("\n")[0].rstrip(".")
+        outcome = f"failed ({reason})" if reason else "failed"
+    raise AspenError(f"`systemctl {' '.join(arguments)}` {outcome}: {SEE_LOG}, and run this command again")

@@ -1,0 +1,151 @@
+"""Carries out a plan: writes the files, creates or joins the cluster, starts the service, and tries it.
+
+The command may be killed at any point. So every file is replaced atomically, and every step is either
+idempotent, or skipped if its result exists. `plan` reads the progress from those results.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+import msgspec
+
+from aspen.cli.common import DEFAULT_ADDR, warn
+from aspen.cli.ports import check_port, listen_ports
+from aspen.cli.setup import verification
+from aspen.cli.setup.files import is_from_setup
+from aspen.cli.setup.machine import BACKUP_TIMER, SERVICE, Machine, read_text, systemctl
+from aspen.cli.setup.membership import create_cluster, join_cluster, store_secrets
+from aspen.cli.setup.plan import Plan, how_to_start_over
+from aspen.cli.setup.questions import Questions, parse_origin
+from aspen.client import NodeClient
+from aspen.client.responses import ClusterStatus
+from aspen.config import ClusterBootstrapConfig, format_address
+from aspen.config.listen_addresses import advertised_address
+from aspen.errors import AspenError, ConfigError
+
+Report = Callable[[str], None]
+
+
+class RunningNode(NamedTuple):
+    status: ClusterStatus
+    dashboard: str
+    fingerprint: str | None
+    ticket: str | None
+    """A ticket for further machines. A run with --join creates none."""
+
+
+async def run(machine: Machine, plan: Plan, questions: Questions, report: Report) -> RunningNode | None:
+    """Return None if there is no service, and the operator has yet to start the node."""
+    machine.create_directories()
+    with machine.locked():
+        await _prepare(machine, plan, report)
+        if machine.has_service:
+            _start_service(report)
+        elif not machine.is_node_running():
+            if questions.has_cluster_flags and plan.new_cluster is None:
+                warn("the cluster already exists, so it keeps its settings: see `aspen config list`")
+            return None
+        return await _verify(machine, plan, questions, report)
+
+
+async def _prepare(machine: Machine, plan: Plan, report: Report) -> None:
+    """Do everything that precedes the start of the service."""
+    old_text = read_text(machine.config_file)
+    if plan.new_cluster is not None or not plan.is_member or plan.config_text != old_text:
+        machine.stop_node()
+    if plan.new_cluster is not None:
+        machine.write(machine.pending_file, msgspec.json.encode(plan.new_cluster).decode())
+    else:
+        machine.pending_file.unlink(missing_ok=True)
+    if plan.config_text != old_text:
+        if old_text and not is_from_setup(old_text):  # It sets nothing, but it may have somebody's comments.
+            machine.write(machine.config_file.with_suffix(".toml.orig"), old_text)
+        machine.write(machine.config_file, plan.config_text)
+        report(f"Wrote {machine.config_file}.")
+    if not machine.is_node_running():
+        machine.stop_node()  # systemd may be about to start it, and it would then compete for the ports.
+        _check_ports(machine)
+
+    if plan.new_cluster is not None:
+        await create_cluster(machine, plan.new_cluster)
+        machine.pending_file.unlink()
+        publishers = "Anybody" if plan.new_cluster.open_publishing else "Only allowed keys"
+        report(f"Created a cluster. {publishers} may publish pkarr records under {plan.new_cluster.origin}.")
+    elif plan.ticket is not None and not plan.is_member:
+        addresses = (address for node in plan.ticket.ticket.nodes for address in node.addresses)
+        report(f"Joining the cluster at {', '.join(map(format_address, addresses))}.")
+        await join_cluster(machine, plan.ticket)
+    else:
+        store_secrets(machine)  # A restored node may have only the cluster secret.
+
+    config = machine.config()
+    config.validate()
+    if _admin_url(config) != DEFAULT_ADDR and "ASPEN_ADDR" not in machine.variables():
+        machine.add_variables({"ASPEN_ADDR": _admin_url(config)})  # The backups need it.
+
+
+def _check_ports(machine: Machine) -> None:
+    findings = map(check_port, listen_ports(machine.config()))
+    if problems := [f"{each.message}: {each.hint}" for each in findings if each.level == "problem"]:
+        remedy = f"The settings are in {machine.config_file}. Afterwards, run this command again."
+        raise ConfigError("\n  ".join(["the node can't use its ports:", *problems, remedy]))
+
+
+def _start_service(report: Report) -> None:
+    systemctl("enable", SERVICE, BACKUP_TIMER)
+    systemctl("start", SERVICE, BACKUP_TIMER)
+    report(f"{SERVICE} is running, and {BACKUP_TIMER} takes a backup every night.")
+
+
+async def _verify(machine: Machine, plan: Plan, questions: Questions, report: Report) -> RunningNode:
+    config = machine.config()
+    cluster_id = "" if plan.ticket is None else plan.ticket.ticket.cluster_id.hex()
+    async with NodeClient(_admin_url(config), token=config.admin_token) as client:
+        status = await verification.wait_for_member(
+            client, cluster_id=cluster_id, as_voter=not config.learner
+        )
+        if verification.is_outsider(status, cluster_id):
+            raise AspenError(
+                "this node was removed, or its data is from an earlier cluster. To join as a new member, "
+                + how_to_start_over(machine)
+            )
+        if questions.has_cluster_flags:
+            await _check_cluster_flags(client, questions)
+        ticket = (await client.ticket(setup=True))["ticket"] if plan.ticket is None else None
+
+    if (dns := status["dns"]) and dns["origins"]:
+        report(verification.query_origin((_connectable(dns["host"]), dns["port"]), dns["origins"][0]))
+    https = config.dns_server.https_config
+    if https is None or config.admin_addresses:  # The file has been edited.
+        return RunningNode(status, f"{_admin_url(config)}/", None, ticket)
+    listener = advertised_address([(_connectable(host), https.port) for host in config.https_hosts])
+    host, _port = next(iter(config.advertised_addresses(https.port)), listener)
+    dashboard = f"https://{format_address((host, https.port))}/"
+    return RunningNode(status, dashboard, verification.served_fingerprint(listener), ticket)
+
+
+async def _check_cluster_flags(client: NodeClient, questions: Questions) -> None:
+    """Refuse flags that contradict the existing cluster, whose settings a repeated run never changes."""
+    shared = {setting.name: setting.value for setting in (await client.config()).settings}
+    changes = []
+    if questions.origin is not None:
+        origin = parse_origin(questions.origin)
+        if origin not in (shared["dns_server.origins"] or ()):
+            changes.append(f"origins {origin}")
+    if questions.open_publishing not in (None, shared["pkarr.open_publishing"]):
+        changes.append(f"open_publishing {str(questions.open_publishing).lower()}")
+    if changes:
+        raise AspenError(
+            f"the cluster already exists. To change its settings, run `aspen config set {' '.join(changes)}`"
+        )
+
+
+def _admin_url(config: ClusterBootstrapConfig) -> str:
+    host, port = config.admin_listen or config.http_listen
+    return f"http://{format_address((_connectable(host), port))}"
+
+
+def _connectable(host: str) -> str:
+    return "127.0.0.1" if host in ("0.0.0.0", "::") else host  # noqa: S104  compared, not bound
