@@ -912,6 +912,10 @@ class NodeCalls(KvCalls):
         """Return this node's view of the cluster: its members, the leader and the Raft state."""
         return cast("responses.ClusterStatus", await self.perform(admin.STATUS, Json))
 
+    async def certificates(self) -> responses.MemberCertificates:
+        """Return the TLS certificate of each member, for clients to trust."""
+        return cast("responses.MemberCertificates", await self.perform(admin.CERTIFICATES, Json))
+
     async def ticket(
         self, *, signed: bool = False, setup: bool = False, ttl_s: int | None = None
     ) -> responses.TicketResponse:

@@ -600,6 +600,16 @@ class Rotated(TypedDict):
     becomes: str
 
 
+class MemberCertificate(TypedDict):
+    node_id: int
+    name: str
+    pem: str
+
+
+class MemberCertificates(TypedDict):
+    members: list[MemberCertificate]
+
+
 class PeerAddress(TypedDict):
     address: str
     source: str

@@ -52,6 +52,8 @@ class Process(ProcessLabel, frozen=True):
     other_dns_addresses: tuple[str, ...] = ()
     config: MemberConfig | None = None
     """The settings that a leader acts on. Older versions don't publish them."""
+    certificate_pem: str = ""
+    """The certificate that the member presents to TLS clients, without its chain."""
 
 
 PROCESSES: Final = SettingKind(PROCESS_LABELS.prefix, json_codec(Process))

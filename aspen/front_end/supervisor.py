@@ -66,7 +66,7 @@ class Supervisor:
         self._ports = ports
         self._setup = setup
         if self._certificates is not None:
-            self._certificates.on_change = self._on_new_certificate
+            self._certificates.on_change.append(self._on_new_certificate)
         for name, port in ports.items():
             if port.http is not None and port.tls is None:
                 port.http.service.try_hand_over = partial(self._try_hand_over, name)

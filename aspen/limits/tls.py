@@ -82,6 +82,8 @@ TLS_CHAIN_CERTIFICATES: Final = 16
 # A self-signed certificate is valid for this many days, and is renewed this many days before it expires.
 TLS_SELF_SIGNED_DAYS: Final = 397
 TLS_SELF_SIGNED_RENEW_DAYS: Final = 30
+# The lifetime of a certificate from `aspen setup`.
+TLS_SETUP_CERTIFICATE_DAYS: Final = 824
 
 # --- ACME -----------------------------------------------------------------------------------------
 

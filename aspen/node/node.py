@@ -152,7 +152,7 @@ class Node(NodeBase):
         forward_rules = ForwardRules(self, dns, addresses_of)
         self.forward_admin = forward_rules.admin
         self._membership = membership = Membership(self, network, http.server, on_join)
-        self._replication = Replication(self, network, membership.process)
+        self._replication = Replication(self, network, membership.process, tls.certificates)
         lag = NodeLag(self, network, dns)
         self.currency = currency = NodeCurrency(self, network, lag)
         self.connectivity = connectivity = Connectivity(self, network, self.discovery.gossip, dns)

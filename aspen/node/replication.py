@@ -34,6 +34,7 @@ from aspen.state.level import (
 )
 from aspen.telemetry.metrics import gauge, gauges
 from aspen.telemetry.slow_log import SlowLog
+from aspen.tls.certificates import Certificates
 
 log = structlog.get_logger("aspen.node")
 
@@ -41,10 +42,15 @@ log = structlog.get_logger("aspen.node")
 class Replication(Part):
     """Runs consensus, publishes this member's metadata, and takes part in state hash checks."""
 
-    def __init__(self, node: NodeBase, network: Network, process: Process) -> None:
+    def __init__(
+        self, node: NodeBase, network: Network, process: Process, certificates: Certificates | None
+    ) -> None:
         super().__init__(node)
         self._network = network
         self._process = process
+        self._certificates = certificates
+        if certificates is not None:
+            certificates.on_change.append(self.on_config_changed)
         config = node.config
         dashboard = format_address(advertised_address(config.admin_addresses or config.http_addresses))
         self._level = MemberSettingsUpdater(
@@ -86,7 +92,8 @@ class Replication(Part):
             )
 
     def _process_with_config(self) -> Process:
-        return replace(self._process, config=member_config(self.node.config))
+        pem = "" if self._certificates is None else self._certificates.bundle.leaf_pem
+        return replace(self._process, config=member_config(self.node.config), certificate_pem=pem)
 
     def on_config_changed(self) -> None:
         self._level.publish(PROCESSES, self._process_with_config())

@@ -23,6 +23,7 @@ from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import BindError, CertificateError, NetworkError, ZoneError
 from aspen.http.acme_challenge import add_acme_challenge
+from aspen.http.admin.certificates import MemberCertificate, add_certificates
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import Https, HttpServer
 from aspen.identity import Identity
@@ -140,6 +141,14 @@ class Tls(Part):
 
     def routes(self, http: HttpServer) -> None:
         add_acme_challenge(http.router, self.node.settings, self.node.proposer)
+        add_certificates(http.router, self._member_certificates)
+
+    def _member_certificates(self) -> list[MemberCertificate]:
+        certificates = []
+        for member in self.node.consensus.roster.members:
+            process = member_process(self.node.settings, member.node_id)
+            certificates.append(MemberCertificate(member.node_id, process.name, process.certificate_pem))
+        return certificates
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         if self._acme is not None:

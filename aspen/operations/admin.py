@@ -76,6 +76,13 @@ STATUS: Final = _cluster(
     answer=_TYPES + "ClusterStatus",
     right=Permission.CLUSTER,
 )
+CERTIFICATES: Final = _cluster(
+    "GET /v1/cluster/certificates",
+    "List the members' TLS certificates",
+    "The certificates, including those of members that are down.",
+    answer="aspen.http.admin.certificates:MemberCertificates",
+    right=Permission.CLUSTER,
+)
 TARGETS: Final = _cluster(
     "GET /v1/prometheus/members",
     "List the members as Prometheus targets",

@@ -81,6 +81,10 @@ class Bundle(NamedTuple):
         return b"".join(certificate.public_bytes(serialization.Encoding.PEM) for certificate in self.chain)
 
     @property
+    def leaf_pem(self) -> str:
+        return self.chain[0].public_bytes(serialization.Encoding.PEM).decode()
+
+    @property
     def key_pem(self) -> bytes:
         return key_pem(self.private_key)
 
@@ -126,7 +130,7 @@ class Certificates:
         """Load the initial certificate. Raises `CertificateError` if there is none."""
         self._source = source
         self.library = library
-        self.on_change: Callable[[], None] = lambda: None
+        self.on_change: list[Callable[[], None]] = []
         self._tasks = Tasks()
         self._last_error: str | None = None
         self._expiry_logged_at_s = -float("inf")
@@ -191,7 +195,8 @@ class Certificates:
         self.loads += 1
         days_left = int((bundle.not_after_s - time.time()) // _DAY_S)
         log.info("certificate", names=list(bundle.names), days_left=days_left)
-        self.on_change()
+        for callback in self.on_change:
+            callback()
 
 
 def server_context(bundle: Bundle, alpn: Sequence[str], library: str = "ssl") -> ssl.SSLContext:
@@ -221,17 +226,20 @@ _COMMON_NAME_CHARS: Final = 64  # RFC 5280, ub-common-name
 
 
 class SelfSigned:
-    """A `CertificateSource` that keeps a self-signed certificate in the node's data directory.
+    """A `CertificateSource` that keeps a self-signed certificate in a directory.
 
     The key never changes, so that clients can pin it. The certificate is renewed before it expires, and when
     the names change.
     """
 
-    def __init__(self, directory: Path, names: Sequence[str]) -> None:
+    def __init__(
+        self, directory: Path, names: Sequence[str], days: int = limits.TLS_SELF_SIGNED_DAYS
+    ) -> None:
         """Create a source for `names`, which may contain both domain names and IP addresses."""
         self._certificate_file = directory / "self-signed.pem"
         self._key_file = directory / "self-signed.key"
         self._names = tuple(dict.fromkeys(name.lower().rstrip(".") for name in names)) or ("localhost",)
+        self._days = days
         self._bundle: Bundle | None = None
 
     def load(self, now_s: float) -> Bundle | None:
@@ -264,7 +272,7 @@ class SelfSigned:
     def _create(self, now_s: float) -> Bundle:
         self._key_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         private_key = self._load_or_create_key()
-        bundle = Bundle((make_self_signed(private_key, self._names, now_s),), private_key)
+        bundle = Bundle((make_self_signed(private_key, self._names, now_s, days=self._days),), private_key)
         replace_file(self._certificate_file, bundle.chain_pem)
         return bundle
 
@@ -283,8 +291,9 @@ def make_self_signed(
     names: Sequence[str],
     now_s: float,
     critical: Sequence[x509.ExtensionType] = (),
+    days: int = limits.TLS_SELF_SIGNED_DAYS,
 ) -> x509.Certificate:
-    """Create a server certificate for `names` that is valid for `TLS_SELF_SIGNED_DAYS` (RFC 5280).
+    """Create a server certificate for `names` that is valid for `days` (RFC 5280).
 
     The extensions in `critical` are added and marked as critical.
     """
@@ -309,7 +318,7 @@ def make_self_signed(
         .public_key(private_key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(start - _BACKDATED)
-        .not_valid_after(start + datetime.timedelta(days=limits.TLS_SELF_SIGNED_DAYS))
+        .not_valid_after(start + datetime.timedelta(days=days))
         .add_extension(x509.SubjectAlternativeName([general_name(name) for name in names]), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(usage, critical=True)

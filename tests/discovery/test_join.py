@@ -326,6 +326,19 @@ async def test_member_validates_tickets_itself(member, stranger):
     assert "a plain ticket isn't enough to join" in plain.reason
 
 
+async def test_only_a_members_own_setup_ticket_gives_its_admin_token(nodes, member, stranger):
+    member.config = member.config.replace(admin_token="the-admin-token-of-the-issuer")
+    other = await nodes.start("other", ticket=signed(member), learner=True)
+    await eventually(lambda: other.consensus.roster.member(other.node_id), "the other node is a member")
+    own, others = (node.discovery.signed_ticket(3_600, is_setup=True)[0] for node in (member, other))
+    assert [node.endpoint_id for node in parse_ticket(own).ticket.nodes] == [member.identity.endpoint_id]
+    client = await stranger()
+    for ticket in (others, signed(member).replace("aspensigned", "aspensetup")):
+        assert (await request_join(client, ticket)).code == "forged"
+    assert (await request_join(client, signed(member))).admin_token == ""
+    assert (await request_join(client, own)).admin_token == member.config.admin_token
+
+
 async def test_ticket_clients_are_limited_and_time_out_independently(member, stranger, monkeypatch):
     """One client's timeout doesn't disconnect clients that connected at another time."""
     monkeypatch.setattr(limits, "JOIN_REQUEST_TIMEOUT_MS", 120_000)

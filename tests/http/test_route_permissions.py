@@ -27,7 +27,9 @@ ROUTES_BY_RESOURCE = {
         r"\w+ /api(?!.*/tsigkeys).*",
     ],
     "packets": [r"\w+ /v1/packets\b.*"],
-    "cluster": [r"GET /(metrics|v1/(cluster/status|metrics/history|peers|prometheus/members))"],
+    "cluster": [
+        r"GET /(metrics|v1/(cluster/(certificates|status)|metrics/history|peers|prometheus/members))"
+    ],
 }
 
 

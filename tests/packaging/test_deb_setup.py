@@ -94,7 +94,13 @@ def members(server: Server) -> list[str]:
 def assert_complete(server: Server) -> None:
     for unit in ("aspen.service", "aspen-backup.timer"):
         assert (server.show(unit, "ActiveState"), server.show(unit, "UnitFileState")) == ("active", "enabled")
-    assert server.block("ls /etc/aspen").split() == ["aspen.env", "aspen.toml", "aspen.toml.orig"]
+    assert server.block("ls /etc/aspen").split() == [
+        "aspen.env",
+        "aspen.toml",
+        "aspen.toml.orig",
+        "self-signed.key",
+        "self-signed.pem",
+    ]
     assert set(server.block("stat -c '%a,%U:%G' /etc/aspen/*").split()) == {"640,root:aspen"}
     assert not server.block("find /var/lib/aspen ! -user aspen")
     assert ORIGIN in server.block(f"dig +short @{server.host.address} {ORIGIN} SOA")
@@ -123,8 +129,12 @@ def test_three_commands_make_a_cluster(lab, boot, network):
     print(targets, nodes[0].run("/usr/bin/aspen", "doctor", "/etc/aspen/aspen.toml").stdout)
 
     nodes[0].close()
-    nodes[1].block("aspen kv put after loss || true")
-    wait_until(lambda: nodes[1].run("/usr/bin/aspen", "cluster", "remove", "1").returncode == 0, "removal", 60)
+    assert nodes[1].block("aspen cluster certificates").count("BEGIN") == 3
+    wait_until(
+        lambda: nodes[1].run("/usr/bin/aspen", "cluster", "remove", "--yes", "1").returncode == 0,
+        "removal",
+        60,
+    )
     ticket = nodes[1].block("aspen cluster ticket --setup")
     replacement = set_up(client, f"--join {ticket} --public-address {site[client.host]}")
     assert (replacement["voters"], replacement["token"]) == (3, first["token"])

@@ -12,6 +12,7 @@ ALLOWED = {
         operations.kv_types limits limits.format base.z32
         apply cli.main migrate node pkarr.client""",
     "the offline commands, which a test runs in-process as another user": "cluster.offline",
+    "the rules by which `aspen setup` keeps files and secrets": "cli.setup.*",
     "the translation of other servers' configurations": "migrate.core.*",
     "the DNS directory, and the order of its steps": "apply.applying apply.core.* apply.directory",
     "the syntax of addresses, and the bound on responses": "base.addresses base.bodies",

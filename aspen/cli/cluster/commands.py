@@ -53,7 +53,7 @@ app = Group(
     "that member. Exit code 5 means that the outcome is unknown, so check `aspen cluster status`. Any other "
     "non-zero code means that nothing was changed.",
     sections={
-        "Inspect the cluster": ["status", "check", "profile"],
+        "Inspect the cluster": ["status", "check", "certificates", "profile"],
         "Change the members": [
             "init",
             "ticket",
@@ -75,6 +75,22 @@ PEER_METAVAR: Final = "NODE@ENDPOINT@HOST:PORT"
 def status(nodes: Nodes) -> None:
     """Show the leader, the members and the log position, as seen by the node at --addr."""
     _show_status(nodes, nodes.call(lambda client: client.status()))
+
+
+@app.command(example="aspen cluster certificates > aspen.crt")
+def certificates(nodes: Nodes) -> None:
+    """Print the TLS certificates of all members, for clients to trust.
+
+    Repeat this when a member is added, and when a certificate is renewed.
+    """
+    response = nodes.call(lambda client: client.certificates())
+    pems = dict.fromkeys(member["pem"] for member in response["members"] if member["pem"])
+    if not pems:
+        raise AspenError("no member has reported a certificate: enable HTTPS with [dns_server.https_config]")
+    for member in response["members"]:
+        if not member["pem"]:
+            nodes.note(f"Node {member['node_id']} is missing: it has no HTTPS, or runs an older version.")
+    nodes.show(response, "".join(pems).rstrip())
 
 
 @app.command(example="aspen cluster init --member 2@<endpoint id>@192.0.2.2:7300")

@@ -27,8 +27,10 @@ query_log_every = 100
 # The dashboard, the HTTP API and the pkarr relay on port 8443, and DNS over TLS and QUIC on port 8853.
 [dns_server.https_config]
 host = {hosts}
-# The addresses and names in the node's certificate.
+# `aspen setup` creates and renews this certificate for these addresses. Give your own files other names.
 domains = {names}
+cert_file = "/etc/aspen/self-signed.pem"
+key_file = "/etc/aspen/self-signed.key"
 """
 _NAT: Final = """
 # The address at which other machines reach this one through NAT.

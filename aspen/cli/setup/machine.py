@@ -8,7 +8,7 @@ import pwd
 import shlex
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
@@ -21,6 +21,7 @@ from aspen.cli.setup.files import with_variables
 from aspen.config import ClusterBootstrapConfig
 from aspen.config.sources import NODE_DEFAULTS, load_config
 from aspen.errors import AspenError, ConfigError
+from aspen.tls.certificates import SelfSigned
 
 SERVICE: Final = "aspen.service"
 BACKUP_TIMER: Final = "aspen-backup.timer"
@@ -33,6 +34,8 @@ class Machine:
     ) -> None:
         self.config_file = config_dir / "aspen.toml"
         self.environment_file = config_dir / "aspen.env"
+        self.certificate_file = config_dir / "self-signed.pem"
+        self.key_file = config_dir / "self-signed.key"
         self.pending_file = config_dir / "setup-pending.json"
         """The settings for a new cluster. The file exists until the cluster has stored them."""
         self._default_data_dir = data_dir
@@ -92,10 +95,25 @@ class Machine:
         temporary = file.with_name(f"{file.name}.new")
         temporary.unlink(missing_ok=True)
         create_file(temporary, text.encode())
-        os.chown(temporary, os.geteuid(), self._account.pw_gid)
-        temporary.chmod(0o640)
+        self._let_service_read(temporary)
         temporary.replace(file)
         sync_directory(file.parent)
+
+    def _let_service_read(self, file: Path) -> None:
+        os.chown(file, os.geteuid(), self._account.pw_gid)
+        file.chmod(0o640)
+
+    def provide_certificate(self, names: Sequence[str], now_s: float) -> bool:
+        """Create the certificate, or renew it if it is due or has other names. Return True if it is new.
+
+        The node could do this by itself, but the clients that trust its certificate would then fail without
+        a warning: at each renewal, and after a restore.
+        """
+        before = read_text(self.certificate_file)
+        SelfSigned(self.certificate_file.parent, names, limits.TLS_SETUP_CERTIFICATE_DAYS).load(now_s)
+        self._let_service_read(self.key_file)
+        self._let_service_read(self.certificate_file)
+        return read_text(self.certificate_file) != before
 
     def add_variables(self, variables: Mapping[str, str]) -> None:
         self.write(self.environment_file, with_variables(read_text(self.environment_file), variables))

@@ -110,7 +110,7 @@ def _propose_address(ticket: Ticket | None) -> str:
 
 
 def _propose_origin() -> str:
-    _host, _, domain = socket.gethostname().partition(".")
+    _host, _, domain = socket.getfqdn().partition(".")
     return f"aspen.{domain}" if "." in domain else DnsServerConfig().all_origins[0]
 
 

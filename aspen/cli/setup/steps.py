@@ -6,6 +6,7 @@ idempotent, or skipped if its result exists. `plan` reads the progress from thos
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -21,7 +22,7 @@ from aspen.cli.setup.plan import Plan, how_to_start_over
 from aspen.cli.setup.questions import Questions, parse_origin
 from aspen.client import NodeClient
 from aspen.client.responses import ClusterStatus
-from aspen.config import ClusterBootstrapConfig, format_address
+from aspen.config import CertMode, ClusterBootstrapConfig, HttpsConfig, format_address
 from aspen.config.listen_addresses import advertised_address
 from aspen.errors import AspenError, ConfigError
 
@@ -64,6 +65,7 @@ async def _prepare(machine: Machine, plan: Plan, report: Report) -> None:
             machine.write(machine.config_file.with_suffix(".toml.orig"), old_text)
         machine.write(machine.config_file, plan.config_text)
         report(f"Wrote {machine.config_file}.")
+    _provide_certificate(machine, report)
     if not machine.is_node_running():
         machine.stop_node()  # systemd may be about to start it, and it would then compete for the ports.
         _check_ports(machine)
@@ -84,6 +86,19 @@ async def _prepare(machine: Machine, plan: Plan, report: Report) -> None:
     config.validate()
     if _admin_url(config) != DEFAULT_ADDR and "ASPEN_ADDR" not in machine.variables():
         machine.add_variables({"ASPEN_ADDR": _admin_url(config)})  # The backups need it.
+
+
+def _manages_certificate(machine: Machine, https: HttpsConfig) -> bool:
+    return https.mode is CertMode.MANUAL and https.cert_file == str(machine.certificate_file)
+
+
+def _provide_certificate(machine: Machine, report: Report) -> None:
+    https = machine.config().dns_server.https_config
+    if https is None or not _manages_certificate(machine, https):
+        return
+    if machine.provide_certificate(https.domains, time.time()):
+        names = ", ".join(https.domains)
+        report(f"Created a certificate for {names}. `aspen cluster certificates` prints it for clients.")
 
 
 def _check_ports(machine: Machine) -> None:
@@ -113,17 +128,27 @@ async def _verify(machine: Machine, plan: Plan, questions: Questions, report: Re
             )
         if questions.has_cluster_flags:
             await _check_cluster_flags(client, questions)
+        dashboard, fingerprint = await _verify_dashboard(client, machine)
         ticket = (await client.ticket(setup=True))["ticket"] if plan.ticket is None else None
-
+        status = await client.status()  # By now, a new node has heard from the other members.
     if (dns := status["dns"]) and dns["origins"]:
         report(verification.query_origin((_connectable(dns["host"]), dns["port"]), dns["origins"][0]))
+    return RunningNode(status, dashboard, fingerprint, ticket)
+
+
+async def _verify_dashboard(client: NodeClient, machine: Machine) -> tuple[str, str | None]:
+    """Return the dashboard's URL, and the fingerprint of its certificate."""
+    config = machine.config()
     https = config.dns_server.https_config
     if https is None or config.admin_addresses:  # The file has been edited.
-        return RunningNode(status, f"{_admin_url(config)}/", None, ticket)
+        return f"{_admin_url(config)}/", None
     listener = advertised_address([(_connectable(host), https.port) for host in config.https_hosts])
+    if _manages_certificate(machine, https):  # A running node needs a few seconds to notice a new one.
+        expected = read_text(machine.certificate_file)
+        await verification.wait_for_member(client, as_voter=False, certificate_pem=expected)
+    pem = verification.served_certificate(listener)
     host, _port = next(iter(config.advertised_addresses(https.port)), listener)
-    dashboard = f"https://{format_address((host, https.port))}/"
-    return RunningNode(status, dashboard, verification.served_fingerprint(listener), ticket)
+    return f"https://{format_address((host, https.port))}/", verification.fingerprint(pem)
 
 
 async def _check_cluster_flags(client: NodeClient, questions: Questions) -> None:

@@ -22,6 +22,8 @@ def show_plan(output: Output, machine: Machine, plan: Plan) -> None:
     if missing := missing_secrets(machine.config()):
         source = "generated" if plan.ticket is None else "from the cluster"
         files[str(machine.environment_file)] = "".join(f"{name}=<{source}>\n" for name in missing)
+    if not machine.certificate_file.exists() and str(machine.certificate_file) in plan.config_text:
+        files |= {str(file): "<generated>\n" for file in (machine.certificate_file, machine.key_file)}
     units = [SERVICE, BACKUP_TIMER] if machine.has_service else []
 
     lines = [f"==> {name} <==\n{text}" for name, text in files.items()]

@@ -21,7 +21,7 @@ from aspen.identity import Address, format_address
 
 
 async def wait_for_member(
-    client: NodeClient, *, cluster_id: str = "", as_voter: bool = True
+    client: NodeClient, *, cluster_id: str = "", as_voter: bool = True, certificate_pem: str = ""
 ) -> ClusterStatus:
     """Wait until the node is ready. Return early if it was removed, or isn't in the expected cluster."""
     deadline_s = time.monotonic() + limits.SETUP_WAIT_MS / 1_000
@@ -37,11 +37,17 @@ async def wait_for_member(
                 obstacle = "the node isn't ready yet"
             elif as_voter and status["node_id"] not in voter_ids(status):
                 obstacle = "the node hasn't become a voter yet"
+            elif certificate_pem and not await _lists_certificate(client, certificate_pem):
+                obstacle = "the cluster doesn't list the node's certificate yet"
             else:
                 return status
         if time.monotonic() > deadline_s:
             raise AspenError(f"{obstacle}: run `aspen doctor` or {SEE_LOG}, and run this command again")
         await asyncio.sleep(limits.JOIN_RETRY_MS / 1_000)
+
+
+async def _lists_certificate(client: NodeClient, pem: str) -> bool:
+    return any(member["pem"] == pem for member in (await client.certificates())["members"])
 
 
 def is_outsider(status: ClusterStatus, cluster_id: str) -> bool:
@@ -69,12 +75,16 @@ def query_origin(server: Address, origin: str) -> str:
     return f"{subject} answers for {origin}."
 
 
-def served_fingerprint(server: Address) -> str:
-    """Return the SHA-256 fingerprint of the certificate that a server presents, as browsers show it."""
+def served_certificate(server: Address) -> str:
+    """Return the certificate that a server presents, as PEM."""
     try:
-        pem = ssl.get_server_certificate(server, timeout=limits.CLIENT_REQUEST_MS / 1_000)
+        return ssl.get_server_certificate(server, timeout=limits.CLIENT_REQUEST_MS / 1_000)
     except OSError as error:
         raise AspenError(
             f"HTTPS at {format_address(server)} doesn't answer ({error}): check this machine's firewall"
         ) from None
+
+
+def fingerprint(pem: str) -> str:
+    """Return the SHA-256 fingerprint of a certificate, as browsers show it."""
     return hashlib.sha256(ssl.PEM_cert_to_DER_cert(pem)).digest().hex(":").upper()

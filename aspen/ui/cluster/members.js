@@ -1,10 +1,12 @@
 // The Members tab, which shows the problems, the members and the quorum. Its actions are in changes.js.
 
-import { button } from "../changes.js";
+import { json } from "../api.js";
+import { attempt, button, notify } from "../changes.js";
 import { menuButton } from "../dialog.js";
 import {
   aside,
   badge,
+  download,
   emptyState,
   h,
   loadingState,
@@ -44,12 +46,16 @@ export function mount(root, { signal, buttons }) {
   const notes = h("div");
   show(root, attentionList(signal), list, notes);
   const addButton = button("Add member…", () => void addMember(signal), { hidden: true });
-  show(buttons, addButton);
+  const certificatesButton = button("Download certificates", () => void attempt(downloadCertificates), {
+    hidden: true,
+  });
+  show(buttons, certificatesButton, addButton);
   const refresh = rovingFocus(list, "[aria-haspopup]");
   clusterProblems.subscribe(() => {
     const { status } = live;
     if (!status) return;
     addButton.hidden = !mayChange();
+    certificatesButton.hidden = !status.members.some((member) => member.dashboard_https);
     const rows = status.members.map((member) => describeMember(member, status));
     rows.sort((a, b) => compareNatural(a.name, b.name));
     redraw(list, [rows, mayChange()], () =>
@@ -73,6 +79,13 @@ export function mount(root, { signal, buttons }) {
       !mayWrite("admin") && note("Read-only access. Changing members requires the admin token."),
     );
   }, signal);
+}
+
+async function downloadCertificates() {
+  const { members } = await json("/v1/cluster/certificates");
+  download([...new Set(members.map((member) => member.pem))].join(""), "aspen.crt");
+  const missing = members.filter((member) => !member.pem).map(memberName);
+  if (missing.length) notify(`The file has no certificate for ${missing.join(", ")}.`);
 }
 
 function describeMember(member, status) {

@@ -419,6 +419,7 @@ CLUSTER = [
             ("POST /v1/cluster/add-learner", SECOND),
             ("POST /v1/cluster/promote", {"node_id": 2}),
             ("GET /v1/peers", None),
+            ("GET /v1/cluster/certificates", None),
             ("GET /v1/prometheus/members", None),
             ("GET /v1/cluster/status", None),
             ("POST /v1/cluster/check", {}),

@@ -1,0 +1,125 @@
+"""What `aspen setup` plans, and what it refuses. `packaging/test_setup.py` runs it."""
+
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+
+from aspen.cli.setup.files import Addresses, render_config, with_variables
+from aspen.cli.setup.machine import Machine
+from aspen.cli.setup.plan import make_plan, parse_setup_ticket
+from aspen.cli.setup.questions import ClusterChoices, Questions
+from aspen.config.joined import Joined, write_joined
+from aspen.config.shared import shareable_settings
+from aspen.config.sources import load_config
+from aspen.discovery.core.gossip import TOPIC_CONTEXT, Peer
+from aspen.discovery.core.join import Ticket
+from aspen.errors import AspenError
+from aspen.identity import ClusterSecret, Identity
+
+SUPPLIED = Path(__file__).parents[2] / "deploy/systemd"
+SECRET = "the-secret-of-this-cluster"
+ISSUER = Identity.from_seed(b"i" * 32)
+WRITTEN = render_config(Addresses(("127.0.0.1",)))
+
+
+@pytest.fixture
+def machine(tmp_path):
+    for name in ("aspen.toml", "aspen.env"):
+        (tmp_path / name).write_text((SUPPLIED / name).read_text())
+    (tmp_path / "data").mkdir()
+    return Machine(tmp_path, tmp_path / "data")
+
+
+def ticket(secret=SECRET, host="127.0.0.2", age_s=0, is_setup=True) -> str:
+    nodes = (Peer(ISSUER.endpoint_id, ((host, 7300),)),)
+    plain = Ticket(ClusterSecret(secret).derive(TOPIC_CONTEXT), b"c" * 16, nodes)
+    issued_s = int(time.time()) - age_s
+    return plain.sign(ISSUER.endpoint_id, ISSUER.sign, issued_s, b"n" * 16, is_setup=is_setup).encode()
+
+
+def plan(machine, join=None, **flags):
+    questions = Questions(**{"address": "127.0.0.1"} | flags)
+    return make_plan(machine, questions, None if join is None else parse_setup_ticket(join))
+
+
+def shareable_settings_in(file: Path) -> list[str]:
+    loaded = load_config(config_file=file, environment={}, flags={})
+    return [name for name in shareable_settings() if loaded.origin(name) != "default"]
+
+
+def test_neither_the_supplied_nor_the_written_file_overrides_a_shared_setting(machine):
+    assert not shareable_settings_in(machine.config_file)
+    planned = plan(machine, origin="Keys.Example.", public_address="203.0.113.1")
+    assert planned.new_cluster == ClusterChoices("keys.example", open_publishing=False)
+    machine.config_file.write_text(planned.config_text)
+    assert not shareable_settings_in(machine.config_file)
+    assert machine.config().dns_server.https_config.domains == ["203.0.113.1", "127.0.0.1"]
+    assert plan(machine, address=None).config_text == planned.config_text
+
+
+@pytest.mark.parametrize(
+    ("flags", "remedy"),
+    [
+        ({"address": "ns1"}, "not an IP address"),
+        ({"address": "::"}, "choose an address"),
+        ({"address": "203.0.113.1"}, "--public-address"),
+        ({"origin": "https://example.com"}, "must be a domain name"),
+        ({"join": ""}, "ticket --setup"),
+        ({"join": ticket(is_setup=False)}, "ticket --setup"),
+        ({"join": ticket()[:-9]}, "copied all of it"),
+        ({"join": ticket(age_s=200_000)}, "expired"),
+        ({"join": ticket(host="2001:db8::1")}, "give an IPv6 address"),
+    ],
+)
+def test_a_mistake_gets_its_remedy(machine, flags, remedy):
+    with pytest.raises(AspenError, match=remedy):
+        plan(machine, **flags)
+
+
+def test_an_edited_file_is_never_replaced(machine):
+    edited = WRITTEN + "port = 443\n"
+    machine.config_file.write_text(edited)
+    assert plan(machine).config_text == edited
+    with pytest.raises(AspenError, match="has been edited"):
+        plan(machine, public_address="203.0.113.1")
+    machine.config_file.write_text("dns_port = 53\n")
+    with pytest.raises(AspenError, match="written by hand"):
+        plan(machine)
+
+
+def test_a_machine_with_a_secret_can_only_join_that_cluster(machine):
+    machine.add_variables({"ASPEN_CLUSTER_SECRET": SECRET})
+    assert not plan(machine, ticket()).is_member
+    with pytest.raises(AspenError, match="isn't a member"):
+        plan(machine)
+    with pytest.raises(AspenError, match="another cluster"):
+        plan(machine, ticket("the-secret-of-another-cluster"))
+
+
+def test_a_member_resumes_with_its_saved_answers_or_an_expired_ticket(machine):
+    write_joined(machine.data_dir, Joined(node_id=1))
+    with pytest.raises(AspenError, match="secret is missing"):
+        plan(machine)
+    machine.add_variables({"ASPEN_CLUSTER_SECRET": SECRET})
+    assert plan(machine).new_cluster is None
+    assert plan(machine, ticket(age_s=200_000)).is_member
+    machine.pending_file.write_text('{"origin": "keys.example", "open_publishing": true}')
+    assert plan(machine).new_cluster == ClusterChoices("keys.example", open_publishing=True)
+
+
+def test_the_certificate_is_renewed_only_shortly_before_it_expires(machine):
+    def certificate_on(day: int) -> str:
+        machine.provide_certificate(["127.0.0.1"], time.time() + day * 86_400)
+        return machine.certificate_file.read_text()
+
+    assert certificate_on(0) == certificate_on(790) != certificate_on(800)
+
+
+def test_a_secret_with_special_characters_is_read_back_unchanged(machine):
+    secret = """'a "b" $c \\d #é;"""
+    machine.add_variables({"ASPEN_CLUSTER_SECRET": secret})
+    assert machine.config().cluster_secret == secret
+    script = with_variables("", {"SECRET": secret}) + 'printf %s "$SECRET"'
+    assert subprocess.check_output(["sh", "-c", script], text=True) == secret
