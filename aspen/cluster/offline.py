@@ -14,6 +14,8 @@ they were removed.
 *Compaction* shrinks the store. LMDB reuses the pages of deleted data but never returns them to the file
 system. All data except applied log entries is copied to a new environment, which replaces the old one with an
 atomic rename. If compaction is interrupted, the node still has the old store.
+
+Recovery and compaction refuse a damaged store, because their result would look intact.
 """
 
 from __future__ import annotations
@@ -35,6 +37,8 @@ from aspen import limits
 from aspen.audit.membership import record_new_cluster
 from aspen.base.files import describe_denied_access, directory_contents
 from aspen.cluster.numbering import Numbering, choose_numbering
+from aspen.cluster.store_check import open_intact
+from aspen.state.store.salvage import copy_durably
 from aspen.config.joined import Joined, write_joined
 from aspen.errors import BackupError, ConfigError, StorageError, StorageFull
 from aspen.identity import Identity
@@ -58,7 +62,7 @@ from aspen.state.store.environment import (
     Txn,
     current_folder,
     make_current,
-    open_environment,
+    new_environment,
     open_tables,
     write_to,
 )
@@ -67,6 +71,8 @@ Progress = Callable[[Decoder], None]
 
 _RESTORED_FOLDER: Final = "state-1"
 _ALLOWED_EXISTING_FILES: Final = frozenset({"identity.key", "lock"})
+_VERDICT_FILES: Final = ("diverged", "dispute")
+"""The results of hash checks in a store's folder, which also hold for a compacted copy."""
 _UNLIMITED_BYTES: Final = 2**63
 
 
@@ -226,17 +232,6 @@ def _lock_data_dir(data_dir: Path, *, must_have_store: bool = True) -> Iterator[
         os.setegid(group)
 
 
-@contextmanager
-def new_environment(path: Path) -> Iterator[Any]:
-    """Open a new LMDB environment, and delete it again if the block fails."""
-    try:
-        with closing(open_environment(path, read_only=False, map_bytes=limits.LMDB_MAP_BYTES)) as environment:
-            yield environment
-    except BaseException:
-        shutil.rmtree(path, ignore_errors=True)
-        raise
-
-
 def _write_chunks(
     environment: Any, tables: dict[str, Any], chunks: Iterator[ReadChunk], decoder: Decoder
 ) -> None:
@@ -287,7 +282,7 @@ class Survivor(NamedTuple):
 @contextmanager
 def stopped_node(data_dir: Path) -> Iterator[StoppedNode]:
     """Open a stopped node. Raises `ConfigError` if it has no state, and `StorageError` if it is running."""
-    with _lock_data_dir(data_dir), closing(Store.open(data_dir)) as store:
+    with _lock_data_dir(data_dir), closing(open_intact(data_dir)) as store:
         yield StoppedNode(store)
 
 
@@ -393,7 +388,7 @@ class Compacted(NamedTuple):
     bytes_after: int
 
 
-def compact_store(data_dir: Path) -> Compacted:
+def compact_store(data_dir: Path, *, accept_damage: bool = False) -> Compacted:
     """Rewrite the store without its unused pages. The disk must have room for both copies.
 
     Raises `ConfigError` if this isn't a node's data directory, `StorageFull` if the disk is full, and
@@ -401,12 +396,15 @@ def compact_store(data_dir: Path) -> Compacted:
     """
     try:
         with _lock_data_dir(data_dir):
-            with closing(Store.open(data_dir)) as store:
+            with closing(open_intact(data_dir, accept_damage=accept_damage)) as store:
                 before = _store_size(store.path)
                 folder = store.next_folder()
                 with new_environment(data_dir / folder) as environment:
                     _copy_store(store, environment)
                     environment.sync(True)
+                    for name in _VERDICT_FILES:
+                        if not accept_damage and (store.path / name).exists():
+                            copy_durably(store.path / name, data_dir / folder)
             make_current(data_dir, folder)
             Store.open(data_dir).close()  # Opening the store deletes the old environment.
             return Compacted(before, _store_size(data_dir / folder))

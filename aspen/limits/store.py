@@ -43,6 +43,12 @@ STORE_SCAN_SLEEP_MS: Final = 0.2
 # A store up to this size is scanned at every start. A larger one would delay the first answers.
 STORE_STARTUP_SCAN_BYTES: Final = 8 * 1_048_576
 
+# Unexpected errors prompt a scan at most this often, because their cause may lie elsewhere.
+STORE_SCAN_AFTER_ERROR_MS: Final = 300_000
+
+# Salvaging a damaged store copies this many pages or large values in one transaction.
+STORE_SALVAGE_COMMIT_PAGES: Final = 256
+
 # Maximum number of attempts to begin a scan between two commits.
 STORE_PIN_TRIES: Final = 1_000
 

@@ -160,11 +160,11 @@ READER = "import sys, lmdb; kept = lmdb.open(sys.argv[1], readonly=True); print(
 def test_startup_waits_for_workers_of_a_killed_node(tmp_path, monkeypatch):
     """The pages of the snapshot that the workers are still reading must not be reused."""
     with opened(tmp_path) as store:
-        data = store.path / "data.mdb"
-        before = data.read_bytes()[: 2 * PAGE]
         put(store, b"k", b"v")
-    saved = (store.path / "root").read_bytes()
-    data.write_bytes(before + data.read_bytes()[2 * PAGE :])  # a different transaction from the saved one
+        store.sync()
+        saved = (store.path / "root").read_bytes()
+        put(store, b"k", b"not synced")
+    (store.path / "root").write_bytes(saved)
     monkeypatch.setattr("aspen.limits.STORE_READERS_EXIT_MS", 20)
     command = [sys.executable, "-c", READER, store.path]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as reader:

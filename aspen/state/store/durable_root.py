@@ -14,6 +14,9 @@ Before an environment is opened for writing, `restore_root` copies the saved met
 file. That rolls the environment back to the saved version, whichever parts of later versions reached the
 disk. The later commands are then replayed from the Raft log.
 
+`root` also has a copy of the table `meta`, with the node's identity, membership and applied index. A member
+can therefore start and be repaired however badly its data file is damaged (see `salvage`).
+
 Aspen 0.1.0 doesn't know about the file `root`. If it opened the store, it would overwrite the pages of the
 saved version. It can't open a store whose schema version is `SCHEMA` or later, so **a saved version is
 trusted only if it has such a schema.** Until a store is upgraded to that schema, LMDB syncs every transaction
@@ -26,26 +29,27 @@ LMDB syncs every transaction itself (`Store.syncs_each_write`).
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import struct
-import sys
 import threading
 import time
 import zlib
-from mmap import mmap
-from operator import itemgetter
+from contextlib import suppress
+from itertools import chain
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import lmdb
+import msgspec
 
 from aspen import limits
 from aspen.base.files import sync_directory
 from aspen.errors import StorageError
+from aspen.state.store.checksum import META_SEAL, is_meta_intact, is_outdated
+from aspen.state.store.pages import META_BYTES, MetaPage, PageReader, newest_meta_page
 from aspen.state.store.schema import META_SCHEMA, SCHEMA
-
-# --- the file `root` ---------------------------------------------------------------------------
 
 ROOT_FILE: Final = "root"
 _SLOT_HEAD: Final = struct.Struct(">IIQ")
@@ -54,33 +58,40 @@ _CHECKSUM_BYTES: Final = 4
 _SLOT_BYTES: Final = 4_096 + 2 * 32_768
 """The size of a slot: room for the header and for two meta pages of LMDB's largest page size. The file has
 two slots, which are written alternately, so that one of them is always intact."""
+_ROWS_HEAD: Final = struct.Struct(">II")
+"""The header of the copy of `meta`, which follows the meta pages: CRC-32 and length. The CRC continues that
+of the slot, so a copy is invalid once an older version has rewritten the slot without it."""
 
-# --- the file format of LMDB 0.9 ---------------------------------------------------------------
 
-_META: Final = struct.Struct("=40xI84xQQQ")
-"""Fields of a meta page: page size, root page of the main database, last page, and transaction ID."""
-_META_TRANSACTION_ID: Final = itemgetter(3)
-_FORMAT: Final = struct.Struct("=16xII")
-"""The start of a meta page: LMDB's magic number and the version of the file format."""
-_FORMAT_OF_0_9: Final = (0xBEEFC0DE, 1)
-_PAGE_NODES_START: Final = slice(14, 16)
-"""The field of a page header that contains the offset of the page's nodes (`mp_upper`)."""
-_NODE_DATA_SIZE_BYTES: Final = 4
-_NODE_PLAIN: Final = 0
-_NODE_SUBDATABASE: Final = 2
-_DATABASE_ROOT_OFFSET: Final = 40
-"""The offset of the root page number, which is the last field of a database record (`MDB_db`)."""
+class _SavedVersion(NamedTuple):
+    number: int
+    meta_pages: bytes
+    meta_rows: dict[bytes, bytes]
+
+
+class OpeningVersion(NamedTuple):
+    """The version that an environment has once it is opened for writing."""
+
+    meta_page: MetaPage
+    saved_meta_pages: bytes
+    """Empty if this is the data file's own newest version."""
+    meta_rows: dict[bytes, bytes]
+    """The last good copy of the table `meta`, or an empty dict."""
+    is_live_copy: bool = False
+    """True if `root` is newer than the data file, as after copying the files of a running node."""
 
 
 class DurableRoot:
     """Saves the newest version of an environment in a background thread, `STORE_SYNC_MS` after a write."""
 
-    def __init__(self, environment: Any, folder: Path) -> None:
+    def __init__(self, environment: Any, meta: Any, folder: Path) -> None:
         """Open or create the file `root`, and save the current version. Raises `OSError`."""
         self._environment = environment
+        self._meta = meta
+        self._folder = folder
         self._meta_bytes = 2 * environment.stat()["psize"]
         saved = _read_saved_version(folder / ROOT_FILE)
-        self._save_count, self._saved_meta_pages = saved or (0, b"")
+        self._save_count, self._saved_meta_pages, self._meta_rows = saved or _SavedVersion(0, b"", {})
         self._data_fd = os.open(folder / "data.mdb", os.O_RDONLY | os.O_CLOEXEC)
         self._root_fd = os.open(folder / ROOT_FILE, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
         if saved is None:
@@ -125,9 +136,12 @@ class DurableRoot:
                 meta_pages = os.pread(self._data_fd, self._meta_bytes, 0)
                 if self._pinning_txn is not None and meta_pages == self._saved_meta_pages:
                     return
+                if newest_meta_page(meta_pages) is None:  # Don't overwrite the good ones in `root`.
+                    raise OSError(errno.EIO, "the first pages of data.mdb are damaged")
                 pinning_txn = self._environment.begin()
             try:
                 if meta_pages != self._saved_meta_pages:
+                    self._copy_meta_rows(pinning_txn)
                     self._sync(meta_pages)
             except BaseException:
                 pinning_txn.abort()
@@ -138,15 +152,26 @@ class DurableRoot:
             if previous is not None:
                 previous.abort()
 
+    def _copy_meta_rows(self, txn: Any) -> None:
+        """If the table is damaged, the previous copy stays."""
+        with suppress(lmdb.Error):
+            rows = dict(txn.cursor(db=self._meta))
+            # An outdated seal is about to be renewed. Until then, a copy would make it look damaged.
+            if is_meta_intact(rows) and not is_outdated(rows[META_SEAL], txn.id(), self._folder.name):
+                self._meta_rows = rows
+
     def _sync(self, meta_pages: bytes) -> None:
         os.fdatasync(self._data_fd)
         self._save_count += 1
         page_bytes = self._meta_bytes // 2
         # The checksum covers the rest of the slot, so pack a placeholder and cut it off.
         content = _SLOT_HEAD.pack(0, page_bytes, self._save_count)[_CHECKSUM_BYTES:] + meta_pages
-        checksum = zlib.crc32(content).to_bytes(_CHECKSUM_BYTES, "big")
-        slot = self._save_count % 2
-        os.pwrite(self._root_fd, checksum + content, slot * _SLOT_BYTES)
+        checksum = zlib.crc32(content)
+        slot = checksum.to_bytes(_CHECKSUM_BYTES, "big") + content
+        rows = msgspec.msgpack.encode(self._meta_rows)
+        if len(slot) + _ROWS_HEAD.size + len(rows) <= _SLOT_BYTES:
+            slot += _ROWS_HEAD.pack(zlib.crc32(rows, checksum), len(rows)) + rows
+        os.pwrite(self._root_fd, slot, self._save_count % 2 * _SLOT_BYTES)
         os.fdatasync(self._root_fd)
 
     def close(self) -> None:
@@ -168,27 +193,41 @@ def restore_root(folder: Path) -> tuple[bool, bool]:
 
     Raises `OSError`, or `StorageError` if another process still has the environment open.
     """
-    saved = _read_saved_version(folder / ROOT_FILE)
-    if data_file_size(folder) < _META.size:
-        if saved is not None:
-            raise StorageError(f"can't open the store in {folder}: data.mdb is missing or truncated")
+    if data_file_size(folder) < META_BYTES and _read_saved_version(folder / ROOT_FILE) is not None:
+        raise StorageError(f"can't open the store in {folder}: data.mdb is missing or truncated")
+    opening = version_to_open(folder)
+    if opening is None:
         return False, False
-    with open(folder / "data.mdb", "r+b") as file, mmap(file.fileno(), 0) as data:
-        if saved is None and _FORMAT.unpack_from(data) != _FORMAT_OF_0_9:
-            return False, False
-        if saved is None or not _has_current_schema(data, meta_pages=saved[1]):
-            # Without a trusted saved version, LMDB has been syncing every transaction itself. The newest
-            # version in the data file is therefore complete, and no rollback is needed.
+    with open(folder / "data.mdb", "r+b", buffering=0) as file:
+        meta_pages = opening.saved_meta_pages
+        if not meta_pages:
             (folder / ROOT_FILE).unlink(missing_ok=True)
-            page_bytes = _META.unpack_from(data)[0]
-            return _has_current_schema(data, data[: 2 * page_bytes]), False
-        _, meta_pages = saved
-        if data[: len(meta_pages)] == meta_pages:
+            meta_rows = _read_meta_rows(file.fileno(), opening.meta_page)
+            return _has_current_schema(meta_rows), opening.is_live_copy
+        if file.read(len(meta_pages)) == meta_pages:
             return True, False
         _wait_until_unused(folder / "lock.mdb")
-        data[: len(meta_pages)] = meta_pages
-        data.flush()
+        os.pwrite(file.fileno(), meta_pages, 0)
+        os.fsync(file.fileno())
     return True, True
+
+
+def version_to_open(folder: Path) -> OpeningVersion | None:
+    """Return None if there is no data file in the format of LMDB 0.9. Raises `OSError`."""
+    if not (folder / "data.mdb").exists():
+        return None
+    saved = _read_saved_version(folder / ROOT_FILE)
+    with open(folder / "data.mdb", "rb") as file:
+        own = newest_meta_page(file.read(_SLOT_BYTES))
+        if saved is not None and (version := newest_meta_page(saved.meta_pages)) is not None:
+            # A version is saved only after the data file has been synced, so no crash leaves `root` ahead.
+            if own is not None and own.txn_id < version.txn_id:
+                return OpeningVersion(own, b"", {}, is_live_copy=True)
+            if _has_current_schema(saved.meta_rows or _read_meta_rows(file.fileno(), version)):
+                return OpeningVersion(version, saved.meta_pages, saved.meta_rows)
+    # Without a trusted saved version, LMDB has been syncing every transaction itself. The newest version in
+    # the data file is therefore complete, and no rollback is needed.
+    return None if own is None else OpeningVersion(own, b"", {})
 
 
 def data_file_size(folder: Path) -> int:
@@ -199,40 +238,25 @@ def data_file_size(folder: Path) -> int:
         return 0
 
 
-def _has_current_schema(data: mmap, meta_pages: bytes) -> bool:
-    """Return True if the version that `meta_pages` describe has the schema `SCHEMA` or a later one.
+def _read_meta_rows(descriptor: int, version: MetaPage) -> dict[bytes, bytes]:
+    """Read the table `meta` without LMDB, because its pages may have been overwritten since."""
+    reader = PageReader(descriptor, version)
+    tree = reader.tables().get("meta")
+    return {} if tree is None else dict(chain.from_iterable(reader.leaves("meta", tree)))
 
-    This function parses the pages without LMDB. They may have been overwritten since the version was saved,
-    and LMDB doesn't validate the pages that it reads.
-    """
-    page_bytes = len(meta_pages) // 2
 
-    def lookup(page_number: int, flags: int, key: bytes) -> bytes:
-        """Return the value of `key` in a table that fits into one page, or b"" if the key is missing."""
-        page = data[page_number * page_bytes : (page_number + 1) * page_bytes]
-        nodes = page[int.from_bytes(page[_PAGE_NODES_START], sys.byteorder) :]
-        # A node consists of the data size, the flags, the key size, the key and the data. Search for the
-        # middle three fields. The data size then precedes the match, and the data follows it.
-        before, _, after = nodes.partition(struct.pack("=HH", flags, len(key)) + key)
-        return after[: int.from_bytes(before[-_NODE_DATA_SIZE_BYTES:], sys.byteorder)]
-
-    if page_bytes < _META.size:
-        return False
-    metas = [_META.unpack_from(meta_pages, offset) for offset in (0, page_bytes)]
-    _, main_root, _, _ = max(metas, key=_META_TRANSACTION_ID)
-    meta_table = lookup(main_root, _NODE_SUBDATABASE, b"meta")
-    meta_root = int.from_bytes(meta_table[_DATABASE_ROOT_OFFSET:], sys.byteorder)
-    schema = lookup(meta_root, _NODE_PLAIN, META_SCHEMA)
+def _has_current_schema(meta_rows: dict[bytes, bytes]) -> bool:
+    schema = meta_rows.get(META_SCHEMA, b"")
     return schema.isdigit() and int(schema) >= SCHEMA
 
 
-def _read_saved_version(path: Path) -> tuple[int, bytes] | None:
-    """Return the number and the meta pages of the newest version that was saved completely, if any."""
+def _read_saved_version(path: Path) -> _SavedVersion | None:
+    """Return the newest version that was saved completely, if any."""
     try:
         data = path.read_bytes()
     except FileNotFoundError:
         return None
-    newest: tuple[int, bytes] | None = None
+    newest: _SavedVersion | None = None
     for offset in (0, _SLOT_BYTES):
         if len(data) < offset + _SLOT_HEAD.size:
             continue
@@ -240,9 +264,19 @@ def _read_saved_version(path: Path) -> tuple[int, bytes] | None:
         pages_start = offset + _SLOT_HEAD.size
         end = pages_start + 2 * page_bytes
         is_valid = number != 0 and zlib.crc32(data[offset + _CHECKSUM_BYTES : end]) == checksum
-        if is_valid and (newest is None or newest[0] < number):
-            newest = number, data[pages_start:end]
+        if is_valid and (newest is None or newest.number < number):
+            newest = _SavedVersion(number, data[pages_start:end], _decode_meta_rows(data[end:], checksum))
     return newest
+
+
+def _decode_meta_rows(data: bytes, slot_checksum: int) -> dict[bytes, bytes]:
+    if len(data) < _ROWS_HEAD.size:
+        return {}
+    checksum, size = _ROWS_HEAD.unpack_from(data)
+    rows = data[_ROWS_HEAD.size : _ROWS_HEAD.size + size]
+    if not rows or zlib.crc32(rows, slot_checksum) != checksum:
+        return {}
+    return msgspec.msgpack.decode(rows, type=dict[bytes, bytes])
 
 
 def _wait_until_unused(lock_file: Path) -> None:

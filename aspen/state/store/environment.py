@@ -109,6 +109,7 @@ CURRENT_FILE: Final = "current"
 DAMAGED_FOLDER: Final = "damaged-store"
 _FIRST_FOLDER: Final = "state-1"
 _FOLDER: Final = re.compile(r"state-\d+")
+META_ROSTER: Final = b"roster"
 META_APPLIED: Final = b"applied"
 """The key under which the last applied entry's position is stored. It is absent until an entry is applied."""
 _SEAL_PLACES: Final[WeakKeyDictionary[Any, tuple[Any, str]]] = WeakKeyDictionary()
@@ -190,7 +191,7 @@ class Store:
     def _open(self, folder: str) -> None:
         path = self.data_dir / folder
         self.folder = folder
-        with _storage_errors(f"can't sync the store in {path}"):
+        with storage_errors(f"can't sync the store in {path}"):
             has_durable_root = was_rolled_back = False
             if not self._read_only:
                 has_durable_root, was_rolled_back = restore_root(path)
@@ -199,10 +200,11 @@ class Store:
             self.environment = open_environment(
                 path, read_only=self._read_only, map_bytes=self.map_bytes, sync=not has_durable_root
             )
-            self._durable_root = DurableRoot(self.environment, path) if has_durable_root else None
             self._opened_txn_id: int = self.environment.info()["last_txnid"]
             self.tables = open_tables(self.environment, create=not self._read_only)
             self._data_file = DataFile(path)
+            meta = self.tables["meta"]
+            self._durable_root = DurableRoot(self.environment, meta, path) if has_durable_root else None
         self.idle_reads = IdleReads(self.environment)
         self.packets_table = self.tables["packets"]
         self.renewals = RenewalJournal(self.tables, self.read)
@@ -317,7 +319,7 @@ class Store:
 
     def pin(self) -> Version:
         """Begin a read transaction whose version can be scanned. Raises `StorageError`."""
-        with self._versions_lock, _storage_errors("the store can't be read"):
+        with self._versions_lock, storage_errors("the store can't be read"):
             if self._data_file.file.closed:
                 raise StorageError("the store can't be read: it is closed")
             version = Version(self.environment, self.tables, self._data_file, self.integrity)
@@ -368,7 +370,7 @@ class Store:
     def sync(self) -> None:
         """Make all committed transactions durable. Raises `StorageError`."""
         if self._durable_root is not None:
-            with _storage_errors(f"can't sync the store in {self.path}"):
+            with storage_errors(f"can't sync the store in {self.path}"):
                 self._durable_root.save()
 
     def close(self) -> None:
@@ -389,7 +391,7 @@ class Store:
 
 
 @contextmanager
-def _storage_errors(context: str) -> Iterator[None]:
+def storage_errors(context: str) -> Iterator[None]:
     """Convert OS and LMDB errors to `StorageFull` or `StorageError`, with `context` as a message prefix."""
     try:
         yield
@@ -408,7 +410,7 @@ def open_environment(path: Path, *, read_only: bool, map_bytes: int, sync: bool 
     has filled its map can therefore grow again after a restart. Raises `StorageFull` if there is no disk
     space to create the environment, and `StorageError` for other failures.
     """
-    with _storage_errors(f"can't open the store in {path}"):
+    with storage_errors(f"can't open the store in {path}"):
         if not read_only:
             make_private(path)
             with open(path / "lock.mdb", "ab", opener=private_opener) as lock_file:
@@ -433,6 +435,17 @@ def open_environment(path: Path, *, read_only: bool, map_bytes: int, sync: bool 
         if not read_only:
             environment.reader_check()  # Free the slots of readers that were killed.
         return environment
+
+
+@contextmanager
+def new_environment(path: Path) -> Iterator[Any]:
+    """Open a new LMDB environment, and delete it again if the block fails."""
+    try:
+        with closing(open_environment(path, read_only=False, map_bytes=limits.LMDB_MAP_BYTES)) as environment:
+            yield environment
+    except BaseException:
+        shutil.rmtree(path, ignore_errors=True)
+        raise
 
 
 def _lmdb_0_9_options() -> dict[str, Any]:
@@ -555,6 +568,6 @@ def keep_damaged(folder: Path, damage: Damage | None) -> None:
 
 def make_current(data_dir: Path, folder: str) -> None:
     """Atomically and durably make the environment in `folder` the active one. Raises `StorageError`."""
-    with _storage_errors(f"can't activate {folder} in {data_dir}"):
+    with storage_errors(f"can't activate {folder} in {data_dir}"):
         sync_directory(data_dir / folder)
         replace_file(data_dir / CURRENT_FILE, f"{folder}\n".encode())

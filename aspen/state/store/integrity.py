@@ -47,15 +47,29 @@ class Integrity:
         self._folder = folder
         self._verdict_at_s = float("-inf")
         self._lock = threading.Lock()
+        self._count_errors: Callable[[], int] = lambda: 0
+        self._known_errors = 0
+        self._ignore_errors_until_s = float("-inf")
+
+    def scan_after_errors(self, count_errors: Callable[[], int]) -> None:
+        """Request a scan whenever this count rises. Damage shows as `MDB_CORRUPTED` or as any other error."""
+        self._count_errors = count_errors
+        self._known_errors = count_errors()
 
     def reset(self, folder: Path) -> None:
         """Forget the verdict, because the environment in `folder` has replaced the previous one."""
         with self._lock:
             self._folder = folder
             self.damage = None
+            self._ignore_errors_until_s = float("-inf")
 
     @property
     def is_scan_requested(self) -> bool:
+        now_s = time.monotonic()
+        if now_s >= self._ignore_errors_until_s and (errors := self._count_errors()) != self._known_errors:
+            self._known_errors = errors
+            self._ignore_errors_until_s = now_s + limits.STORE_SCAN_AFTER_ERROR_MS / 1000
+            self.request_scan()
         return self.damage is None and os.path.exists(self._folder / SUSPECT_FILE)
 
     def request_scan(self) -> None:
