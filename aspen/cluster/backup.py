@@ -23,14 +23,14 @@ from aspen.base.spool import Spool
 from aspen.cluster.currency import Currency
 from aspen.cluster.divergence import Divergence
 from aspen.cluster.proposer import ClusterProposer
-from aspen.errors import HttpError, NotReady, StorageError
+from aspen.errors import HttpError, NotReady, StorageError, StoreDamaged
 from aspen.limits import BACKUPS
 from aspen.problems.backups import record_backup
 from aspen.raft.core.ports import Clock
 from aspen.state.kv.revisions import read_state
 from aspen.state.ports import require_data
 from aspen.state.store.backup_format import BackupMember, Encoder, Header
-from aspen.state.store.chunks import Chunk, Position, read_chunks
+from aspen.state.store.chunks import Chunk, read_verified_chunks
 from aspen.state.store.environment import STATE_SCHEMA, STATE_TABLES, Store, Txn
 from aspen.state.store.logical import count_entries
 
@@ -111,6 +111,9 @@ class Backups:
             if currency is Currency.CURRENT:
                 self.last_completed_s = self._clock.wall_ms() / 1000
                 await asyncio.to_thread(record_backup, self._store.data_dir, self._clock.wall_ms())
+        except StoreDamaged as error:
+            self.aborted += 1
+            raise HttpError(503, NotReady.code, f"{error}. Back up another member") from None
         except (GeneratorExit, StorageError):
             self.aborted += 1
             raise
@@ -150,7 +153,8 @@ class _ReadTransaction:
     """A read transaction that threads use one at a time, and that can be closed safely between uses."""
 
     def __init__(self, store: Store) -> None:
-        self._txn: Txn | None = store.read()
+        self.version = store.pin()
+        self._txn: Txn | None = self.version.txn
         self._tables = store.tables
         self._lock = threading.Lock()
 
@@ -164,17 +168,21 @@ class _ReadTransaction:
     def close(self) -> None:
         with self._lock:
             if self._txn is not None:
-                self._txn.abort()
+                self.version.close()
                 self._txn = None
 
 
 def _encode(transaction: _ReadTransaction, header: Header) -> Iterator[bytes]:
     encoder = Encoder()
-    yield encoder.begin(header)
-    chunks = transaction.call(read_chunks, Position())
+    # The header waits for the first chunk, so that damage to a small store is reported as an HTTP error.
+    unsent = encoder.begin(header)
+    chunks = read_verified_chunks(transaction.version)
     while (data := transaction.call(_encode_next, encoder, chunks)) is not None:
+        if data and unsent:
+            yield unsent
+            unsent = b""
         yield data
-    yield encoder.end()
+    yield unsent + encoder.end()
 
 
 def _encode_next(

@@ -94,7 +94,7 @@ def _should_scan(folder: Path) -> bool:
     return is_small or (folder / SUSPECT_FILE).exists() or not looks_sound(folder)
 
 
-def salvage_after_failure(data_dir: Path) -> bool:
+def salvage_after_failure(data_dir: Path, failure: Exception) -> bool:
     """Scan the store of a node that has just failed. Return True if it was salvaged, so a restart will help.
 
     Raises `StoreDamaged` if it is damaged and nothing more can be done.
@@ -110,6 +110,7 @@ def salvage_after_failure(data_dir: Path) -> bool:
             damaged = examine(data_dir / name)
             if damaged is None:
                 return False
+            log.error("store_damaged", reason=damaged.damage.reason, failure=repr(failure))
             if damaged.can_be_opened:
                 if damaged.damage.is_empty:
                     raise _refusal(damaged)

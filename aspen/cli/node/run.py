@@ -14,7 +14,7 @@ import shutil
 import signal
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import AsyncExitStack, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -28,7 +28,9 @@ from aspen.errors import (
     DuplicateNodeError,
     JoinError,
     RemovedError,
+    StorageFull,
     StorageSetBack,
+    StoreDamaged,
 )
 from aspen.limits import ADDRESS_MAX_EXTENSION_MS, SERVICE_MAX_EXTENSION_MS, SHUTDOWN_LEADER_TRANSFER_MS
 
@@ -42,6 +44,9 @@ if TYPE_CHECKING:
     from aspen.node import Node
 
 app = Group("Run a node, or compact its store.")
+
+_NOT_FROM_UNKNOWN_DAMAGE: Final = (DuplicateNodeError, JoinError, OSError, RemovedError, StorageFull, StorageSetBack, StoreDamaged)
+"""The failures that are no reason to scan the store."""
 
 PID_FILE: Final = "node.pid"
 PARENT_VARIABLE: Final = "ASPEN_DEV_PARENT"
@@ -292,6 +297,7 @@ async def _serve(
     from aspen.cli.node.addresses import listen_hosts, missing_addresses, wait_for_addresses
     from aspen.cli.node.timeout_extension import extend_timeout
     from aspen.cluster.early_start import start_dns_early
+    from aspen.cluster.store_check import record_crashes, salvage_after_failure
 
     manager = ServiceManager.from_environment(os.environ, os.getpid())
     hosts = listen_hosts(config, sockets)
@@ -305,19 +311,24 @@ async def _serve(
     if stop.is_set():
         return False
     remove_handlers()  # While the node's modules are imported, a signal terminates the process immediately.
-    early_start = None
+    record_crashes(config.data_path)
     try:
-        early_start = await start_dns_early(config, sockets)
-        return await _run_until_stopped(early_start, sockets, manager, config, reread_config, show_joining)
+        async with AsyncExitStack() as stack:
+            if (early_start := await start_dns_early(config, sockets)) is not None:
+                stack.push_async_callback(early_start.close)
+            return await _run_until_stopped(early_start, sockets, manager, config, reread_config, show_joining)
     except ConfigError as error:
         if await asyncio.to_thread(missing_addresses, hosts):
             # An address vanished during startup. Change the error type, because systemd does not restart
             # the node after a configuration error.
             raise AspenError(str(error)) from None
         raise
-    finally:
-        if early_start is not None:
-            await early_start.close()
+    except _NOT_FROM_UNKNOWN_DAMAGE:
+        raise
+    except Exception as error:
+        if salvage_after_failure(config.data_path, error) and not manager.is_connected:
+            return True
+        raise  # A service manager restarts the node, and passes it the listening sockets again.
 
 
 async def _run_until_stopped(
@@ -340,6 +351,7 @@ async def _run_until_stopped(
     from aspen.cli.node.garbage import collect_garbage_periodically, tune_garbage_collector
     from aspen.cli.node.service import exit_deadline, report_to_manager, wait_until_removed
     from aspen.cluster.rejoin import archive_data
+    from aspen.cluster.store_check import record_crashes
     from aspen.node.bootstrap import log_report, should_rejoin
     from aspen.node.node import start_node
     from aspen.telemetry.logs import set_node_id
@@ -358,6 +370,7 @@ async def _run_until_stopped(
     if node is None:
         return False
     set_node_id(node.node_id)  # A new node has only now been given its ID.
+    record_crashes(config.data_path)  # A new node has only now got a store.
 
     async with node:
         pid_file = config.data_path / PID_FILE
@@ -567,7 +580,7 @@ def remove_pid(file: Path, pid: int) -> None:
 
 
 @app.command()
-def compact(output: Output, data_dir: DataDir) -> None:
+def compact(output: Output, data_dir: DataDir, accept_damage: Annotated[bool, option("--accept-damage", "Keep what is readable in a damaged store, and treat it as correct.")] = False) -> None:
     """Compact the store of a stopped node to reclaim disk space.
 
     The store normally keeps the space of deleted data for reuse. This command rewrites it without that space
@@ -577,6 +590,6 @@ def compact(output: Output, data_dir: DataDir) -> None:
     """
     from aspen.cluster.offline import compact_store
 
-    sizes = compact_store(data_dir)._asdict()
+    sizes = compact_store(data_dir, accept_damage=accept_damage)._asdict()
     before_mib, after_mib = (size / 1_048_576 for size in sizes.values())
     output.show(sizes, f"compacted the store from {before_mib:.1f} MiB to {after_mib:.1f} MiB")

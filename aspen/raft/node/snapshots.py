@@ -43,10 +43,11 @@ from aspen.state.store.chunks import (
     count_pairs,
     decode_chunk,
     encode_chunk,
-    read_chunks,
+    read_verified_chunks,
     write_chunk,
 )
-from aspen.state.store.environment import Store, Txn, open_environment, open_tables, write_to
+from aspen.state.store.environment import Store, open_environment, open_tables, write_to
+from aspen.state.store.integrity import Version
 
 log = structlog.get_logger("aspen.raft.snapshots")
 raft_log = structlog.get_logger("aspen.raft")
@@ -118,15 +119,15 @@ def decode_reference(message: Message) -> SnapshotReference:
 
 
 class _Frames:
-    """The encoded chunks of an offer. They are read from `txn` once, however often the transfer resumes."""
+    """The encoded chunks of an offer. They are read once, however often the transfer resumes."""
 
-    def __init__(self, store: Store, txn: Txn) -> None:
-        self.pair_count = count_pairs(txn, store.tables)
-        self._txn = txn
+    def __init__(self, store: Store, version: Version) -> None:
+        self.pair_count = count_pairs(version.txn, version.tables)
+        self._version = version
         self._spool = Spool(
-            _encode_state(txn, store.tables),
+            _encode_state(version),
             store.data_dir,
-            release=txn.abort,
+            release=version.close,
             on_no_space=lambda reason: log.warning("snapshot_not_spooled", reason=reason),
         )
         self._taking = asyncio.Lock()  # An interrupted stream may still be open when the next one starts.
@@ -154,11 +155,11 @@ class _Frames:
 
     def close(self) -> None:
         self._spool.close()
-        self._txn.abort()
+        self._version.close()
 
 
-def _encode_state(txn: Txn, tables: dict[str, Any]) -> Iterator[bytes]:
-    for chunk in read_chunks(txn, tables, Position()):
+def _encode_state(version: Version) -> Iterator[bytes]:
+    for chunk in read_verified_chunks(version):
         yield b"" if chunk is None else encode_chunk(chunk)
 
 
@@ -196,19 +197,19 @@ class SnapshotOffers:
         self._offers: dict[bytes, _Offer] = {}
 
     def offer(self) -> Snapshot:
-        """Offer the current state. Raises `LogUnavailable` if there are too many offers or no state yet."""
+        """Offer the current state. Raises `LogUnavailable` if there are too many offers or no good state."""
         self.expire()
-        if len(self._offers) >= limits.SNAPSHOT_OFFERS:
+        if len(self._offers) >= limits.SNAPSHOT_OFFERS or self._store.integrity.damage is not None:
             raise LogUnavailable(index=0)
-        txn = self._store.environment.begin()
-        index, term, roster = self._log_storage.read_applied(txn)
+        version = self._store.pin()
+        index, term, roster = self._log_storage.read_applied(version.txn)
         if index == 0:
-            txn.abort()
+            version.close()
             raise LogUnavailable(index=0)
         offer_id = secrets.token_bytes(16)
         reference = _ENCODER.encode(SnapshotReference(offer_id, self._node_id, roster))
         snapshot = Snapshot(reference, SnapshotMetadata(roster.conf_state, index, term))
-        self._offers[offer_id] = _Offer(_Frames(self._store, txn), snapshot, self._clock())
+        self._offers[offer_id] = _Offer(_Frames(self._store, version), snapshot, self._clock())
         return snapshot
 
     def expire(self) -> None:
@@ -298,6 +299,9 @@ class SnapshotOffers:
                 is_resumed_elsewhere = offer.open_streams > 1
                 if fetch.offer_id in self._offers and not is_resumed_elsewhere:
                     self._withdraw(fetch.offer_id, "not fetched in time")
+            except StorageError as error:
+                if fetch.offer_id in self._offers:
+                    self._withdraw(fetch.offer_id, str(error))
             finally:
                 offer.open_streams -= 1
                 offer.last_used_s = self._clock()

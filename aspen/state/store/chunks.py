@@ -22,6 +22,8 @@ from aspen.state.store.integrity import Version
 from aspen.state.store.logical import LogicalState, Pair, count_entries
 
 _CHECKSUM: Final = struct.Struct(">I")
+_SCANNED_BYTES_PER_CHUNK: Final = 16 * 1_048_576
+"""Many times the size of the largest chunk."""
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
@@ -71,10 +73,20 @@ def count_pairs(txn: Txn, tables: dict[str, Any]) -> int:
     return sum(count_entries(txn, tables, name) for name in STATE_TABLES)
 
 
-def read_verified_chunks(version: Version, position: Position) -> Iterator[Chunk | None]:
-    """Like `read_chunks`, but scan the version first. Raises `StoreDamaged` before the first chunk."""
-    yield from version.verify()
-    yield from read_chunks(version.txn, version.tables, position)
+def read_verified_chunks(version: Version, *, allow_damage: bool = False) -> Iterator[Chunk | None]:
+    """Like `read_chunks`, but scan the version too. If it is damaged, raise `StoreDamaged` before the end.
+
+    A receiver would give up during the scan of a large store. A few chunks are therefore sent meanwhile,
+    from pages that the scan has long passed. Receivers discard a transfer that doesn't reach its end.
+    """
+    chunks = read_chunks(version.txn, version.tables, Position())
+    sent_count = 0
+    for sound_bytes in version.verify(allow_damage=allow_damage):
+        chunk = next(chunks, None) if sent_count < sound_bytes // _SCANNED_BYTES_PER_CHUNK else None
+        if chunk is not None:
+            sent_count += 1
+        yield chunk
+    yield from chunks
 
 
 def read_chunks(txn: Txn, tables: dict[str, Any], position: Position) -> Iterator[Chunk | None]:

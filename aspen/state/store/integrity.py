@@ -152,8 +152,10 @@ class Version:
                 self._is_closed = True
                 self.txn.abort()
 
-    def verify(self, *, allow_damage: bool = False) -> Iterator[None]:
-        """Scan this version, unless that has been done, and record the verdict. Yields between short steps.
+    def verify(self, *, allow_damage: bool = False) -> Iterator[int]:
+        """Scan this version, unless that has been done, and record the verdict.
+
+        Yields `Scan.sound_bytes` between short steps.
 
         Raises `StoreDamaged`, or with `allow_damage` only if there is nothing that LMDB can safely read.
         Raises another `StorageError` if the scan is interrupted.
@@ -174,7 +176,7 @@ class Version:
             pass
         return scan
 
-    def _read_into(self, scan: Scan) -> Iterator[None]:
+    def _read_into(self, scan: Scan) -> Iterator[int]:
         try:
             self._require_open()
             if self._data.page_bytes:
@@ -182,7 +184,7 @@ class Version:
             else:
                 steps = scan.read_cursors(self.txn, self.tables)
             for _ in steps:
-                yield None
+                yield scan.sound_bytes
                 self._require_open()
             self._require_open()
         except (OSError, MemoryError, lmdb.Error) as error:

@@ -21,6 +21,7 @@ from aspen.state.store.checksum import (
     row_checksum,
 )
 from aspen.state.store.pages import MetaPage, PageReader, Rows
+from aspen.state.store.renewals.rows import JOURNAL_TABLE
 
 
 class Damage(NamedTuple):
@@ -48,6 +49,8 @@ class Scan:
         """The tables that weren't found at all."""
         self.data_sum = 0
         self.meta_rows: dict[bytes, bytes] = {}
+        self.sound_bytes = 0
+        """How much of the replicated tables has been read before any fault, and so is safe for a cursor."""
         self._step_bytes = 0
 
     @property
@@ -55,7 +58,7 @@ class Scan:
         return decode_seal(self.meta_rows.get(META_SEAL))
 
     def read_pages(self, descriptor: int, meta: MetaPage | None, names: Collection[str]) -> Iterator[None]:
-        """Read the tables `names` and the free list of the version that `meta` describes."""
+        """Read the tables `names`, in order, and the free list of the version that `meta` describes."""
         if meta is None:
             self.fault = "its first pages are invalid"
             self.missing = set(names)
@@ -63,11 +66,13 @@ class Scan:
         reader = PageReader(descriptor, meta)
         trees = reader.tables()
         self.missing = set(names) - trees.keys()
-        for name, tree in trees.items():
-            if name in names:
-                for rows in reader.leaves(name, tree):
-                    large_value_bytes = len(rows[-1][1]) if rows else 0
-                    yield from self._add(name, rows, max(meta.page_bytes, large_value_bytes))
+        for name in filter(trees.__contains__, names):
+            for rows in reader.leaves(name, trees[name]):
+                last_value_bytes = len(rows[-1][1]) if rows else 0
+                size = max(meta.page_bytes, last_value_bytes)
+                if not reader.fault and name != JOURNAL_TABLE:
+                    self.sound_bytes += size
+                yield from self._add(name, rows, size)
         yield from reader.check_free_list()
         self.fault = reader.fault
         self.incomplete = reader.incomplete
