@@ -38,7 +38,6 @@ from aspen.audit.membership import record_new_cluster
 from aspen.base.files import describe_denied_access, directory_contents
 from aspen.cluster.numbering import Numbering, choose_numbering
 from aspen.cluster.store_check import open_intact
-from aspen.state.store.salvage import copy_durably
 from aspen.config.joined import Joined, write_joined
 from aspen.errors import BackupError, ConfigError, StorageError, StorageFull
 from aspen.identity import Identity
@@ -66,6 +65,7 @@ from aspen.state.store.environment import (
     open_tables,
     write_to,
 )
+from aspen.state.store.salvage import copy_durably
 
 Progress = Callable[[Decoder], None]
 

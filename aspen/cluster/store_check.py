@@ -132,8 +132,9 @@ def open_intact(data_dir: Path, *, accept_damage: bool = False) -> Store:
             raise _refusal(damaged)
         if not accept_damage:
             raise StoreDamaged(
-                f"{damaged.damage.reason}. If another member is intact, start this node and it repairs itself. "
-                "Otherwise restore a backup, or keep the data as it is with `aspen node compact --accept-damage`"
+                f"{damaged.damage.reason}. If another member is intact, start this node and it repairs "
+                "itself. Otherwise restore a backup, or keep the data as it is with "
+                "`aspen node compact --accept-damage`"
             )
         salvage(damaged)
     store = Store.open(data_dir)

@@ -45,7 +45,15 @@ if TYPE_CHECKING:
 
 app = Group("Run a node, or compact its store.")
 
-_NOT_FROM_UNKNOWN_DAMAGE: Final = (DuplicateNodeError, JoinError, OSError, RemovedError, StorageFull, StorageSetBack, StoreDamaged)
+_NOT_FROM_UNKNOWN_DAMAGE: Final = (
+    DuplicateNodeError,
+    JoinError,
+    OSError,
+    RemovedError,
+    StorageFull,
+    StorageSetBack,
+    StoreDamaged,
+)
 """The failures that are no reason to scan the store."""
 
 PID_FILE: Final = "node.pid"
@@ -316,7 +324,9 @@ async def _serve(
         async with AsyncExitStack() as stack:
             if (early_start := await start_dns_early(config, sockets)) is not None:
                 stack.push_async_callback(early_start.close)
-            return await _run_until_stopped(early_start, sockets, manager, config, reread_config, show_joining)
+            return await _run_until_stopped(
+                early_start, sockets, manager, config, reread_config, show_joining
+            )
     except ConfigError as error:
         if await asyncio.to_thread(missing_addresses, hosts):
             # An address vanished during startup. Change the error type, because systemd does not restart
@@ -580,7 +590,13 @@ def remove_pid(file: Path, pid: int) -> None:
 
 
 @app.command()
-def compact(output: Output, data_dir: DataDir, accept_damage: Annotated[bool, option("--accept-damage", "Keep what is readable in a damaged store, and treat it as correct.")] = False) -> None:
+def compact(
+    output: Output,
+    data_dir: DataDir,
+    accept_damage: Annotated[
+        bool, option("--accept-damage", "Keep what is readable in a damaged store, and treat it as correct.")
+    ] = False,
+) -> None:
     """Compact the store of a stopped node to reclaim disk space.
 
     The store normally keeps the space of deleted data for reuse. This command rewrites it without that space

@@ -46,7 +46,7 @@ import msgspec
 
 from aspen import limits
 from aspen.base.files import sync_directory
-from aspen.errors import StorageError
+from aspen.errors import StorageError, StoreDamaged
 from aspen.state.store.checksum import META_SEAL, is_meta_intact, is_outdated
 from aspen.state.store.pages import META_BYTES, MetaPage, PageReader, newest_meta_page
 from aspen.state.store.schema import META_SCHEMA, SCHEMA
@@ -199,6 +199,9 @@ def restore_root(folder: Path) -> tuple[bool, bool]:
     if opening is None:
         return False, False
     with open(folder / "data.mdb", "r+b", buffering=0) as file:
+        reader = PageReader(file.fileno(), opening.meta_page)
+        if not reader.tables() and reader.fault:  # LMDB would crash as soon as it opens a table.
+            raise StoreDamaged(f"can't open the store in {folder}: data.mdb is damaged: {reader.fault}")
         meta_pages = opening.saved_meta_pages
         if not meta_pages:
             (folder / ROOT_FILE).unlink(missing_ok=True)
