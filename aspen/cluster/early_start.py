@@ -11,10 +11,12 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 from aspen.base.files import describe_denied_access
+from aspen.base.internal_errors import INTERNAL_ERRORS
 from aspen.base.systemd import ActivatedSockets
 from aspen.cluster.initial_sync import InitialSync
 from aspen.cluster.live_config import LiveConfig
 from aspen.cluster.rejoin import finish_archiving
+from aspen.cluster.store_check import open_checked
 from aspen.config import ClusterBootstrapConfig, ControlBackend
 from aspen.config.joined import read_joined
 from aspen.config.sections import DnsServerConfig
@@ -22,9 +24,10 @@ from aspen.dns.answer.settings import CookiePolicy, DnsSettings, RrlSettings, St
 from aspen.errors import BindError, StorageError
 from aspen.nameserver.sockets import adopt_udp, bind_each, bind_udp_and_tcp, port_53_remedy
 from aspen.nameserver.udp import UdpWorkers
+from aspen.nameserver.udp_answers import WorkerMetric
 from aspen.state.level import check_level
 from aspen.state.settings import LmdbSettings
-from aspen.state.store.environment import DataDirectoryLock, Store
+from aspen.state.store.environment import DataDirectoryLock
 from aspen.state.store.preload import Preloader
 from aspen.state.store.status_page import StatusPage
 
@@ -76,9 +79,11 @@ class EarlyStart:
         with ExitStack() as stack:
             stack.callback(_lock_data_directory(config.data_path).release)
             finish_archiving(config.data_path)
-            self.store = stack.enter_context(closing(Store.open(config.data_path)))
+            self.store = stack.enter_context(closing(open_checked(config.data_path)))
+            damage = self.store.integrity.damage
+            is_empty = damage is not None and damage.is_empty
             self.preloader = stack.enter_context(closing(Preloader(self.store, lock=config.lock_store)))
-            if self.store.was_rolled_back:
+            if self.store.was_rolled_back and not is_empty:
                 # The store lost its latest transactions. Restore them from the Raft log before serving DNS.
                 from aspen.cluster.offline import replay_committed  # This import is slow and rarely needed.
 
@@ -92,9 +97,21 @@ class EarlyStart:
             """The status page in shared memory, through which the node and its DNS workers communicate."""
             stack.callback(self.status_page.close)
             self.status_page.node_id = config.node_id
-            if self.initial_sync.is_pending:
+            if self.initial_sync.is_pending or is_empty:
                 self.status_page.dns_staleness = Staleness.NO_DATA.value
+            self._worker_crashes = 0
+            self.store.integrity.scan_after_errors(self._count_errors)
             self._stack = stack.pop_all()
+
+    def _count_errors(self) -> int:
+        """Count the errors in all of the node's processes that a damaged store could have caused."""
+        page = self.status_page
+        failures = sum(page.worker(index).get(WorkerMetric.FAILURES) for index in range(page.worker_count))
+        return INTERNAL_ERRORS.total + failures + self._worker_crashes
+
+    def _on_worker_crash(self) -> None:
+        self._worker_crashes += 1
+        self.store.forget_dead_readers()
 
     async def start_dns(self, config: ClusterBootstrapConfig) -> list[socket.socket]:
         """Start the UDP workers and return the TCP sockets. Raises `ConfigError` if a port can't be bound."""
@@ -106,7 +123,7 @@ class EarlyStart:
             self.status_page.descriptor,
             log_format=config.log_format,
             log_level=config.log_level,
-            on_crash=self.store.forget_dead_readers,
+            on_crash=self._on_worker_crash,
         )
         await self.workers.start()
         return self.tcp_sockets

@@ -34,7 +34,9 @@ VOTE = HardState(3, 1, 0)
 
 
 def create(data_dir, member_count=1):
-    members = tuple(Member(number, bytes([number]) * 32, ()) for number in range(1, member_count + 1))
+    members = tuple(
+        Member(number, bytes([number]) * 32, (), b"c" * 16) for number in range(1, member_count + 1)
+    )
     with opened(data_dir) as store:
         log = RaftStorage(store)
         log.claim(1, members[0].endpoint_id)
@@ -107,10 +109,9 @@ def test_replacing_a_damaged_row_hides_nothing_until_it_is_accepted(single, as_i
 
 def test_wrong_key_in_a_branch_page_is_found_and_costs_no_row(single):
     data = data_file(single).read_bytes()
-    separator = next(key for key in PAIRS if data.count(key) == 2)
-    in_branch = next(
-        at for at in (data.find(separator), data.rfind(separator)) if data[at + 8 : at + 13] != b"value"
-    )
+    branch_page = next(at for at in range(0, len(data), BLOCK) if data[at + 10 : at + 12] == b"\1\0")
+    in_branch = data.rindex(b"key-", branch_page, branch_page + BLOCK)
+    separator = data[in_branch : in_branch + 8]
     overwrite(data_file(single), in_branch + 7, b"~")
     with opened(single) as store:
         assert rows(store)["kv"] == PAIRS
