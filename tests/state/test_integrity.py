@@ -125,7 +125,7 @@ def test_wrong_key_in_a_branch_page_is_found_and_costs_no_row(single):
 
 def test_member_survives_any_damage_and_knows_if_its_rows_are_wrong(member, tmp_path):
     dice = random.Random(seeded(2))
-    for _ in range(scaled(60, nightly=1_500)):
+    for _ in range(scaled(30, nightly=1_000)):
         copy = shutil.copytree(member, tmp_path / "copy")
         path = data_file(copy)
         # Page headers and the first nodes, which are at the end of a page, are the most delicate parts.

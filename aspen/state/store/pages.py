@@ -119,6 +119,8 @@ class PageReader:
             for rows in self._descend(name, tree, tree.root, 1, b"", None):
                 row_count += len(rows)
                 yield rows
+        if row_count == tree.row_count:  # For example, an empty table has got a root.
+            self.incomplete.discard(name)
         has_wrong_flags = tree.flags != 0 and name != FREE_LIST
         has_wrong_depth = tree.root == _NO_PAGE and tree.depth != 0
         if row_count != tree.row_count or has_wrong_flags or has_wrong_depth:
