@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Sequence
 
 import structlog
 
 from aspen import __version__
 from aspen.base.tasks import start_task
 from aspen.cluster.level import Process
-from aspen.config import format_address
+from aspen.config import ClusterBootstrapConfig, format_address
 from aspen.config.joined import read_joined
 from aspen.config.listen_addresses import advertised_address
 from aspen.errors import NOT_INITIALIZED, ControlPlaneError
 from aspen.http.server.listeners import HttpServer
+from aspen.identity import Address
 from aspen.limits import JOIN_REPORT_MS, LEADERLESS_MS, RAFT_MEMBERS, RAFT_REMOVED_GRACE_MS
 from aspen.net.endpoint import ALPN_RAFT
 from aspen.net.handshake import AuthenticatedPeer
@@ -28,6 +30,14 @@ from aspen.raft.core.admission import InitialMember
 from aspen.tls.order_selection import requested_certificate
 
 log = structlog.get_logger("aspen.join")
+
+
+def _https_address(config: ClusterBootstrapConfig, listeners: Sequence[Address]) -> Address:
+    """Return the address for links and Prometheus: that of a NAT, if the certificate is meant for it."""
+    host, port = advertised_address(listeners)
+    https = config.dns_server.https_config
+    names = () if https is None else https.domains
+    return next((public for public, _ in config.advertised_addresses(port) if public in names), host), port
 
 
 class Membership(Part):
@@ -57,7 +67,7 @@ class Membership(Part):
             incarnation=network.incarnation.hex(),
             wants_vote=self._target_voters > 0,
             certificate=certificate,
-            admin_https=format_address(advertised_address(admin_https)) if admin_https else "",
+            admin_https=format_address(_https_address(config, admin_https)) if admin_https else "",
             dns_address=dns_addresses[0] if dns_addresses else "",
             other_dns_addresses=dns_addresses[1:],
         )

@@ -126,7 +126,8 @@ def test_three_commands_make_a_cluster(lab, boot, network):
         node.block("systemctl start aspen-backup.service; aspen cluster verify /var/backups/aspen/*")
     wait_until(lambda: nodes[0].run("/usr/bin/aspen", "problems").returncode == 0, "there is no problem", 60)
     targets = json.loads(client.block(f"{curl} '{first['dashboard']}v1/prometheus/members'"))
-    print(targets, nodes[0].run("/usr/bin/aspen", "doctor", "/etc/aspen/aspen.toml").stdout)
+    assert [f"https://{each['targets'][0]}/" for each in targets] == [each["dashboard"] for each in results]
+    assert "0 problems" in nodes[0].block("aspen doctor /etc/aspen/aspen.toml")
 
     nodes[0].close()
     assert nodes[1].block("aspen cluster certificates").count("BEGIN") == 3
