@@ -54,6 +54,7 @@ from aspen.node.base import NodeBase, Part
 from aspen.node.pkarr import Dht
 from aspen.node.upstream import NodeUpstream
 from aspen.problems import codes
+from aspen.problems.report import Observation
 from aspen.queries.core.text import ClientPrefixes
 from aspen.queries.log import QueryLog
 from aspen.queries.recorder import QueryRecorder
@@ -322,6 +323,9 @@ class NodeDns(Part):
             workers.settings = self.settings
             self._page.settings_version += 1
             self._page.notices += 1
+
+    async def other_problems(self) -> list[Observation]:
+        return [Observation(codes.SETTING_UNUSABLE, self._settings_error)] if self._settings_error else []
 
     # --- staleness ----------------------------------------------------------------------------
 

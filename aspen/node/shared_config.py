@@ -32,6 +32,8 @@ from aspen.operations.config import (
     SettingState,
     SharedSetting,
 )
+from aspen.problems import codes
+from aspen.problems.report import Observation
 from aspen.state.level import SHARED_SETTINGS_LEVEL, member_level
 
 log = structlog.get_logger("aspen.node")
@@ -103,6 +105,15 @@ class SharedConfig(Part):
                 shared=list(live.shared_values),
                 waits_for_restart=live.awaiting_restart,
             )
+
+    async def other_problems(self) -> list[Observation]:
+        live = self.node.live_config
+        problems = []
+        if live.errors:
+            problems.append(Observation(codes.SETTING_UNUSABLE, ", ".join(live.errors)))
+        if live.awaiting_restart:
+            problems.append(Observation(codes.RESTART_PENDING, ", ".join(live.awaiting_restart)))
+        return problems
 
     async def _show(self, call: Call) -> ClusterConfig:
         return await self.gather()

@@ -306,6 +306,20 @@ FORWARD_RULE_FAILING: Final = _define(
     "Check that the server answers the members' queries for the rule's domain. `aspen forward list` shows "
     "the rules.",
 )
+SETTING_UNUSABLE: Final = _define(
+    "setting_unusable",
+    "warning",
+    "member",
+    "{subject} can't use the cluster's value of a setting, and keeps its last one",
+    "`aspen config list` shows why. Change the shared value, or the member's own configuration.",
+)
+RESTART_PENDING: Final = _define(
+    "restart_pending",
+    "warning",
+    "cluster",
+    "A changed setting is waiting for a restart of {members}",
+    "Restart these members, one at a time.",
+)
 DHT_SLOW: Final = _define(
     "dht_slow",
     "warning",

@@ -44,6 +44,7 @@ ARGUMENTS = {
     **dict.fromkeys(("view set", "view show", "view delete"), "office"),
     "apply": ".",
     "cluster add-learner": f"5@{KEY}",
+    "config set": "rrl_rate 5",
     "dig": "a.test",
     "kv import": "keys.jsonl",
     "kv txn": "txn.json",

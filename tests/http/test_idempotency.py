@@ -53,6 +53,7 @@ WRITES = [
     ("DELETE", "/v1/tsig-keys/generated", None),
     ("PUT", "/v1/grants/user:ann", {"read": ["cluster"]}),
     ("DELETE", "/v1/grants/user:ann", None),
+    ("PATCH", "/v1/config", {"set": {"rrl_slip": 3}}),
     ("POST", "/v1/forwards", {"suffix": "corp.test", "servers": ["127.0.0.1:1"]}),
     ("POST", f"{POWERDNS}/zones", {"name": "p.test.", "kind": "Native", "dnssec": True, **NEW_ZONE}),
     ("POST", f"{POWERDNS}/zones", {"name": "p.test..new", "kind": "Native"}),

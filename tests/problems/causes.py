@@ -171,6 +171,15 @@ def _old_backups(scene):
 
 
 @contextmanager
+def _restart_pending(scene):
+    scene.aspen("config", "set", "query_statistics", "false")
+    try:
+        yield
+    finally:
+        scene.aspen("config", "unset", "query_statistics")
+
+
+@contextmanager
 def _destination(failure, scene):
     scene.run(store_destination(scene.victim, "on-call", failure))
     try:
@@ -237,6 +246,10 @@ CAUSES = {
     "resolver_failing": partial(_resolvers, 1),
     "forward_rule_down": _dead_rule,
     "forward_rule_failing": _failing_rule,
+    "setting_unusable": lambda scene: patch.object(
+        scene.victim.live_config, "errors", {"dns_server.resolvers": "it is this node's own address"}
+    ),
+    "restart_pending": _restart_pending,
     "dht_slow": _reading(pkarr.Dht.checks, Fake(publishes=True, _republish_interval_s=lambda: DAY_S)),
     "zone_expired": _secondary(expired=True),
     "zone_not_transferred": _secondary(expired=True, is_new=True),

@@ -326,6 +326,7 @@ NEEDS_KEY = {
 
 WITHOUT_CASE = {
     # These write one setting.
+    "/v1/config",
     "/v1/grants/{subject}",
     "/v1/notifications",
     "/v1/notifications/{name}",
