@@ -20,7 +20,7 @@ def set_settings(
     nodes: WritingNodes,
     pairs: Annotated[
         list[str],
-        argument("NAME VALUE...", "Settings and their values. Commas separate the items of a list."),
+        argument("NAME VALUE", "Settings and their values. Commas separate the items of a list."),
     ],
 ) -> None:
     """Change settings for the whole cluster, including members that join later.
@@ -36,7 +36,7 @@ def set_settings(
 
 
 def unset_settings(
-    nodes: WritingNodes, names: Annotated[list[str], argument("NAME...", "The settings.")]
+    nodes: WritingNodes, names: Annotated[list[str], argument("NAME", "The settings.")]
 ) -> None:
     """Remove the cluster's values of settings."""
     _show_change(nodes, nodes.call(lambda client: client.unset_config(*names)))
@@ -44,7 +44,7 @@ def unset_settings(
 
 def list_settings(
     nodes: Nodes,
-    names: Annotated[list[str] | None, argument("NAME...", "Show only these settings.")] = None,
+    names: Annotated[list[str] | None, argument("NAME", "Show only these settings.")] = None,
     show_all: Annotated[bool, option("--all", "Also show the settings that nobody has changed.")] = False,
 ) -> None:
     """List the settings that can be shared, with each member's value and its source."""

@@ -6,7 +6,6 @@ else. The verdict therefore doesn't depend on the configuration of the node that
 
 from __future__ import annotations
 
-import math
 from collections import Counter
 from collections.abc import Callable
 from typing import Any
@@ -74,8 +73,10 @@ def _parse(change: ConfigChange) -> ConfigChange:
 
 def _parse_value(name: str, value_untrusted: Any) -> Any:
     value = convert_value(name, value_untrusted, is_text=isinstance(value_untrusted, str))
-    if isinstance(value, float) and not math.isfinite(value):  # JSON can't store it.
-        raise ConfigError(f"{name} must be finite: 0 means no limit")
+    # The types have no maximum, but an overflow would affect all members at once.
+    maximum = limits.SHARED_SETTINGS_NUMBER
+    if isinstance(value, int | float) and value and not 1 / maximum <= value <= maximum:
+        raise ConfigError(f"{name}: a shared number must be 0, or from {1 / maximum:g} to {maximum:g}")
     return value
 
 

@@ -12,6 +12,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
+from aspen.base.networks import Networks
 from aspen.cluster.initial_sync import InitialSync
 from aspen.config import ClusterBootstrapConfig, settings
 from aspen.config.cluster import shareable_errors
@@ -53,7 +54,10 @@ def check_values(config: ClusterBootstrapConfig, listen: Sequence[Address]) -> N
     """Raise `ConfigError` unless a node that answers DNS at `listen` can use the shareable settings."""
     if errors := list(limit_per_setting(shareable_errors(config, listen))):
         raise ConfigError(*errors)
-    compile_origins(DnsSettings(origins=config.dns_server.all_origins))
+    # The following would otherwise fail only when the value takes effect.
+    dns = config.dns_server
+    compile_origins(DnsSettings(origins=dns.all_origins))
+    Networks(dns.forward_for)
 
 
 class LiveConfig:

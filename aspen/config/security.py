@@ -113,7 +113,9 @@ def _describe_admin_access(config: ClusterBootstrapConfig, listeners: Listeners)
 def _describe_publishing(config: ClusterBootstrapConfig, listeners: Listeners) -> str:
     clients = describe_reach(listeners.public_routes)
     pkarr = config.pkarr
-    keys = f"{len(pkarr.allowed_keys)} keys" if pkarr.allowed_keys else "any key"
+    keys = "any key" if pkarr.open_publishing else "allowed keys only"
+    if pkarr.allowed_keys:
+        keys = f"{len(pkarr.allowed_keys)} keys"
     limit = f"{pkarr.puts_per_address:g}/s per address" if pkarr.puts_per_address else "no rate limit"
     return f"accepts signed packets from {clients}, for {keys}, {limit}{_describe_proxies(config)}"
 

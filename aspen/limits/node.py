@@ -137,6 +137,8 @@ CONFIG_FILE_BYTES: Final = 1_048_576
 CONFIG_TEXT_CHARS: Final = 8_192
 # Maximum size of all shared settings together, as JSON.
 SHARED_SETTINGS_BYTES: Final = 32_768
+# The largest number in a shared setting. Its reciprocal is the smallest one above 0.
+SHARED_SETTINGS_NUMBER: Final = 10**12
 # How often a change of the shared settings is tried while other clients change them too.
 SHARED_SETTINGS_ATTEMPTS: Final = 8
 # How long `aspen config` waits for a member to apply the latest change, and for its whole answer.

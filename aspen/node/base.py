@@ -25,6 +25,7 @@ from aspen import limits
 from aspen.audit.auditor import Auditor
 from aspen.audit.membership import MembershipAudit
 from aspen.base.backlog import Backlog
+from aspen.base.internal_errors import log_internal_error
 from aspen.base.networks import Networks
 from aspen.base.tasks import start_task, wait_at_most
 from aspen.cluster.clock_file import load_clock
@@ -290,7 +291,10 @@ class NodeBase:
         self._resolver.use_servers(_resolvers(config))
         self.config = config
         for part in self.parts.all:
-            part.on_config_changed()
+            try:
+                part.on_config_changed()
+            except Exception:  # All members get the same value, so halting would stop the whole cluster.
+                log_internal_error(log, "setting_not_applied", part=type(part).__name__)
 
     def _packet_cutoff_ms(self) -> int:
         return self.cluster_clock.cutoff_ms(self.config.pkarr.retention_secs * 1_000)

@@ -1,16 +1,19 @@
 """A running node follows the shared settings, in all of its processes and on all transports."""
 
 import asyncio
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 
 import dns.asyncquery
 import dns.flags
 import dns.message
 import dns.rcode
 import pytest
+from structlog.testing import capture_logs
 
+from aspen import limits
 from aspen.client import NodeClient
 from aspen.config import HttpsConfig
+from aspen.errors import ClientError
 from aspen.node import bootstrap_node
 from tests.support.dns.encrypted import SECONDS
 from tests.support.dns.forwarding import ScriptedResolver, summary
@@ -120,6 +123,45 @@ async def test_the_relay_follows_its_settings(tmp_path):
             {"limit_loopback": True, "puts_per_address": 0.001, "puts_per_address_burst": 1}
         )
         assert [await put(node, packet), await put(node, packet)] == [204, 429]
+
+
+ODD_VALUES = [
+    *(
+        "",
+        ".",
+        "é",
+        "\0",
+        "a\\",
+        "*.a",
+        "a b",
+        "x" * 600,
+        "::1%1",
+        "::1%absent",
+        "::1%" + "x" * 99,
+        "::ffff:127.0.0.9",
+    ),
+    *([""], [" 127.0.0.9"], ["127.0.0.9"] * 2, ["127.0.0.9:0"], ["!"], ["127.0.0.9/255.0.0.0"], None),
+    *(0, 1, 1 / limits.SHARED_SETTINGS_NUMBER, limits.SHARED_SETTINGS_NUMBER),
+]
+
+
+@pytest.mark.nightly
+async def test_no_accepted_value_breaks_the_node(tmp_path):
+    usual = {"forward_for": ["10.0.0.0/8"], "resolvers": ["127.0.0.9"], "limit_loopback": True, "origins": []}
+    with capture_logs() as logs:
+        async with real_node(tmp_path) as node, NodeClient(url_of(node)) as client:
+            for setting in (await client.config()).settings:
+                await client.set_config(usual)
+                for value in ODD_VALUES:
+                    with suppress(ClientError):
+                        await client.set_config({setting.name: value})
+                        assert await put(node, sign("text")) != 500, (setting.name, value)
+                        assert (await ask(node, "a.kv.aspen.test", "TXT")).rcode() != dns.rcode.SERVFAIL, (
+                            setting.name,
+                            value,
+                        )
+                await client.unset_config(*{setting.name, "dns_server.forward_for"})
+    assert [event for event in logs if event["log_level"] in ("error", "critical")] == []
 
 
 async def test_concurrent_changes_are_all_kept(tmp_path):
