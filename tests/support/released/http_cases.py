@@ -131,6 +131,10 @@ NOTIFICATIONS = [
     Case("POST /v1/notifications/hook/test", {}, varied=False),
     Case("DELETE /v1/notifications/hook", then=["GET /v1/notifications"], varied=False),
 ]
+CONFIG = [
+    Case("GET /v1/config", values=False, varied=False),
+    Case("PATCH /v1/config", {"set": {"rrl_slip": 2}, "unset": ["rrl_rate"]}, values=False, varied=False),
+]
 ACCESS = [
     Case("PUT /v1/tokens/$name", {"read": ["keys:a"], "write": ["zone:$zone"]}, then=["GET /v1/tokens"]),
     Case("GET /v1/tokens/self", given=A_TOKEN, headers=WITH_TOKEN),
@@ -438,6 +442,7 @@ CASES = [
     *NODE,
     *SERVICES,
     *NOTIFICATIONS,
+    *CONFIG,
     *ACCESS,
     *PKARR_AND_DOH,
     *DYNDNS,
