@@ -73,7 +73,8 @@ class _DecodedKeys(Generic[T]):
     def __init__(self, kv: LmdbKv, kind: type[T]) -> None:
         self._kv = kv
         self._kind = kind
-        self._cache: dict[bytes, Versioned[T]] = {}
+        self._cache: dict[bytes, tuple[bytes, Versioned[T]]] = {}
+        """The stored value is kept too, because a repair changes it without a new revision."""
 
     def get(self, key: bytes) -> Versioned[T]:
         """Return a key's value. A missing key has the empty value, and so does one that is not valid."""
@@ -81,14 +82,14 @@ class _DecodedKeys(Generic[T]):
         if entry is None:
             self._cache.pop(key, None)
             return Versioned(self._kind(), 0)
-        cached = self._cache.pop(key, None)
-        if cached is None or cached.revision != entry.mod_revision:
+        stored, cached = self._cache.pop(key, (b"", None))
+        if cached is None or cached.revision != entry.mod_revision or stored != entry.value:
             try:
                 value = msgspec.json.decode(entry.value, type=self._kind)
             except DECODE_ERRORS:
                 value = self._kind()  # An administrator has overwritten the key. Its owner will restore it.
             cached = Versioned(value, entry.mod_revision)
-        keep_latest(self._cache, key, cached, limits.CHECK_ADDRESSES)
+        keep_latest(self._cache, key, (entry.value, cached), limits.CHECK_ADDRESSES)
         return cached
 
 

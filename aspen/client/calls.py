@@ -27,6 +27,7 @@ from aspen.limits import (
     AUDIT_PAGE_DEFAULT,
     AUDIT_PAGE_MAX,
     CLIENT_REQUEST_MS,
+    CONTROL_MAX_MS,
     CONTROL_MS,
     KV_SCAN_DEFAULT,
     NOTIFICATION_REQUEST_MS,
@@ -981,6 +982,11 @@ class NodeCalls(KvCalls):
         # Wait longer than the node does, so that its response arrives even if the action times out.
         timeout_ms += CLIENT_REQUEST_MS
         return await self.json("POST", f"{admin.CLUSTER_PATH}/{action}", value=request, timeout_ms=timeout_ms)
+
+    async def accept_damage(self) -> responses.ClusterStatus:
+        """Declare this node's damaged data to be right. This is refused if a good copy is known."""
+        response = await self.perform(admin.ACCEPT_DAMAGE, Json, timeout_ms=CONTROL_MAX_MS)
+        return cast("responses.ClusterStatus", response)
 
     async def profile(self, seconds: float, node_id: int | None = None) -> responses.Profile:
         """Profile this node, or the member `node_id`, for the given number of seconds."""

@@ -234,12 +234,16 @@ class NodeClient(NodeCalls):
                     yield event
         raise ClientUnavailable(0, "unreachable", f"{self.base} has ended the watch")
 
-    def backup(self, *, require_current: bool = False) -> AsyncGenerator[bytes, None]:
+    def backup(
+        self, *, require_current: bool = False, allow_damaged: bool = False
+    ) -> AsyncGenerator[bytes, None]:
         """Yield a backup of the node's state in chunks. Only a complete backup ends with a trailer.
 
         With `require_current`, raise `ClientUnavailable` if the backup might lack acknowledged writes.
+        With `allow_damaged`, a node whose store is damaged sends its data as it is.
         """
-        return self.parts(admin.BACKUP.path, build_query(admin.BACKUP, require_current=require_current))
+        query = build_query(admin.BACKUP, require_current=require_current, allow_damaged=allow_damaged)
+        return self.parts(admin.BACKUP.path, query)
 
     @asynccontextmanager
     async def _send(

@@ -21,7 +21,7 @@ import structlog
 from aspen import __version__
 from aspen.base.spool import Spool
 from aspen.cluster.currency import Currency
-from aspen.cluster.divergence import Divergence
+from aspen.cluster.damage import ReplicaDamage
 from aspen.cluster.proposer import ClusterProposer
 from aspen.errors import HttpError, NotReady, StorageError, StoreDamaged
 from aspen.limits import BACKUPS
@@ -49,11 +49,11 @@ class Backups:
     """Streams backups of this node's state, and counts them for the metrics."""
 
     def __init__(
-        self, proposer: ClusterProposer, clock: Clock, divergence: Divergence, currency: CurrencySource
+        self, proposer: ClusterProposer, clock: Clock, damage: ReplicaDamage, currency: CurrencySource
     ) -> None:
         self._currency = currency
         self._proposer = proposer
-        self._divergence = divergence
+        self._damage = damage
         self._consensus = proposer.consensus
         self._store = proposer.consensus.store
         self._clock = clock
@@ -69,10 +69,10 @@ class Backups:
         for transaction in list(self._transactions):
             transaction.close()
 
-    async def stream(self, require_current: bool) -> AsyncGenerator[bytes, None]:
+    async def stream(self, require_current: bool, allow_damaged: bool = False) -> AsyncGenerator[bytes, None]:
         """Yield a backup of the current state. Close the generator if you don't exhaust it.
 
-        Raises `HttpError` if too many backups are running, or if the node has no state or has diverged.
+        Raises `HttpError` if too many backups are running, or if the node has no state or is damaged.
         Raises `NotReady` before the initial sync is complete, or if `require_current` isn't met. Raises
         `StorageError` if the backup is interrupted.
         """
@@ -84,10 +84,9 @@ class Backups:
             if require_current and currency is not Currency.CURRENT:
                 subject = f"node {self._consensus.node_id}"
                 raise NotReady(f"{currency.describe(subject)}, so its backup might lack recent changes")
-        # A backup of diverged data would pass verification, and might then replace good backups.
-        if self._divergence.is_self_diverged:
-            reason = "this node's data has diverged from the majority: back up another member"
-            raise HttpError(503, NotReady.code, reason)
+        # A backup of damaged data would pass verification, and might then replace good backups.
+        if self._damage.is_damaged and not allow_damaged:
+            raise HttpError(503, NotReady.code, self._damage.describe())
         if len(self._transactions) >= BACKUPS:  # The maximum number of concurrent backups.
             raise HttpError(503, "overloaded", "a backup of this node is already in progress")
         transaction = _ReadTransaction(self._store)
@@ -97,7 +96,7 @@ class Backups:
             # `pairs_total` is the number of key-value pairs in all tables together.
             log.info("backup_started", index=header.index, pairs=header.pairs_total)
             spool = Spool(
-                _encode(transaction, header),
+                _encode(transaction, header, allow_damaged),
                 self._store.data_dir,
                 release=transaction.close,
                 on_no_space=lambda reason: log.warning("backup_not_spooled", reason=reason),
@@ -108,12 +107,12 @@ class Backups:
                     yield data
             log.info("backup_completed", index=header.index)
             self.completed += 1
-            if currency is Currency.CURRENT:
+            if currency is Currency.CURRENT and not self._damage.is_damaged:
                 self.last_completed_s = self._clock.wall_ms() / 1000
                 await asyncio.to_thread(record_backup, self._store.data_dir, self._clock.wall_ms())
-        except StoreDamaged as error:
+        except StoreDamaged:
             self.aborted += 1
-            raise HttpError(503, NotReady.code, f"{error}. Back up another member") from None
+            raise HttpError(503, NotReady.code, self._damage.describe()) from None
         except (GeneratorExit, StorageError):
             self.aborted += 1
             raise
@@ -172,11 +171,11 @@ class _ReadTransaction:
                 self._txn = None
 
 
-def _encode(transaction: _ReadTransaction, header: Header) -> Iterator[bytes]:
+def _encode(transaction: _ReadTransaction, header: Header, allow_damaged: bool) -> Iterator[bytes]:
     encoder = Encoder()
     # The header waits for the first chunk, so that damage to a small store is reported as an HTTP error.
     unsent = encoder.begin(header)
-    chunks = read_verified_chunks(transaction.version)
+    chunks = read_verified_chunks(transaction.version, allow_damage=allow_damaged)
     while (data := transaction.call(_encode_next, encoder, chunks)) is not None:
         if data and unsent:
             yield unsent

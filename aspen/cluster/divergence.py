@@ -6,53 +6,66 @@ evaluated in the same way.
 
 A member has diverged if its hash differs from a hash reported by more than half of all members. That verdict
 holds until a later check shows that the member agrees again, or until it leaves the cluster. If no hash has a
-majority, no member is blamed. A member that doesn't report keeps its previous verdict.
+majority, no member is blamed. A member that doesn't report keeps its previous verdict, and one that reports
+damage needs no majority. The verdict on this node goes to `aspen.cluster.damage`.
 """
 
 from __future__ import annotations
 
 import time
 from collections import Counter
-from pathlib import Path
+from collections.abc import Callable
 from typing import Final
 
 import structlog
 
 from aspen import limits
-from aspen.cluster.hash_check import LocalHashes
+from aspen.cluster.damage import ReplicaDamage
+from aspen.cluster.dispute import Dispute, read_dispute, write_dispute
+from aspen.cluster.hash_check import LocalHashes, reports_damage
 from aspen.cluster.proposer import ClusterProposer
 from aspen.state.commands import Checkpoint
 
 log = structlog.get_logger("aspen.check")
 
-MARKER_FILE: Final = "diverged"
-"""The file that marks this node as diverged across restarts. It is deleted together with the store."""
-
 
 class Divergence:
     """The verdicts of the state hash checks that this node has seen."""
 
-    def __init__(self, hashes: LocalHashes, proposer: ClusterProposer) -> None:
+    def __init__(
+        self,
+        hashes: LocalHashes,
+        proposer: ClusterProposer,
+        damage: ReplicaDamage,
+        is_syncing: Callable[[], bool],
+    ) -> None:
+        self.damage = damage
+        self._is_syncing = is_syncing
         self._hashes = hashes
-        self._proposer = proposer
         self._consensus = proposer.consensus
         self.diverged: set[int] = set()
         """The IDs of members whose state differs from the majority's."""
+        self.inquiring: set[int] = set()
+        """The IDs of members that are asking for a good copy (`aspen.cluster.repair`)."""
         self.is_split = False
         """Whether the latest check found different hashes, none of which has a majority."""
         self._verdict_index: dict[int, int] = {}
         """Maps each node ID to the log index of the check that produced its verdict."""
         self._last_compared_index = 0
-        if self._marker.exists():
+        self._dispute = Dispute()
+        if damage.is_outvoted:
             self.diverged.add(self._consensus.node_id)
 
-    @property
-    def _marker(self) -> Path:
-        return self._consensus.store.path / MARKER_FILE
+    def load_dispute(self) -> None:
+        """Adopt the dispute that is stored with the current state. Call this once Raft has started."""
+        self._adopt(read_dispute(self._consensus.store.path))
+        self.is_split = bool(self._dispute.parties)
 
     @property
-    def is_self_diverged(self) -> bool:
-        return self._consensus.node_id in self.diverged
+    def damaged_members(self) -> set[int]:
+        """The IDs of all members that are known to be damaged, however that was found."""
+        own = {self._consensus.node_id} if self.damage.is_damaged else set()
+        return self.diverged | self.inquiring | own
 
     @property
     def has_mismatch(self) -> bool:
@@ -60,22 +73,51 @@ class Divergence:
 
     def compare(self, index: int) -> None:
         """Update the verdicts after another hash has arrived for the check at `index`."""
-        if not self._proposer.freshness().has_data:
+        if self._is_syncing():
             return  # A new node replays old checks, whose members may have left long ago.
         members = {member.node_id for member in self._consensus.roster.members}
-        digests = {node_id: digest for node_id, digest in self._digests(index).items() if node_id in members}
+        reports = {node_id: digest for node_id, digest in self._digests(index).items() if node_id in members}
+        digests = {node_id: digest for node_id, digest in reports.items() if not reports_damage(digest)}
+        damaged = reports.keys() - digests.keys()
+        for node_id in damaged - {self._consensus.node_id}:
+            self._set_verdict(node_id, index, has_diverged=True)
         if not digests:
             return
         [(common_digest, agreeing_count)] = Counter(digests.values()).most_common(1)
         has_majority = 2 * agreeing_count > len(members)
-        is_comparable = has_majority or len(digests) > 1
-        if is_comparable and index >= self._last_compared_index:
-            self._last_compared_index = index
-            digests_differ = agreeing_count < len(digests)
-            self.is_split = digests_differ and not has_majority
         if has_majority:
-            for node_id, digest in digests.items():
+            for node_id, digest in reports.items():
                 self._set_verdict(node_id, index, has_diverged=digest != common_digest)
+        if index >= self._last_compared_index:
+            self._follow_dispute(index, digests, members - damaged, has_majority=has_majority)
+
+    def _follow_dispute(
+        self, index: int, digests: dict[int, bytes], eligible: set[int], *, has_majority: bool
+    ) -> None:
+        old = self._dispute
+        if old.is_copy:
+            eligible = eligible - {self._consensus.node_id}
+        if not has_majority and len(set(digests.values())) > 1:
+            new = Dispute(old.parties.union(digests), old.is_copy)
+        elif has_majority or (old.parties and old.is_settled(digests, eligible)):
+            new = Dispute()
+        else:
+            return
+        self._last_compared_index = index
+        self.is_split = bool(new.parties)
+        if new == old:
+            return
+        write_dispute(self._consensus.store.path, new)
+        self._adopt(new)
+        if not old.parties:  # The offers that are open don't mention the dispute.
+            self._consensus.shell.offers.withdraw_all("the members' hashes differ")
+        if old.is_copy and not new.is_copy and index in self._hashes.own_by_index:
+            self._hashes.unreported.put_nowait((index, self._hashes.own_by_index[index]))
+
+    def _adopt(self, dispute: Dispute) -> None:
+        self._dispute = dispute
+        self._hashes.is_withholding = dispute.is_copy
+        self._consensus.shell.offers.disputants = dispute.parties
 
     def _digests(self, index: int) -> dict[int, bytes]:
         """Return the hashes of a check by node ID.
@@ -86,7 +128,7 @@ class Divergence:
         digests = self._hashes.checks.reports(index)
         digests.pop(self._consensus.node_id, None)
         own_digest = self._hashes.own_by_index.get(index)
-        if own_digest is not None:
+        if own_digest is not None and not self._dispute.is_copy:
             digests[self._consensus.node_id] = own_digest
         return digests
 
@@ -104,16 +146,7 @@ class Divergence:
             self.diverged.remove(node_id)
             log.info("state_converged", node_id=node_id, index=index)
         if node_id == self._consensus.node_id:
-            self._store_verdict()
-
-    def _store_verdict(self) -> None:
-        try:
-            if self.is_self_diverged:
-                self._marker.touch(mode=0o600)
-            else:
-                self._marker.unlink(missing_ok=True)
-        except OSError as error:  # After a restart, the next check will restore the verdict.
-            log.warning("divergence_not_stored", path=str(self._marker), error=error.strerror)
+            self.damage.set_outvoted(has_diverged)
 
     def on_members_changed(self) -> None:
         """Forget members that have left, because a new member may reuse their node IDs."""
@@ -127,6 +160,8 @@ class Divergence:
         """Clear this node's own verdict after a snapshot has replaced its data."""
         self._hashes.own_by_index.clear()
         self.diverged.discard(self._consensus.node_id)
+        self.damage.set_outvoted(False)
+        self.load_dispute()
 
 
 class PeriodicHashCheck:
@@ -149,7 +184,7 @@ class PeriodicHashCheck:
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         if self._is_due():
             await self._proposer.propose(Checkpoint())
-        if self._divergence.is_self_diverged:  # A diverged leader's snapshots would spread the corruption.
+        if self._divergence.damage.is_outvoted:  # This needs no witness, so it works among older members too.
             await self._proposer.consensus.control.resign_leadership()
         return False
 
@@ -161,7 +196,7 @@ class PeriodicHashCheck:
         if self._divergence.has_mismatch:  # Check more often, to notice a repair quickly.
             wait_ms = min(wait_ms, limits.HASH_RECHECK_MS)
         elif len(self._proposer.consensus.roster.members) == 1:
-            return False  # There is no other replica to compare with.
+            return False  # There is no other replica to compare with, and a scan needs no log entry.
         # Hashing a large store is expensive, so wait for at least a multiple of the last check's duration.
         idle_s = max(wait_ms / 1000, limits.HASH_CHECK_IDLE_FACTOR * checks.hash_duration_s)
         return time.monotonic() - checks.last_active_s >= idle_s

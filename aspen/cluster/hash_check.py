@@ -4,11 +4,15 @@ A check starts with a `Checkpoint` command in the log, and each member replies w
 healthy member can miss a check: it may skip that index by installing a snapshot, restart, or still be hashing
 for an earlier check. The command is therefore repeated until all connected members have reported, and the
 repetition with the most reports determines the result.
+
+A member whose store fails its own scan says so instead of reporting a hash. Otherwise, two members with the
+same damage could outvote an intact one.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
@@ -35,6 +39,16 @@ log = structlog.get_logger("aspen.check")
 
 _REPORT_ATTEMPTS = 5
 _POLL_MS = 20  # The interval for polling for new reports.
+_DAMAGED_PREFIX = bytes(16)
+
+
+def _damage_report() -> bytes:
+    """Return what a damaged member reports. To an older version, it is a hash that matches no other."""
+    return _DAMAGED_PREFIX + os.urandom(16)
+
+
+def reports_damage(digest: bytes) -> bool:
+    return digest.startswith(_DAMAGED_PREFIX)
 
 
 class LocalHashes:
@@ -47,17 +61,25 @@ class LocalHashes:
         """The latest hashes that this process has computed, by log index."""
         self.on_update: Callable[[int], None] = lambda index: None
         """Called with the log index of a check when this node's hash or any member's report arrives."""
+        self.is_withholding = False
+        """True while this node's hash must not count (`aspen.cluster.dispute`)."""
+        self._store = store
         call_soon = asyncio.get_running_loop().call_soon_threadsafe
         self.checks = StateHashChecks(
             store,
-            on_hash=lambda index, digest: call_soon(self._on_hash, index, digest),
+            on_hash=lambda index, digest: call_soon(self._on_hash, index, digest, store.folder),
             on_report=lambda index: call_soon(self.on_update, index),
         )
         """The state machine uses this to compute and collect hashes."""
 
-    def _on_hash(self, index: int, digest: bytes) -> None:
+    def _on_hash(self, index: int, digest: bytes, folder: str) -> None:
+        if folder != self._store.folder:
+            return  # A snapshot has just replaced the state that was hashed.
+        if self._store.integrity.damage is not None:
+            digest = _damage_report()
         keep_latest(self.own_by_index, index, digest, HASH_CHECKS_KEPT)
-        self.unreported.put_nowait((index, digest))
+        if not self.is_withholding:
+            self.unreported.put_nowait((index, digest))
         self.on_update(index)
 
 
@@ -169,7 +191,8 @@ class HashCheckRunner:
 
     def _compare(self, index: int, members: Sequence[Member], reports: Mapping[int, bytes]) -> CheckReport:
         """Compare each hash with the most common one. If several are equally common, prefer the leader's."""
-        counts = Counter(reports[member.node_id] for member in members if member.node_id in reports)
+        digests = [reports[member.node_id] for member in members if member.node_id in reports]
+        counts = Counter(digest for digest in digests if not reports_damage(digest))
         leader_digest = reports.get(self._consensus.leader_id)
         common_digest = max(
             counts, key=lambda digest: (counts[digest], digest == leader_digest, digest), default=None

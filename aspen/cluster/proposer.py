@@ -11,17 +11,24 @@ from aspen import limits
 from aspen.audit.auditor import AUDITED_TYPES, Auditor, Housekeeping
 from aspen.base.internal_errors import log_internal_error
 from aspen.cluster.level_gate import LevelGate
-from aspen.errors import CommandError, NotLeader, invariant
+from aspen.errors import CommandError, NotLeader, NotReady, invariant
 from aspen.raft.core.admission import read_marker
 from aspen.raft.node.cluster import Consensus
 from aspen.state.audit.actor import is_requested
-from aspen.state.commands import Command, Result, encode_command, validate_command
+from aspen.state.commands import (
+    Checkpoint,
+    CheckpointReport,
+    Command,
+    Result,
+    encode_command,
+    validate_command,
+)
 from aspen.state.idempotency.attempt import current_attempt, pending_condition, skip_applied_change
 from aspen.state.idempotency.commands import Step
 from aspen.state.idempotency.conditions import ConditionalResult
 from aspen.state.kv.commands import KvPlainCommand
 from aspen.state.level import required_level
-from aspen.state.ports import Consistency, Freshness, require_data
+from aspen.state.ports import QUARANTINED, Consistency, Freshness, require_data
 from aspen.state.settings import LmdbSettings, SettingCommand, SettingResult
 from aspen.state.zone_cost import check_zone_cost
 from aspen.state.zones.change import unwrap
@@ -74,6 +81,8 @@ class ClusterProposer:
 
     async def check(self, command: Command) -> None:
         """Raise an error if a command is invalid, too expensive, or above the cluster's feature level."""
+        if not isinstance(command, Checkpoint | CheckpointReport):
+            self._refuse_if_damaged()
         validate_command(command)
         check_zone_cost(self.consensus.store, command)
         level = required_level(command)
@@ -81,13 +90,20 @@ class ClusterProposer:
             await self.level_gate.wait(level, limits.PROPOSAL_LEVEL_WAIT_MS)
             self.level_gate.check(level)
 
+    def _refuse_if_damaged(self) -> None:
+        consensus = self.consensus
+        if consensus.is_quarantined or consensus.shell.writer.apply_error is not None:
+            raise NotReady(QUARANTINED)
+
     async def require_level(self, level: int, feature: str) -> None:
+        self._refuse_if_damaged()
         await self.level_gate.wait(level, limits.CLUSTER_LEVEL_WAIT_MS)
         self.level_gate.check(level, feature)
 
     def submit(self, command: Command, trace: Trace, then: Callable[[object], None]) -> None:
         """Propose a client's command and pass its outcome to `then`. See `pkarr.relay.intake.Submitter`."""
         try:
+            self._refuse_if_damaged()
             validate_command(command)
             self.level_gate.check(required_level(command))
             self.consensus.driver.propose(
@@ -104,6 +120,7 @@ class ClusterProposer:
         if consistency is Consistency.STALE:
             require_data(self)
             return
+        self._refuse_if_damaged()
         consensus = self.consensus
         if consistency is Consistency.LEADER and not consensus.is_leader:
             raise NotLeader(consensus.driver.leader_id)
@@ -113,7 +130,11 @@ class ClusterProposer:
         consensus = self.consensus
         driver = consensus.driver
         return Freshness(
-            driver.applied_index, driver.leader_id, consensus.without_updates_ms(), self._has_data()
+            driver.applied_index,
+            driver.leader_id,
+            consensus.without_updates_ms(),
+            self._has_data() and not consensus.is_quarantined,
+            consensus.is_quarantined,
         )
 
 

@@ -207,8 +207,8 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True, dict=True):
     hash_check_interval_secs: Annotated[int, msgspec.Meta(ge=0, le=limits.HASH_CHECK_INTERVAL_MAX_S)] = (
         limits.HASH_CHECK_INTERVAL_S
     )
-    """Interval at which the leader compares the state hashes of all members. 0 disables the check. With a
-    large store, the interval is extended so that hashing takes at most 2 % of the time."""
+    """Interval at which each node scans its store, and the members compare their state hashes. 0 disables
+    that. With a large store, the interval is extended so that the check takes at most 2 % of the time."""
     slow_operation_ms: Annotated[int, msgspec.Meta(ge=0)] = limits.SLOW_OPERATION_MS
     """Log requests, commits and DNS queries that take longer than this. DNS queries over plain UDP are not
     logged. 0 disables the slow operation log."""

@@ -86,6 +86,7 @@ class ServiceRoutes:
         self._cache: dict[bytes, tuple[int, _CachedInstances]] = {}
         """The revision and cached responses of recently requested services, by key prefix. The cache matters
         because a single change may wake a thousand waiting clients."""
+        self._cached_environment: object = None
         self._observed_renewals: dict[bytes, tuple[object, int]] = {}
         """Tracks the instances that another owner tries to take over.
 
@@ -146,6 +147,9 @@ class ServiceRoutes:
 
     def _read_service(self, prefix: bytes) -> tuple[int, _CachedInstances]:
         """Return the current revision and the instances of a service, from the cache if possible."""
+        if self._cached_environment is not self._reader.environment:
+            self._cached_environment = self._reader.environment
+            self._cache.clear()
         revision, cached = self._cache.pop(prefix, (0, None))
         if cached is None or revision != self._reader.revision():
             chunks = list(

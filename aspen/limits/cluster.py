@@ -115,3 +115,15 @@ HASH_RECHECK_MS: Final = 10_000
 HASH_CHECK_IDLE_FACTOR: Final = 50
 # The leader tests at this interval whether the next check is due.
 HASH_CHECK_POLL_MS: Final = 500
+# A node tests at this interval whether a scan is due. If it is damaged, it also asks who is intact.
+REPAIR_ROUND_MS: int = 250
+# A repair waits this long for an offer, and again for the log to reach the snapshot.
+REPAIR_STEP_MS: Final = 10_000
+# It polls for the end of each step at this interval.
+REPAIR_POLL_MS: Final = 50
+# The first and the longest pause between the attempts to repair a store.
+REPAIR_RETRY_MS: int = 1_000
+REPAIR_RETRY_MAX_MS: Final = 60_000
+# A node remembers at most this many repairs, for this long. More than one is a problem.
+REPAIRS_KEPT: Final = 100
+REPAIRS_KEPT_DAYS: Final = 30

@@ -225,7 +225,10 @@ class Worker:
                 self._store.close()
 
     def _read_notices(self) -> None:
-        """Take over the filters of the query watches, and the settings if they have changed."""
+        """Take over the status, the filters of the query watches, and the settings if they have changed."""
+        self._read_status()
+        if self._status_page.epoch != self._epoch:  # A quarantine must not end on the damaged store.
+            self._refresh()
         if self._sampler is not None:
             self._sampler.set_filters(self._samples.read_filters())
         version = self._status_page.settings_version

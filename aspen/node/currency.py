@@ -102,12 +102,13 @@ class NodeCurrency(Part):
     def _observe(self) -> Observations:
         consensus = self._consensus
         driver = consensus.driver
+        awaits_snapshot = consensus.is_quarantined or consensus.shell.snapshot_receiver.incoming is not None
         return Observations(
             is_removed=consensus.removed,
             has_disk_fault=consensus.shell.disk_faults.own_fault() is not None,
             silence_ms=self._lag.silence_ms(),
             election_timeout_ms=round(1_000 * driver.election_timeout_s),
-            is_lagging=self._lag.is_behind() or consensus.shell.snapshot_receiver.incoming is not None,
+            is_lagging=self._lag.is_behind() or awaits_snapshot,
             backlog_ms=self._backlog_ms(),
             is_confirmed=self._is_confirmed,
         )

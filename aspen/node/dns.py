@@ -275,9 +275,8 @@ class NodeDns(Part):
             if not changed_packets:
                 self.context.reload_origins()
                 self._origin_keys.reload()
-        was_syncing = self.context.status.staleness is Staleness.NO_DATA
-        if was_syncing and not self.node.early_start.initial_sync.is_pending:
-            self._refresh()  # Start answering now rather than at the next periodic refresh.
+        if (self.context.status.staleness is Staleness.NO_DATA) != self._lacks_data:
+            self._refresh()  # Start or stop answering now rather than at the next periodic refresh.
         self.notifier.on_progress()
 
     # --- shared settings ----------------------------------------------------------------------
@@ -329,6 +328,10 @@ class NodeDns(Part):
 
     # --- staleness ----------------------------------------------------------------------------
 
+    @property
+    def _lacks_data(self) -> bool:
+        return self.node.early_start.initial_sync.is_pending or self.node.consensus.is_quarantined
+
     async def _refresh_periodically(self) -> None:
         while True:
             await asyncio.sleep(limits.DNS_STALENESS_POLL_MS / 1_000)
@@ -358,13 +361,14 @@ class NodeDns(Part):
         self.context.status.now_s = int(self.node.now_s())
         dns = self.node.config.dns_server
         staleness = Staleness.FRESH
-        if self.node.early_start.initial_sync.is_pending:
+        if self._lacks_data:
             staleness = Staleness.NO_DATA
         elif dns.max_stale_ms and now_ms - self._last_contact_at_ms > dns.max_stale_ms:
             staleness = Staleness.STALE_FAILING if dns.stale_answers == "refuse" else Staleness.STALE_SERVING
         if staleness is not self.context.status.staleness:
             self.context.status.staleness = staleness
-            self._page.dns_staleness = staleness.value  # Workers read this once per second.
+            self._page.dns_staleness = staleness.value
+            self._page.notices += 1
 
     def without_contact_ms(self) -> int:
         """Return the time since this node was the leader, or heard from one whose writes it could persist.

@@ -38,6 +38,8 @@ LAG_FRAME: Final = _NOT_RAFT + b"lag"
 """The prefix of the frames with which members compare their progress (`aspen.node.lag`)."""
 CURRENCY_FRAME: Final = _NOT_RAFT + b"currency"
 """The prefix of the frames in which a member says whether it is current (`aspen.node.currency`)."""
+REPAIR_FRAME: Final = _NOT_RAFT + b"repair"
+"""The prefix of the frames with which a damaged member finds a good copy (`aspen.node.repair`)."""
 QUERIES_FRAME: Final = _NOT_RAFT + b"queries"
 """The prefix of the frames with which members ask each other for their queries (`aspen.node.queries`)."""
 
@@ -112,7 +114,7 @@ class Network(Part):
 
     def _is_urgent(self, frame: bytes) -> bool:
         if frame.startswith(_NOT_RAFT):
-            return frame.startswith((CLOCK_FRAME, LAG_FRAME, CURRENCY_FRAME))
+            return frame.startswith((CLOCK_FRAME, LAG_FRAME, CURRENCY_FRAME, REPAIR_FRAME))
         return self.transport.is_urgent(frame)
 
     def _on_frame(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:

@@ -54,6 +54,7 @@ from aspen.node.pkarr import Pkarr, PkarrDiscovery
 from aspen.node.problems import NodeProblems
 from aspen.node.profiles import NodeProfiles
 from aspen.node.queries import NodeQueries
+from aspen.node.repair import NodeRepair
 from aspen.node.replication import Replication
 from aspen.node.shared_config import SharedConfig
 from aspen.node.status import NodeStatus
@@ -153,6 +154,7 @@ class Node(NodeBase):
         self.forward_admin = forward_rules.admin
         self._membership = membership = Membership(self, network, http.server, on_join)
         self._replication = Replication(self, network, membership.process, tls.certificates)
+        self.repair = NodeRepair(self, network, self._replication)
         lag = NodeLag(self, network, dns)
         self.currency = currency = NodeCurrency(self, network, lag)
         self.connectivity = connectivity = Connectivity(self, network, self.discovery.gossip, dns)
@@ -169,6 +171,7 @@ class Node(NodeBase):
             connectivity,
             currency.own,
             lambda: membership.awaits_promotion(self.status_source.reachability()),
+            self._replication.damage,
         )
         self.problems = NodeProblems(
             self, network, self.health, self.status_source.reachability, currency.own
@@ -180,6 +183,7 @@ class Node(NodeBase):
             self._replication,
             self.shared_config,
             network,
+            self.repair,
             self.discovery.relays,
             NodeClock(self, network),
             self.join_server,
@@ -251,6 +255,9 @@ class Node(NodeBase):
             return await self.consensus.compact()
         except TimeoutError:
             raise ControlPlaneError.Timeout("log compaction timed out: see the node's log") from None
+
+    async def accept_damage(self) -> None:
+        await self.repair.accept()
 
     async def check(self, timeout_ms: int, index: int = 0) -> CheckReport:
         return await self._replication.hash_check.check(timeout_ms, index)

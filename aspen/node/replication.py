@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import structlog
 from msgspec.structs import replace
 from prometheus_client.metrics_core import Metric
 
+from aspen.cluster.damage import ReplicaDamage
+from aspen.cluster.dispute import Dispute, write_dispute
 from aspen.cluster.divergence import Divergence, PeriodicHashCheck
 from aspen.cluster.duties import LeaderTask
 from aspen.cluster.hash_check import HashCheckRunner
@@ -22,8 +24,10 @@ from aspen.node.network import Network
 from aspen.operations.member_names import add_member_names
 from aspen.problems import codes
 from aspen.problems.report import Observation
+from aspen.raft.core.ports import AppendJob
 from aspen.raft.core.roster import Roster
 from aspen.raft.node.shell import Listeners
+from aspen.raft.node.snapshots import IncomingSnapshot
 from aspen.state.level import (
     BOUND_PROPOSALS_LEVEL,
     DASHBOARDS,
@@ -61,7 +65,12 @@ class Replication(Part):
             node.membership_audit.catch_up,
         )
         node.cluster_proposer.level_gate.update_level = self._level.update
-        self.divergence = Divergence(node.hashes, node.cluster_proposer)
+        self.damage = ReplicaDamage(node.store)
+        node.consensus.is_quarantined = self.damage.is_quarantined
+        self.divergence = Divergence(
+            node.hashes, node.cluster_proposer, self.damage, lambda: node.early_start.initial_sync.is_pending
+        )
+        self.on_state_replaced: Callable[[], None] = lambda: None
         node.hashes.on_update = self.divergence.compare
         node.consensus.connected_keys = self._connected_keys
         self._settings_generation = node.settings_generation
@@ -78,9 +87,18 @@ class Replication(Part):
         )
         slow_log = SlowLog(self.node.config.slow_operation_ms)
         listeners = Listeners(
-            self._on_dns_changed, self._notify_parts, self._on_failure, self._on_state_replaced, slow_log
+            self._on_dns_changed,
+            self._notify_parts,
+            self._on_failure,
+            self._on_state_replaced,
+            slow_log,
+            self._on_snapshot_fetched,
         )
         consensus.start(transport, listeners, open_stream=transport.open_stream)
+        consensus.shell.writer.survives_damage = True
+        consensus.shell.writer.has_no_state = self.damage.is_empty
+        consensus.shell.offers.is_damaged = lambda: self.damage.is_damaged
+        self.divergence.load_dispute()
         self._roster = consensus.roster
         self.resources.push_async_callback(consensus.stop)
         self.run_in_background(self._level.run_forever(), "cluster level")
@@ -97,6 +115,19 @@ class Replication(Part):
 
     def on_config_changed(self) -> None:
         self._level.publish(PROCESSES, self._process_with_config())
+
+    def follow_quarantine(self) -> None:
+        """Stop or resume serving, if the quarantine has begun or ended."""
+        consensus = self.node.consensus
+        if consensus.is_quarantined == self.damage.is_quarantined:
+            return
+        consensus.is_quarantined = self.damage.is_quarantined
+        if consensus.is_quarantined:
+            log.warning("quarantine_started")
+        else:
+            log.info("quarantine_ended")
+        self._notified_state = ()
+        consensus.driver.append(AppendJob())  # When the empty job is done, the parts are notified.
 
     def on_progress(self) -> None:
         if self._settings_generation != self.node.settings_generation:
@@ -125,18 +156,16 @@ class Replication(Part):
 
     def checks(self) -> Iterator[Check]:
         divergence = self.divergence
-        if divergence.is_self_diverged:
-            reason = "this node's data has diverged from the majority: remove it and join it as a new node"
-            yield Check(
-                "state", HealthState.UNHEALTHY, reason, problems=(Observation(codes.MEMBER_DIVERGED),)
-            )
-        elif divergence.diverged:
-            names = {
-                node_id: member_process(self.node.settings, node_id).name
-                for node_id in sorted(divergence.diverged)
-            }
+        if self.damage.is_damaged:
+            reason = self.damage.describe()
+            problem = Observation(codes.STORE_DAMAGED, reason)
+            if self.damage.is_outvoted or self.damage.has_witness:
+                problem = Observation(codes.MEMBER_DIVERGED)
+            yield Check("state", HealthState.UNHEALTHY, reason, problems=(problem,))
+        elif damaged := sorted(divergence.damaged_members):
+            names = {node_id: member_process(self.node.settings, node_id).name for node_id in damaged}
             nodes = ", ".join(f"node {node_id}" for node_id in names)
-            reason = add_member_names(f"the data of {nodes} has diverged from the majority", names)
+            reason = add_member_names(f"the data of {nodes} is damaged", names)
             problems = tuple(Observation(codes.MEMBER_DIVERGED, node_id=node_id) for node_id in names)
             yield Check("state", HealthState.DEGRADED, reason, problems=problems)
         elif divergence.is_split:
@@ -148,8 +177,8 @@ class Replication(Part):
     def metrics(self) -> Iterator[Metric]:
         divergence = self.divergence
         members = [member.node_id for member in self.node.consensus.roster.members]
-        diverged = {str(node_id): float(node_id in divergence.diverged) for node_id in members}
-        help_text = "1 if a member's state hash differs from the majority's."
+        diverged = {str(node_id): float(node_id in divergence.damaged_members) for node_id in members}
+        help_text = "1 if a member's store is damaged, or its hash differs from the majority's."
         yield gauges("aspen_state_diverged", help_text, "member", diverged)
         help_text = "1 if the members' state hashes differ and none has a majority."
         yield gauge("aspen_state_split", help_text, divergence.is_split)
@@ -184,10 +213,19 @@ class Replication(Part):
         if changed_packets is None:
             self.node.settings_generation += 1
 
+    def _on_snapshot_fetched(self, incoming: IncomingSnapshot) -> None:
+        dispute = Dispute(incoming.reference.disputants, is_copy=True)
+        write_dispute(self.node.store.data_dir / incoming.folder, dispute)
+
     def _on_state_replaced(self) -> None:
         """Handle a snapshot replacing the state, while the writer thread waits. Raises `StorageError`."""
         check_level(self.node.settings)
         self.divergence.on_state_replaced()
+        self.on_state_replaced()
+        # A refill changes the data, but not necessarily the applied index or the versions in the store.
+        self.node.zones.forget()
+        self._notified_state = ()
+        self.follow_quarantine()
         self.node.settings_generation += 1
         # A new epoch makes the DNS workers reopen the store. Set it before `note_changes` alerts them.
         self.node.status_page.epoch += 1

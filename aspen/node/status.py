@@ -65,7 +65,7 @@ class NodeStatus(Part):
         self._consensus = node.consensus
         self._settings = node.settings
         self._local = local
-        self._backups = Backups(node.cluster_proposer, node.clock, divergence, currency)
+        self._backups = Backups(node.cluster_proposer, node.clock, divergence.damage, currency)
         self._currency = currency
         self._divergence = divergence
         self._network = network
@@ -207,7 +207,7 @@ class NodeStatus(Part):
             disk_fault=str(reachability.disk_faults.get(member.node_id, "")),
             currency=reachability.currency_of(member.node_id).value,
             link_fault=link_fault or msgspec.UNSET,
-            diverged=member.node_id in self._divergence.diverged,
+            diverged=member.node_id in self._divergence.damaged_members,
         )
 
 

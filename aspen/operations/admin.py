@@ -60,6 +60,15 @@ TRANSFER_LEADER: Final = _action(
 )
 SNAPSHOT: Final = _action("snapshot", "Compact this node's Raft log", "_TimeoutRequest", "_SnapshotResponse")
 CHECK: Final = _action("check", "Compare the state hashes of all members", "_CheckRequest", "CheckReport")
+ACCEPT_DAMAGE: Final = _cluster(
+    "POST /v1/cluster/accept-damage",
+    "Accept this node's damaged data as it is",
+    "The node's data counts as intact again.",
+    answer=_TYPES + "ClusterStatus",
+    errors=_REJECTED,
+    idempotency=Exempt.CLUSTER,
+    description="The request is refused if the data is intact or unreadable, or if a good copy is known.",
+)
 ROTATE: Final = _cluster(
     "POST /v1/cluster/rotate-identity",
     "Rotate this node's identity key",
@@ -144,7 +153,10 @@ BACKUP: Final = _cluster(
     "The backup, in the same format as `aspen cluster backup` writes. It contains secrets.",
     answer={OCTETS: BINARY},
     errors=_NO_CLUSTER,
-    parameters=(Parameter("require_current", "Fail with 503 `not_ready` unless the node is current.", bool),),
+    parameters=(
+        Parameter("require_current", "Fail with 503 `not_ready` unless the node is current.", bool),
+        Parameter("allow_damaged", "Save the data as it is, even if the store is damaged.", bool),
+    ),
     description="The request fails with 503 `overloaded` if another backup of this node is in progress.",
 )
 

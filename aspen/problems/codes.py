@@ -117,8 +117,22 @@ MEMBER_DIVERGED: Final = _define(
     "member_diverged",
     "critical",
     "member",
-    "The data of {subject} differs from the majority's",
-    "Remove the member, and join it as a new node. See docs/how-to/troubleshoot.md.",
+    "The data of {subject} is damaged",
+    "The member repairs itself from an intact one. If this lasts, run `aspen health` on it.",
+)
+STORE_DAMAGED: Final = _define(
+    "store_damaged",
+    "critical",
+    "member",
+    "The store of {subject} fails its own check",
+    "Test the disk and the memory, and keep your old backups. docs/how-to/troubleshoot.md has the steps.",
+)
+REPAIRS_REPEATED: Final = _define(
+    "repairs_repeated",
+    "warning",
+    "member",
+    "The store of {subject} was repaired repeatedly",
+    "Test the machine's memory, and replace the disk. Then delete repairs.json in the data directory.",
 )
 DATA_SPLIT: Final = _define(
     "data_split",

@@ -117,6 +117,8 @@ NOTIFICATIONS_LEVEL: Final = 10
 """From this level on, there may be destinations for notifications. An older leader would send nothing."""
 SHARED_SETTINGS_LEVEL: Final = 10
 """From this level on, the cluster may share settings. An older member would ignore them."""
+REPAIR_LEVEL: Final = 10
+"""From this level on, intact members refill damaged ones. An older member can't check its own store."""
 AUDIT_LEVEL: Final = LEVELS[Audited]
 """From this level on, changes are recorded in the audit log."""
 SIGNING_ALGORITHM_LEVELS: Final = {10: 7, 14: 7}

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import StrEnum
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -16,6 +16,8 @@ from aspen.errors import NOT_INITIALIZED, InvariantViolation, KeyValueStoreError
 from aspen.state.commands import Command, Result
 from aspen.state.kv.commands import KvOnce, KvPlainCommand, KvRefused, KvReplayed
 from aspen.state.settings import SettingCommand, SettingResult
+
+QUARANTINED: Final = "this node's data is damaged; try another node"
 
 
 class Consistency(StrEnum):
@@ -38,7 +40,8 @@ class Freshness(msgspec.Struct, frozen=True):
     last_contact_ms: int
     """The time since the last message from a leader: 0 on the leader, -1 if there was none."""
     has_data: bool = True
-    """False until this node has caught up with its cluster for the first time."""
+    """False until this node has first caught up with its cluster, and while it is quarantined."""
+    is_quarantined: bool = False
 
 
 class Proposer(Protocol):
@@ -84,6 +87,8 @@ def require_data(proposer: Proposer) -> None:
     """
     freshness = proposer.freshness()
     if not freshness.has_data:
+        if freshness.is_quarantined:
+            raise NotReady(QUARANTINED)
         if not freshness.applied_index and not freshness.leader_id:
             raise NotReady(NOT_INITIALIZED)
         raise NotReady("this node has not received the cluster's data yet; try another node")

@@ -1,15 +1,25 @@
-"""The periodic state hash check detects a member with corrupt data, and flags no other member."""
+"""A damaged node is found, stops serving while there is a good copy, and is repaired from it."""
 
 import asyncio
+import os
 
 import aiohttp
+import dns.asyncquery
+import dns.message
+import dns.rcode
 import pytest
 
+from aspen.client import NodeClient
+from aspen.client.zones import NodeZones
+from aspen.errors import ClientError
 from aspen.node import Node
-from tests.support.real_node import COOKIE, url_of
+from tests.support.real_node import COOKIE, settled, url_of
 from tests.support.waiting import eventually
 
 SETTINGS = {"cookie": COOKIE, "hash_check_interval_secs": 1, "dns": {"workers": 0}}
+RIGHT = "203.0.113.77"
+WRONG = "202.0.113.77"
+ZONE = f"$TTL 300\n@ SOA ns admin 1 3600 600 604800 300\n@ NS ns\nns A 192.0.2.53\nwww A {RIGHT}\n"
 
 
 @pytest.fixture(autouse=True)
@@ -17,20 +27,69 @@ def frequent_checks(monkeypatch):
     monkeypatch.setattr("aspen.limits.HASH_RECHECK_MS", 50)
     monkeypatch.setattr("aspen.limits.HASH_CHECK_IDLE_FACTOR", 1)
     monkeypatch.setattr("aspen.cluster.divergence.PeriodicHashCheck.interval_ms", 20)
+    monkeypatch.setattr("aspen.limits.REPAIR_ROUND_MS", 50)
+    monkeypatch.setattr("aspen.limits.REPAIR_RETRY_MS", 50)
+
+
+@pytest.fixture(autouse=True)
+def may_repair(monkeypatch) -> asyncio.Event:
+    """Keep it from being anybody's turn to be repaired until the test sets this event."""
+    event = asyncio.Event()
+    monkeypatch.setattr("aspen.cluster.repair.Inquirers.is_turn_of", lambda *_: event.is_set())
+    return event
+
+
+async def zone_file():
+    yield ZONE.encode()
+
+
+async def add_member(nodes, sponsor: Node, node_id: int) -> Node:
+    node = await nodes.start(str(node_id), node_id=node_id, **SETTINGS)
+    await sponsor.control.add_learner(node_id, node.identity.endpoint_id, (node.quic_address,))
+    await sponsor.control.promote(node_id)
+    return node
 
 
 async def start_cluster(nodes, size: int) -> list[Node]:
     members = [await nodes.start("1", node_id=1, init=True, **SETTINGS)]
-    for node_id in range(2, size + 1):
-        node = await nodes.start(str(node_id), node_id=node_id, **SETTINGS)
-        await members[0].control.add_learner(node_id, node.identity.endpoint_id, (node.quic_address,))
-        await members[0].control.promote(node_id)
-        members.append(node)
-    await eventually(lambda: all(node.health.health().ready for node in members), "all are ready")
+    members += [await add_member(nodes, members[0], node_id) for node_id in range(2, size + 1)]
+    await settled(*members)
+    async with NodeClient(url_of(members[0])) as client:
+        await NodeZones(client).import_zone("example.com", zone_file)
+    await answers_become(members, RIGHT)
     return members
 
 
+async def status_of(node: Node, method: str, path: str, body: bytes | None = None) -> int:
+    async with aiohttp.request(method, url_of(node) + path, data=body) as response:
+        await response.read()
+        return response.status
+
+
+async def answer_of(node: Node) -> str:
+    host, port = node.dns_address
+    reply = await dns.asyncquery.tcp(dns.message.make_query("www.example.com", "A"), host, 30, port)
+    return str(reply.answer[0][0]) if reply.answer else dns.rcode.to_text(reply.rcode())
+
+
+async def answers_become(members: list[Node], answer: str) -> None:
+    async def all_answer() -> bool:
+        return {await answer_of(node) for node in members} == {answer}
+
+    await eventually(all_answer, f"the answer is {answer}")
+
+
+def flip_bit(node: Node) -> None:
+    """Turn `RIGHT` into `WRONG` behind LMDB's back."""
+    with node.store.write(), open(node.store.path / "data.mdb", "r+b") as file:
+        data = file.read()
+        offset = -1
+        while (offset := data.find(bytes([203, 0, 113, 77]), offset + 1)) > 0:
+            os.pwrite(file.fileno(), bytes([202]), offset)
+
+
 def damage(node: Node) -> None:
+    """Make the state diverge as a bug would, so that the store still passes its own scan."""
     with node.store.write() as txn:
         txn.put(b"stray", b"bits", db=node.store.tables["settings"])
 
@@ -38,6 +97,10 @@ def damage(node: Node) -> None:
 def repair(node: Node) -> None:
     with node.store.write() as txn:
         txn.delete(b"stray", db=node.store.tables["settings"])
+
+
+async def repaired(node: Node, times: int = 1) -> None:
+    await eventually(lambda: node.repair.repairs == times and node.health.health().ready, "it is repaired")
 
 
 def state_check(node: Node):
@@ -61,25 +124,11 @@ async def test_a_diverged_member_is_not_ready(nodes):
     metrics = [metric for part in one.parts.all for metric in part.metrics()]
     [diverged] = [metric for metric in metrics if metric.name == "aspen_state_diverged"]
     assert [sample.labels for sample in diverged.samples if sample.value] == [{"member": "3"}]
-
-
-async def test_status_names_the_diverged_member(nodes):
-    members = await start_cluster(nodes, 3)
-    damage(members[2])
-    await members[0].check(30_000)
-    await states_become(members, "degraded", "degraded", "unhealthy")
     for node in members:
         assert [member.node_id for member in node.status_source.status().members if member.diverged] == [3]
-
-
-async def test_a_diverged_member_rejects_backups(nodes):
-    members = await start_cluster(nodes, 3)
-    damage(members[2])
-    await members[0].check(30_000)
-    await states_become(members, "degraded", "degraded", "unhealthy")
     async with aiohttp.request("GET", url_of(members[2]) + "/v1/cluster/backup") as response:
         assert response.status == 503
-        assert "back up another member" in await response.text()
+        assert (await response.json())["error"] == "not_ready"
 
 
 async def test_a_diverged_leader_transfers_leadership(nodes):
@@ -122,6 +171,128 @@ async def test_no_member_is_flagged_without_a_majority(nodes):
     await members[0].check(30_000)
     await states_become(members, "degraded", "degraded")
     assert all(node.health.health().ready for node in members)
+
+
+@pytest.mark.parametrize("size", [2, 3])
+async def test_a_damaged_leader_stops_serving_and_returns(nodes, may_repair, size):
+    members = await start_cluster(nodes, size)
+    *_, intact, victim = sorted(members, key=lambda node: node.consensus.is_leader)
+    flip_bit(victim)
+    await answers_become([victim], "SERVFAIL")
+    await eventually(lambda: intact.consensus.leader_id not in (0, victim.node_id), "it has handed over")
+    assert await status_of(victim, "PUT", "/v1/kv/refused", b"v") == 503
+    for path in ("/v1/kv/k", "/v1/kv/k?consistency=stale", "/v1/zones/example.com", "/readyz?for=dns"):
+        assert await status_of(victim, "GET", path) == 503
+    assert await status_of(victim, "POST", "/v1/cluster/accept-damage") == 400
+
+    may_repair.set()
+    while not victim.repair.repairs:  # In a cluster of two, each write needs the damaged member's log.
+        await status_of(intact, "PUT", "/v1/kv/k", b"v")
+    await repaired(victim)
+    await answers_become(members, RIGHT)
+    assert (await intact.check(30_000)).alike
+    assert (victim.store.data_dir / "damaged-store/data.mdb").exists()
+    assert victim.consensus.first_index == 1
+
+    await victim.shutdown()
+    await answers_become([await nodes.start(str(victim.node_id), node_id=victim.node_id, **SETTINGS)], RIGHT)
+
+
+async def test_members_with_the_same_damage_do_not_outvote_the_intact_one(nodes, may_repair):
+    one, two, three = members = await start_cluster(nodes, 3)
+    flip_bit(one)
+    flip_bit(two)
+    await states_become(members, "unhealthy", "unhealthy", "degraded")
+    may_repair.set()
+    await states_become(members, "healthy", "healthy", "healthy")
+    await answers_become(members, RIGHT)
+    assert three.repair.repairs == 0
+
+
+async def test_a_second_repair_is_a_problem(nodes, may_repair):
+    *_, three = await start_cluster(nodes, 3)
+    may_repair.set()
+    damage(three)
+    await repaired(three)
+    assert not await three.repair.other_problems()
+    flip_bit(three)
+    await repaired(three, times=2)
+    [problem] = await three.repair.other_problems()
+    assert problem.code.name == "repairs_repeated"
+    assert str(three.store.data_dir) in problem.details
+
+
+async def test_a_member_that_cannot_apply_is_repaired(nodes, may_repair):
+    one, _, three = await start_cluster(nodes, 3)
+    may_repair.set()
+    # This bypasses the checksum, and leaves rows that the state machine can't decode.
+    with three.store.environment.begin(write=True, db=three.store.tables["machine"]) as txn:
+        txn.put(b"time_ms", b"?")
+    await repaired(three)
+    assert (await one.check(30_000)).alike
+
+
+async def test_the_quarantine_ends_when_the_good_copy_is_gone(nodes):
+    one, two = await start_cluster(nodes, 2)
+    flip_bit(two)
+    await answers_become([two], "SERVFAIL")
+    await one.shutdown()
+    await answers_become([two], WRONG)
+
+
+async def test_a_single_node_goes_on_until_its_data_is_accepted(nodes):
+    [node] = await start_cluster(nodes, 1)
+    assert await status_of(node, "POST", "/v1/cluster/accept-damage") == 400
+    flip_bit(node)
+    await states_become([node], "unhealthy")
+    await node.shutdown()
+    node = await nodes.start("1", node_id=1, **SETTINGS)
+    assert "aspen cluster restore" in state_check(node).reason
+    await settled(node)
+    assert await answer_of(node) == WRONG
+    assert await status_of(node, "PUT", "/v1/kv/k", b"v") == 200
+    assert not (await node.check(30_000)).alike
+    async with NodeClient(url_of(node)) as client:
+        with pytest.raises(ClientError, match="--allow-damaged"):
+            await anext(client.backup())
+        assert [chunk async for chunk in client.backup(allow_damaged=True)]
+        await client.accept_damage()
+        assert [chunk async for chunk in client.backup()]
+    assert state_check(node).status == "healthy"
+
+
+@pytest.mark.source
+async def test_a_check_that_is_broken_on_all_members_stops_nothing(nodes, may_repair, monkeypatch):
+    monkeypatch.setitem(SETTINGS, "hash_check_interval_secs", 0)
+    members = await start_cluster(nodes, 3)
+    may_repair.set()
+    assert (await members[0].check(30_000)).alike  # These scans must not count later.
+    monkeypatch.setattr("aspen.state.store.scan.row_checksum", lambda *_: 1)
+    members[0].store.integrity.request_scan()
+    await states_become(members, "unhealthy", "unhealthy", "unhealthy")
+    for node in members:
+        assert await answer_of(node) == RIGHT
+        assert await status_of(node, "PUT", "/v1/kv/k", b"v") == 200
+        assert node.health.health().answers
+        assert node.repair.repairs == 0
+
+
+async def test_a_copy_made_during_a_dispute_is_no_witness(nodes, may_repair, monkeypatch):
+    monkeypatch.setattr("aspen.limits.RAFT_COMPACT_ENTRIES", 2)
+    one, two = await start_cluster(nodes, 2)
+    may_repair.set()
+    damage(one)
+    await states_become([one, two], "degraded", "degraded")
+    for node in (one, two):
+        assert await node.compact() > 1
+    three = await add_member(nodes, one, 3)
+    await eventually(lambda: len(three.hashes.own_by_index) > 2, "the copy has seen several checks")
+    assert [node.repair.repairs for node in (one, two, three)] == [0, 0, 0]
+    await states_become([one, two, three], "degraded", "degraded", "degraded")
+
+    repair(one)
+    await one.check(30_000)
+    await states_become([one, two, three], "healthy", "healthy", "healthy")
 
 
 async def test_check_repeats_for_a_member_that_missed_it(nodes, monkeypatch):

@@ -179,9 +179,11 @@ def test_bootstrap_by_command_and_divergence_check(tmp_path):
         corrupted.start()
         corrupted.wait_responding()  # a node that knows it has diverged is not ready
         cluster.leader()
-        for node in cluster:
-            members = node.cli_json("cluster", "check", code=1)["members"]
-            assert [each["node_id"] for each in members if each["state"] == "differs"] == [corrupted.node_id]
+        corrupted.request("POST", "/v1/cluster/check", b"{}", timeout_s=40)
+        wait_until(lambda: "store_repaired" in corrupted.log(), "it has repaired itself")
+        wait_settled(*cluster)
+        assert corrupted.cli_json("cluster", "check")["alike"] is True
+        assert corrupted.request("GET", "/v1/kv/key-2").body == one.request("GET", "/v1/kv/key-2").body
 
 
 def crash_while_archiving():

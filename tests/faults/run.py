@@ -105,6 +105,7 @@ def run(options: argparse.Namespace, no_namespaces: str | None, base: Path) -> b
     times_ms = {"MIN": options.election_ms, "MAX": 2 * options.election_ms}
     settings = {f"ASPEN_ELECTION_TIMEOUT_{end}_MS": str(time_ms) for end, time_ms in times_ms.items()}
     settings["ASPEN_PROFILE"] = "lan"
+    settings["ASPEN_HASH_CHECK_INTERVAL_SECS"] = "5"  # Scans must run into the faults, and find nothing.
     bed = Testbed(base, options.nodes, options.seed, no_namespaces, **settings, **service_checks.SETTINGS)
     for node in bed:
         node.tree = options.source
@@ -119,7 +120,9 @@ def run(options: argparse.Namespace, no_namespaces: str | None, base: Path) -> b
         faults = [each for each in options.faults if granted(each, each)]
         nemesis = Nemesis(bed, random.Random(options.seed), faults, options.seconds)
         workload = keys if options.workload == "keys" else mixed
-        return not options.seconds or checker.show(asyncio.run(workload(bed, nemesis, options)))
+        if not options.seconds:
+            return checker.show({"no store was found damaged": checker.no_damage_found(bed)})
+        return checker.show(asyncio.run(workload(bed, nemesis, options)))
     finally:
         bed.end()
 

@@ -23,6 +23,7 @@ ALLOWED = {
         raft.node.commit_notices raft.node.transport""",
     "the rules by which members agree on the time": "cluster.clock",
     "the rules by which a member knows that it is behind": "cluster.currency cluster.lag",
+    "the protocol by which a damaged member finds a good copy": "cluster.repair",
     "the rules by which background work is retried and overdue": "base.backlog cluster.duties",
     "the rules by which a secret is too weak": "base.token_secrets",
     "the rules by which addresses are ranked and evicted": "base.dial_outcomes net.address_book",

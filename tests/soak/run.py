@@ -188,6 +188,7 @@ def run(options: argparse.Namespace, base: Path) -> bool:
     print(f"soak: seed {options.seed}, {options.seconds:g} s", flush=True)
     # Don't discover other nodes on this machine.
     settings = {"ASPEN_LOG_KEEP_ENTRIES": str(options.log_keep), "ASPEN_IROH_ENABLE_MDNS": "false"}
+    settings["ASPEN_HASH_CHECK_INTERVAL_SECS"] = "10"  # Scans must run into the upheaval, and find nothing.
     settings["ASPEN_HTTP_WORKERS"] = "1"  # A worker that started halfway through would look like a leak.
     cluster = Cluster(base, 3, settings=QUICK_ELECTIONS | settings)
     for node in cluster:

@@ -64,7 +64,7 @@ app = Group(
             "change-membership",
         ],
         "Maintain a node": ["transfer-leader", "rotate-identity", "snapshot"],
-        "Back up and recover": ["backup", "verify", "restore", "recover"],
+        "Back up and recover": ["backup", "verify", "restore", "recover", "accept-damage"],
     },
 )
 
@@ -384,12 +384,28 @@ RevisionAbove = Annotated[
 ]
 
 
+@app.command()
+def accept_damage(nodes: Nodes) -> None:
+    """Accept the damaged data of the node at --addr as it is.
+
+    Use this if there is neither an intact member nor a recent backup. The node becomes healthy and allows
+    backups again, but wrong or missing data stays so until you correct it. Pass exactly one node in --addr.
+    """
+    if len(nodes.addrs) > 1:
+        raise InputError("pass only the damaged node in --addr")
+    response = nodes.call(lambda client: client.accept_damage())
+    nodes.show(response, f"accepted the data of node {response['node_id']} as it is")
+
+
 @app.command(example="aspen cluster backup aspen-2027-01-31.backup")
 def backup(
     nodes: Nodes,
     file: Annotated[str, argument("FILE|-", "The file to write, or - for standard output.")],
     require_current: Annotated[
         bool, option("--require-current", "Exit 4 without a backup if none of the nodes is current.")
+    ] = False,
+    allow_damaged: Annotated[
+        bool, option("--allow-damaged", "Save the data as it is, even if the node's store is damaged.")
     ] = False,
 ) -> None:
     """Back up the state of the node at --addr to a file. The node keeps serving.
@@ -408,7 +424,9 @@ def backup(
 
     async def from_current_node(client: NodeClient) -> Decoder:
         try:
-            return await _download_backup(client.backup(require_current=True), file)
+            return await _download_backup(
+                client.backup(require_current=True, allow_damaged=allow_damaged), file
+            )
         except ClientError as error:
             if error.code == NotReady.code:
                 stalled.append(str(client.base))
@@ -427,7 +445,9 @@ def backup(
                 raise
             nodes.addrs = too_old + stalled  # An older node may well be current.
     if decoder is None:
-        decoder = nodes.call_async(lambda client: _download_backup(client.backup(), file))
+        decoder = nodes.call_async(
+            lambda client: _download_backup(client.backup(allow_damaged=allow_damaged), file)
+        )
     _warn_if_stalled(decoder.header)
     if file != "-":
         _show_backup(nodes, file, decoder)

@@ -234,6 +234,10 @@ class LocalNode(Protocol):
         """Compact the log now, and return its first index."""
         ...
 
+    async def accept_damage(self) -> None:
+        """Declare this node's damaged data to be right."""
+        ...
+
     async def check(self, timeout_ms: int, index: int = 0) -> CheckReport:
         """Run a state hash check. Pass an `index` to keep waiting for an earlier check."""
         ...
@@ -330,6 +334,10 @@ def add_control(
         current = status()
         return _SnapshotResponse(current.node_id, current.applied_index, first_index)
 
+    async def accept_damage(call: Call) -> ClusterStatus:
+        await node.accept_damage()
+        return status()
+
     async def check(call: Call, body: _CheckRequest) -> CheckReport:
         return await node.check(body.timeout_ms, body.index)
 
@@ -343,6 +351,7 @@ def add_control(
             operations.TRANSFER_LEADER: transfer_leader,
             operations.SNAPSHOT: snapshot,
             operations.CHECK: check,
+            operations.ACCEPT_DAMAGE: accept_damage,
         }
     )
 
@@ -518,7 +527,7 @@ def add_profile(router: Router, profile: Callable[[int | None, float], Awaitable
     router.add({operations.PROFILE: post})
 
 
-def add_backup(router: Router, open_stream: Callable[[bool], AsyncGenerator[bytes, None]]) -> None:
+def add_backup(router: Router, open_stream: Callable[[bool, bool], AsyncGenerator[bytes, None]]) -> None:
     """Add the backup route. If the stream fails before its first chunk, the client gets an error response."""
 
     async def get(call: Call) -> web.StreamResponse:
@@ -526,7 +535,7 @@ def add_backup(router: Router, open_stream: Callable[[bool], AsyncGenerator[byte
         headers = {"Content-Type": OCTETS, "Cache-Control": "no-store", **exchange.response_headers}
         if call.request.method == "HEAD":
             return web.Response(headers=headers)
-        chunks = open_stream(call.query.get("require_current", False))
+        chunks = open_stream(call.query.get("require_current", False), call.query.get("allow_damaged", False))
         signal = StreamSignal()
         try:
             first_chunk = await anext(chunks)

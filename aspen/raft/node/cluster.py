@@ -94,6 +94,8 @@ class Consensus(ClusterMember):
         self._joining_cluster_id = joining
         self.connected_keys: Callable[[], Collection[bytes]] = lambda: ()
         """A callback, set by the node, that returns the keys of all connected members including this one."""
+        self.is_quarantined = False
+        """Set by the node while nothing may be derived from its replica (`aspen.cluster.damage`)."""
         self._recovery = RecoveryClaim()
         self.control = MembershipControl(self)
         self.log_storage = RaftStorage(store)
@@ -144,6 +146,10 @@ class Consensus(ClusterMember):
 
     async def stop(self) -> None:
         await self.shell.stop()
+
+    def leading_term(self) -> int | None:
+        """A quarantined leader replicates entries until it has handed over, but runs no leader tasks."""
+        return None if self.is_quarantined else super().leading_term()
 
     def without_updates_ms(self) -> int:
         """Like `since_contact_ms`, but count only contact that could bring this node new writes.

@@ -28,6 +28,7 @@ mistaken for a record.
 from __future__ import annotations
 
 import os
+import shutil
 import struct
 import sys
 import zlib
@@ -313,6 +314,15 @@ def _write(descriptor: int, data: bytes, offset: int) -> None:
         offset += written
 
 
+def _link_or_copy(source: Path, target: Path) -> None:
+    try:
+        os.link(source, target)
+    except OSError:  # Some file systems have no hard links.
+        shutil.copy(source, target)
+        with open(target, "rb") as file:
+            os.fsync(file.fileno())
+
+
 def _write_error(path: Path, error: OSError) -> StorageError:
     error_type = StorageFull if error.errno in DISK_FULL_ERRNOS else StorageError
     return error_type(f"can't write the log to {path}: {error.strerror}")
@@ -580,6 +590,20 @@ class LogFiles:
             self._commit_map = _map_commit_file(self._folder / COMMIT_FILE)
         encoded = _INDEX.pack(index)
         self._commit_map[:] = encoded + _CHECKSUM.pack(zlib.crc32(encoded))
+
+    def share_with(self, folder: Path) -> None:
+        """Replace the segments in `folder` with those of this log, which must not be written afterwards.
+
+        The caller must sync that directory. Raises the same errors as `write`.
+        """
+        self.sync()
+        try:
+            for path in folder.glob(f"{_SEGMENT_PREFIX}*"):
+                path.unlink()
+            for segment in self._segments:
+                _link_or_copy(segment.path, folder / segment.path.name)
+        except OSError as error:
+            raise _write_error(folder, error) from None
 
     # --- compaction ---------------------------------------------------------------------------
 

@@ -22,12 +22,14 @@ import structlog
 
 from aspen.base.linux import CLOCK_BOOTTIME
 from aspen.errors import DuplicateNodeError, InvariantViolation, StorageError
+from aspen.raft.core import refill
 from aspen.raft.core.driver import Driver
 from aspen.raft.core.messages import HardState, Message, MessageType
 from aspen.raft.core.ports import AppendJob, Clock, Transport, WriteJob
 from aspen.raft.core.rawnode import RawNode
 from aspen.raft.node.commit_notices import CommitNotices
 from aspen.raft.node.disk_faults import DiskFaults, StallDetector, is_disk_report
+from aspen.raft.node.refill import Refiller
 from aspen.raft.node.snapshots import IncomingSnapshot, OpenStream, SnapshotOffers, SnapshotReceiver
 from aspen.raft.node.storage import LocalRaftState, RaftStorage
 from aspen.raft.node.writer import Retention, SnapshotInstall, StateMachine, StoreWriter
@@ -53,6 +55,8 @@ class Listeners:
     """Called when a snapshot has replaced the state. The writer thread waits until this returns."""
     slow_log: SlowLog = field(default_factory=SlowLog)
     """The log for slow transactions of the writer thread."""
+    on_snapshot_fetched: Callable[[IncomingSnapshot], None] | None = None
+    """Called before a snapshot may be installed."""
 
 
 class NodeShell:
@@ -121,6 +125,7 @@ class NodeShell:
         )
         self.offers = SnapshotOffers(log_storage, self.driver.node_id, self.driver.snapshot_lost)
         self.snapshot_receiver = SnapshotReceiver(log_storage.store, open_stream, self._on_snapshot_fetched)
+        self.refiller = Refiller(self.driver, self.writer, self.snapshot_receiver)
         self.disk_faults = DiskFaults(self.driver, self.snapshot_receiver, transport.send)
         log_storage.offer_snapshot = self.offers.offer
 
@@ -211,6 +216,11 @@ class NodeShell:
         self.snapshot_receiver.begin(message)
 
     def _on_snapshot_fetched(self, incoming: IncomingSnapshot) -> None:
+        on_snapshot_fetched = self._listeners.on_snapshot_fetched
+        if on_snapshot_fetched is not None:
+            on_snapshot_fetched(incoming)
+        if self.refiller.claim(incoming):
+            return
         is_needed = self.driver.fetched(incoming.message)
         if not is_needed:
             self.log.info("snapshot_obsolete")
@@ -271,11 +281,18 @@ class NodeShell:
         try:
             self.offers.close()  # No transaction may remain open on the old environment.
             self._log_storage.store.switch(install.folder)
-            self._log_storage.open_log(local_state.index)
+            # After a refill, the core still asks for the entries up to the snapshot, so they must be kept.
+            applied = self._log_storage.applied_on_writer if install.keeps_log else local_state.index
+            self._log_storage.open_log(applied)
+            self.writer.resume_applying()
             self.snapshot_receiver.incoming = None
             members = [member.node_id for member in local_state.roster.members]
             self.log.info("snapshot_installed", index=local_state.index, members=members)
             self._listeners.on_state_replaced()
         finally:
             switched.set()
-        self.driver.installed(local_state.index, local_state.term, local_state.roster)
+        refill.note_installed(self.driver, local_state.term)
+        if install.superseded:
+            self.driver.stored(install.superseded)
+        if not install.keeps_log:
+            self.driver.installed(local_state.index, local_state.term, local_state.roster)

@@ -82,6 +82,8 @@ class SnapshotReference(msgspec.Struct, frozen=True, array_like=True):
     node_id: int
     """The node that made the offer."""
     roster: Roster
+    disputants: frozenset[int] = frozenset()
+    """The members whose hashes differ (`aspen.cluster.dispute`). Older versions ignore this field."""
 
 
 class FetchRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -195,11 +197,14 @@ class SnapshotOffers:
         self._node_id = node_id
         self._clock = asyncio.get_running_loop().time
         self._offers: dict[bytes, _Offer] = {}
+        self.is_damaged: Callable[[], bool] = lambda: self._store.integrity.damage is not None
+        """The node replaces this with a test that also covers a verdict of the majority."""
+        self.disputants: frozenset[int] = frozenset()
 
     def offer(self) -> Snapshot:
         """Offer the current state. Raises `LogUnavailable` if there are too many offers or no good state."""
         self.expire()
-        if len(self._offers) >= limits.SNAPSHOT_OFFERS or self._store.integrity.damage is not None:
+        if len(self._offers) >= limits.SNAPSHOT_OFFERS or self.is_damaged():
             raise LogUnavailable(index=0)
         version = self._store.pin()
         index, term, roster = self._log_storage.read_applied(version.txn)
@@ -207,7 +212,7 @@ class SnapshotOffers:
             version.close()
             raise LogUnavailable(index=0)
         offer_id = secrets.token_bytes(16)
-        reference = _ENCODER.encode(SnapshotReference(offer_id, self._node_id, roster))
+        reference = _ENCODER.encode(SnapshotReference(offer_id, self._node_id, roster, self.disputants))
         snapshot = Snapshot(reference, SnapshotMetadata(roster.conf_state, index, term))
         self._offers[offer_id] = _Offer(_Frames(self._store, version), snapshot, self._clock())
         return snapshot
@@ -255,6 +260,16 @@ class SnapshotOffers:
         for offer_id, offer in list(self._offers.items()):
             if offer.node_id == node_id and not offer.open_streams:
                 self._withdraw(offer_id, "the member can't write to its disk")
+
+    def release(self, reference: bytes) -> None:
+        """Free the slot of an offer that was made for a refill, and that no acknowledgement ends."""
+        offer_id = _REFERENCE_DECODER.decode(reference).offer_id
+        if offer_id in self._offers:
+            self._withdraw(offer_id, "the refill has ended")
+
+    def withdraw_all(self, reason: str) -> None:
+        for offer_id in list(self._offers):
+            self._withdraw(offer_id, reason)
 
     def _withdraw(self, offer_id: bytes, reason: str) -> None:
         """Withdraw an offer, interrupting its streams."""

@@ -84,7 +84,7 @@ class RaftStorage:
 
     def open_log(self, applied: int) -> None:
         """Open the log for a state that is at index `applied`. This runs at startup and after a snapshot."""
-        self._applied_on_writer = applied
+        self.applied_on_writer = applied
         """The applied index as the writer thread advances it. `applied_index` is the value at startup."""
         files = LogFiles(self.store.path)
         self._files = files
@@ -225,7 +225,7 @@ class RaftStorage:
 
     def on_applied(self, index: int) -> None:
         """Record that the state at `index` has been committed to LMDB."""
-        self._applied_on_writer = index
+        self.applied_on_writer = index
         self._files.store_commit_index(index)
 
     def compact(self, keep_entries: int, keep_bytes: int) -> tuple[int, int] | None:
@@ -233,8 +233,12 @@ class RaftStorage:
 
         Return the (index, term) of the last deleted entry, or None if nothing was deleted.
         """
-        is_compacted = self._files.compact(self._applied_on_writer, keep_entries, keep_bytes, self.store.sync)
+        is_compacted = self._files.compact(self.applied_on_writer, keep_entries, keep_bytes, self.store.sync)
         return self._files.start if is_compacted else None
+
+    def share_log_with(self, folder: Path) -> None:
+        """Make the log that of the environment in `folder` too. Raises the same errors as `write`."""
+        self._files.share_with(folder)
 
     def put_installed(self, txn: Txn, tables: dict[str, Any], local_state: LocalRaftState) -> None:
         """Write this node's local state to an environment that was created from a snapshot."""

@@ -12,6 +12,9 @@ new entries in time, whether it is a follower or the leader.
 After a failed fsync the node stops, because it can't know which data the kernel has discarded. A full disk is
 different: nothing was written, so the thread retries, and reports no jobs until there is space again.
 
+A command that can't be applied may have met a damaged store. The thread then goes on appending, but holds
+back all entries to apply until a snapshot replaces the state. It does the same during a refill.
+
 A hung disk returns no error. The thread therefore sets a flag while it waits for the disk (`DiskWait`), and
 the event loop monitors that flag. When idle, the thread probes the disk, so that a fault is detected without
 a write too. It does so only every few minutes, because each probe wears the disk.
@@ -26,15 +29,16 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from contextvars import copy_context
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
+import lmdb
 import structlog
 
 from aspen import limits
 from aspen.base.ratelimit import keep_latest
-from aspen.errors import StorageFull
+from aspen.errors import StorageError, StorageFull, invariant
 from aspen.limits import TRACES_WAITING, WRITER_APPLY_MS, WRITER_YIELD_MS
 from aspen.raft.core.messages import Entry, EntryKind, HardState, MessageType
 from aspen.raft.core.ports import (
@@ -93,6 +97,10 @@ class SnapshotInstall:
     tables: dict[str, Any]
     folder: str
     local_state: LocalRaftState
+    keeps_log: bool = False
+    """True for a refill (`aspen.raft.core.refill`)."""
+    superseded: list[ApplyJob] = field(default_factory=list)
+    """The jobs that were held back, and whose entries the snapshot contains. The writer fills this in."""
 
 
 class Retention(NamedTuple):
@@ -111,6 +119,10 @@ R = TypeVar("R")
 
 class _StoppedWhileFull(Exception):
     """The node is stopping while the disk is full. Queued jobs are unacknowledged and can be dropped."""
+
+
+class _ApplyFailed(Exception):
+    """A transaction was aborted for a reason that may lie in the store's content."""
 
 
 class DiskWait:
@@ -181,6 +193,14 @@ class StoreWriter:
         self._pending_install: AppendJob | None = None
         """A snapshot to install once all earlier jobs are finished. Until then, no more jobs are dequeued."""
         self._stop_dequeued = False
+        self.survives_damage = False
+        """Set by an owner that watches `apply_error`. Otherwise, such an error is fatal."""
+        # Each of the next three holds back the entries to apply, until a snapshot is installed.
+        self.is_on_hold = False
+        self.has_no_state = False
+        self.apply_error: Exception | None = None
+        self._refilled_index = 0
+        """The state already contains the entries up to this index."""
         # The context names the node in the log, also in the callbacks that the thread passes to the loop.
         self._writer_thread = threading.Thread(
             target=copy_context().run, args=(self._run,), name="aspen-writer", daemon=True
@@ -228,17 +248,13 @@ class StoreWriter:
         try:
             while self._dequeue_jobs():
                 self._tick()
-                if self._pending_install is not None and not (self._appends or self._applies):
+                has_work = self._has_work()
+                if self._pending_install is not None and not has_work:
                     job = self._pending_install
                     self._pending_install = None
-                    if job.install is not None:
-                        with closing(job.install.environment):
-                            self._retry_while_full(partial(self._make_current, job.install))
-                        switched = threading.Event()
-                        self._on_installed(job.install, switched)
-                        switched.wait()
+                    self._install(job.install)
                     self._appends.append(job)
-                elif self._appends or self._applies:
+                elif has_work:
                     self._write_and_apply()
                 elif time.monotonic() - self._disk_used_at_s >= limits.DISK_PROBE_MS / 1000:
                     self._retry_while_full(self._probe)
@@ -258,6 +274,13 @@ class StoreWriter:
                 self._storage.check_not_deleted()
             self._store.idle_reads.tick()
 
+    def _can_apply(self) -> bool:
+        is_held_back = self.is_on_hold or self.has_no_state or self.apply_error is not None
+        return bool(self._applies) and not is_held_back
+
+    def _has_work(self) -> bool:
+        return bool(self._appends) or self._can_apply()
+
     def _dequeue_jobs(self) -> bool:
         """Dequeue all waiting jobs. If there is no work, block until a job arrives or a tick is due.
 
@@ -265,7 +288,7 @@ class StoreWriter:
         """
         while self._pending_install is None and not self._stop_dequeued:
             try:
-                is_idle = not (self._appends or self._applies)
+                is_idle = not self._has_work()
                 job = self._jobs.get(block=is_idle, timeout=limits.WRITER_TICK_MS / 1000)
             except queue.Empty:
                 break
@@ -277,7 +300,7 @@ class StoreWriter:
                 self._pending_install = job
             else:
                 self._appends.append(job)
-        has_work = bool(self._appends or self._applies or self._pending_install)
+        has_work = self._has_work() or self._pending_install is not None
         return has_work or not self._stop_dequeued
 
     def _retry_while_full(self, operation: Callable[[], R]) -> R:
@@ -304,12 +327,34 @@ class StoreWriter:
         with self.disk_wait:
             self._store.sync()
 
+    def _install(self, install: SnapshotInstall) -> None:
+        index = install.local_state.index
+        invariant(index >= self._storage.applied_on_writer, "a snapshot would set the state back")
+        with closing(install.environment):
+            self._retry_while_full(partial(self._make_current, install))
+        if install.keeps_log:
+            self._refilled_index = index
+        else:
+            install.superseded.extend(self._applies)
+            self._applies.clear()
+        switched = threading.Event()
+        self._on_installed(install, switched)
+        switched.wait()
+
+    def resume_applying(self) -> None:
+        """End every hold. Call this from `on_installed`."""
+        self.is_on_hold = False
+        self.has_no_state = False
+        self.apply_error = None
+
     def _make_current(self, install: SnapshotInstall) -> None:
         """Make a received snapshot durable, then atomically make its environment the current one."""
         with write_to(install.environment) as txn:
             self._storage.put_installed(txn, install.tables, install.local_state)
         folder = self._store.data_dir / install.folder
         move_log(install.environment, install.tables, folder)
+        if install.keeps_log:
+            self._storage.share_log_with(folder)
         install.environment.sync(True)
         make_current(self._store.data_dir, install.folder)
 
@@ -317,11 +362,12 @@ class StoreWriter:
         """Write all queued appends, then apply one transaction. Report each step when it is done."""
         compactions: list[AppendJob] = []
         unreported: list[AppendJob] = []
+        will_apply = self._can_apply()
         if self._appends:
             # In a single-member cluster, most appends have no response that must wait for them to be durable.
             # Their fsync is deferred to `_apply_and_commit`, so that the disk writes them while their
             # commands are being applied.
-            sync_now = not self._applies or any(map(_needs_immediate_sync, self._appends))
+            sync_now = not will_apply or any(map(_needs_immediate_sync, self._appends))
             self._retry_while_full(partial(self._write_appends, sync=sync_now))
             compactions = [job for job in self._appends if job.compaction is not None]
             unreported = [job for job in self._appends if job.compaction is None]
@@ -329,14 +375,14 @@ class StoreWriter:
             if sync_now:
                 # Let the event loop send the acknowledgements now. Otherwise this thread would hold the GIL,
                 # and the leader would get them only after the commands are applied.
-                should_yield = bool(self._applies) and any(map(_has_remote_response, unreported))
+                should_yield = will_apply and any(map(_has_remote_response, unreported))
                 if should_yield:
                     self.report_processed.clear()
                 self._on_durable(unreported, False, None)
                 if should_yield:
                     self.report_processed.wait(WRITER_YIELD_MS / 1000)
                 unreported = []
-        if self._applies:
+        if will_apply:
             # Appends that no response depends on are reported together with the applied entries.
             self._apply_batch(unreported)
         # A requested compaction ignores the number of entries that are normally retained.
@@ -362,7 +408,12 @@ class StoreWriter:
 
     def _apply_batch(self, unreported: Sequence[AppendJob]) -> None:
         """Apply one transaction, and report it together with the appends in `unreported`."""
-        transaction = self._retry_while_full(self._apply_and_commit)
+        try:
+            transaction = self._retry_while_full(self._apply_and_commit)
+        except _ApplyFailed:
+            self._retry_while_full(self._storage.sync)
+            self._on_durable(unreported, False, None)
+            return
         jobs: list[ApplyJob] = []
         for part in transaction.parts:
             job = self._applies.popleft()
@@ -397,6 +448,12 @@ class StoreWriter:
                 # The wait covers the log's fsync and the commit at the end of this block.
                 self.disk_wait.begin()
                 self._storage.sync()
+        except Exception as error:
+            if not (self.survives_damage and _may_be_damage(error)):
+                raise
+            log.error("apply_failed", error=repr(error))
+            self.apply_error = error
+            raise _ApplyFailed from error
         finally:
             self.disk_wait.end()
         transaction = _Transaction(parts, hash_check_index, dns_changed, began_s, applied_s, time.monotonic())
@@ -418,7 +475,7 @@ class StoreWriter:
             parts.append(part)
             for entry in job.committed:
                 part.entries.append(entry)
-                if entry.kind is EntryKind.NORMAL and entry.data:
+                if entry.kind is EntryKind.NORMAL and entry.data and entry.index > self._refilled_index:
                     part.results.append(self._apply_entry(txn, entry))
                     if self._is_hash_check(entry):
                         self._put_applied(txn, job, entry)
@@ -455,10 +512,19 @@ class StoreWriter:
             )
 
     def _put_applied(self, txn: Txn, job: ApplyJob, last: Entry) -> None:
+        if last.index <= self._refilled_index:
+            return
         rosters = [roster for index, roster in job.rosters if index <= last.index]
         if rosters:
             self._storage.put_roster(txn, rosters[-1])
         self._storage.put_applied(txn, last.index, last.term)
+
+
+def _may_be_damage(error: Exception) -> bool:
+    """Return False for a full disk, a failure of the log, and a command from a newer version."""
+    if isinstance(error, StorageFull):
+        return False
+    return not isinstance(error, StorageError) or isinstance(error.__cause__, lmdb.Error)
 
 
 def _needs_immediate_sync(job: AppendJob) -> bool:

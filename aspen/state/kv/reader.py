@@ -146,6 +146,11 @@ class LmdbKv(StoreReader):
         with self._store.read() as txn:
             return read_state(self._store, txn)
 
+    @property
+    def environment(self) -> object:
+        """An object that changes when the store is replaced. A repair does that without a new revision."""
+        return self._store.environment
+
     def revision(self) -> int:
         return self.state().revision
 

@@ -51,7 +51,7 @@ DNS_BEHIND: Final = 9
 NODE_ID: Final = 10
 """The node's ID, for the workers' log. A new node may get its ID only after the workers have started."""
 NOTICES: Final = 11
-"""Incremented after `SETTINGS_VERSION`, and when the watches' filters change (`nameserver.query_samples`)."""
+"""Incremented after `SETTINGS_VERSION` and `DNS_STALENESS`, and when the query watches' filters change."""
 SETTINGS_VERSION: Final = 12
 """Incremented when the DNS settings change (`nameserver.settings_file`). It is 0 until they first do."""
 

@@ -409,6 +409,12 @@ class LmdbZones:
         self._secondary_cache: dict[bytes, tuple[bytes, ZoneInfo, SecondaryZone]] = {}
         """For each secondary zone: its encoded state, its metadata, and the result built from them."""
 
+    def forget(self) -> None:
+        """Drop the cached zones. A repair replaces them without changing their version."""
+        self._version = _NOT_LOADED
+        self._notifying_cache = {}
+        self._secondary_cache = {}
+
     def count(self) -> int:
         """Return the number of zones, including disabled ones."""
         self._begin_and_reload()

@@ -86,6 +86,15 @@ def same_state(bed: Cluster) -> str | None:
         bed.wait_same_state()
     except AssertionError as error:
         return str(error)
+    return no_damage_found(bed)
+
+
+def no_damage_found(bed: Cluster) -> str | None:
+    """Return None if no node was ever found damaged. A repair would hide that from the other checks."""
+    for path in bed.nodes[0].log_path.parent.glob("node-*.log"):
+        for line in path.read_text(errors="replace").splitlines():
+            if any(event in line for event in ("store_damaged", "state_diverged", "store_repair")):
+                return f"{path.name} has a verdict, although no store was damaged: {line}"
     return None
 
 

@@ -57,6 +57,7 @@ class Disk:
         self.hard_state = HardState()
         self.conf_state = ConfState()
         self.machine = Machine()
+        self.is_state_damaged = False
         self.applied = 0
         self.applied_term = 0
         self.before = (0, 0)
@@ -108,8 +109,8 @@ class Disk:
         return limit_bytes(self.log[low - first : high - first], max_bytes)
 
     def snapshot(self) -> Snapshot:
-        """Return a snapshot of the current state. One is always available once an entry has been applied."""
-        if not self.applied:
+        """Return a snapshot of the current state. There is none of an empty or damaged one."""
+        if not self.applied or self.is_state_damaged:
             raise LogUnavailable(0)
         metadata = SnapshotMetadata(self.conf_state, self.applied, self.applied_term)
         return Snapshot(self.machine.save(), metadata)
@@ -125,6 +126,11 @@ class Disk:
         else:
             if job.snapshot is not None:
                 self._install(job.snapshot)
+            elif job.install is not None:
+                self._replace_state(job.install)
+                # As in `RaftStorage.open_log`, what the state contains counts as committed.
+                commit = max(self.applied, self.hard_state.commit)
+                self.hard_state = msgspec.structs.replace(self.hard_state, commit=commit)
             if job.entries:
                 self.append(job.entries)
             before = self.hard_state
@@ -161,27 +167,34 @@ class Disk:
 
     def _apply(self, job: ApplyJob, on_applied: OnApplied) -> None:
         for entry in job.committed:
-            if entry.data and entry.kind is EntryKind.NORMAL:
+            if entry.data and entry.kind is EntryKind.NORMAL and entry.index > self.applied:
                 envelope = open_envelope(entry.data)
                 command = envelope.command
                 result = command if command.startswith(MARKER) else self.machine.apply(command)
                 job.results.append((envelope.request_id, result))
             on_applied(entry)
+        if entry.index <= self.applied:
+            return  # a refill has brought the state further
         self.applied = entry.index
         self.applied_term = entry.term
         if job.rosters:
             self.conf_state = job.rosters[-1][1].conf_state
             self._undone = None  # the writer syncs a membership change before it reports it
 
-    def _install(self, snapshot: Snapshot) -> None:
-        """Replace everything but the hard state by `snapshot`."""
+    def _replace_state(self, snapshot: Snapshot) -> None:
         metadata = snapshot.metadata
         self.machine.restore(snapshot.data)
         self.conf_state = metadata.conf_state
         self.applied = metadata.index
         self.applied_term = metadata.term
-        self.before = (metadata.index, metadata.term)
+        self.is_state_damaged = False
         self._undone = None
+
+    def _install(self, snapshot: Snapshot) -> None:
+        """Replace everything but the hard state by `snapshot`."""
+        metadata = snapshot.metadata
+        self._replace_state(snapshot)
+        self.before = (metadata.index, metadata.term)
         self.log = []
         self._cached_from = metadata.index + 1
         self._damaged = {}

@@ -282,11 +282,25 @@ class Invariants:
         if index > node.disk.last_index():
             detail = f"node {node.node_id} applies {index}"
             raise Violation("an entry is on disk before it is applied", detail)
+        if index <= node.disk.applied:
+            node.world.count("entries skipped")
+            index = node.disk.applied
         state = node.disk.machine.state_hash
         if index == len(self._states):
             self._states.append(state)
         elif self._states[index] != state:
             raise Violation("equal states", f"at index {index} node {node.node_id} has a different state")
+
+    def refilling(self, node: Node, metadata: SnapshotMetadata) -> None:
+        """`node` is about to replace its state by a snapshot, and to keep its log."""
+        detail = f"node {node.node_id} has applied {node.disk.applied}, and installs {metadata}"
+        if metadata.index < node.disk.applied:
+            raise Violation("a refill doesn't set the state back", detail)
+        if not node.world.has_durably(node.node_id, metadata.index, metadata.term):
+            raise Violation("the log leads up to a refill", detail)
+        node.world.count("refills")
+        if node.disk.last_index() > metadata.index:
+            node.world.count("refills that keep entries")
 
     def installed(self, node: Node, metadata: SnapshotMetadata) -> None:
         """`node` has just replaced its state by a snapshot."""

@@ -37,6 +37,15 @@ class Nemesis:
         getattr(self, f"_{fault.value}")()
         self.strike_later()
 
+    def damage_state_later(self) -> None:
+        """Keep damaging states too. No profile has this fault, so that recorded seeds keep their meaning."""
+        self._later(self._damage_state)
+
+    def _damage_state(self) -> None:
+        if sum(not node.disk.is_state_damaged for node in self._world.members_up()) > 1:
+            self._pick_node().damage_state()
+        self.damage_state_later()
+
     # --- helpers ------------------------------------------------------------------------------
 
     def _duration(self) -> int:

@@ -172,6 +172,12 @@ class Node:
             self.process.paused = True
             self.world.kernel.schedule(duration, self.process.resume)
 
+    def damage_state(self) -> None:
+        if self.up and not self.disk.is_state_damaged:
+            self.world.trace("{}: the state is damaged", self.node_id)
+            self.disk.is_state_damaged = True
+            self.process.refill.step_later()
+
     def heal_disk(self) -> None:
         self.fsync_slowness = 1
         self.disk_full = False
@@ -185,6 +191,7 @@ class Node:
         if self.retired:
             return
         self.disk.repair()
+        self.disk.is_state_damaged = False  # there may be no good copy, so the operator accepts the data
         if not self.up:
             self.start()
         self.process.heal()

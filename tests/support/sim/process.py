@@ -22,6 +22,7 @@ from tests.support.sim.history import Kind, Operation, Outcome, ReadMode
 from tests.support.sim.invariants import PROMISES
 from tests.support.sim.kernel import TICK, TICK_S, Handler
 from tests.support.sim.profile import Lease
+from tests.support.sim.refills import Refill
 from tests.support.sim.snapshots import Snapshots
 from tests.support.sim.trace import TraceLog, describe_message
 from tests.support.sim.writer import Writer
@@ -120,6 +121,7 @@ class Process:
         self.paused = False
         self.writer = Writer(self)
         self.snapshots = Snapshots(self)
+        self.refill = Refill(self)
         self.now_s = self.boot_s = node.clock_s
         self.driver = Driver(
             self.raw,
@@ -143,6 +145,8 @@ class Process:
         world = self.world
         raft = self.raft
         self._schedule_tick(self.now_s() + node.random.random() * TICK_S)
+        if node.disk.is_state_damaged:
+            self.refill.step_later()
         blank = not raft.term and not raft.log.last_index
         if blank and node.node_id in world.bootstrapping and world.profile.keyed:
             self.driver.bootstrap(
@@ -288,8 +292,8 @@ class Process:
         self.wake()
 
     def compact(self, index: int) -> None:
-        """Drop the log up to `index`."""
-        self.writer.submit(Compaction(index))
+        """Drop the log up to `index`, except for entries that are yet to be skipped after a refill."""
+        self.writer.submit(Compaction(min(index, self.node.applied_seen)))
 
     # --- the invariants -----------------------------------------------------------------------
 
@@ -355,7 +359,7 @@ class Process:
                 invariants.conf_applied(self.node, index, roster.conf_state)
                 if self.world.profile.keyed:
                     invariants.roster_applied(self.node, index, roster)
-        self.writer.submit(job)
+        self.refill.submit(job)
 
     def fetch(self, message: Message) -> None:
         self.snapshots.fetch(message)

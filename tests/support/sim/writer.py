@@ -28,7 +28,7 @@ Job = WriteJob | Compaction
 
 
 def _is_snapshot(job: Job) -> bool:
-    return isinstance(job, AppendJob) and job.snapshot is not None
+    return isinstance(job, AppendJob) and (job.snapshot or job.install) is not None
 
 
 class Writer:
@@ -102,6 +102,8 @@ class Writer:
             self._process.snapshots.installed()
             roster = self._world.roster_at(metadata.index, metadata.conf_state)
             driver.installed(metadata.index, metadata.term, roster)
+        elif isinstance(first, AppendJob) and first.install is not None:
+            self._process.refill.installed(first.install)
         driver.stored([job for job in jobs if not isinstance(job, Compaction)])
 
     def _no_room(self) -> None:
@@ -139,6 +141,8 @@ class Writer:
     def _make_durable(self, job: Job) -> None:
         node = self._node
         disk = node.disk
+        if isinstance(job, AppendJob) and job.install is not None:
+            self._world.invariants.refilling(node, job.install.metadata)
         disk.commit(job, partial(self._world.invariants.applied, node))
         if isinstance(job, AppendJob) and job.snapshot is not None:
             self._world.count("snapshots installed")

@@ -1,0 +1,95 @@
+"""Owns the state "damaged" of this node's replica, and decides what the node may still do with its data.
+
+A replica is damaged if it fails the store's own scan (`aspen.state.store.integrity`), or if a majority of the
+members agree on another hash (`aspen.cluster.divergence`). Both verdicts are kept in the store's folder, so
+they survive a restart and end when the store is replaced.
+
+A damaged node sends no snapshot and no ordinary backup. Everything else depends on the other members:
+
+- While one of them is known to be intact, the node is *quarantined*. It answers SERVFAIL and 503, so that
+  clients move, and it signs and proposes nothing. `aspen.node.repair` refills it meanwhile.
+- Otherwise, it goes on as well as it can. A bug in the check would hit all members at once, and must not take
+  DNS down.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from aspen.state.store.environment import Store
+
+log = structlog.get_logger("aspen.check")
+
+OUTVOTED_FILE: Final = "diverged"
+
+_RESTORE: Final = "start a member that is intact, or restore a backup with `aspen cluster restore`"
+
+
+class ReplicaDamage:
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self.is_outvoted = store.keep_when_replaced = self._marker.exists()
+        self.has_witness = False
+        """Whether another member is known to be intact (`aspen.cluster.repair`)."""
+
+    @property
+    def _marker(self) -> Path:
+        return self._store.path / OUTVOTED_FILE
+
+    @property
+    def is_damaged(self) -> bool:
+        return self.is_outvoted or self._store.integrity.damage is not None
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether none of the data could be saved, so that there is nothing to go on with."""
+        found = self._store.integrity.damage
+        return found is not None and found.is_empty
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all rows can be read, even if some are wrong."""
+        found = self._store.integrity.damage
+        return found is None or (found.is_readable and not found.has_lost_rows and not found.is_empty)
+
+    @property
+    def is_quarantined(self) -> bool:
+        return self.is_empty or (self.has_witness and self.is_damaged)
+
+    def describe(self) -> str:
+        """Say what is damaged, and what happens next or what the operator can do."""
+        found = self._store.integrity.damage
+        finding = "this node's data has diverged from the majority" if found is None else found.reason
+        return f"{finding}. {self._outlook()}"
+
+    def _outlook(self) -> str:
+        found = self._store.integrity.damage
+        if self.has_witness:
+            return "The node is fetching a good copy from another member"
+        if found is None or self.is_outvoted:
+            return (
+                "No intact member offers a copy: start or upgrade the other members, or remove this node and "
+                "join it as a new one"
+            )
+        advice = f"No good copy is known: {_RESTORE}"
+        if found.is_empty:
+            return advice
+        if not found.is_readable:
+            return f"{advice}. A restart saves the rows that can still be read"
+        return (
+            f"{advice}. To save the data as it is, run `aspen cluster backup --allow-damaged`, and to keep "
+            "using it, `aspen cluster accept-damage`"
+        )
+
+    def set_outvoted(self, is_outvoted: bool) -> None:
+        self.is_outvoted = self._store.keep_when_replaced = is_outvoted
+        try:
+            if is_outvoted:
+                self._marker.touch(mode=0o600)
+            else:
+                self._marker.unlink(missing_ok=True)
+        except OSError as error:  # After a restart, the next check will restore the verdict.
+            log.warning("divergence_not_stored", path=str(self._marker), error=error.strerror)
