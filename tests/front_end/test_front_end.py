@@ -105,6 +105,15 @@ async def test_worker_keeps_a_connection_while_it_carries_valid_puts(nodes, monk
     assert await status_of(await connect_tls(node), new_key(104)) == 204
 
 
+async def test_closing_publishing_reaches_a_workers_open_connection(nodes):
+    node = await start_with_workers(nodes)
+    conn = await node.connect()
+    assert await status_of(conn, new_key(1)) == 204
+    assert not is_in_node(conn)
+    assert (await node.send("PATCH", "/v1/config", {"set": {"open_publishing": False}})).status == 200
+    assert await status_of(conn, new_key(2)) == 403
+
+
 async def test_busy_proxy_is_delayed_only_for_new_clients(nodes):
     node = await start_with_workers(nodes, trusted_proxies=["127.0.0.1"])
     router = node.node.http.router

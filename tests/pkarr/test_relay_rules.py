@@ -210,6 +210,21 @@ async def test_configured_lists_of_keys(start):
         assert ((await client.put(*BOBS)).status, proposed_payloads(client)) == (204, [BOBS[1]])
 
 
+async def test_closed_publishing_spares_lookups_and_allowed_keys(dht, start):
+    client = await start(dht.fallback_settings, open_publishing=False)
+    for path in (f"/{ALICE.z32}", f"/pkarr/{ALICE.z32}"):
+        for conditions in ({}, {"If_None_Match": "*"}):
+            assert (await client.put(path, PAYLOAD, **conditions)).error == (403, "not_allowed")
+    assert client.commands == []
+    dht.item = item_fields(PACKET)
+    assert await source(client, PATH) == (PAYLOAD, "network")
+    assert (await client.put(f"/v1/packets/allowed/{ALICE.z32}", b"")).status == 204
+    assert await statuses(client, PAYLOAD) == [204]
+
+    client = await start(open_publishing=False, allowed_keys=[ALICE.z32])
+    assert await statuses(client, PAYLOAD) == [204]
+
+
 async def test_operator_manages_the_deny_and_allow_lists(client):
     route = f"/v1/packets/denied/{ALICE.z32}"
     setting = f"pkarr/denied/{ALICE.z32}"
