@@ -61,7 +61,8 @@ async def test_leader_without_the_origin_keeps_the_name_and_hands_over(members):
 
 
 @pytest.mark.parametrize(
-    ("task_name", "strict"), [("packet expiry", {"retention_secs": 1}), ("packet eviction", {"max_packets": 1})]
+    ("task_name", "strict"),
+    [("packet expiry", {"retention_secs": 1}), ("packet eviction", {"max_packets": 1})],
 )
 async def test_leader_keeps_the_packets_that_another_voter_would(members, task_name, strict):
     first = await members.first(pkarr=PkarrConfig(**strict))

@@ -193,10 +193,13 @@ export async function mount(root, { signal }) {
       field("Value", control, [toSentence(format), " Default: ", showValue(setting.default), "."]),
       note(setting.needs_restart ? "Each member applies it at its next start." : "No restart is needed."),
     ];
-    const run = () =>
-      send("PATCH", ROUTE, { set: { [name]: control.value } }, { repeatable: true }).catch((error) => {
+    const run = () => {
+      // An empty kv_prefix would publish every key.
+      if (!control.value.trim() && !Array.isArray(setting.default)) throw fieldError(control, "Enter a value");
+      return send("PATCH", ROUTE, { set: { [name]: control.value } }, { repeatable: true }).catch((error) => {
         throw error.status === 400 ? fieldError(control, `The value was rejected: ${error.message}`) : error;
       });
+    };
     const changed = await dialog(`Set ${name}`, content, { action: "Set for the cluster", run, signal });
     if (changed) await finish(`Set ${name}.`, changed);
   }
