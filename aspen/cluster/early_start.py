@@ -91,7 +91,7 @@ class EarlyStart:
             self.settings = LmdbSettings(self.store)
             check_level(self.settings)
             self.initial_sync = InitialSync(self.store)
-            self.live_config = LiveConfig(config, self.settings, self.initial_sync)
+            self.live_config = LiveConfig(config, self.store, self.initial_sync)
             worker_count = _worker_count(config.dns_server, sockets)
             self.status_page = StatusPage.create(worker_count)
             """The status page in shared memory, through which the node and its DNS workers communicate."""

@@ -2,6 +2,7 @@
 
 The shared values are read from the local replica, so a node has them from its first moment, even without a
 quorum. A replica that hasn't finished its initial sync is ignored, because it may hold any earlier values.
+The node then uses the values that it last saw, as it does if damage has destroyed those in the replica.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
+from aspen.base.files import DECODE_ERRORS
 from aspen.base.networks import Networks
 from aspen.cluster.initial_sync import InitialSync
 from aspen.config import ClusterBootstrapConfig, settings
@@ -33,6 +35,7 @@ from aspen.identity import Address
 from aspen.operations.config import SettingSource, SettingState
 from aspen.state.setting_kinds import Description, Properties, Setting, json_codec
 from aspen.state.settings import LmdbSettings
+from aspen.state.store.environment import Store
 
 log = structlog.get_logger("aspen.node")
 
@@ -61,12 +64,10 @@ def check_values(config: ClusterBootstrapConfig, listen: Sequence[Address]) -> N
 
 
 class LiveConfig:
-    def __init__(
-        self, local: ClusterBootstrapConfig, stored: LmdbSettings, initial_sync: InitialSync
-    ) -> None:
+    def __init__(self, local: ClusterBootstrapConfig, store: Store, initial_sync: InitialSync) -> None:
         """Raises `ConfigError` if the file of received settings is damaged."""
         self._local = local
-        self._stored = stored
+        self._store = store
         self._initial_sync = initial_sync
         self._local_sources = local_sources(local)
         self._defaults = {
@@ -131,9 +132,13 @@ class LiveConfig:
         }
 
     def _read_shared(self) -> Values:
-        if self._initial_sync.is_pending:
+        damage = self._store.integrity.damage
+        if self._initial_sync.is_pending or (damage is not None and damage.is_empty):
             return self._received.shared
-        return SHARED_VALUES.get(self._stored) or {}
+        try:
+            return SHARED_VALUES.get(LmdbSettings(self._store)) or {}
+        except DECODE_ERRORS:  # The store's scan reports the damage, and only a running node can repair it.
+            return self._received.shared
 
     def _adopt(self, shared: Values, *, is_starting: bool = False) -> None:
         wanted = self._without_local({**self._received.inherited, **shared})

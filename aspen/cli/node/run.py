@@ -208,6 +208,7 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
     """
     from aspen.base.files import directory_contents
     from aspen.config.security import apply_security_defaults, security_report
+    from aspen.config.shared import with_received
     from aspen.config.sources import NODE_DEFAULTS, load_config
     from aspen.telemetry import logs
 
@@ -246,7 +247,8 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
     raise_file_limit()
     try:
         sockets = ActivatedSockets.from_environment(os.environ, os.getpid())
-        log.info("security", **security_report(loaded.config, loaded.origin, sockets.all_addresses()))
+        effective = with_received(loaded).config
+        log.info("security", **security_report(effective, loaded.origin, sockets.all_addresses()))
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.get_loop().set_exception_handler(record_unhandled)
             should_restart = runner.run(_serve(loaded.config, sockets, lambda: load().config, show_joining))
