@@ -983,10 +983,10 @@ class NodeCalls(KvCalls):
         timeout_ms += CLIENT_REQUEST_MS
         return await self.json("POST", f"{admin.CLUSTER_PATH}/{action}", value=request, timeout_ms=timeout_ms)
 
-    async def accept_damage(self) -> responses.ClusterStatus:
+    async def accept_damage(self) -> responses.DamageAccepted:
         """Declare this node's damaged data to be right. This is refused if a good copy is known."""
         response = await self.perform(admin.ACCEPT_DAMAGE, Json, timeout_ms=CONTROL_MAX_MS)
-        return cast("responses.ClusterStatus", response)
+        return cast("responses.DamageAccepted", response)
 
     async def profile(self, seconds: float, node_id: int | None = None) -> responses.Profile:
         """Profile this node, or the member `node_id`, for the given number of seconds."""

@@ -592,6 +592,11 @@ class CheckReport(TypedDict):
     alike: bool
 
 
+class DamageAccepted(TypedDict):
+    node_id: int
+    changed: bool
+
+
 class Rotated(TypedDict):
     node_id: int
     old_endpoint_id: str

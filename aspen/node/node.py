@@ -256,8 +256,8 @@ class Node(NodeBase):
         except TimeoutError:
             raise ControlPlaneError.Timeout("log compaction timed out: see the node's log") from None
 
-    async def accept_damage(self) -> None:
-        await self.repair.accept()
+    async def accept_damage(self) -> bool:
+        return await self.repair.accept()
 
     async def check(self, timeout_ms: int, index: int = 0) -> CheckReport:
         return await self._replication.hash_check.check(timeout_ms, index)

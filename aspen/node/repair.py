@@ -94,11 +94,14 @@ class NodeRepair(Part):
     async def other_problems(self) -> Iterable[Observation]:
         return list(find_repeated_repairs(self.node.store.data_dir, self.node.clock.wall_ms()))
 
-    async def accept(self) -> None:
-        """Declare the damaged data to be right. Raises `ControlPlaneError.InvalidRequest`."""
+    async def accept(self) -> bool:
+        """Declare the damaged data to be right. Return False if there is no damage.
+
+        Raises `ControlPlaneError.InvalidRequest`.
+        """
         damage = self._damage
         if not damage.is_damaged:
-            raise ControlPlaneError.InvalidRequest("this node's store is not known to be damaged")
+            return False
         if damage.has_witness or damage.is_outvoted:
             raise ControlPlaneError.InvalidRequest(f"other members have better data: {damage.describe()}")
         if self._consensus.shell.writer.apply_error is not None:
@@ -107,7 +110,9 @@ class NodeRepair(Part):
             await asyncio.to_thread(self.node.store.accept)
         except StoreDamaged:
             raise ControlPlaneError.InvalidRequest(f"the data is unusable: {damage.describe()}") from None
+        log.warning("store_damage_accepted")
         self._assess()
+        return True
 
     # --- scans --------------------------------------------------------------------------------
 

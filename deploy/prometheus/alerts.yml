@@ -149,8 +149,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Node {{ $labels.member }} has diverged from the majority."
-          description: The node may serve wrong answers. Save its data directory, remove it, and add it as a new member (docs/how-to/troubleshoot.md).
+          summary: "Node {{ $labels.member }} has damaged data."
+          description: The node repairs itself if another member is intact. If this lasts, it may serve wrong answers (docs/how-to/troubleshoot.md).
 
       - alert: AspenStateSplit
         expr: max by (job) (aspen_state_split{job="aspen"}) > 0

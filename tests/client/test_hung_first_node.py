@@ -145,6 +145,8 @@ def test_every_command_moves_on_after_one_probe(hung, refusing):
     addrs = f"{hung.url},127.0.0.1:{refusing.server_port}"
     failures = {}
     for line in client_commands(typer.main.get_command(app)):
+        if line == "cluster accept-damage":
+            continue  # It can't be undone, so it refuses to choose among several nodes.
         refusing.paths = set()
         result = aspen("--addr", addrs, *shlex.split(line), code=None)
         requests = hung.take_requests()

@@ -242,7 +242,6 @@ async def test_the_quarantine_ends_when_the_good_copy_is_gone(nodes):
 
 async def test_a_single_node_goes_on_until_its_data_is_accepted(nodes):
     [node] = await start_cluster(nodes, 1)
-    assert await status_of(node, "POST", "/v1/cluster/accept-damage") == 400
     flip_bit(node)
     await states_become([node], "unhealthy")
     await node.shutdown()
@@ -256,7 +255,8 @@ async def test_a_single_node_goes_on_until_its_data_is_accepted(nodes):
         with pytest.raises(ClientError, match="--allow-damaged"):
             await anext(client.backup())
         assert [chunk async for chunk in client.backup(allow_damaged=True)]
-        await client.accept_damage()
+        assert (await client.accept_damage())["changed"]
+        assert not (await client.accept_damage())["changed"]
         assert [chunk async for chunk in client.backup()]
     assert state_check(node).status == "healthy"
 

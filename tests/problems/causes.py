@@ -16,13 +16,17 @@ import dns.query
 from structlog.contextvars import get_contextvars
 
 from aspen.cluster.currency import Currency
+from aspen.cluster.damage import ReplicaDamage
 from aspen.config.shared import with_values
 from aspen.dns.resolvers import Outcome
 from aspen.node import aliases, checks, clock, front_end, health, leader_tasks, pkarr, status, tls, zones
 from aspen.node.connectivity import Connectivity, SoleRelay
 from aspen.node.dns import check_workers
+from aspen.node.replication import Replication
 from aspen.problems.backups import BACKUPS_FILE, record_backup
+from aspen.problems.repairs import REPAIRS_FILE, record_repair
 from aspen.state.overdue_work import OverdueItem, OverdueWork
+from aspen.state.store.scan import Damage
 from aspen.zones.aliases.failures import AliasFailure, AliasFailures
 from tests.support.destinations import store_destination
 from tests.support.waiting import wait_until
@@ -63,6 +67,22 @@ def _disk(percent, scene):
 def _store(percent):
     info = {"last_pgno": percent - 1, "map_size": 100}
     return _reading(health.check_map, Fake(environment=Fake(info=lambda: info, stat=lambda: {"psize": 1})))
+
+
+def _damaged_store(scene):
+    store = Fake(path=scene.victim.store.path, integrity=Fake(damage=Damage("data.mdb is damaged")))
+    return _reading(Replication.checks, Fake(damage=ReplicaDamage(store), divergence=None))(scene)
+
+
+@contextmanager
+def _repeated_repairs(scene):
+    data_dir = scene.victim.config.data_path
+    for _ in range(2):
+        record_repair(data_dir, scene.victim.clock.wall_ms())
+    try:
+        yield
+    finally:
+        (data_dir / REPAIRS_FILE).unlink()
 
 
 def _workers(*stuck):
@@ -220,6 +240,8 @@ CAUSES = {
     "member_behind": _reading(health.check_replica, Currency.BEHIND, 0, 0),
     "voters_missing": _reading(status.check_members, status.Reachability(voters=3), 5),
     "member_diverged": lambda scene: patch.object(scene.victim._replication.divergence, "diverged", {3}),
+    "store_damaged": _damaged_store,
+    "repairs_repeated": _repeated_repairs,
     "data_split": lambda scene: patch.object(scene.victim._replication.divergence, "is_split", True),
     "settings_differ": _other_origin,
     "backups_stopped": _old_backups,

@@ -394,7 +394,8 @@ def accept_damage(nodes: Nodes) -> None:
     if len(nodes.addrs) > 1:
         raise InputError("pass only the damaged node in --addr")
     response = nodes.call(lambda client: client.accept_damage())
-    nodes.show(response, f"accepted the data of node {response['node_id']} as it is")
+    outcome = "has accepted its data as it is" if response["changed"] else "knows of no damage"
+    nodes.show(response, f"node {response['node_id']} {outcome}")
 
 
 @app.command(example="aspen cluster backup aspen-2027-01-31.backup")

@@ -13,7 +13,7 @@ PASSED_CHECKS: Final = {
     "leader": "this node is not waiting for an election",
     "members": "all members are reachable and current",
     "replica": "this node is current",
-    "state": "no member's data is known to have diverged",
+    "state": "no member's data is known to be damaged",
     "disk": f"the disk responds, and is less than {DISK_WARN_PERCENT:g}% full",
     "map": f"the store fills less than {DISK_WARN_PERCENT:g}% of its memory map",
     "memory": "the store is locked in memory",

@@ -234,8 +234,8 @@ class LocalNode(Protocol):
         """Compact the log now, and return its first index."""
         ...
 
-    async def accept_damage(self) -> None:
-        """Declare this node's damaged data to be right."""
+    async def accept_damage(self) -> bool:
+        """Declare this node's damaged data to be right. Return False if there is no damage."""
         ...
 
     async def check(self, timeout_ms: int, index: int = 0) -> CheckReport:
@@ -293,6 +293,12 @@ class _SnapshotResponse(msgspec.Struct):
     """The first index of the log."""
 
 
+class DamageAccepted(msgspec.Struct, frozen=True):
+    node_id: int
+    changed: bool
+    """False if the node knew of no damage."""
+
+
 def add_control(
     router: Router, control: ClusterControl, node: LocalNode, status: Callable[[], ClusterStatus]
 ) -> None:
@@ -334,9 +340,9 @@ def add_control(
         current = status()
         return _SnapshotResponse(current.node_id, current.applied_index, first_index)
 
-    async def accept_damage(call: Call) -> ClusterStatus:
-        await node.accept_damage()
-        return status()
+    async def accept_damage(call: Call) -> DamageAccepted:
+        changed = await node.accept_damage()
+        return DamageAccepted(status().node_id, changed)
 
     async def check(call: Call, body: _CheckRequest) -> CheckReport:
         return await node.check(body.timeout_ms, body.index)
