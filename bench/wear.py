@@ -6,7 +6,7 @@ A single node and three members each get an ext4 file system on a loop device, a
 The figures are the device's own counters, so they include the file system's journal. The default duration
 covers four state hash checks. Meanwhile, each node gets the requests of a watchdog and of monitoring.
 
-- `wear_idle_<role>_mib_day`, `_flushes_day`: what an idle node writes, extrapolated to a day.
+- `wear_idle_<role>_mib_day`: what an idle node writes, extrapolated to a day.
 - `wear_change_<role>_kib`: what changing a record writes, at one change per second.
 
 The figure for `member` is the highest of the three. The exit code is 1 if an idle node exceeds its budget.
@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import secrets
 import subprocess
 import sys
 import tempfile
@@ -23,7 +24,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import NamedTuple
 
 import dns.message
 import dns.query
@@ -34,14 +34,8 @@ MEMBERS = {"single": 1, "member": 3}
 BUDGET_MIB_A_DAY = {"single": 20, "member": 60}
 ZONE = "/v1/zones/wear.example"
 CHANGES = 60
-POLL_S = 10
-WRITEBACK_S = 75
-"""The time in which the kernel writes back dirty pages, and then the metadata that this has changed."""
-
-
-class Written(NamedTuple):
-    kib: float
-    flushes: int
+WRITEBACK_S = 30
+"""Linux's default age for writing back dirty pages. The benchmark syncs that often, whatever the setting."""
 
 
 @contextmanager
@@ -58,22 +52,17 @@ def own_file_system(folder: Path) -> Iterator[None]:
         subprocess.run(["umount", "--lazy", folder], check=True)
 
 
-def written(node: NodeProcess) -> Written:
+def written_kib(node: NodeProcess) -> float:
     device = node.data_dir.stat().st_dev
     fields = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()
-    return Written(kib=int(fields[6]) / 2, flushes=int(fields[15]))
+    return int(fields[6]) / 2
 
 
-def measure(clusters: dict[str, Cluster], work: Callable[[], None]) -> dict[str, Written]:
-    """Return the most that a node of each cluster wrote during `work`."""
-    before = {node: written(node) for cluster in clusters.values() for node in cluster}
+def measure(clusters: dict[str, Cluster], work: Callable[[], None]) -> dict[str, float]:
+    """Return the most KiB that a node of each cluster wrote during `work`."""
+    before = {node: written_kib(node) for cluster in clusters.values() for node in cluster}
     work()
-
-    def since(node: NodeProcess) -> Written:
-        now = written(node)
-        return Written(now.kib - before[node].kib, now.flushes - before[node].flushes)
-
-    return {role: max(map(since, cluster)) for role, cluster in clusters.items()}
+    return {role: max(written_kib(node) - before[node] for node in clusters[role]) for role in clusters}
 
 
 def monitor(clusters: dict[str, Cluster], seconds: float) -> None:
@@ -84,7 +73,8 @@ def monitor(clusters: dict[str, Cluster], seconds: float) -> None:
                 dns.query.udp(dns.message.make_query(".", "SOA"), HOST, 30, node.dns_port)
                 node.request("GET", "/health")
                 node.request("GET", "/metrics")
-        time.sleep(max(0, min(POLL_S, end_s - time.monotonic())))
+                subprocess.run(["sync", "--file-system", node.data_dir], check=True)
+        time.sleep(max(0, min(WRITEBACK_S, end_s - time.monotonic())))
 
 
 def change_records(clusters: dict[str, Cluster]) -> None:
@@ -106,17 +96,16 @@ def main() -> int:
         for role, size in MEMBERS.items():
             for node_id in range(1, size + 1):
                 stack.enter_context(own_file_system(Path(folder, role, f"node-{node_id}")))
-            clusters[role] = stack.enter_context(running(Path(folder, role), size))
+            clusters[role] = stack.enter_context(running(Path(folder, role), size, cookie=secrets.token_hex()))
             assert clusters[role].node(1).request("POST", f"{ZONE}/import", zone_file).status in (200, 201)
-        monitor(clusters, WRITEBACK_S)
+        monitor(clusters, 2 * WRITEBACK_S)
         idle = measure(clusters, lambda: monitor(clusters, seconds))
         busy = measure(clusters, lambda: change_records(clusters))
     days = seconds / 86_400
-    mib_a_day = {role: idle[role].kib / 1_024 / days for role in MEMBERS}
+    mib_a_day = {role: idle[role] / 1_024 / days for role in MEMBERS}
     for role in MEMBERS:
         print(f"bench: wear_idle_{role}_mib_day aspen={mib_a_day[role]:.1f}")
-        print(f"bench: wear_idle_{role}_flushes_day aspen={idle[role].flushes / days:.0f}")
-        print(f"bench: wear_change_{role}_kib aspen={busy[role].kib / CHANGES:.0f}")
+        print(f"bench: wear_change_{role}_kib aspen={busy[role] / CHANGES:.0f}")
     return int(any(mib_a_day[role] > budget for role, budget in BUDGET_MIB_A_DAY.items()))
 
 

@@ -21,6 +21,20 @@ MFD_CLOEXEC: Final[int] = getattr(os, "MFD_CLOEXEC", 1)
 TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 TCP_USER_TIMEOUT: Final[int] = getattr(socket, "TCP_USER_TIMEOUT", 18)
 _PR_SET_PDEATHSIG: Final = 1
+_TIME_ERROR: Final = 5
+_TIMEX_BYTES: Final = 256
+"""More than the size of `struct timex` on any architecture."""
+
+
+def is_clock_synchronized() -> bool:
+    """Return True if a time service has synchronized the system clock (see adjtimex(2)).
+
+    Return False if a sandbox forbids the question.
+    """
+    if sys.platform != "linux":
+        return False
+    timex = ctypes.create_string_buffer(_TIMEX_BYTES)  # With no mode bits set, the call only reads.
+    return ctypes.CDLL(None).adjtimex(timex) not in (-1, _TIME_ERROR)
 
 
 def set_parent_death_signal(signal_number: int) -> None:

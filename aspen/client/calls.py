@@ -968,13 +968,19 @@ class NodeCalls(KvCalls):
         self, action: Literal["rotate-identity"], request: requests.RotateRequest, *, timeout_ms: int = ...
     ) -> responses.Rotated: ...
 
+    @overload
+    async def control(
+        self, action: Literal["confirm-clock"], request: requests.TimeoutRequest, *, timeout_ms: int = ...
+    ) -> responses.ClockConfirmed: ...
+
     async def control(
         self, action: str, request: Mapping[str, object], *, timeout_ms: int = CONTROL_MS
     ) -> Mapping[str, object]:
         """Send `POST /v1/cluster/<action>`. The cluster has `timeout_ms` to complete the action.
 
         The result is a `SnapshotResponse` for `snapshot`, a `CheckReport` for `check`, `Rotated` for
-        `rotate-identity`, and otherwise the `ClusterStatus`. These types are in `aspen.client.responses`.
+        `rotate-identity`, `ClockConfirmed` for `confirm-clock`, and otherwise the `ClusterStatus`. These
+        types are in `aspen.client.responses`.
         """
         if action != "init":  # `init` has no timeout field.
             timeout: requests.TimeoutRequest = {"timeout_ms": timeout_ms}

@@ -597,6 +597,12 @@ class DamageAccepted(TypedDict):
     changed: bool
 
 
+class ClockConfirmed(TypedDict):
+    node_id: int
+    time_ms: int
+    changed: bool
+
+
 class Rotated(TypedDict):
     node_id: int
     old_endpoint_id: str

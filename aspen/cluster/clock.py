@@ -20,6 +20,14 @@ each jump, and `cutoff_ms` doesn't count jumps towards the age of data. Data the
 lifetime has really elapsed. A long gap between the last saved time and startup also counts as a jump, unless
 a majority confirms the time. The leader replicates the jumps (`clock_duties.JumpReplication`), so that new
 members and restored backups know about them too.
+
+**A clock that starts in the past is held.** If the system clock at startup is earlier than the saved time,
+either it was reset, or it used to be ahead. Following a reset clock would replace good signatures with
+expired ones. The node therefore *holds* its clock: it continues from the saved time, or from a later write.
+The hold ends when the system clock catches up, or the kernel, an operator or a majority confirms it.
+
+A held clock misses the downtime, so it is only a lower bound. In the rules above, all held clocks count as
+the earliest running clock that respects their bounds, or as the highest bound if there is no such clock.
 """
 
 from __future__ import annotations
@@ -44,10 +52,16 @@ class _Reading(NamedTuple):
     offset_ms: int
     read_at_ms: int
     """When the reading was taken, on the monotonic clock."""
+    is_held: bool
 
 
 def clocks_agree(first_ms: int, second_ms: int) -> bool:
     return abs(first_ms - second_ms) < limits.CLOCK_TOLERANCE_MS
+
+
+def _is_before(time_ms: int, bound_ms: int) -> bool:
+    """Return True if going back from `bound_ms` to `time_ms` would rewind the stored time."""
+    return bound_ms - time_ms > limits.CLOCK_REWIND_MS
 
 
 class ClusterClock:
@@ -75,7 +89,12 @@ class ClusterClock:
         self._last_run_offset_ms = last_seen_ms - system.monotonic_ms()
         now_ms = system.wall_ms()
         self._system_offset_ms = now_ms - system.monotonic_ms()
-        self.offset_ms = self._system_offset_ms
+        self._held_offset_ms: int | None = None
+        if _is_before(now_ms, last_seen_ms):
+            self._held_offset_ms = self._last_run_offset_ms
+            self.skew_ms = now_ms - last_seen_ms
+            now_ms = last_seen_ms
+        self.offset_ms = self._system_offset_ms - self.skew_ms
         """`wall_ms` minus the monotonic clock."""
         self._forget_jumps_after(now_ms)
         if last_seen_ms and now_ms - last_seen_ms > limits.CLOCK_DOWNTIME_MS:
@@ -118,21 +137,50 @@ class ClusterClock:
             is_recent = now_ms - jump.to_ms < min(skipped_ms, limits.CLOCK_SETTLE_MS)
             if skipped_ms > tolerated_ms and is_recent:
                 return False
-        return self.uncertainty_ms <= tolerated_ms
+        return self.uncertainty_ms <= tolerated_ms and not self.needs_confirmation
 
     @property
     def uncertainty_ms(self) -> int:
         """The spread of the known clocks if the time is disputed, else 0."""
         return self.maybe_earlier_ms + self.maybe_later_ms
 
+    # --- a clock that started in the past ---------------------------------------------------------
+
+    @property
+    def is_held(self) -> bool:
+        return self._held_offset_ms is not None
+
+    @property
+    def needs_confirmation(self) -> bool:
+        """Whether the clock is held, and no majority of running clocks can tell if it is wrong."""
+        return self.is_held and not self.is_confirmed
+
+    def own_ms(self) -> int:
+        """Return the time that other members should read: the held time, or else the system time."""
+        held_ms = self._held_offset_ms
+        return self.system.wall_ms() if held_ms is None else self.system.monotonic_ms() + held_ms
+
+    def advance_hold(self, written_at_ms: int) -> None:
+        """Make sure that a held clock isn't behind the timestamp of a write."""
+        with self._lock:
+            offset_ms = written_at_ms - self.system.monotonic_ms()
+            if self._held_offset_ms is not None:
+                self._held_offset_ms = max(self._held_offset_ms, offset_ms)
+
+    def end_hold(self) -> None:
+        """Trust the system clock, although it is earlier than the saved time."""
+        with self._lock:
+            self._held_offset_ms = None
+        self.update()
+
     # --- other members ----------------------------------------------------------------------------
 
-    def observe(self, node_id: int, sent_ms: int, their_system_ms: int) -> None:
+    def observe(self, node_id: int, sent_ms: int, their_ms: int, *, is_held: bool = False) -> None:
         """Record a member's reply to a clock probe that was sent at monotonic time `sent_ms`."""
         now_ms = self.system.monotonic_ms()
         if 0 <= now_ms - sent_ms <= limits.CLOCK_ROUND_TRIP_MS:
             midpoint_ms = (sent_ms + now_ms) // 2  # Assume that the member read its clock halfway through.
-            reading = _Reading(offset_ms=their_system_ms - midpoint_ms, read_at_ms=now_ms)
+            reading = _Reading(offset_ms=their_ms - midpoint_ms, read_at_ms=now_ms, is_held=is_held)
             with self._lock:
                 self._readings[node_id] = reading
 
@@ -152,7 +200,7 @@ class ClusterClock:
         A reading that agrees with our time is kept for a long time, so that a partitioned node keeps the
         majority's time. Other readings expire quickly, so that a dead member's wrong clock is soon forgotten.
         """
-        if clocks_agree(reading.offset_ms, self.offset_ms):
+        if not reading.is_held and clocks_agree(reading.offset_ms, self.offset_ms):
             return limits.CLOCK_READING_TTL_MS
         return limits.CLOCK_OUTLIER_TTL_MS
 
@@ -169,7 +217,7 @@ class ClusterClock:
         return [
             node_id
             for node_id, reading in self._readings.items()
-            if clocks_agree(reading.offset_ms, self.offset_ms)
+            if not reading.is_held and clocks_agree(reading.offset_ms, self.offset_ms)
         ]
 
     # --- choosing the time ------------------------------------------------------------------------
@@ -178,8 +226,11 @@ class ClusterClock:
         """Read the system clock and choose the time to use, by the rules in the module docstring."""
         with self._lock:
             monotonic_ms = self.system.monotonic_ms()
-            own_offset_ms = self.system.wall_ms() - monotonic_ms
-            peer_offsets_ms = [reading.offset_ms for reading in self._readings.values()]
+            system_offset_ms = self.system.wall_ms() - monotonic_ms
+            self._review_hold(system_offset_ms)
+            own_ms = system_offset_ms if self._held_offset_ms is None else self._held_offset_ms
+            readings = [_Reading(own_ms, monotonic_ms, self.is_held), *self._readings.values()]
+            own_offset_ms, *peer_offsets_ms = _effective_offsets(readings)
             majority_ms = _majority_offset(own_offset_ms, peer_offsets_ms)
             if majority_ms is None:
                 chosen_ms = self._choose_without_majority(own_offset_ms, peer_offsets_ms)
@@ -187,7 +238,12 @@ class ClusterClock:
                 chosen_ms = majority_ms
             if not clocks_agree(chosen_ms, self.offset_ms):
                 self._on_step(monotonic_ms + self.offset_ms, monotonic_ms + chosen_ms)
-            self.is_confirmed = majority_ms is not None and bool(peer_offsets_ms)
+            self.is_confirmed = bool(peer_offsets_ms) and majority_ms is not None
+            if self.is_confirmed and any(reading.is_held for reading in readings):
+                running = _count_running_at(chosen_ms, readings)
+                self.is_confirmed = 2 * running > len(readings)
+                # If the cluster runs on held time, its writes need the jump that the correction will record.
+                self._was_confirmed |= not running
             if self.is_confirmed and not self._was_confirmed:
                 # This is the first confirmation. The gap before startup was real downtime, and any step since
                 # then corrected this node's clock, so discard the jumps that were recorded for them.
@@ -198,9 +254,18 @@ class ClusterClock:
             self.maybe_earlier_ms = chosen_ms - min(possible_ms)
             self.maybe_later_ms = max(possible_ms) - chosen_ms
             self.offset_ms = chosen_ms
-            self.skew_ms = own_offset_ms - chosen_ms
+            self.skew_ms = system_offset_ms - chosen_ms
             # Set this last. Once it matches the system clock, `wall_ms` in other threads skips `update`.
-            self._system_offset_ms = own_offset_ms
+            self._system_offset_ms = system_offset_ms
+
+    def _review_hold(self, system_offset_ms: int) -> None:
+        """End the hold if the system clock has caught up, or if the others are a majority that agrees."""
+        if self._held_offset_ms is None:
+            return
+        peers = self._readings.values()
+        has_majority = 2 * _count_running_at(system_offset_ms, peers) > len(peers) + 1
+        if has_majority or not _is_before(system_offset_ms, self._held_offset_ms):
+            self._held_offset_ms = None
 
     def _choose_without_majority(self, own_offset_ms: int, peer_offsets_ms: Sequence[int]) -> int:
         """Return the offset to use while the time is disputed (rules 3 and 4 in the module docstring)."""
@@ -251,6 +316,18 @@ def _merge_jumps(jumps: Sequence[Jump]) -> tuple[Jump, ...]:
     while len(merged) > limits.CLOCK_JUMPS:
         merged[:2] = [Jump(merged[0].from_ms, merged[1].to_ms)]
     return tuple(merged)
+
+
+def _count_running_at(offset_ms: int, readings: Collection[_Reading]) -> int:
+    return sum(not reading.is_held and clocks_agree(reading.offset_ms, offset_ms) for reading in readings)
+
+
+def _effective_offsets(readings: Sequence[_Reading]) -> list[int]:
+    """Return the offset that each clock counts as. See the module docstring for held clocks."""
+    bound_ms = max((reading.offset_ms for reading in readings if reading.is_held), default=0)
+    running_ms = (reading.offset_ms for reading in readings if not reading.is_held)
+    held_ms = min((each for each in running_ms if not _is_before(each, bound_ms)), default=bound_ms)
+    return [held_ms if reading.is_held else reading.offset_ms for reading in readings]
 
 
 def _majority_offset(own_offset_ms: int, peer_offsets_ms: Sequence[int]) -> int | None:

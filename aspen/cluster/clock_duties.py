@@ -88,6 +88,8 @@ class StoredTimeRepair:
             return False
         if now_ms < limits.CLOCK_EARLIEST_MS:
             return False  # This time is implausibly early, so our own clock was probably never set.
+        if self._clock.needs_confirmation:
+            return False
         if not _has_compared_clocks(self._proposer, self._clock, led_for_ms):
             return False
         result = await self._proposer.propose(ClockRewind())

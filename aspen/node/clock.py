@@ -5,8 +5,9 @@ sent, so the round-trip time bounds the error of the reading::
 
     probe: CLOCK_FRAME, 0x00, the sender's monotonic time, 0
     reply: CLOCK_FRAME, 0x01, the time from the probe, the responder's system time
+       or: CLOCK_FRAME, 0x02, the time from the probe, the responder's held time
 
-Times are big-endian 64-bit integers, in milliseconds.
+Times are big-endian 64-bit integers, in milliseconds. Versions that hold no clocks read 0x02 as 0x01.
 
 A *step* is a sudden change of the time in either direction. A *jump* is the interval that a forward step has
 skipped (see `aspen.cluster.clock`).
@@ -18,6 +19,7 @@ import asyncio
 import struct
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import UTC, datetime
 from typing import Final
 
 import lmdb
@@ -25,6 +27,7 @@ import structlog
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
+from aspen.base import linux
 from aspen.cluster.clock import Jump
 from aspen.cluster.clock_duties import (
     ClockHandover,
@@ -35,8 +38,10 @@ from aspen.cluster.clock_duties import (
 )
 from aspen.cluster.clock_file import SavedClock, save_clock
 from aspen.cluster.duties import LeaderTask
-from aspen.errors import StorageError
+from aspen.errors import ControlPlaneError, StorageError
+from aspen.http.admin.cluster import ClockConfirmed, add_clock_confirmation
 from aspen.http.admin.health import Check, HealthState
+from aspen.http.server.listeners import HttpServer
 from aspen.net.endpoint import ALPN_RAFT
 from aspen.net.handshake import AuthenticatedPeer
 from aspen.node.base import NodeBase, Part
@@ -44,15 +49,19 @@ from aspen.node.network import CLOCK_FRAME, Network
 from aspen.problems import codes
 from aspen.problems.report import Observation
 from aspen.state.level import CLOCK_PROBE_LEVEL, member_level
+from aspen.state.rewind import stored_time_ms
 from aspen.telemetry.metrics import gauge
 
 log = structlog.get_logger("aspen.clock")
 
-_BODY: Final = struct.Struct(">?qq")  # is_reply, sent_ms, system_ms
+_BODY: Final = struct.Struct(">Bqq")  # kind, sent_ms, time_ms
+_PROBE: Final = 0
+_REPLY: Final = 1
+_HELD_REPLY: Final = 2
 
 
-def _encode_frame(*, is_reply: bool, sent_ms: int, system_ms: int = 0) -> bytes:
-    return CLOCK_FRAME + _BODY.pack(is_reply, sent_ms, system_ms)
+def _encode_frame(kind: int, sent_ms: int, time_ms: int = 0) -> bytes:
+    return CLOCK_FRAME + _BODY.pack(kind, sent_ms, time_ms)
 
 
 class NodeClock(Part):
@@ -69,6 +78,8 @@ class NodeClock(Part):
         self._must_save = asyncio.Event()
 
     async def start(self) -> None:
+        if self._clock.is_held:
+            log.warning("clock_unconfirmed", skew_ms=self._clock.skew_ms, hint=codes.CLOCK_UNCONFIRMED.remedy)
         self.run_in_background(self._keep_ticking(), "clock")
         self.run_in_background(self._keep_saving(), "clock file")
 
@@ -78,6 +89,8 @@ class NodeClock(Part):
         while True:
             self._clock.update()
             try:
+                if self._clock.is_held:
+                    self._maintain_hold()
                 self._probe()
                 self._adopt_stored_jumps()
             except (StorageError, lmdb.Error) as error:  # Timekeeping must continue without the store.
@@ -113,18 +126,28 @@ class NodeClock(Part):
                 continue
             if member_level(node.settings, member.node_id) >= CLOCK_PROBE_LEVEL:
                 self._probed_at_ms[member.node_id] = now_ms
-                self._channel.send(member.endpoint_id, [_encode_frame(is_reply=False, sent_ms=now_ms)])
+                self._channel.send(member.endpoint_id, [_encode_frame(_PROBE, now_ms)])
 
     def _on_frame(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
         if len(frame_untrusted) != len(CLOCK_FRAME) + _BODY.size:
             log.debug("clock_frame_malformed", node_id=peer.node_id)
             return
-        is_reply, sent_ms, system_ms = _BODY.unpack_from(frame_untrusted, len(CLOCK_FRAME))
-        if is_reply:
-            self._clock.observe(peer.node_id, sent_ms, system_ms)
+        kind, sent_ms, time_ms = _BODY.unpack_from(frame_untrusted, len(CLOCK_FRAME))
+        if kind == _PROBE:
+            reply_kind = _HELD_REPLY if self._clock.is_held else _REPLY
+            self._channel.send(peer.endpoint_id, [_encode_frame(reply_kind, sent_ms, self._clock.own_ms())])
         else:
-            reply = _encode_frame(is_reply=True, sent_ms=sent_ms, system_ms=self._clock.system.wall_ms())
-            self._channel.send(peer.endpoint_id, [reply])
+            self._clock.observe(peer.node_id, sent_ms, time_ms, is_held=kind == _HELD_REPLY)
+
+    def _maintain_hold(self) -> None:
+        if linux.is_clock_synchronized():
+            self._end_hold("kernel")
+        else:
+            self._clock.advance_hold(stored_time_ms(self.node.store))
+
+    def _end_hold(self, confirmed_by: str) -> None:
+        log.info("clock_confirmed", by=confirmed_by, skew_ms=self._clock.skew_ms)
+        self._clock.end_hold()
 
     def _adopt_stored_jumps(self) -> None:
         """Merge the cluster's replicated list of clock jumps into this node's list.
@@ -165,6 +188,18 @@ class NodeClock(Part):
 
     # --- Part hooks -------------------------------------------------------------------------------
 
+    def routes(self, http: HttpServer) -> None:
+        add_clock_confirmation(http.router, self._confirm)
+
+    def _confirm(self) -> ClockConfirmed:
+        now_ms = self._clock.system.wall_ms()
+        if now_ms < limits.CLOCK_EARLIEST_MS:
+            raise ControlPlaneError.InvalidRequest("this node's clock shows a date before 2026: set it first")
+        was_held = self._clock.is_held
+        if was_held:
+            self._end_hold("operator")
+        return ClockConfirmed(self.node.node_id, now_ms, changed=was_held)
+
     def leader_tasks(self) -> Iterator[LeaderTask]:
         yield ClockHandover(self.node.consensus, self._clock)
         yield StoredTimeRepair(self.node.cluster_proposer, self._clock, self._on_rewound)
@@ -177,8 +212,11 @@ class NodeClock(Part):
 
     def checks(self) -> Iterator[Check]:
         clock = self._clock
-        stored_ahead_ms = stored_time_ahead_ms(self.node.store, clock)
-        yield check_clock(clock.skew_ms, clock.uncertainty_ms, stored_ahead_ms)
+        if clock.needs_confirmation:
+            yield check_held_clock(clock.system.wall_ms(), clock.own_ms())
+        else:
+            stored_ahead_ms = stored_time_ahead_ms(self.node.store, clock)
+            yield check_clock(clock.skew_ms, clock.uncertainty_ms, stored_ahead_ms)
 
     def metrics(self) -> Iterator[Metric]:
         clock = self._clock
@@ -189,6 +227,20 @@ class NodeClock(Part):
         help_text = "How far the last write's timestamp is in the future. Up to 30 seconds is reported as 0."
         stored_ahead_ms = stored_time_ahead_ms(self.node.store, clock)
         yield gauge("aspen_clock_stored_ahead_seconds", help_text, stored_ahead_ms / 1_000)
+
+
+def check_held_clock(system_ms: int, held_ms: int) -> Check:
+    details = f"it shows {_format_time(system_ms)}, but the node has reached {_format_time(held_ms)}"
+    reason = (
+        f"this node's clock started in the past: {details}. Correct the clock, or run "
+        "`aspen cluster confirm-clock` if it is right"
+    )
+    problem = Observation(codes.CLOCK_UNCONFIRMED, details)
+    return Check("clock", HealthState.DEGRADED, reason, problems=(problem,))
+
+
+def _format_time(time_ms: int) -> str:
+    return f"{datetime.fromtimestamp(time_ms // 1_000, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 def check_clock(skew_ms: int, uncertainty_ms: int = 0, stored_ahead_ms: int = 0) -> Check:

@@ -85,7 +85,7 @@ class Tls(Part):
             source = self._cluster_source = ClusterSource(
                 node.settings, KeyEncryptor(node.cluster_secrets), source
             )
-        return Certificates(source, https.tls_library)
+        return Certificates(source, https.tls_library, node.now_s)
 
     def https(self) -> Https | None:
         """Return the settings of the HTTPS listener, or None if it is disabled."""

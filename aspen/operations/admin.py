@@ -69,6 +69,9 @@ ACCEPT_DAMAGE: Final = _cluster(
     idempotency=Exempt.CLUSTER,
     description="The request is refused if the data is unreadable, or if a good copy is known.",
 )
+CONFIRM_CLOCK: Final = _action(
+    "confirm-clock", "Confirm that this node's clock is right", "_TimeoutRequest", "ClockConfirmed"
+)
 ROTATE: Final = _cluster(
     "POST /v1/cluster/rotate-identity",
     "Rotate this node's identity key",

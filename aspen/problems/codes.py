@@ -258,6 +258,14 @@ CLOCK_SKEWED: Final = _define(
     "The clock of {subject} is wrong",
     "Enable NTP on all nodes (`timedatectl set-ntp true`).",
 )
+CLOCK_UNCONFIRMED: Final = _define(
+    "clock_unconfirmed",
+    "warning",
+    "member",
+    "The clock of {subject} started in the past",
+    "Enable NTP (`timedatectl set-ntp true`), or set the clock. If it is right, and was ahead before, run "
+    "`aspen cluster confirm-clock` on that node.",
+)
 CLOCKS_DISAGREE: Final = _define(
     "clocks_disagree",
     "warning",

@@ -126,8 +126,11 @@ class CertificateSource(Protocol):
 class Certificates:
     """Keeps the current certificate and its TLS contexts up to date."""
 
-    def __init__(self, source: CertificateSource, library: str = "ssl") -> None:
+    def __init__(
+        self, source: CertificateSource, library: str = "ssl", now_s: Callable[[], float] = time.time
+    ) -> None:
         """Load the initial certificate. Raises `CertificateError` if there is none."""
+        self._now_s = now_s
         self._source = source
         self.library = library
         self.on_change: list[Callable[[], None]] = []
@@ -138,7 +141,7 @@ class Certificates:
         """The number of certificates loaded since startup."""
         self.failures = 0
         """The number of attempts that found an unusable certificate."""
-        initial_bundle = source.load(time.time())
+        initial_bundle = source.load(now_s())
         if initial_bundle is None:
             raise CertificateError("there is no certificate")
         self._install(initial_bundle)
@@ -154,7 +157,7 @@ class Certificates:
 
     def refresh(self) -> bool:
         """Poll the source, and return True if a new certificate was loaded."""
-        now_s = time.time()
+        now_s = self._now_s()
         try:
             new_bundle = self._source.load(now_s)
             if new_bundle is not None:
@@ -193,7 +196,7 @@ class Certificates:
         self.bundle = bundle
         self._contexts: dict[tuple[str, ...], ssl.SSLContext] = {}
         self.loads += 1
-        days_left = int((bundle.not_after_s - time.time()) // _DAY_S)
+        days_left = int((bundle.not_after_s - self._now_s()) // _DAY_S)
         log.info("certificate", names=list(bundle.names), days_left=days_left)
         for callback in self.on_change:
             callback()

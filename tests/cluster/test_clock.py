@@ -25,9 +25,10 @@ class Machine:
     def true_ms(self):
         return START_MS + self.elapsed_ms
 
-    def hears(self, *errors_ms):
+    def hears(self, *errors_ms, held=()):
+        """`held` lists the peers, numbered from 2, that report a held time."""
         for node_id, error_ms in enumerate(errors_ms, 2):
-            self.clock.observe(node_id, self.elapsed_ms, self.true_ms + error_ms)
+            self.clock.observe(node_id, self.elapsed_ms, self.true_ms + error_ms, is_held=node_id in held)
         self.clock.update()
 
     def jump_to(self, error_ms):
@@ -139,3 +140,40 @@ def test_remembered_jumps_are_bounded():
         node.jump_to(number * WEEK_MS)
     assert len(node.clock.jumps) == limits.CLOCK_JUMPS
     assert node.clock.cutoff_ms(WEEK_MS) < START_MS
+
+
+@pytest.mark.parametrize("peers", [0, 1, 2])
+def test_time_is_held_after_a_start_in_the_past_and_its_correction_ages_nothing(peers):
+    node = Machine(-3 * MONTH_MS, last_seen_ms=START_MS - MONTH_MS)
+    node.elapsed_ms += HOUR_MS
+    node.hears(*[-MONTH_MS - 20_000] * peers, held=(2, 3))
+    written_at_ms = node.clock.wall_ms()
+    assert written_at_ms == node.true_ms - MONTH_MS
+    assert node.clock.needs_confirmation
+    assert not node.clock.has_settled(HOUR_MS)
+    assert not node.clock.agreeing_members()
+
+    node.jump_to(0)
+    assert node.clock.wall_ms() == node.true_ms, "held clocks don't outvote a later one"
+    node.hears(*[0] * peers)
+    assert not node.clock.is_held
+    assert node.clock.cutoff_ms(WEEK_MS) == written_at_ms - WEEK_MS
+
+
+def test_a_held_clock_follows_later_writes_and_later_clocks():
+    node = Machine(-3 * MONTH_MS, last_seen_ms=START_MS - MONTH_MS)
+    node.clock.advance_hold(START_MS - WEEK_MS)
+    node.hears()
+    assert node.clock.wall_ms() == START_MS - WEEK_MS
+    node.hears(-HOUR_MS, held=(2,))
+    assert node.clock.wall_ms() == START_MS - HOUR_MS
+    node.hears(0, 0)
+    assert (node.clock.wall_ms(), node.clock.needs_confirmation) == (START_MS, False)
+
+
+def test_only_a_majority_of_other_clocks_confirms_an_earlier_clock():
+    node = Machine(last_seen_ms=START_MS + MONTH_MS)
+    node.hears(0)
+    assert (node.clock.wall_ms(), node.clock.is_held) == (START_MS + MONTH_MS, True)
+    node.hears(0, 0)
+    assert (node.clock.wall_ms(), node.clock.is_held) == (START_MS, False)

@@ -138,6 +138,62 @@ def test_member_starting_with_a_wrong_clock_uses_the_majority_time(three):
     wait_until(lambda: validates(wrong, "ns1"), "the node serves the signed zone")
 
 
+def problem_codes(node):
+    return [problem["code"] for problem in node.request("GET", "/v1/problems").json["problems"]]
+
+
+@pytest.mark.parametrize(
+    ("size", "apart_s"),
+    [(3, 20), pytest.param(3, 0, marks=pytest.mark.nightly), pytest.param(1, 0, marks=pytest.mark.nightly)],
+)
+def test_a_start_in_the_past_destroys_nothing(tmp_path, size, apart_s):
+    cluster = Cluster(tmp_path, size, workers=0)
+    clocks = {node: WallClock(node) for node in cluster}
+
+    def assert_intact(new_name):
+        wait_until(lambda: add_record(cluster.leader(), new_name), "the zone can be changed")
+        cluster.wait_each(lambda node: validates(node, new_name), "has signed the change")
+        for node in cluster:
+            assert validates(node, "ns1")
+            assert node.resolves(packet)
+            assert node.request("GET", f"/v1/leases/{lease}?consistency=stale").status == 200
+            assert "stored_time_rewound" not in node.log()
+
+    with started(cluster):
+        create_signed_zone(cluster.leader())
+        packet = published(cluster.leader())
+        lease = cluster.leader().request("POST", "/v1/leases", {"ttl_ms": 600_000}).json["lease"]
+        for node in cluster:
+            node.stop()
+            clocks[node].set_error(-MONTH_S + node.node_id * apart_s)
+        cluster.restore()
+        cluster.wait_each(lambda node: "clock_unconfirmed" in problem_codes(node), "reports the problem")
+        assert_intact("during")
+        for clock in clocks.values():
+            clock.set_error(0)
+        cluster.wait_each(lambda node: clock_check(node)["status"] == "healthy", "reports a healthy clock")
+        assert_intact("after")
+
+
+@pytest.mark.parametrize("by", ["operator", pytest.param("kernel", marks=pytest.mark.nightly)])
+def test_a_clock_that_was_corrected_during_a_restart_needs_confirmation(alone, by):
+    node, clock = alone
+    step(node, clock, MONTH_S)
+    wait_until(lambda: add_record(node, "during"), "a change under the wrong clock")
+    node.stop()
+    clock.set_error(0)
+    node.start()
+    node.wait_ready()
+    assert "aspen cluster confirm-clock" in clock_check(node)["reason"]
+    if by == "operator":
+        assert node.cli_json("cluster", "confirm-clock")["changed"]
+    else:
+        clock.synchronize()
+    wait_until(lambda: validates(node, "during"), "postdated signatures are replaced")
+    wait_until(lambda: clock_check(node)["status"] == "healthy", "the clock is healthy")
+    assert not node.cli_json("cluster", "confirm-clock")["changed"]
+
+
 def test_a_forward_jump_of_a_single_node_deletes_nothing(alone):
     node, clock = alone
     packet = published(node)
@@ -173,6 +229,7 @@ def test_a_backup_with_a_future_time_is_repaired(alone, tmp_path):
     packet = published(node)
     assert add_record(node, "during")
     restored = restored_from(node, tmp_path)
+    WallClock(restored).synchronize()
     with restored:
         restored.wait_ready()
         wait_until(lambda: add_record(restored, "after"), "the zone can be changed")

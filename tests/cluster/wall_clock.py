@@ -5,6 +5,7 @@ import time
 from functools import partial
 from pathlib import Path
 
+from aspen.base import linux
 from tests.support.e2e.cluster import NodeProcess
 
 
@@ -21,8 +22,13 @@ class WallClock:
         temporary.write_text(str(seconds))
         os.replace(temporary, self._file)
 
+    def synchronize(self) -> None:
+        """Make the node read the kernel's status as synchronized, which it otherwise doesn't."""
+        self._file.with_suffix(".synchronized").touch()
+
 
 def _install_clock(file: Path) -> None:
+    linux.is_clock_synchronized = file.with_suffix(".synchronized").exists
     true_ns = time.time_ns
     time.time_ns = lambda: true_ns() + int(file.read_text()) * 1_000_000_000
     time.time = lambda: time.time_ns() / 1e9

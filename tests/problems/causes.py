@@ -260,6 +260,7 @@ CAUSES = {
     "http_worker_failing": _reading(_front_end_failure),
     "internal_errors": _reading(health.check_internal_errors, ["request_failed"] * 3),
     "clock_skewed": _reading(clock.check_clock, 60_000),
+    "clock_unconfirmed": _reading(clock.check_held_clock, 0, 60_000),
     "clocks_disagree": _reading(clock.check_clock, 0, 60_000),
     "certificate_expired": _certificate(-1),
     "certificate_expiring": _certificate(1),

@@ -188,3 +188,24 @@ def test_shared_directory_keeps_its_permissions(tmp_path, careless_umask, mode, 
     tmp_path.chmod(mode)
     start(tmp_path)
     assert modes(tmp_path, ".", "state-1") == [mode, 0o700]
+
+
+def test_an_idle_store_is_read_without_changing_the_lock_file_and_never_stale(tmp_path):
+    with opened(tmp_path) as store:
+        table = store.tables["kv"]
+        lock_file = store.path / "lock.mdb"
+        for _ in range(2):
+            store.idle_reads.tick()
+        with store.read(), store.read():
+            during = lock_file.read_bytes()
+        store.read()  # Workers just drop their transactions.
+        assert lock_file.read_bytes() == during
+
+        with store.read() as earlier:
+            with store.write() as txn:
+                txn.put(b"key", b"new", db=table)
+            with store.read() as later:
+                assert (earlier.get(b"key", db=table), later.get(b"key", db=table)) == (None, b"new")
+            old_version = earlier.id()
+        store.sync()
+        assert str(old_version) not in [line.split()[-1] for line in store.environment.readers().splitlines()]

@@ -63,7 +63,7 @@ app = Group(
             "remove",
             "change-membership",
         ],
-        "Maintain a node": ["transfer-leader", "rotate-identity", "snapshot"],
+        "Maintain a node": ["transfer-leader", "rotate-identity", "confirm-clock", "snapshot"],
         "Back up and recover": ["backup", "verify", "restore", "recover", "accept-damage"],
     },
 )
@@ -173,6 +173,18 @@ def transfer_leader(nodes: Nodes, node: MemberArgument, timeout: Timeout = None)
     """Transfer leadership to another voter."""
     members = Members(nodes)
     _show_status(nodes, members.change("transfer-leader", {"node_id": members.node_id(node)}, timeout))
+
+
+@app.command()
+def confirm_clock(nodes: Nodes) -> None:
+    """Confirm that the clock of the node at --addr is right, although it has gone back.
+
+    A node distrusts a clock that starts earlier than the time it last saw, unless NTP has synchronized it.
+    If you confirm a wrong clock, signed zones get expired signatures.
+    """
+    response = nodes.call(lambda client: client.control("confirm-clock", {}))
+    outcome = "is confirmed" if response["changed"] else "needs no confirmation"
+    nodes.show(response, f"the clock of node {response['node_id']} {outcome}")
 
 
 @app.command()

@@ -397,6 +397,21 @@ def add_rotation(router: Router, rotate: Callable[[int], Awaitable[Rotated]]) ->
     router.add({operations.ROTATE: post})
 
 
+class ClockConfirmed(msgspec.Struct, frozen=True):
+    node_id: int
+    time_ms: int
+    """The time on the node's system clock."""
+    changed: bool
+    """False if the clock needed no confirmation."""
+
+
+def add_clock_confirmation(router: Router, confirm: Callable[[], ClockConfirmed]) -> None:
+    async def post(call: Call, _body: _TimeoutRequest) -> ClockConfirmed:
+        return confirm()
+
+    router.add({operations.CONFIRM_CLOCK: post})
+
+
 class PeerAddress(msgspec.Struct, frozen=True):
     address: str
     """The address as `host:port`."""

@@ -57,7 +57,7 @@ class IdleReads:
 
 
 class _LentTransaction:
-    """A read transaction that returns to its owner when it ends. If it is just dropped, it really ends."""
+    """A read transaction that returns to its owner when it is ended or dropped. Its cursors end with it."""
 
     def __init__(self, owner: IdleReads, txn: Any) -> None:
         self._owner: IdleReads | None = owner
@@ -72,6 +72,9 @@ class _LentTransaction:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.abort()
+
+    def __del__(self) -> None:
         self.abort()
 
     def abort(self) -> None:

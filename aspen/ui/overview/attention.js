@@ -1,11 +1,14 @@
 // The list of the cluster's problems, as the overview and the Members tab show it.
 
+import { send } from "../api.js";
 import { memberName } from "../cluster/changes.js";
+import { dialog } from "../dialog.js";
 import { badge, h, loadingState, note, update } from "../dom.js";
 import { withQuery } from "../filters.js";
 import { pluralize, toSentence, visibleText } from "../format.js";
+import { live } from "../live.js";
 import { badgeKind, clusterProblems } from "../problems.js";
-import { identity, mayRead } from "../rights.js";
+import { identity, mayRead, mayWrite } from "../rights.js";
 import { zonePage } from "../zones/hosts.js";
 import { formatRelativeTime } from "../zones/wording.js";
 
@@ -45,6 +48,25 @@ function withCode(text) {
   return parts.map((part, index) => (index % 2 ? h("code", null, part) : part));
 }
 
+/**
+ * Only the node that serves the dashboard can be told that its clock is right.
+ * @param {Problem} problem
+ */
+function remedyButton({ code, members }) {
+  const isOwnClock = code === "clock_unconfirmed" && members[0]?.node_id === live.status?.node_id;
+  const properties = { type: "button", onclick: confirmClock };
+  return isOwnClock && mayWrite("admin") && h("p", null, h("button", properties, "Confirm clock…"));
+}
+
+function confirmClock() {
+  const warning = "Confirm only if the clock is right. Otherwise, signed zones will get expired signatures.";
+  dialog("Confirm this node's clock", h("p", null, warning), {
+    action: "Confirm clock",
+    danger: true,
+    run: () => send("POST", "/v1/cluster/confirm-clock", {}),
+  });
+}
+
 /** @param {Problem} problem */
 function problemItem(problem) {
   const { code, severity, subject, summary, remedy } = problem;
@@ -54,7 +76,7 @@ function problemItem(problem) {
   return h(
     "li",
     { class: "callout", "data-code": code, "data-subject": subject.name },
-    h("div", null, h("p", null, headline), h("p", null, withCode(remedy))),
+    h("div", null, h("p", null, headline), h("p", null, withCode(remedy)), remedyButton(problem)),
     h("p", { class: "state" }, since, href && href !== location.hash && h("a", { href }, text)),
   );
 }

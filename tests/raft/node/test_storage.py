@@ -44,10 +44,16 @@ def test_everything_survives_a_restart(tmp_path):
         assert (again.applied_index, again.applied_term, again.roster) == (2, 1, roster)
         assert (again.entries(1, 4, 1 << 20), again.term(3)) == (entries(1, 1, 1, 2), 2)
         again.claim(3, b"k" * 32)
-        with pytest.raises(StorageError, match="belongs to node 3"):
+        with pytest.raises(StorageError, match="belongs to node 3, not to node 4"):
+            again.claim(4, b"k" * 32)
+        with pytest.raises(StorageError, match=r"identity\.key was lost .* Put the original key back"):
             again.claim(3, b"other key".ljust(32))
+        again.probe()
+        again.check_not_deleted()
         (store.path / "log-0000000001").unlink()
-        with pytest.raises(StorageError, match=r"at index 2, but its log .* log files are missing"):
+        with pytest.raises(StorageError, match=r"log-0000000001 was deleted .* restore a backup"):
+            again.check_not_deleted()
+        with pytest.raises(StorageError, match=r"its log is empty: log files are missing.* restore a backup"):
             RaftStorage(store)
 
 

@@ -409,6 +409,7 @@ NODE = [
     Case("GET /openapi.json", varied=False, compared=False),
     Case("GET /.well-known/acme-challenge/$name", status=404),
     Case("POST /v1/cluster/accept-damage", values=False, varied=False),
+    Case("POST /v1/cluster/confirm-clock", {}, values=False, varied=False),
     Case("POST /v1/cluster/snapshot", {}, values=False, varied=False),
     Case("POST /v1/cluster/profile", {"seconds": 0.1}, values=False, varied=False),
 ]
