@@ -96,7 +96,9 @@ def main() -> int:
         for role, size in MEMBERS.items():
             for node_id in range(1, size + 1):
                 stack.enter_context(own_file_system(Path(folder, role, f"node-{node_id}")))
-            clusters[role] = stack.enter_context(running(Path(folder, role), size, cookie=secrets.token_hex()))
+            clusters[role] = stack.enter_context(
+                running(Path(folder, role), size, cookie=secrets.token_hex())
+            )
             assert clusters[role].node(1).request("POST", f"{ZONE}/import", zone_file).status in (200, 201)
         monitor(clusters, 2 * WRITEBACK_S)
         idle = measure(clusters, lambda: monitor(clusters, seconds))

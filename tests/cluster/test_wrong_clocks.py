@@ -12,6 +12,7 @@ import pytest
 
 from tests.cluster.wall_clock import WallClock
 from tests.support.cli.runner import aspen
+from tests.support.e2e.browser import chromium, opened
 from tests.support.e2e.clients import HOST, sign
 from tests.support.e2e.cluster import Cluster, NodeProcess, started
 from tests.support.waiting import wait_until
@@ -175,7 +176,9 @@ def test_a_start_in_the_past_destroys_nothing(tmp_path, size, apart_s):
         assert_intact("after")
 
 
-@pytest.mark.parametrize("by", ["operator", pytest.param("kernel", marks=pytest.mark.nightly)])
+@pytest.mark.parametrize(
+    "by", ["command", *(pytest.param(by, marks=pytest.mark.nightly) for by in ("dashboard", "kernel"))]
+)
 def test_a_clock_that_was_corrected_during_a_restart_needs_confirmation(alone, by):
     node, clock = alone
     step(node, clock, MONTH_S)
@@ -185,8 +188,13 @@ def test_a_clock_that_was_corrected_during_a_restart_needs_confirmation(alone, b
     node.start()
     node.wait_ready()
     assert "aspen cluster confirm-clock" in clock_check(node)["reason"]
-    if by == "operator":
+    if by == "command":
         assert node.cli_json("cluster", "confirm-clock")["changed"]
+    elif by == "dashboard":
+        with chromium() as browser, opened(browser, f"{node.addr}/ui/") as page:
+            page.get_by_role("button", name="Confirm clock…").click()
+            page.get_by_role("dialog").get_by_role("button", name="Confirm clock").click()
+            page.get_by_role("dialog").wait_for(state="detached")
     else:
         clock.synchronize()
     wait_until(lambda: validates(node, "during"), "postdated signatures are replaced")
