@@ -11,13 +11,12 @@ import os
 import socket
 import sys
 import time
-from typing import BinaryIO, Final
+from typing import Final
 
 CLOCK_BOOTTIME: Final[int] = getattr(
     time, "CLOCK_BOOTTIME", 7 if sys.platform == "linux" else time.CLOCK_MONOTONIC
 )
 IP_PKTINFO: Final[int] = getattr(socket, "IP_PKTINFO", 8)
-MFD_CLOEXEC: Final[int] = getattr(os, "MFD_CLOEXEC", 1)
 TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 TCP_USER_TIMEOUT: Final[int] = getattr(socket, "TCP_USER_TIMEOUT", 18)
 _PR_SET_PDEATHSIG: Final = 1
@@ -46,18 +45,3 @@ def set_parent_death_signal(signal_number: int) -> None:
         return
     if ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal_number)) != 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-
-
-def memory_file(name: str, content: bytes) -> BinaryIO:
-    """Return an open file with this content, which is never written to disk (see memfd_create(2))."""
-    descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(name.encode(), MFD_CLOEXEC)
-    if descriptor < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    file = os.fdopen(descriptor, "w+b")
-    try:
-        file.write(content)
-        file.seek(0)
-    except OSError:
-        file.close()
-        raise
-    return file

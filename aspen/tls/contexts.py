@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from importlib import import_module
 from typing import Any, Final
 
-from aspen.base.linux import memory_file
+from aspen.base.memory_file import memory_file
 from aspen.errors import CertificateError, ConfigError
 
 ACME_ALPN: Final = "acme-tls/1"  # RFC 8737 §6.2

@@ -12,7 +12,7 @@ from contextlib import aclosing
 from typing import Final
 
 from aspen import limits
-from aspen.base.linux import memory_file
+from aspen.base.memory_file import memory_file
 from aspen.cli.common import json_text, warn
 from aspen.cli.failures import ExitCodeError
 from aspen.cli.kv.formats import bytes_to_json, entry_json

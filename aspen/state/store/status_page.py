@@ -23,7 +23,7 @@ import time
 from collections.abc import Collection
 from typing import Final, NamedTuple, Self
 
-from aspen.base.linux import memory_file
+from aspen.base.memory_file import memory_file
 from aspen.errors import StorageError, invariant
 from aspen.limits import DNS_CHANGE_RING_SIZE, DNS_WORKERS
 

@@ -53,7 +53,8 @@ function withCode(text) {
  * @param {Problem} problem
  */
 function remedyButton({ code, members }) {
-  const isOwnClock = code === "clock_unconfirmed" && members[0]?.node_id === live.status?.node_id;
+  const status = /** @type {{node_id: number} | null} */ (live.status);
+  const isOwnClock = code === "clock_unconfirmed" && members[0]?.node_id === status?.node_id;
   const properties = { type: "button", onclick: confirmClock };
   return isOwnClock && mayWrite("admin") && h("p", null, h("button", properties, "Confirm clock…"));
 }
