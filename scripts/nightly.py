@@ -78,6 +78,7 @@ _CONTAINER_GUIDES: Final = ("docs/how-to/docker.md", "docs/how-to/kubernetes.md"
 _ALL_BUT_TESTS: Final = (".", ":!CHANGELOG.md", ":!tests/costs.txt", ":!tests/findings.txt", ":!*/test_*.py")
 
 _RELEASE_TESTS: Final = (
+    "tests/packaging/test_deb_setup.py",
     "tests/packaging/test_release.py",
     "tests/packaging/test_deb_life_cycle.py",
     "tests/docs/test_upgrade_guide.py::test_switch_to_the_debian_package_and_back",

@@ -468,7 +468,8 @@ def _value_errors(config: ClusterBootstrapConfig) -> Iterator[str]:
     if config.node_id == 0 and not (config.ticket or config.auto_cluster or bootstraps_alone):
         yield (
             "node_id must not be 0: to run a single node, set init (ASPEN_INIT=true). In a cluster, "
-            "give each node a unique positive ID, or set ticket or auto_cluster to have one assigned"
+            "give each node a unique positive ID, or set ticket or auto_cluster to have one assigned. "
+            "An installed node, new or without its data, can use `aspen setup` instead"
         )
     name = config.node_name
     if " " in name or not name.isprintable() or len(name) > limits.NODE_NAME_CHARS:

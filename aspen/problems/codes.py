@@ -281,14 +281,16 @@ CERTIFICATE_EXPIRED: Final = _define(
     "critical",
     "cluster",
     "Clients reject the TLS certificate of {members}",
-    "Renew the certificate. With ACME, search the leader's log for `acme_order_failed`.",
+    "Renew the certificate. If `aspen setup` created it, run that again. With ACME, search the leader's log "
+    "for `acme_order_failed`.",
 )
 CERTIFICATE_EXPIRING: Final = _define(
     "certificate_expiring",
     "warning",
     "cluster",
     "The TLS certificate of {members} needs renewing",
-    "Renew the certificate. With ACME, search the leader's log for `acme_order_failed`.",
+    "Renew the certificate. If `aspen setup` created it, run that again. With ACME, search the leader's log "
+    "for `acme_order_failed`.",
 )
 ACME_FAILING: Final = _define(
     "acme_failing",

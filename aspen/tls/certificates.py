@@ -235,9 +235,7 @@ class SelfSigned:
     the names change.
     """
 
-    def __init__(
-        self, directory: Path, names: Sequence[str], days: int = limits.TLS_SELF_SIGNED_DAYS
-    ) -> None:
+    def __init__(self, directory: Path, names: Sequence[str], days: int | None = None) -> None:
         """Create a source for `names`, which may contain both domain names and IP addresses."""
         self._certificate_file = directory / "self-signed.pem"
         self._key_file = directory / "self-signed.key"
@@ -294,9 +292,9 @@ def make_self_signed(
     names: Sequence[str],
     now_s: float,
     critical: Sequence[x509.ExtensionType] = (),
-    days: int = limits.TLS_SELF_SIGNED_DAYS,
+    days: int | None = None,
 ) -> x509.Certificate:
-    """Create a server certificate for `names` that is valid for `days` (RFC 5280).
+    """Create a server certificate for `names` (RFC 5280). `days` defaults to `TLS_SELF_SIGNED_DAYS`.
 
     The extensions in `critical` are added and marked as critical.
     """
@@ -321,7 +319,7 @@ def make_self_signed(
         .public_key(private_key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(start - _BACKDATED)
-        .not_valid_after(start + datetime.timedelta(days=days))
+        .not_valid_after(start + datetime.timedelta(days=days or limits.TLS_SELF_SIGNED_DAYS))
         .add_extension(x509.SubjectAlternativeName([general_name(name) for name in names]), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(usage, critical=True)

@@ -212,7 +212,7 @@ UNREADABLE = {
     "[pkarr]\nretention_secs = 0": "pkarr.retention_secs: 0 is not an integer of at least 1",
 }
 INVALID = {
-    "node_id = 0": "node_id must not be 0: to run a single node, set init (ASPEN_INIT=true). In a cluster, give each node a unique positive ID, or set ticket or auto_cluster to have one assigned",
+    "node_id = 0": "node_id must not be 0: to run a single node, set init (ASPEN_INIT=true). In a cluster, give each node a unique positive ID, or set ticket or auto_cluster to have one assigned. An installed node, new or without its data, can use `aspen setup` instead",
     "init = true\nauto_cluster = 3": "init and auto_cluster can't be combined: both bootstrap a cluster",
     'init = true\nticket = "aspenx"': "init and ticket can't be combined: init bootstraps a new cluster, ticket joins an existing one",
     "learner = true\nauto_cluster = 3": "learner and auto_cluster can't be combined: a learner must join with a ticket",

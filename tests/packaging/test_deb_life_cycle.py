@@ -110,7 +110,7 @@ def test_install_needs_no_compiler(request, machine):
     build, install = blocks_for(request)["how-to/install.md"]
     assert build == "make deb\n"  # `make test-deb` has run it
     assert machine.run("sh", "-c", "ls /usr/bin/python3*").returncode != 0
-    assert "systemctl enable --now aspen.service" in shell(machine, install, OLD)
+    assert "aspen setup" in shell(machine, install, OLD)
     assert machine.run("sh", "-c", "command -v cc || command -v gcc || command -v pip").stdout == ""
     assert "Without compiled modules" not in shell(machine, "aspen version")
 
