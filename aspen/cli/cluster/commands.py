@@ -563,6 +563,8 @@ def restore(
         f"cluster {document['cluster_id']}; its only voter is node {node_id} ({document['endpoint_id']})\n"
         f"start it{hint}:\n  {document['start']}",
     )
+    if data_dir == Path("/var/lib/aspen"):
+        output.note("If Aspen is installed as a service, run `systemctl start aspen.service` instead.")
 
 
 @app.command()

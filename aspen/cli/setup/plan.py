@@ -107,7 +107,7 @@ def _check_ticket(
             raise AspenError(f"{error}\n  For a new ticket, {_NEW_TICKET}.") from None
     if config.cluster_secret and ticket.ticket.topic not in gossip_topics(config):
         raise AspenError(
-            "this machine belongs to one cluster, but the ticket is for another cluster. To move the machine, "
+            "this machine belongs to one cluster, but the ticket is for another cluster. To switch, "
             + how_to_start_over(machine)
         )
 
