@@ -80,6 +80,7 @@ _ALL_BUT_TESTS: Final = (".", ":!CHANGELOG.md", ":!tests/costs.txt", ":!tests/fi
 _RELEASE_TESTS: Final = (
     "tests/packaging/test_deb_setup.py",
     "tests/packaging/test_release.py",
+    "tests/packaging/test_deb_cluster.py",
     "tests/packaging/test_deb_life_cycle.py",
     "tests/docs/test_upgrade_guide.py::test_switch_to_the_debian_package_and_back",
 )

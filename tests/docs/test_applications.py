@@ -35,7 +35,6 @@ class Site(NamedTuple):
 @pytest.fixture(scope="module")
 def site(tmp_path_factory) -> Iterator[Site]:
     config = block_with("production.md", "auto_cluster").replace("auto_cluster = 3", "init = true")
-    config = config.replace("[dns_server]\n", block_with("kv.md", "kv_prefix"))
     with on_one_lan(tmp_path_factory.mktemp("applications"), 4) as (node, _, _, client):
         node.run(block_with("production.md", "ASPEN_CLUSTER_SECRET="))
         node.write("/etc/aspen/aspen.toml", config)
@@ -89,8 +88,8 @@ def test_instance_is_registered_and_drained(request, site):
 
 
 def test_key_is_served_over_dns(request, site):
-    settings, script = blocks_for(request)["how-to/kv.md"]
-    assert settings in site.node.run("cat /etc/aspen/aspen.toml")
+    set_prefix, script = blocks_for(request)["how-to/kv.md"]
+    site.node.run(set_prefix)
     token = site.create_token("dns", "keys:dns/")
     assert site.client.run(script, ASPEN_TOKEN=token).endswith('\n"8000"\n')
 

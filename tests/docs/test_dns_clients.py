@@ -27,7 +27,7 @@ SECRETS = {"ASPEN_CLUSTER_SECRET": "5d2c8e7a1b9f4036" * 4, "ASPEN_ADMIN_TOKEN": 
 UNBOUND_SETTINGS = f"""
   access-control: {NODE} allow
   local-zone: . static
-  local-data: "www.example.net. A {OUTSIDE_ADDRESS}"
+  local-data: "www.example.org. A {OUTSIDE_ADDRESS}"
 """
 
 
@@ -42,9 +42,9 @@ def machines(lab) -> Iterator[tuple[Machine, Machine]]:
         yield server, client
 
 
-def start_node(server: Machine, *fragments: str) -> None:
+def start_node(server: Machine) -> None:
     """Start a cluster of one node that has the zone `example.com`."""
-    configure(server, "init = true", *fragments, without=("auto_cluster", "iroh"))
+    configure(server, "init = true", without=("auto_cluster", "iroh"))
     server.start(f"aspen node run --config {CONFIG} --data-dir /var/lib/aspen", until="")
     is_ready = "curl --fail --noproxy '*' http://127.0.0.1:8080/readyz"
     wait_until(lambda: server.succeeds(is_ready), "the node is ready", 60, 0.1)
@@ -52,12 +52,12 @@ def start_node(server: Machine, *fragments: str) -> None:
 
 
 def test_other_names_are_forwarded(request, machines):
-    settings, summary, resolv_conf, look_up = blocks_for(request)["how-to/forwarding.md"]
+    turn_on, resolv_conf, look_up = blocks_for(request)["how-to/forwarding.md"]
     server, client = machines
     client.host.ip(f"address add {RESOLVER}/32 dev lan", f"address add {OUTSIDER}/32 dev lan")
     UnboundPeer(client.host.folder, UNBOUND_SETTINGS, host=client.host, address=RESOLVER).start()
-    start_node(server, settings)
-    assert summary.split() in map(str.split, server.run(f"aspen config check {CONFIG}").splitlines())
+    start_node(server)
+    server.run(turn_on)
 
     client.write("/etc/resolv.conf", resolv_conf)
     response = client.run(look_up)
@@ -65,7 +65,7 @@ def test_other_names_are_forwarded(request, machines):
     assert " ra;" in response
     assert f"SERVER: {NODE}#53" in response
     assert client.run("dig +short git.example.com") == "192.0.2.10\n"
-    assert "status: REFUSED" in client.run(f"dig -b {OUTSIDER} @{NODE} www.example.net")
+    assert "status: REFUSED" in client.run(f"dig -b {OUTSIDER} @{NODE} www.example.org")
 
 
 @needs("nsupdate")

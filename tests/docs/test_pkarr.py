@@ -1,7 +1,6 @@
 """Runs the examples of docs/how-to/pkarr.md and docs/reference/pkarr-relay.md against a node."""
 
 import asyncio
-import tomllib
 from contextlib import AsyncExitStack
 
 import pytest
@@ -10,12 +9,13 @@ from aspen.base.z32 import decode_key
 from aspen.identity import Identity
 from aspen.pkarr.core.records import build_message
 from tests.support.cli.documented import ROOT, blocks, blocks_for, run
+from tests.support.cli.runner import aspen
 from tests.support.dns.forwarding import ScriptedResolver
 from tests.support.e2e.clients import sign, texts
-from tests.support.e2e.cluster import running
+from tests.support.e2e.cluster import running, wait_settled
 from tests.support.pkarr import dht_nodes
 from tests.support.programs import needs
-from tests.support.real_node import real_node
+from tests.support.real_node import real_node, url_of
 from tests.support.waiting import eventually, wait_until
 
 pytestmark = pytest.mark.slow
@@ -42,13 +42,16 @@ def test_documented_commands_work(request, single_node, tmp_path):
 
 def test_node_exchanges_packets_with_the_dht(request, tmp_path):
     """The DHT consists of libtorrent nodes on loopback."""
-    (settings,) = blocks_for(request)[GUIDE]
-    config = tmp_path / "aspen.toml"
+    (turn_on,) = blocks_for(request)[GUIDE]
     with dht_nodes.running() as dht:
-        config.write_text(f'{settings}dht_bootstrap_nodes = ["{dht[0]}", "{dht[1]}"]\n')
+        bootstrap = {"ASPEN_DNS_SERVER_DHT_BOOTSTRAP_NODES": f"{dht[0]},{dht[1]}"}
         stranger = Identity.generate()
         dht[3].put(stranger.seed, build_message(stranger.endpoint_id, ['@ TXT "only in the DHT"']))
-        with running(tmp_path, 1, settings={"ASPEN_CONFIG": str(config)}) as (node,):
+        with running(tmp_path, 1, settings=bootstrap) as (node,):
+            run(turn_on, tmp_path, node.ports)
+            node.stop()
+            node.start()
+            wait_settled(node)
             found = wait_until(lambda: texts(node.dig(f"{stranger.z32}.aspen.local")), "the key resolves", 30)
             assert found == ['"only in the DHT"']
 
@@ -67,7 +70,9 @@ async def test_bare_keys_resolve(request, tmp_path):
         resolver = ScriptedResolver()
         await resolver.start(stack)
         settings = settings.replace("10.0.0.53", resolver.address).replace("10.0.0.0/8", "127.0.0.0/8")
-        section = tomllib.loads(settings)["dns_server"] | {"dht_bootstrap_nodes": [str(dht[0]), str(dht[1])]}
+        section = {"dht_bootstrap_nodes": [str(dht[0]), str(dht[1])]}
+        async with real_node(tmp_path, dns=section) as node:
+            await asyncio.to_thread(aspen, *settings.split()[1:], "--addr", url_of(node))
         node = await stack.enter_async_context(real_node(tmp_path, dns=section))
         commands = commands.replace("@192.0.2.1", "@{} -p {}".format(*node.dns_address))
         for_key, for_other_name = commands.replace("<key>", stranger.z32).splitlines()
@@ -78,7 +83,7 @@ async def test_bare_keys_resolve(request, tmp_path):
             return stdout.decode()
 
         assert await eventually(lambda: output_of(for_key), "the key resolves") == "192.0.2.80\n"
-        assert await output_of(for_other_name.replace("www.example.net", "www.public"))
+        assert await output_of(for_other_name.replace("www.example.org", "www.public"))
         forwarded = {str(query.question[0].name) for query in resolver.queries}
         assert forwarded & {"www.public.", f"{stranger.z32}."} == {"www.public."}
 

@@ -1,4 +1,7 @@
-"""Follows the production guide on machines that boot systemd, and then the guides that repair its cluster."""
+"""Builds a cluster from the production guide's files, and then follows the guides that monitor and repair it.
+
+The machines boot systemd. tests/packaging/test_deb_cluster.py builds the cluster with `aspen setup` instead.
+"""
 
 import json
 import re
@@ -62,9 +65,9 @@ def site(lab, tmp_path) -> Iterator[tuple[list[Machine], Machine, Host]]:
 def test_production_guide(request, site):
     (*nodes, replacement), client, client_host = site
     blocks = blocks_for(request)
-    *set_up, verify, delegate_origin = blocks["how-to/production.md"]
-    secrets, settings, start, backups, tokens, *for_client = set_up
-    trust, register, look_up, monitor, query_up = for_client
+    tokens, collect, trust, monitor, query_up, secrets, settings, start, verify = blocks[
+        "how-to/production.md"
+    ]
     first = nodes[0]
 
     first.block(secrets)
@@ -80,20 +83,21 @@ def test_production_guide(request, site):
 
     first.block(f"touch -d '16 days ago' {BACKUPS}/aspen-20000101T030000Z.backup")
     first.block(f"touch -d '13 days ago' {BACKUPS}/aspen-20010101T030000Z.backup")
-    on_each(nodes, backups)
+    on_each(nodes, "systemctl start aspen-backup.service")
+    first.block(f"aspen cluster verify $(ls {BACKUPS}/*.backup | tail -n 1)")
     kept = first.block(f"ls {BACKUPS}")
     assert "aspen-2000" not in kept
     assert "aspen-2001" in kept
     assert first.show("aspen-backup.timer", "NextElapseUSecRealtime")
 
-    web_token, prometheus_token, operator_token = (first.block(line) for line in tokens.splitlines())
-    copy(first, "/etc/aspen/tls.crt", client, "/root/tls.crt")
+    prometheus_token, operator_token = (first.block(line) for line in tokens.splitlines())
+    first.block(f"cd /root\n{collect}")
+    copy(first, "/root/aspen.crt", client, "/root/aspen.crt")
     client.block(f"cd /root\n{trust}")
     monitor = monitor.replace(*AFTER_MAKE_INSTALL).replace(*SCRAPE_FASTER)
     client.block(fill_placeholders(monitor, prometheus_token=prometheus_token))
-    client.block("systemd-run python3 -m http.server --directory /tmp 80")
-    client.block(fill_placeholders(register, web_token=web_token))
-    wait_until(lambda: client.block(look_up) == CLIENT, "the service is in DNS", 60, 0.2)
+    web_token = first.block("aspen token create web --write keys:aspen/services/web/")
+    register_service(client, web_token, *blocks["how-to/services.md"])
     check_access_is_limited(first, client, web_token)
 
     def are_all_up() -> bool:
@@ -107,8 +111,8 @@ def test_production_guide(request, site):
     client.systemctl("stop prometheus.service")
     check_troubleshooting(first, client, operator_token, blocks["how-to/troubleshoot.md"])
     check_replacement(nodes, replacement, client, blocks["how-to/membership.md"])
-    check_restore([*nodes[:2], replacement], blocks["how-to/backup.md"])
-    check_signing(first, client, delegate_origin)
+    replacement.systemctl("stop aspen.service")
+    check_restore(nodes, blocks["how-to/backup.md"])
 
 
 def copy(source: Machine, path: str, target: Machine, target_path: str) -> None:
@@ -125,6 +129,15 @@ def wait_consistent(node: Machine) -> None:
     """A node serves DNS, and so reports readiness, before it has the leader's log or snapshot."""
     check = ("/usr/local/bin/aspen", "cluster", "check", "--timeout", "4")
     wait_until(lambda: node.run(*check).returncode == 0, "all nodes have the same state", 200, 0.2)
+
+
+def register_service(client: Machine, token: str, write_variables: str) -> None:
+    client.block("systemd-run python3 -m http.server --directory /tmp 80")
+    client.block(fill_placeholders(write_variables, web_token=token))
+    client.write("/etc/systemd/system/register-web.service", block_with("services.md", "ExecStart"))
+    client.systemctl("enable --now register-web.service")
+    look_up = f"dig @{NODES[1]} web.service.aspen.example.com +short"
+    wait_until(lambda: client.block(look_up) == CLIENT, "the service is in DNS", 60, 0.2)
 
 
 def check_access_is_limited(node: Machine, client: Machine, web_token: str) -> None:
@@ -182,10 +195,12 @@ def evaluate(client: Machine, queries: list[str]) -> list[list[dict]]:
 
 
 def check_dashboard(token: str) -> None:
-    """Sign in from the client's network namespace, and find the members and the service."""
+    """Sign in from the client's network namespace, and find the queries, the members and the service."""
     url = f"https://{NODES[0]}:8443/"
     with browser.chromium() as chromium, browser.opened(chromium, url, ignore_https_errors=True) as page:
         browser.enter(page.get_by_label("Token", exact=True), token)
+        browser.link(page.locator("#nav"), "Queries").click()
+        browser.shows(page, "example.com")
         browser.link(page.locator("#nav"), "Cluster").click()
         for address in NODES[1:]:
             expect(page.locator(f'a[href="https://{address}:8443/ui/#/cluster"]')).to_be_visible()
@@ -214,7 +229,7 @@ def check_troubleshooting(node: Machine, client: Machine, token: str, blocks: li
 
 def check_replacement(nodes: list[Machine], replacement: Machine, client: Machine, blocks: list[str]) -> None:
     """A machine with a new address replaces the third node, which then rejoins as a spare."""
-    remove, start, rejoin, verify = blocks
+    remove, add, delete_data, verify = blocks
     first, _, failed = nodes
 
     def roles() -> list[str]:
@@ -224,15 +239,15 @@ def check_replacement(nodes: list[Machine], replacement: Machine, client: Machin
     failed.systemctl("stop aspen.service")
     wait_until(lambda: "silent" in first.block("aspen cluster status"), "the failure is noticed", 60, 0.5)
     first.block(remove)
-    for name in first.do("ls", "/etc/aspen").split():
-        copy(first, f"/etc/aspen/{name}", replacement, f"/etc/aspen/{name}")
-    replacement.block(start)
+    issue_ticket, join = add.splitlines()
+    replacement.block(fill_placeholders(join, ticket=first.block(issue_ticket)))
     wait_until(lambda: roles() == ["voter"] * 3, "the new node is a voter", 60, 0.2)
     wait_consistent(first)
     assert replacement.block(verify).count("alike") == 3
     assert "ns1.example.net" in client.block(f"dig @{REPLACEMENT} +short example.com NS")
 
-    failed.block(rejoin)
+    failed.block(delete_data)
+    failed.systemctl("start aspen.service")
     wait_consistent(first)
     assert roles() == ["learner", "voter", "voter", "voter"]
     failed.systemctl("stop aspen.service")
@@ -251,14 +266,3 @@ def check_restore(nodes: list[Machine], blocks: list[str]) -> None:
     wait_consistent(first)
     assert first.block(verify).count("alike") == 3
     assert others[0].block("aspen kv get kept") == "yes"
-
-
-def check_signing(node: Machine, client: Machine, delegate_origin: str) -> None:
-    """The zone of the public domain tutorial contains the origin, so signing it takes one more step."""
-    node.block("aspen zone delete example.com")
-    node.block(block_with("../tutorials/public-domain.md", "aspen zone create"))
-    assert "doesn't delegate it" in node.block("! aspen zone secure example.com 2>&1")
-    node.block(delegate_origin)
-    node.block("aspen zone secure example.com")
-    look_up = f"dig @{NODES[0]} +dnssec www.example.com A"
-    wait_until(lambda: "RRSIG" in client.block(look_up), "the zone is signed", 60, 0.2)

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.support.cli.documented import blocks_for
+from tests.support.cli.documented import blocks_for, fill_placeholders
 from tests.support.lab.guide_settings import configure
 from tests.support.lab.machines import Machine, add_ipv6, on_one_lan
 from tests.support.lab.public_dns import NODE_COMMAND, RESOLVER_ADDRESS, Registry
@@ -15,7 +15,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 CLUSTER_SECRET = "9d41c07be2a35f68d1b0e7c4a9f2536d"
 NO_WORKERS = {"ASPEN_DNS_SERVER_WORKERS": "0"}
-CONFIG_FILE = "/etc/aspen/aspen.toml"
 ANYCAST_ADDRESS = "203.0.113.53"
 
 
@@ -30,14 +29,21 @@ def wait_for_replication(machine: Machine) -> None:
     )
 
 
+def set_up_without_systemd(server: Machine, command: str) -> None:
+    """Run `aspen setup`, and then the node in place of the service."""
+    server.run(f"mount -t tmpfs tmpfs /run && {command}")  # This hides the real machine's systemd.
+    server.environment |= dict(
+        line.split("=") for line in server.run("grep ^ASPEN /etc/aspen/aspen.env").split()
+    )
+    server.start(NODE_COMMAND, "node_started")
+
+
 @needs("dig", "knotd", "knotc", "keymgr", "unbound")
 def test_public_domain_is_delegated_and_validates(request, tmp_path):
     blocks = blocks_for(request)["tutorials/public-domain.md"]
-    config, start, create_zone, query_servers, query_parent, resolve, sign, print_ds, validate = blocks
-    check_config, enable_service = start.splitlines()
-    assert enable_service == "systemctl enable --now aspen.service"
+    set_up, create_zone, query_servers, query_parent, resolve, sign, print_ds, validate = blocks
 
-    with on_one_lan(tmp_path, 4, ASPEN_CLUSTER_SECRET=CLUSTER_SECRET, **NO_WORKERS) as machines:
+    with on_one_lan(tmp_path, 4, **NO_WORKERS) as machines:
         add_ipv6(machines)
         *servers, outside = machines
         first = servers[0]
@@ -45,11 +51,11 @@ def test_public_domain_is_delegated_and_validates(request, tmp_path):
         for machine in machines:
             machine.host.set_resolver(RESOLVER_ADDRESS)
 
-        for number, server in enumerate(servers, start=1):
-            own_config = config.replace("192.0.2.1", server.host.address, 1).replace("::1", f"::{number}")
-            server.write(CONFIG_FILE, own_config)
-            server.run(check_config)
-            server.start(NODE_COMMAND, until="")
+        create, *joins = set_up.splitlines()
+        set_up_without_systemd(first, create)
+        ticket = first.run("aspen cluster ticket --setup").strip()
+        for server, join in zip(servers[1:], joins, strict=True):
+            set_up_without_systemd(server, fill_placeholders(join, ticket=ticket))
         wait_for_replication(first)
 
         first.run(create_zone)

@@ -6,7 +6,6 @@ machine, because their packages would take over the name resolution of the machi
 
 import json
 import subprocess
-import tomllib
 from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
@@ -26,7 +25,7 @@ from tests.support.cli.documented import ROOT, blocks, blocks_for
 from tests.support.e2e.clients import sign
 from tests.support.e2e.cluster import wait_settled
 from tests.support.lab import machines
-from tests.support.lab.lab import HostNode, Lab
+from tests.support.lab.lab import Lab
 from tests.support.network_namespace import machine_network
 from tests.support.packaging.booted import Machine, booted, install, skip_unless_systemd_boots
 from tests.support.programs import require
@@ -80,7 +79,6 @@ ALL_ADDRESSES = f'{SINGLE_NODE}host = "::"\ndns_port = 53\n'
 
 
 class ResolverLab(NamedTuple):
-    node: HostNode
     server: machines.Machine
     """The machine of `node`, which has all three `NODE_ADDRESSES`."""
     resolver: Machine
@@ -95,7 +93,7 @@ def download_packages(folder: Path) -> None:
         pytest.skip(f"apt-get can't download the resolvers: {result.stderr}")
 
 
-def start_aspen(server: machines.Machine) -> HostNode:
+def start_aspen(server: machines.Machine) -> None:
     for address in NODE_ADDRESSES[1:]:
         server.run(f"ip address add {address}/24 dev eth0")
     node = server.host.node(1, init=True, ASPEN_DNS_SERVER_HOST="0.0.0.0")
@@ -108,7 +106,6 @@ def start_aspen(server: machines.Machine) -> HostNode:
     headers = {"Content-Type": "application/json"}
     assert node.request("PUT", "/v1/services/web/web-1?ttl_ms=3600000", instance, headers).status < 300
     assert node.put(PACKET).status == 204
-    return node
 
 
 def dnsmasq_anchor(ds_record: str) -> str:
@@ -149,14 +146,14 @@ def shared_lab(tmp_path_factory):
         root_ds = start_internet(lab.host("internet").plug(lan, f"{ROOT_ADDRESS}/24"), lan.name)
         server_host = lab.host("aspen").plug(lan, f"{NODE_ADDRESSES[0]}/24")
         server = stack.enter_context(closing(machines.Machine(server_host)))
-        node = start_aspen(server)
+        start_aspen(server)
         host = lab.host("resolver").plug(lan, f"{RESOLVER_ADDRESS}/24")
         host.ip(f"address add {RESOLVER_IPV6_ADDRESS}/64 dev eth0 nodad")
         server.host.ip("address add 2001:db8::1/64 dev eth0 nodad")
         resolver = stack.enter_context(booted(work, installed, host.path))
         install_resolvers(resolver, root_ds)
         resolver.write("/etc/aspen/aspen.env", "ASPEN_CLUSTER_SECRET=5d2c8e7a1b9f40368a7c6e5d4f3b2a10\n")
-        yield ResolverLab(node, server, resolver)
+        yield ResolverLab(server, resolver)
 
 
 @pytest.fixture
@@ -211,19 +208,10 @@ def test_dnsmasq_resolves_every_name_but_outside_aliases(request, resolver_lab):
     assert is_validated(resolver_lab.resolver, DNSMASQ, OUTSIDE_NAME)
 
 
-def restart(node: HostNode, settings: dict[str, str]) -> None:
-    node.stop()
-    node.settings = settings
-    node.start()
-    wait_settled(node)
-
-
 def test_forwarding_completes_aliases_for_dnsmasq(request, resolver_lab):
-    (config,) = blocks_for(request)[PAGE]
-    settings = tomllib.loads(config)["dns_server"]
-    variables = {f"ASPEN_DNS_SERVER_{name.upper()}": ",".join(values) for name, values in settings.items()}
-    request.addfinalizer(partial(restart, resolver_lab.node, resolver_lab.node.settings))
-    restart(resolver_lab.node, resolver_lab.node.settings | variables)
+    (turn_on,) = blocks_for(request)[PAGE]
+    resolver_lab.server.run(turn_on)
+    request.addfinalizer(partial(resolver_lab.server.run, "aspen config unset forward_for resolvers"))
     configure(resolver_lab.resolver, DNSMASQ, *documented(DNSMASQ))
     assert answers(resolver_lab.resolver, DNSMASQ) == ANSWERS
 

@@ -5,7 +5,7 @@ import tomllib
 from collections.abc import Iterator
 from typing import Any
 
-from tests.support.cli.documented import ROOT, blocks
+from tests.support.cli.documented import block_with
 from tests.support.lab.machines import Machine
 
 
@@ -14,7 +14,8 @@ def configure(machine: Machine, *fragments: str, without: tuple[str, ...] = ()) 
 
     `without` names the top-level settings and sections of the production guide that the reader deletes.
     """
-    create_secrets, production, *_ = (block.code for block in blocks(ROOT / "docs/how-to/production.md"))
+    create_secrets = block_with("production.md", "ASPEN_CLUSTER_SECRET=")
+    production = block_with("production.md", "auto_cluster")
     machine.run(f"{create_secrets}rm aspen.env")
     base = tomllib.loads(production.replace('host = "192.0.2.1"', f'host = "{machine.host.address}"'))
     for name in without:

@@ -5,7 +5,6 @@ NSD serves the signed zone `hosting.example`. A validating Unbound is the nodes'
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from pathlib import Path
 
 import dns.dnssec
 import dns.rdataset
@@ -42,11 +41,11 @@ def _call_all(*functions: Callable[[], None]) -> None:
 
 
 class HostingLab(SignedZoneLab):
-    def __init__(self, lab: Lab, limits: Mapping[str, float], config_file: Path) -> None:
-        """`limits` override values of `aspen.limits` in the nodes. `config_file` must name `RESOLVER`."""
+    def __init__(self, lab: Lab, limits: Mapping[str, float]) -> None:
+        """`limits` override values of `aspen.limits` in the nodes."""
         require("nsd")
         self._limits = limits
-        super().__init__(lab, ASPEN_CONFIG=str(config_file))
+        super().__init__(lab)
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._dnskey = dns.dnssec.make_dnskey(self._key.public_key(), "ECDSAP256SHA256", flags=257)
         self._serial = 0

@@ -10,7 +10,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.support.cli.documented import ROOT, blocks, blocks_for
+from tests.support.cli.documented import block_with, blocks_for
 from tests.support.lab.lab import Lab
 from tests.support.lab.signed_zone import KNOT, TOKEN, VIA_NODES, ZONE, Observer
 from tests.support.programs import needs, program
@@ -49,12 +49,11 @@ zones:
 
 @pytest.fixture(scope="module")
 def hosting(tmp_path_factory):
-    """Start the nodes from the configuration in the guide."""
-    (config,) = (block.code for block in blocks(ROOT / "docs/how-to/alias.md") if block.language == "toml")
-    config_file = tmp_path_factory.mktemp("config") / "aspen.toml"
-    config_file.write_text(config)
+    """Start the nodes, and allow external targets as the guide does."""
     with closing(Lab(tmp_path_factory.mktemp("hosting"))) as lab:
-        yield HostingLab(lab, LIMITS, config_file)
+        hosting = HostingLab(lab, LIMITS)
+        hosting.shell(block_with("alias.md", "aspen config set"))
+        yield hosting
 
 
 def follow(hosting: HostingLab, label: str, target_ttl: int = 1) -> str:
