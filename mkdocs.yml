@@ -121,6 +121,7 @@ nav:
           - Idempotency keys: reference/idempotency.md
           - Migration: reference/migration.md
       - Operation:
+          - The setup command: reference/setup.md
           - Cluster and service: reference/cluster.md
           - Containers: reference/containers.md
           - Access control and audit log: reference/access.md
