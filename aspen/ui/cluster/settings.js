@@ -54,7 +54,8 @@ function showValue(value) {
 }
 
 /** @param {Setting} setting */
-const isCustomized = (setting) => setting.is_shared || setting.members.some(({ source }) => source !== "default");
+const isCustomized = (setting) =>
+  setting.is_shared || setting.members.some(({ source }) => source !== "default");
 
 /**
  * @param {State[]} states
@@ -120,7 +121,12 @@ export async function mount(root, { signal }) {
   /** @type {Config} */
   let config = await json(ROUTE, { signal });
   let latestRequest = 0;
-  const filter = input({ type: "search", placeholder: "Filter settings", "aria-label": "Filter settings", oninput: draw });
+  const filter = input({
+    type: "search",
+    placeholder: "Filter settings",
+    "aria-label": "Filter settings",
+    oninput: draw,
+  });
   const failure = h("p", { class: "problem", role: "alert" });
   const list = h("div");
   show(root, h("div", { class: "filter" }, filter), failure, list, note(PURPOSE));
@@ -162,7 +168,11 @@ export async function mount(root, { signal }) {
      */
     const action = (verb, work) => {
       const label = `${verb} ${setting.name}`;
-      return button(`${verb}…`, () => work(setting), { class: "small", "aria-label": label, "data-key": label });
+      return button(`${verb}…`, () => work(setting), {
+        class: "small",
+        "aria-label": label,
+        "data-key": label,
+      });
     };
     const [section, name] = setting.name.split(".");
     return [
@@ -187,7 +197,9 @@ export async function mount(root, { signal }) {
   async function set(setting) {
     const { name } = setting;
     const control = typeof setting.default === "boolean" ? select(["true", "false"]) : input({});
-    control.value = toText(setting.is_shared ? setting.value : (setting.members[0]?.value ?? setting.default));
+    control.value = toText(
+      setting.is_shared ? setting.value : (setting.members[0]?.value ?? setting.default),
+    );
     const format = Array.isArray(setting.default) ? `${setting.type}, separated by commas` : setting.type;
     const content = [
       field("Value", control, [toSentence(format), " Default: ", showValue(setting.default), "."]),
@@ -195,7 +207,8 @@ export async function mount(root, { signal }) {
     ];
     const run = () => {
       // An empty kv_prefix would publish every key.
-      if (!control.value.trim() && !Array.isArray(setting.default)) throw fieldError(control, "Enter a value");
+      if (!control.value.trim() && !Array.isArray(setting.default))
+        throw fieldError(control, "Enter a value");
       return send("PATCH", ROUTE, { set: { [name]: control.value } }, { repeatable: true }).catch((error) => {
         throw error.status === 400 ? fieldError(control, `The value was rejected: ${error.message}`) : error;
       });
@@ -206,7 +219,11 @@ export async function mount(root, { signal }) {
 
   /** @param {Setting} setting */
   async function unset({ name, default: fallback }) {
-    const effect = ["Members without a local or inherited value return to the default: ", showValue(fallback), "."];
+    const effect = [
+      "Members without a local or inherited value return to the default: ",
+      showValue(fallback),
+      ".",
+    ];
     const run = () => send("PATCH", ROUTE, { unset: [name] }, { repeatable: true });
     const options = { action: "Unset", danger: true, run, signal };
     const changed = await dialog(`Unset ${name}?`, h("p", null, effect), options);
