@@ -16,6 +16,7 @@ import { formatRelativeTime } from "../zones/wording.js";
 /** @typedef {import("../problems.js").ProblemList} ProblemList */
 
 const MAX_UNFOLDED = 5;
+const SETTINGS_CODES = ["settings_differ", "setting_unusable", "restart_pending"];
 
 /**
  * Return the page of a problem's subject, if the user may open it. The name is empty if it is hidden.
@@ -23,6 +24,7 @@ const MAX_UNFOLDED = 5;
  * @returns {[text: string, href: string] | false}
  */
 function subjectPage({ code, subject: { kind, name } }) {
+  if (SETTINGS_CODES.includes(code) && mayRead("admin")) return ["Open settings", "#/cluster/settings"];
   const zoneTab = code.startsWith("dnssec_") ? "/signing" : "";
   switch (kind) {
     case "zone":
