@@ -1,7 +1,7 @@
 """Seeded trials that damage a real node's store, and classify what the node does about it.
 
 A single node or a follower is damaged while it is stopped. A leader is damaged while it runs, and is started
-again if that kills it, as a service manager would do. Each trial asks for a scan, writes once, and then
+again if that kills it, as a service manager would do. Each trial takes a backup, writes once, and then
 reads every name and key.
 """
 
@@ -140,7 +140,7 @@ class Trials:
         with suppress(OSError, HTTPException):  # The node is starting, or has just ended.
             if not awaits_repair and b"is damaged" in node.request("GET", "/health").body:
                 assert node.request("GET", "/v1/cluster/backup").status == 503
-                assert not node.ready()
+                assert node.request("GET", "/health").json["status"] == "unhealthy"
                 return REPORTED
             # A backup scans the store.
             if not node.ready() or node.request("GET", "/v1/cluster/backup").status != 200:
