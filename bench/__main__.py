@@ -39,6 +39,7 @@ NAMES: Final = (
     "net",
     "put",
     "queries",
+    "repair",
     "shares",
     "signing",
     "size",

@@ -14,7 +14,6 @@ from http.client import HTTPException
 import dns.message
 
 from tests.support.driver.stopped_node import compact
-from tests.support.e2e.cluster import wait_settled
 from tests.support.state.disk_damage import data_file, flip_bit, truncate, zero_block
 from tests.support.waiting import wait_until
 
@@ -79,11 +78,12 @@ class Trials:
 
     def _damage(self, node, kind):
         path = data_file(node.data_dir)
-        size = path.stat().st_size
+        offsets = range(path.stat().st_size)
         if kind == LOG_BIT:
             path = max(path.parent.glob("log-*"))
-            size = len(path.read_bytes().rstrip(b"\0")) // 2  # A damaged end would pass for a torn write.
-        offset = self._dice.randrange(size)
+            written = [offset for offset, byte in enumerate(path.read_bytes()) if byte]  # Skip the padding.
+            offsets = written[: len(written) // 2]  # A damaged end would pass for a torn write.
+        offset = self._dice.choice(offsets)
         if kind == ZEROED:
             zero_block(path, offset)
         elif kind == TRUNCATED:
@@ -127,7 +127,7 @@ class Trials:
             node.start()
             outcome = wait_until(observe, f"{node} restarts after: {kind}", 90)
         if node.alive:
-            wait_settled(*self._cluster)
+            self._cluster.wait_ready()
         return outcome
 
     def _observe(self, node, *, awaits_repair):

@@ -32,7 +32,7 @@ from aspen.raft.core.log import LogCompacted, LogUnavailable
 from aspen.raft.core.messages import ConfState, Entry, HardState, Snapshot
 from aspen.raft.core.roster import Roster, decode_roster, encode_roster
 from aspen.raft.node.log_files import DAMAGE_ADVICE, LogFiles, decode_entry, encode_entry
-from aspen.state.store.environment import META_APPLIED, Store, Txn, write_to
+from aspen.state.store.environment import META_APPLIED, META_ROSTER, Store, Txn, write_to
 from aspen.state.store.renewals.rows import META_EXTENT, read_extent
 from aspen.state.store.schema import SCHEMA, SCHEMA_WITH_LOG, SCHEMA_WITH_RENEWALS, put_schema, read_schema
 
@@ -42,7 +42,6 @@ _POSITION: Final = struct.Struct(">QQ")
 
 _META_HARD_STATE: Final = b"hard_state"
 _META_LOG_START: Final = b"log_start"
-_META_ROSTER: Final = b"roster"
 _META_IDENTITY: Final = b"node"
 
 _HARD_STATE: Final = struct.Struct(">QQQ")
@@ -109,7 +108,7 @@ class RaftStorage:
     def read_applied(self, txn: Txn) -> tuple[int, int, Roster]:
         """Return the applied index, its term and the roster, as seen by `txn`."""
         index, term = _read_position(txn, self.store.tables["meta"], META_APPLIED)
-        roster = txn.get(_META_ROSTER, db=self.store.tables["meta"])
+        roster = txn.get(META_ROSTER, db=self.store.tables["meta"])
         return index, term, Roster() if roster is None else decode_roster(roster)
 
     # --- LogStorage: the core's thread --------------------------------------------------------
@@ -251,7 +250,7 @@ class RaftStorage:
         txn.put(META_APPLIED, _POSITION.pack(index, term), db=self.store.tables["meta"])
 
     def put_roster(self, txn: Txn, roster: Roster) -> None:
-        txn.put(_META_ROSTER, encode_roster(roster), db=self.store.tables["meta"])
+        txn.put(META_ROSTER, encode_roster(roster), db=self.store.tables["meta"])
 
     def claim(self, node_id: int, endpoint_id: bytes) -> None:
         """Bind the data directory to this node on first use.
@@ -297,7 +296,7 @@ def put_local_state(txn: Txn, tables: dict[str, Any], node: NodeRecord, local_st
     txn.put(_META_HARD_STATE, _HARD_STATE.pack(*msgspec.structs.astuple(local_state.hard_state)), db=meta)
     txn.put(META_APPLIED, position, db=meta)
     txn.put(_META_LOG_START, position, db=meta)
-    txn.put(_META_ROSTER, encode_roster(local_state.roster), db=meta)
+    txn.put(META_ROSTER, encode_roster(local_state.roster), db=meta)
     txn.put(_META_IDENTITY, msgspec.msgpack.encode(node), db=meta)
 
 
