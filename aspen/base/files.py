@@ -6,6 +6,7 @@ import codecs
 import errno
 import os
 import pwd
+import shutil
 from pathlib import Path
 from typing import Final
 
@@ -84,6 +85,16 @@ def sync_directory(path: Path) -> None:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def link_or_copy(source: Path, target: Path) -> None:
+    """Give a file a second name. The caller must sync the directory."""
+    try:
+        os.link(source, target)
+    except OSError:  # Some file systems have no hard links.
+        shutil.copy(source, target)
+        with open(target, "rb") as file:
+            os.fsync(file.fileno())
 
 
 def replace_file(path: Path, content: bytes) -> None:

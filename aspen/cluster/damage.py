@@ -19,13 +19,13 @@ from typing import Final
 
 import structlog
 
-from aspen.state.store.environment import Store
+from aspen.state.store.environment import DAMAGED_FOLDER, Store
 
 log = structlog.get_logger("aspen.check")
 
 OUTVOTED_FILE: Final = "diverged"
 
-_RESTORE: Final = "start a member that is intact, or restore a backup with `aspen cluster restore`"
+_RESTORE: Final = "start or upgrade any other members, or restore a backup with `aspen cluster restore`"
 
 
 class ReplicaDamage:
@@ -34,6 +34,8 @@ class ReplicaDamage:
         self.is_outvoted = store.keep_when_replaced = self._marker.exists()
         self.has_witness = False
         """Whether another member is known to be intact (`aspen.cluster.repair`)."""
+        self.blocks_writes = False
+        """Whether a command has failed on the damaged data, so that no later one can be applied."""
 
     @property
     def _marker(self) -> Path:
@@ -76,13 +78,13 @@ class ReplicaDamage:
             )
         advice = f"No good copy is known: {_RESTORE}"
         if found.is_empty:
-            return advice
+            return f"{advice}. The node has no data, and has kept its previous store in {DAMAGED_FOLDER}"
         if not found.is_readable:
             return f"{advice}. A restart saves the rows that can still be read"
-        return (
-            f"{advice}. To save the data as it is, run `aspen cluster backup --allow-damaged`, and to keep "
-            "using it, `aspen cluster accept-damage`"
-        )
+        advice = f"{advice}. To save the data as it is, run `aspen cluster backup --allow-damaged`"
+        if self.blocks_writes:
+            return f"The damage blocks all writes. {advice}"
+        return f"{advice}, and to keep using it, `aspen cluster accept-damage`"
 
     def set_outvoted(self, is_outvoted: bool) -> None:
         self.is_outvoted = self._store.keep_when_replaced = is_outvoted

@@ -4,7 +4,7 @@
 |---|---|---|
 | Wrong rows | starts on them | starts on them |
 | Broken pages | starts on the readable rows | starts on the readable rows |
-| Essential tables are unreadable, or the node fails on its rows | refuses to start | starts without data |
+| Essential tables are unreadable, or starting on the rows fails | refuses to start | starts without data |
 
 In every case the node keeps its identity, vote and log, and knows from the start that it is damaged.
 """
@@ -22,6 +22,7 @@ from typing import Final
 import structlog
 
 from aspen import limits
+from aspen.base.internal_errors import log_internal_error
 from aspen.errors import StorageError, StoreDamaged
 from aspen.state.store.checksum import LOST_EVERYTHING
 from aspen.state.store.durable_root import data_file_size
@@ -34,7 +35,7 @@ from aspen.state.store.environment import (
     current_folder,
     storage_errors,
 )
-from aspen.state.store.integrity import SUSPECT_FILE
+from aspen.state.store.integrity import SUSPECT_FILE, may_be_damage
 from aspen.state.store.salvage import DamagedStore, examine, looks_sound, salvage
 
 log = structlog.get_logger("aspen.store")
@@ -71,7 +72,7 @@ def open_checked(data_dir: Path) -> Store:
     with storage_errors(f"can't check the store in {data_dir}"):
         has_crashed = _report_crash(data_dir / CRASH_FILE)
         if name is not None and (has_crashed or _should_scan(data_dir / name)):
-            damaged = examine(data_dir / name)
+            damaged = _examine_at_startup(data_dir / name)
         if damaged is not None and not damaged.can_be_opened:
             damaged = examine(_salvage_for_node(damaged))
         if has_crashed:
@@ -80,6 +81,16 @@ def open_checked(data_dir: Path) -> Store:
     if damaged is not None:
         store.integrity.record(store.path, damaged.damage, time.monotonic())
     return store
+
+
+def _examine_at_startup(folder: Path) -> DamagedStore | None:
+    try:
+        return examine(folder)
+    except OSError:
+        raise
+    except Exception:  # A bug in the check must not keep all members from starting.
+        log_internal_error(log, "store_scan_failed")
+        return None
 
 
 def _report_crash(file: Path) -> bool:
@@ -94,9 +105,10 @@ def _should_scan(folder: Path) -> bool:
     return is_small or (folder / SUSPECT_FILE).exists() or not looks_sound(folder)
 
 
-def salvage_after_failure(data_dir: Path, failure: Exception) -> bool:
-    """Scan the store of a node that has just failed. Return True if it was salvaged, so a restart will help.
+def salvage_after_failure(data_dir: Path, failure: Exception, uptime_s: float) -> bool:
+    """Scan the store of a node that has just failed. Return True if it is damaged, and a restart will help.
 
+    Readable rows may be the last copy, so they are set aside only if they seem to keep the node from starting.
     Raises `StoreDamaged` if it is damaged and nothing more can be done.
     """
     try:
@@ -112,6 +124,11 @@ def salvage_after_failure(data_dir: Path, failure: Exception) -> bool:
                 return False
             log.error("store_damaged", reason=damaged.damage.reason, failure=repr(failure))
             if damaged.can_be_opened:
+                (damaged.folder / SUSPECT_FILE).touch(mode=0o600)
+                if not may_be_damage(failure):
+                    return False
+                if uptime_s > limits.STORE_FAILED_START_MS / 1000:
+                    return True
                 if damaged.damage.is_empty:
                     raise _refusal(damaged)
                 damaged = damaged._replace(loss=LOST_EVERYTHING)

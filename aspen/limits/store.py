@@ -46,6 +46,9 @@ STORE_STARTUP_SCAN_BYTES: Final = 8 * 1_048_576
 # Unexpected errors prompt a scan at most this often, because their cause may lie elsewhere.
 STORE_SCAN_AFTER_ERROR_MS: Final = 300_000
 
+# A damaged node that fails later than this after its start can still run on its rows, and keeps them.
+STORE_FAILED_START_MS: Final = 60_000
+
 # Salvaging a damaged store copies this many pages or large values in one transaction.
 STORE_SALVAGE_COMMIT_PAGES: Final = 256
 

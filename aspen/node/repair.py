@@ -99,13 +99,14 @@ class NodeRepair(Part):
 
         Raises `ControlPlaneError.InvalidRequest`.
         """
+        self._assess()
         damage = self._damage
         if not damage.is_damaged:
             return False
         if damage.has_witness or damage.is_outvoted:
             raise ControlPlaneError.InvalidRequest(f"other members have better data: {damage.describe()}")
-        if self._consensus.shell.writer.apply_error is not None:
-            raise ControlPlaneError.InvalidRequest("the store can't be written to: restart the node first")
+        if damage.blocks_writes:
+            raise ControlPlaneError.InvalidRequest(f"the data is unusable: {damage.describe()}")
         try:
             await asyncio.to_thread(self.node.store.accept)
         except StoreDamaged:
@@ -185,6 +186,7 @@ class NodeRepair(Part):
             self._has_verdict.set()
             self._consensus.shell.offers.withdraw_all("this node's data is damaged")
         self._damage.has_witness = bool(self._intact_members())
+        self._damage.blocks_writes = self._consensus.shell.writer.apply_error is not None
         self._replication.divergence.inquiring = set(self._inquirers.stages(now_s))
         self._replication.follow_quarantine()
 
@@ -219,7 +221,7 @@ class NodeRepair(Part):
         if not self._consensus.is_leader or driver.raw.raft.lead_transferee:
             return
         successors = self._intact_members()
-        if self._damage.is_empty or self._consensus.shell.writer.apply_error is not None:
+        if self._damage.is_empty or self._damage.blocks_writes:
             # This node can't do a leader's work at all, so it doesn't wait for a witness.
             successors += driver.raw.followers.keys() - self._replication.divergence.damaged_members
         for node_id in successors:

@@ -232,6 +232,18 @@ async def test_a_member_that_cannot_apply_is_repaired(nodes, may_repair):
     assert (await one.check(30_000)).alike
 
 
+async def test_a_single_node_that_cannot_apply_says_so(nodes):
+    [node] = await start_cluster(nodes, 1)
+    with node.store.environment.begin(write=True, db=node.store.tables["machine"]) as txn:
+        txn.put(b"time_ms", b"?")
+    writing = asyncio.create_task(status_of(node, "PUT", "/v1/kv/k", b"v"))
+    await eventually(lambda: "blocks all writes" in str(state_check(node).reason), "health says so")
+    writing.cancel()
+    assert "accept-damage" not in state_check(node).reason
+    assert await status_of(node, "POST", "/v1/cluster/accept-damage") == 400
+    assert await answer_of(node) == RIGHT
+
+
 async def test_the_quarantine_ends_when_the_good_copy_is_gone(nodes):
     one, two = await start_cluster(nodes, 2)
     flip_bit(two)

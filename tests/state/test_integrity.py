@@ -192,6 +192,73 @@ def test_failures_lead_to_a_bounded_number_of_restarts(single, member):
             restarts_after_failure(data_dir)
 
 
+def test_unrelated_or_late_failure_costs_no_rows(single, member, as_if_large):
+    for data_dir in (single, member):
+        damage_at(data_dir, b"value-0300")
+        assert not restarts_after_failure(data_dir, StorageError("the data directory belongs to node 2"))
+        assert not restarts_after_failure(data_dir, MemoryError())
+        assert restarts_after_failure(data_dir, uptime_s=3_600.0)
+        with at_startup(data_dir) as store:
+            assert store.integrity.damage is not None
+            assert rows(store)["kv"].keys() == PAIRS.keys()
+
+
+def test_emptied_member_can_get_its_latest_rows_back(member):
+    damage_at(member, b"value-0300", zero_block)
+    with at_startup(member) as store:
+        put(store, b"written after", b"the first salvage")
+    assert restarts_after_failure(member)
+    with at_startup(member) as store:
+        assert store.integrity.damage.is_empty
+
+    for name in ("data.mdb", "root"):
+        shutil.copy(member / "damaged-store" / name, data_file(member).parent)
+    compact_store(member, accept_damage=True)
+    with at_startup(member) as store:
+        assert_same_member(store)
+        assert rows(store)["kv"][b"written after"] == b"the first salvage"
+
+
+@pytest.mark.source
+def test_original_is_kept_before_its_replacement_becomes_active(member, monkeypatch):
+    damage_at(member, b"a secret", zero_block)
+    monkeypatch.setattr("aspen.state.store.salvage.make_current", Mock(side_effect=SystemExit))
+    with pytest.raises(SystemExit):
+        at_startup(member)
+    assert (member / "damaged-store" / "data.mdb").read_bytes() == data_file(member).read_bytes()
+
+
+def test_damaged_checksum_of_a_running_node_costs_no_rows(single):
+    with opened(single) as store:
+        with store.read() as txn:
+            seal = txn.get(b"seal", db=store.tables["meta"])
+        damage_at(single, seal)
+        put(store, b"later", b"write")
+    with at_startup(single) as store:
+        assert rows(store)["kv"] == PAIRS | {b"later": b"write"}
+        assert store.integrity.damage is not None
+        store.accept()
+        assert store.integrity.damage is None
+
+
+@pytest.mark.source
+@pytest.mark.parametrize(
+    ("name", "bug"),
+    [
+        ("scan.row_checksum", lambda *_: 1),
+        ("scan.row_checksum", lambda *_: 1 // 0),
+        ("checksum.sum_meta_rows", lambda *_: 1),
+        ("pages._is_ordered", lambda *_: False),
+    ],
+)
+def test_member_restarts_with_all_its_rows_if_the_check_is_broken(member, monkeypatch, name, bug):
+    monkeypatch.setattr(f"aspen.state.store.{name}", bug)
+    with at_startup(member) as store:
+        put(store, b"later", b"write")
+    with at_startup(member) as store:
+        assert rows(store)["kv"] == PAIRS | {b"later": b"write"}
+
+
 def test_error_prompts_one_scan(single):
     errors = []
     with opened(single) as store:

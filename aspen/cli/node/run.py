@@ -13,6 +13,7 @@ import os
 import shutil
 import signal
 import sys
+import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, nullcontext, suppress
 from pathlib import Path
@@ -322,6 +323,7 @@ async def _serve(
         return False
     remove_handlers()  # While the node's modules are imported, a signal terminates the process immediately.
     record_crashes(config.data_path)
+    started_s = time.monotonic()
     try:
         async with AsyncExitStack() as stack:
             if (early_start := await start_dns_early(config, sockets)) is not None:
@@ -338,7 +340,9 @@ async def _serve(
     except _NOT_FROM_UNKNOWN_DAMAGE:
         raise
     except Exception as error:
-        if salvage_after_failure(config.data_path, error) and not manager.is_connected:
+        failure = error.failure if isinstance(error, _Halted) else error
+        uptime_s = time.monotonic() - started_s
+        if salvage_after_failure(config.data_path, failure, uptime_s) and not manager.is_connected:
             return True
         raise  # A service manager restarts the node, and passes it the listening sockets again.
 
@@ -502,12 +506,20 @@ async def _shut_down(node: Node, manager: ServiceManager, *, transfer_leadership
         await node.shutdown()
 
 
+class _Halted(AspenError):
+    """The node has stopped by itself, and has logged the `failure`."""
+
+    def __init__(self, failure: Exception | None) -> None:
+        super().__init__("the node stopped because of an error: see its log")
+        self.failure = failure or self
+
+
 def _node_failure(node: Node) -> AspenError:
     """Return the error to report for a node that stopped by itself."""
     failure = node.consensus.shell.failure
     if isinstance(failure, StorageSetBack | DuplicateNodeError):
         return failure  # These have their own exit code, which prevents a restart.
-    return AspenError("the node stopped because of an error: see its log")
+    return _Halted(failure)
 
 
 def _print_progress(line: str) -> None:

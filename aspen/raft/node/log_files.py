@@ -28,7 +28,6 @@ mistaken for a record.
 from __future__ import annotations
 
 import os
-import shutil
 import struct
 import sys
 import zlib
@@ -44,7 +43,7 @@ from typing import Final, NamedTuple, NoReturn
 import msgspec
 
 from aspen import limits
-from aspen.base.files import sync_directory
+from aspen.base.files import link_or_copy, sync_directory
 from aspen.errors import StorageError, StorageFull, invariant
 from aspen.raft.core.messages import Entry, EntryKind, HardState
 from aspen.state.store.environment import DISK_FULL_ERRNOS, allocate, private_opener
@@ -312,15 +311,6 @@ def _write(descriptor: int, data: bytes, offset: int) -> None:
         written = os.pwrite(descriptor, data, offset)
         data = data[written:]
         offset += written
-
-
-def _link_or_copy(source: Path, target: Path) -> None:
-    try:
-        os.link(source, target)
-    except OSError:  # Some file systems have no hard links.
-        shutil.copy(source, target)
-        with open(target, "rb") as file:
-            os.fsync(file.fileno())
 
 
 def _write_error(path: Path, error: OSError) -> StorageError:
@@ -601,7 +591,7 @@ class LogFiles:
             for path in folder.glob(f"{_SEGMENT_PREFIX}*"):
                 path.unlink()
             for segment in self._segments:
-                _link_or_copy(segment.path, folder / segment.path.name)
+                link_or_copy(segment.path, folder / segment.path.name)
         except OSError as error:
             raise _write_error(folder, error) from None
 

@@ -33,12 +33,11 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
-import lmdb
 import structlog
 
 from aspen import limits
 from aspen.base.ratelimit import keep_latest
-from aspen.errors import StorageError, StorageFull, invariant
+from aspen.errors import StorageFull, invariant
 from aspen.limits import TRACES_WAITING, WRITER_APPLY_MS, WRITER_YIELD_MS
 from aspen.raft.core.messages import Entry, EntryKind, HardState, MessageType
 from aspen.raft.core.ports import (
@@ -52,6 +51,7 @@ from aspen.raft.core.ports import (
 )
 from aspen.raft.node.storage import LocalRaftState, RaftStorage, move_log
 from aspen.state.store.environment import Store, Txn, make_current, write_to
+from aspen.state.store.integrity import may_be_damage
 from aspen.telemetry.histogram import Histogram
 from aspen.telemetry.slow_log import SlowLog
 
@@ -449,7 +449,7 @@ class StoreWriter:
                 self.disk_wait.begin()
                 self._storage.sync()
         except Exception as error:
-            if not (self.survives_damage and _may_be_damage(error)):
+            if not (self.survives_damage and may_be_damage(error)):
                 raise
             log.error("apply_failed", error=repr(error))
             self.apply_error = error
@@ -518,13 +518,6 @@ class StoreWriter:
         if rosters:
             self._storage.put_roster(txn, rosters[-1])
         self._storage.put_applied(txn, last.index, last.term)
-
-
-def _may_be_damage(error: Exception) -> bool:
-    """Return False for a full disk, a failure of the log, and a command from a newer version."""
-    if isinstance(error, StorageFull):
-        return False
-    return not isinstance(error, StorageError) or isinstance(error.__cause__, lmdb.Error)
 
 
 def _needs_immediate_sync(job: AppendJob) -> bool:

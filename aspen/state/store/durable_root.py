@@ -47,7 +47,7 @@ import msgspec
 from aspen import limits
 from aspen.base.files import sync_directory
 from aspen.errors import StorageError, StoreDamaged
-from aspen.state.store.checksum import META_SEAL, is_meta_intact, is_outdated
+from aspen.state.store.checksum import META_SEAL, decode_seal, is_meta_intact, is_outdated
 from aspen.state.store.pages import META_BYTES, MetaPage, PageReader, newest_meta_page
 from aspen.state.store.schema import META_SCHEMA, SCHEMA
 
@@ -84,10 +84,11 @@ class OpeningVersion(NamedTuple):
 class DurableRoot:
     """Saves the newest version of an environment in a background thread, `STORE_SYNC_MS` after a write."""
 
-    def __init__(self, environment: Any, meta: Any, folder: Path) -> None:
+    def __init__(self, environment: Any, meta: Any, progress_keys: frozenset[bytes], folder: Path) -> None:
         """Open or create the file `root`, and save the current version. Raises `OSError`."""
         self._environment = environment
         self._meta = meta
+        self._progress_keys = progress_keys
         self._folder = folder
         self._meta_bytes = 2 * environment.stat()["psize"]
         saved = _read_saved_version(folder / ROOT_FILE)
@@ -153,11 +154,19 @@ class DurableRoot:
                 previous.abort()
 
     def _copy_meta_rows(self, txn: Any) -> None:
-        """If the table is damaged, the previous copy stays."""
+        """Update the copy of `meta`, unless the node's identity or membership may be damaged.
+
+        A wrong sum stays wrong. The copy must still follow the applied index, or the next start couldn't tell
+        which entries the rows contain, and would have to give them all up.
+        """
         with suppress(lmdb.Error):
             rows = dict(txn.cursor(db=self._meta))
+            seal = rows.get(META_SEAL)
             # An outdated seal is about to be renewed. Until then, a copy would make it look damaged.
-            if is_meta_intact(rows) and not is_outdated(rows[META_SEAL], txn.id(), self._folder.name):
+            if decode_seal(seal) is None or is_outdated(seal, txn.id(), self._folder.name):
+                return
+            changed_keys = {key for key, _ in rows.items() ^ self._meta_rows.items()}
+            if changed_keys <= self._progress_keys or is_meta_intact(rows):
                 self._meta_rows = rows
 
     def _sync(self, meta_pages: bytes) -> None:

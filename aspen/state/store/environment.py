@@ -51,7 +51,7 @@ from aspen.state.store.durable_root import DurableRoot, data_file_size, restore_
 from aspen.state.store.idle_reads import IdleReads
 from aspen.state.store.integrity import DataFile, Integrity, Version
 from aspen.state.store.renewals.journal import RenewalJournal
-from aspen.state.store.renewals.rows import JOURNAL_TABLE
+from aspen.state.store.renewals.rows import JOURNAL_TABLE, META_EXTENT
 from aspen.state.store.scan import Damage
 from aspen.state.store.schema import (
     SCHEMA,
@@ -112,6 +112,8 @@ _FOLDER: Final = re.compile(r"state-\d+")
 META_ROSTER: Final = b"roster"
 META_APPLIED: Final = b"applied"
 """The key under which the last applied entry's position is stored. It is absent until an entry is applied."""
+_PROGRESS_KEYS: Final = frozenset({META_APPLIED, META_EXTENT, META_SEAL})
+"""The rows of `meta` that ordinary writes replace."""
 _SEAL_PLACES: Final[WeakKeyDictionary[Any, tuple[Any, str]]] = WeakKeyDictionary()
 """The table `meta` and the folder name of each environment, which `open_tables` notes for `write_to`."""
 
@@ -203,8 +205,9 @@ class Store:
             self._opened_txn_id: int = self.environment.info()["last_txnid"]
             self.tables = open_tables(self.environment, create=not self._read_only)
             self._data_file = DataFile(path)
-            meta = self.tables["meta"]
-            self._durable_root = DurableRoot(self.environment, meta, path) if has_durable_root else None
+            self._durable_root: DurableRoot | None = None
+            if has_durable_root:
+                self._durable_root = DurableRoot(self.environment, self.tables["meta"], _PROGRESS_KEYS, path)
         self.idle_reads = IdleReads(self.environment)
         self.packets_table = self.tables["packets"]
         self.renewals = RenewalJournal(self.tables, self.read)
@@ -299,7 +302,7 @@ class Store:
         if should_keep:
             with suppress(OSError):  # The copy is only for a bug report.
                 if shutil.disk_usage(old_path).free > data_file_size(old_path):
-                    keep_damaged(old_path, damage)
+                    _keep_damaged(old_path, damage)
         if not self._read_only:
             # Worker processes can keep reading the deleted file until they switch too. Delete it in a thread,
             # because deleting a large file is slow.
@@ -557,7 +560,7 @@ def _refuse_orphaned_stores(data_dir: Path, folder: str | None) -> None:
         )
 
 
-def keep_damaged(folder: Path, damage: Damage | None) -> None:
+def _keep_damaged(folder: Path, damage: Damage | None) -> None:
     """Move a replaced environment to `DAMAGED_FOLDER`, in place of an earlier one. Raises `OSError`."""
     kept = folder.with_name(DAMAGED_FOLDER)
     if damage is not None and damage.has_lost_rows and kept.exists():

@@ -24,13 +24,20 @@ import structlog
 
 from aspen import limits
 from aspen.base.files import create_file, replace_file
-from aspen.errors import StorageError, StoreDamaged
+from aspen.errors import StorageError, StorageFull, StoreDamaged
 from aspen.state.store.pages import META_BYTES, MetaPage, parse_meta_page
 from aspen.state.store.scan import Damage, Scan
 
 log = structlog.get_logger("aspen.store")
 
 SUSPECT_FILE: Final = "suspect"
+
+
+def may_be_damage(error: BaseException) -> bool:
+    """Return False if wrong rows can't explain an error, such as a full disk, a bad log or a wrong key."""
+    if isinstance(error, StorageFull | OSError | MemoryError):
+        return False
+    return not isinstance(error, StorageError) or isinstance(error.__cause__, lmdb.Error)
 
 
 class Integrity:

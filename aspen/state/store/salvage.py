@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from aspen import limits
+from aspen.base.files import link_or_copy, sync_directory
 from aspen.state.store.checksum import (
     LOST_EVERYTHING,
     LOST_NOTHING,
@@ -26,9 +27,9 @@ from aspen.state.store.checksum import (
 )
 from aspen.state.store.durable_root import ROOT_FILE, data_file_size, version_to_open
 from aspen.state.store.environment import (
+    DAMAGED_FOLDER,
     TABLES,
     folder_after,
-    keep_damaged,
     make_current,
     new_environment,
     open_tables,
@@ -98,7 +99,10 @@ def examine(folder: Path) -> DamagedStore | None:
     unread = (scan.incomplete & set(TABLES)) | scan.missing
     if has_no_checksum and DIRECTORY not in scan.incomplete:
         unread -= scan.missing & {JOURNAL_TABLE}  # The first releases didn't have this table.
-    is_meta_good = "meta" not in unread if has_no_checksum else is_meta_intact(rows)
+    if has_no_checksum:
+        is_meta_good = "meta" not in unread
+    else:
+        is_meta_good = bool(opening.meta_rows) or is_meta_intact(rows)  # The copy in `root` has its own CRC.
     if not is_meta_good or "log" in scan.incomplete:
         rows = {}
     can_be_opened = damage.is_readable and bool(rows) and rows == scan.meta_rows
@@ -148,9 +152,24 @@ def salvage(store: DamagedStore) -> Path:
         for path in store.folder.iterdir():
             if path.is_file() and path.name not in _LMDB_FILES:
                 copy_durably(path, target)
+        if not store.damage.is_empty:
+            _keep_original(store.folder)
     make_current(target.parent, target.name)
-    keep_damaged(store.folder, store.damage)
     return target
+
+
+def _keep_original(folder: Path) -> None:
+    """Keep a store while it is still active, because every start deletes the inactive ones.
+
+    It replaces any store that was kept before, which lacks the writes since then.
+    """
+    kept = folder.with_name(DAMAGED_FOLDER)
+    shutil.rmtree(kept, ignore_errors=True)
+    kept.mkdir(mode=0o700)
+    for path in filter(Path.is_file, folder.iterdir()):
+        link_or_copy(path, kept / path.name)
+    sync_directory(kept)
+    sync_directory(kept.parent)
 
 
 def _copy_rows(leaves: Iterable[Rows], environment: Any, table: Any) -> None:

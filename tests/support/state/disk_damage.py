@@ -46,5 +46,5 @@ def at_startup(data_dir):
     return closing(open_checked(data_dir))
 
 
-def restarts_after_failure(data_dir):
-    return salvage_after_failure(data_dir, ValueError("a row can't be decoded"))
+def restarts_after_failure(data_dir, failure=None, uptime_s=1.0):
+    return salvage_after_failure(data_dir, failure or ValueError("a row can't be decoded"), uptime_s)
