@@ -106,9 +106,9 @@ def _should_scan(folder: Path) -> bool:
 
 
 def salvage_after_failure(data_dir: Path, failure: Exception, uptime_s: float) -> bool:
-    """Scan the store of a node that has just failed. Return True if it is damaged, and a restart will help.
+    """Scan the store of a node that has just failed. Return True if a restart will get past its damage.
 
-    Readable rows may be the last copy, so they are set aside only if they seem to keep the node from starting.
+    Readable rows may be the last copy, so they are set aside only if the node can't start on them.
     Raises `StoreDamaged` if it is damaged and nothing more can be done.
     """
     try:
