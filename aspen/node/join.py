@@ -45,6 +45,19 @@ _WRONG_SECRET: Final = "wrong_cookie"  # noqa: S105  the error code for a wrong 
 Report = Callable[[str], None]
 """A callback that receives each progress message."""
 
+_INHERITED_WITH_ANY_TICKET: Final = frozenset(
+    {
+        "dns_server.origins",
+        "pkarr.retention_secs",
+        "pkarr.tombstone_secs",
+        "pkarr.strict_ttl",
+        "pkarr.max_packets",
+        "pkarr.max_mib",
+    }
+)
+"""The others need a setup ticket, because they decide whom a node serves, what it reveals or whom it asks.
+A public node that joins through an internal one must not take its `query_acl` or `kv_prefix` unasked."""
+
 
 class Admission(NamedTuple):
     """What a new node receives from its cluster."""
@@ -156,7 +169,10 @@ class JoinClient:
         That rules out the settings that this node has too, and all settings with `auto_cluster`, whose nodes
         have the same configuration.
         """
-        offered = admitted.own_settings if self._config.ticket else {}
+        ticket = protocol.parse_ticket(self._config.ticket) if self._config.ticket else None
+        offered = {} if ticket is None else admitted.own_settings
+        if not (isinstance(ticket, SignedTicket) and ticket.is_setup):
+            offered = {name: value for name, value in offered.items() if name in _INHERITED_WITH_ANY_TICKET}
         local = local_sources(self._config)
         inherited = {name: value for name, value in offered.items() if name not in local}
         if inherited:
