@@ -161,8 +161,9 @@ class Node(NodeBase):
         self.status_source = NodeStatus(
             self, self, network, membership.process, dns, self._replication.divergence, currency, connectivity
         )
+        self.aliases = NodeAliases(self, dns)
         self.shared_config = SharedConfig(
-            self, network, self.status_source.reachability, forward_rules.is_member
+            self, network, self.status_source.reachability, forward_rules.is_member, self.aliases.needs
         )
         self.rotation = IdentityRotation(self)
         self.health = NodeHealth(
@@ -176,7 +177,6 @@ class Node(NodeBase):
         self.problems = NodeProblems(
             self, network, self.health, self.status_source.reachability, currency.own
         )
-        self.aliases = NodeAliases(self, dns)
         encrypted_dns = None if dns is None else EncryptedDns(self, dns, tls)
         # The parts start in this order and stop in reverse.
         parts = (

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Final
 
 import msgspec
@@ -17,6 +17,7 @@ from aspen.cluster.config_changes import IsMember, change_config, config_warning
 from aspen.config import ClusterBootstrapConfig, describe_type, setting_types
 from aspen.config.shared import Values, shareable_settings, shareable_values
 from aspen.config.values import Sharing
+from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.routing import Call
 from aspen.node.base import NodeBase, Part
@@ -35,6 +36,7 @@ from aspen.operations.config import (
 from aspen.problems import codes
 from aspen.problems.report import Observation
 from aspen.state.level import SHARED_SETTINGS_LEVEL, member_level
+from aspen.state.member_config import Needs
 
 log = structlog.get_logger("aspen.node")
 
@@ -68,11 +70,17 @@ class SharedConfig(Part):
     """This part precedes those that serve clients, so that it sees the initial sync end before they do."""
 
     def __init__(
-        self, node: NodeBase, network: Network, reachability: Callable[[], Reachability], is_member: IsMember
+        self,
+        node: NodeBase,
+        network: Network,
+        reachability: Callable[[], Reachability],
+        is_member: IsMember,
+        needs: Callable[[], Needs],
     ) -> None:
         super().__init__(node)
         self._reachability = reachability
         self._is_member = is_member
+        self._needs = needs
         self._frames = MemberFrames(network, _FRAME)
         self._replies: AwaitedReplies[_Report] = AwaitedReplies()
         self._tasks = Tasks()
@@ -119,8 +127,11 @@ class SharedConfig(Part):
         return await self.gather()
 
     async def _change(self, call: Call, body: ConfigChange) -> ClusterConfig:
+        used_origins = sorted(self._needs().origins)
         names = await change_config(self.node.proposer, self.node.settings, body, self._is_member)
-        return await self.gather(names)
+        changed = await self.gather(names)
+        changed.warnings.extend(_lost_origin_warnings(used_origins, changed))
+        return changed
 
     async def gather(self, names: Collection[str] = ()) -> ClusterConfig:
         """Ask all members for the named settings, or for all. This needs no quorum."""
@@ -178,6 +189,21 @@ class SharedConfig(Part):
     async def _reply(self, node_id: int, request: _Request) -> None:
         report = await self._own_report(request.applied_index)
         self._frames.send(node_id, msgspec.json.encode(_Reply(request.request_id, report)))
+
+
+def _lost_origin_warnings(used_origins: Collection[bytes], changed: ClusterConfig) -> Iterator[str]:
+    states = {setting.name: setting.members for setting in changed.settings}.get("dns_server.origins")
+    if not states:
+        return
+    served = {name_from_text(origin) for state in states for origin in state.value}
+    for origin in used_origins:
+        if origin not in served:
+            text = name_to_text(origin).rstrip(".") or "."
+            yield (
+                f"{text} is no longer an origin, so failover names that point below it stop failing over, "
+                "and other ALIAS records may lose their addresses: add it to dns_server.origins again "
+                "until you have changed their targets"
+            )
 
 
 def _describe(name: str, defaults: Values, shared: Values, reports: Mapping[int, _Report]) -> SharedSetting:

@@ -18,7 +18,7 @@ from tests.support.mixed_settings import (
     stored_addresses,
 )
 from tests.support.node_handle import NodeHandle
-from tests.support.real_node import COOKIE, set_limit, settled
+from tests.support.real_node import set_limit, settled
 from tests.support.state.signed_packets import packet, somebody
 from tests.support.state.zone_helpers import change_records, create_zone, op
 from tests.support.waiting import eventually
@@ -142,13 +142,12 @@ def test_only_differences_that_matter_are_reported():
     ]
 
 
-async def test_joining_node_inherits_from_the_issuer_below_shared_and_local_values(members, monkeypatch):
-    set_limit(monkeypatch, "JOIN_ISSUER_HEAD_START_MS", 60_000)
+async def test_joining_node_inherits_from_the_issuer_below_shared_and_local_values(members):
     first = await members.first()
     issuer = await members.second(first, dns={"origins": [ORIGIN], "rrl_rate": 7, "rrl_slip": 3})
     client = NodeHandle(issuer)
     await client.send("PATCH", "/v1/config", {"set": {"rrl_rate": 9, "strict_ttl": True}})
-    ticket = (await client.get_json("/cluster-ticket?signed=true"))["ticket"]
+    ticket = (await client.get_json("/cluster-ticket?setup=true"))["ticket"]
 
     joined = await members.start("ns3", ticket=ticket, learner=True, dns={"rrl_slip": 4})
     dns = joined.config.dns_server
@@ -163,15 +162,46 @@ async def test_joining_node_inherits_from_the_issuer_below_shared_and_local_valu
     assert (dns.origins, dns.rrl_rate, dns.rrl_slip) == ([ORIGIN], 7, 2)
 
 
+async def test_signed_ticket_passes_on_the_origins_but_not_whom_the_issuer_serves(members, monkeypatch):
+    set_limit(monkeypatch, "JOIN_ISSUER_HEAD_START_MS", 60_000)
+    internal = {
+        "query_acl": ["10.0.0.0/8"],
+        "forward_for": ["10.0.0.0/8"],
+        "resolvers": ["127.0.0.1:9"],
+        "kv_prefix": "internal/",
+    }
+    issuer = await members.second(await members.first(), dns={"origins": [ORIGIN], **internal})
+    ticket, _expiry = issuer.discovery.signed_ticket(3_600)
+    dns = (await members.start("ns3", ticket=ticket, learner=True)).config.dns_server
+    assert dns.origins == [ORIGIN]
+    assert not [name for name in internal if getattr(dns, name)]
+
+
+async def test_removing_an_origin_that_an_alias_needs_gives_a_warning(members):
+    node = await members.first()
+    client = NodeHandle(node)
+
+    async def set_origins(*origins):
+        return (await client.send("PATCH", "/v1/config", {"set": {"origins": origins}})).json["warnings"]
+
+    await set_origins(ORIGIN, "unused.example")
+    await client.send("PUT", "/v1/services/web/one", {"addresses": ["192.0.2.1"]})
+    await create_zone(client, "example.com")
+    await change_records(client, op("set", "@", "ALIAS", f"web.service.{ORIGIN}."))
+    await eventually(lambda: node.aliases.needs().origins)
+    assert await set_origins("new.example", ORIGIN) == []
+    (warning,) = await set_origins("new.example")
+    assert warning.startswith(f"{ORIGIN} is no longer an origin")
+
+
 async def test_join_survives_settings_that_are_too_large_or_unusable(members, monkeypatch):
     set_limit(monkeypatch, "JOIN_INHERITED_BYTES", 200)
     first = await members.first(
         dns={"origins": [ORIGIN], "forward_for": ["127.0.0.0/8"], "resolvers": ["127.0.0.1:9"]},
         pkarr=PkarrConfig(denied_keys=[somebody(number).z32 for number in range(5)]),
     )
-    joined = await members.start(
-        "ns2", ticket=first.discovery.ticket(), cookie=COOKIE, learner=True, dns={"resolvers": ["localhost"]}
-    )
+    ticket, _expiry = first.discovery.signed_ticket(3_600, is_setup=True)
+    joined = await members.start("ns2", ticket=ticket, learner=True, dns={"resolvers": ["localhost"]})
     config = joined.config
     assert config.dns_server.origins == [ORIGIN]
     assert (config.dns_server.forward_for, config.pkarr.denied_keys) == ([], [])

@@ -19,7 +19,7 @@ from tests.support.dns.encrypted import SECONDS
 from tests.support.dns.forwarding import ScriptedResolver, summary
 from tests.support.e2e.clients import http_request, sign
 from tests.support.e2e.ports import free_port
-from tests.support.real_node import COOKIE, HOST, config_of, real_node, settled, url_of
+from tests.support.real_node import COOKIE, HOST, config_of, real_node, set_limit, settled, url_of
 from tests.support.waiting import eventually
 
 FIRST = "NOERROR RA 198.51.100.1"
@@ -60,7 +60,8 @@ async def ask_everywhere(node, name, rrtype="A"):
 
 
 @pytest.mark.parametrize("workers", [0, pytest.param(1, marks=pytest.mark.slow)])
-async def test_dns_has_changed_when_the_call_returns(tmp_path, resolvers, workers):
+async def test_dns_has_changed_when_the_call_returns(tmp_path, resolvers, workers, monkeypatch):
+    set_limit(monkeypatch, "DNS_UPSTREAM_TIMEOUT_MS", 60_000)  # One query waits for a whole change.
     first, second = resolvers
     https = HttpsConfig(port=0, dot_port=free_port(), doq_port=free_port())
     async with (
