@@ -109,6 +109,23 @@ def test_a_member_resumes_with_its_saved_answers_or_an_expired_ticket(machine):
     assert plan(machine).new_cluster == ClusterChoices("keys.example", open_publishing=True)
 
 
+def test_a_member_that_was_given_auto_cluster_can_run_the_command_again(machine):
+    edited = WRITTEN.replace("dns_port", "auto_cluster = 3\nreplace_after_secs = 1800\ndns_port")
+    machine.config_file.write_text(edited)
+    machine.add_variables({"ASPEN_CLUSTER_SECRET": SECRET})
+    with pytest.raises(AspenError, match="joins a cluster by itself"):
+        plan(machine, ticket())
+    write_joined(machine.data_dir, Joined(node_id=1))
+    assert plan(machine).config_text == edited
+
+
+def test_an_unclosed_quote_is_reported_without_the_secret(machine):
+    machine.environment_file.write_text(f'ASPEN_CLUSTER_SECRET="{SECRET}\n')
+    with pytest.raises(AspenError, match=r"ASPEN_CLUSTER_SECRET .* no closing quote") as raised:
+        plan(machine)
+    assert SECRET not in str(raised.value)
+
+
 def test_the_certificate_is_renewed_only_shortly_before_it_expires(machine):
     def certificate_on(day: int) -> str:
         machine.provide_certificate(["127.0.0.1"], time.time() + day * 86_400)

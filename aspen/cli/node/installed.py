@@ -192,6 +192,8 @@ def _environment(unit: str, properties: dict[str, list[str]]) -> dict[str, str]:
         file = value.partition(" (")[0].removeprefix("-")
         try:
             environment |= parse_environment_file(Path(file).read_text("utf-8"))
+        except UnicodeDecodeError:
+            raise AspenError(f"{file} is not UTF-8 text") from None
         except FileNotFoundError:
             is_optional = value.startswith("-") or "ignore_errors=yes" in value
             if not is_optional:
@@ -209,9 +211,16 @@ def parse_environment_file(text: str) -> Iterator[tuple[str, str]]:
         name, equals, value = (part.strip() for part in line.partition("="))
         if equals and not name.startswith(("#", ";")):
             if value.startswith(("'", '"')):
-                yield name, "".join(shlex.split(value))
+                yield name, _unquote(name, value)
             else:
                 yield name, re.sub(r"\\(.)", r"\1", value)  # Remove backslash escapes.
+
+
+def _unquote(name: str, value: str) -> str:
+    try:
+        return "".join(shlex.split(value))
+    except ValueError:
+        raise AspenError(f"the value of {name} in the environment file has no closing quote") from None
 
 
 def _parse_run_arguments(arguments: list[str]) -> tuple[Path | None, dict[str, Any]]:

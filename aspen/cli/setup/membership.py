@@ -24,6 +24,7 @@ from aspen.discovery.core.join import SignedTicket
 from aspen.errors import AspenError, JoinError
 from aspen.node.bootstrap import find_cluster, log_report, record_admission
 from aspen.node.identity import load_node_identity
+from aspen.node.join import Report
 from aspen.node.joining_http import JoiningHttp
 from aspen.node.node import start_node
 from aspen.raft.node.storage import RaftStorage
@@ -58,7 +59,7 @@ async def create_cluster(machine: Machine, choices: ClusterChoices) -> None:
                 )
 
 
-async def join_cluster(machine: Machine, ticket: SignedTicket) -> None:
+async def join_cluster(machine: Machine, ticket: SignedTicket, report: Report) -> None:
     """Have the ticket's issuer add this node as a learner. With the same identity key, this is idempotent."""
     # A node that knows the cluster secret wouldn't present its ticket, and so wouldn't get the admin token.
     config = machine.config().replace(ticket=ticket.encode(), cluster_secret="")
@@ -83,6 +84,8 @@ async def join_cluster(machine: Machine, ticket: SignedTicket) -> None:
         with machine.as_service_user():
             record_admission(config.data_path, without_secret)
 
+    if inherited := sorted(admission.settings.inherited):
+        report(f"Inherited {', '.join(inherited)} from the ticket's issuer: see `aspen config list`.")
     if not admission.admin_token:
         warn("the ticket's issuer has no admin token, so this node's token works only here")
     elif admission.admin_token != machine.config().admin_token:

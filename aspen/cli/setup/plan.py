@@ -51,12 +51,13 @@ def make_plan(machine: Machine, questions: Questions, ticket: SignedTicket | Non
             f"{machine.config_file} was written by hand, so nothing was changed. To set up this machine, "
             f"move that file away. To add another machine to its cluster, {_NEW_TICKET}"
         )
-    if config.ticket or config.auto_cluster:
+    is_member = read_joined(machine.data_dir) is not None
+    was_set_up = is_member and is_from_setup(text)
+    if (config.ticket or config.auto_cluster) and not was_set_up:
         raise ConfigError(
             "this node joins a cluster by itself: to use this command instead, remove ticket and "
             f"auto_cluster from {machine.config_file} and {machine.environment_file}"
         )
-    is_member = read_joined(machine.data_dir) is not None
     if is_member and not config.cluster_secret:
         raise AspenError(
             f"{machine.data_dir} has a member's data, but the cluster secret is missing: restore "

@@ -78,7 +78,7 @@ async def _prepare(machine: Machine, plan: Plan, report: Report) -> None:
     elif plan.ticket is not None and not plan.is_member:
         addresses = (address for node in plan.ticket.ticket.nodes for address in node.addresses)
         report(f"Joining the cluster at {', '.join(map(format_address, addresses))}.")
-        await join_cluster(machine, plan.ticket)
+        await join_cluster(machine, plan.ticket, report)
     else:
         store_secrets(machine)  # A restored node may have only the cluster secret.
 
@@ -118,9 +118,8 @@ async def _verify(machine: Machine, plan: Plan, questions: Questions, report: Re
     config = machine.config()
     cluster_id = "" if plan.ticket is None else plan.ticket.ticket.cluster_id.hex()
     async with NodeClient(_admin_url(config), token=config.admin_token) as client:
-        status = await verification.wait_for_member(
-            client, cluster_id=cluster_id, as_voter=not config.learner
-        )
+        must_vote = not config.learner and not config.auto_cluster  # A spare doesn't vote either.
+        status = await verification.wait_for_member(client, cluster_id=cluster_id, as_voter=must_vote)
         if verification.is_outsider(status, cluster_id):
             raise AspenError(
                 "this node was removed, or its data is from an earlier cluster. To join as a new member, "
@@ -128,6 +127,7 @@ async def _verify(machine: Machine, plan: Plan, questions: Questions, report: Re
             )
         if questions.has_cluster_flags:
             await _check_cluster_flags(client, questions)
+        await _warn_about_publishing(client, status["node_id"])
         dashboard, fingerprint = await _verify_dashboard(client, machine)
         ticket = (await client.ticket(setup=True))["ticket"] if plan.ticket is None else None
         status = await client.status()  # By now, a new node has heard from the other members.
@@ -164,6 +164,16 @@ async def _check_cluster_flags(client: NodeClient, questions: Questions) -> None
     if changes:
         raise AspenError(
             f"the cluster already exists. To change its settings, run `aspen config set {' '.join(changes)}`"
+        )
+
+
+async def _warn_about_publishing(client: NodeClient, node_id: int) -> None:
+    """In a cluster that was set up by hand, this node may be the first to expose the pkarr relay."""
+    states = {setting.name: setting.members for setting in (await client.config()).settings}
+    if any(each.node_id == node_id and each.source == "default" for each in states["pkarr.open_publishing"]):
+        warn(
+            "unless the cluster has an allow list, anybody who reaches this node may publish pkarr records: "
+            "to prevent that, run `aspen config set open_publishing false`"
         )
 
 
