@@ -64,7 +64,7 @@ def server_findings(scope: Scope, loss_of_recursion: Consequence) -> Iterator[Fi
         yield Finding(
             loss_of_recursion,
             "recursion: Aspen doesn't resolve names by itself, but it can forward queries. If other "
-            "machines use BIND as their resolver, set `forward_for` and `resolvers` on each node",
+            "machines use BIND as their resolver, set `forward_for` and `resolvers` with `aspen config set`",
         )
     yield from ignored_options(scope.blocks)
 

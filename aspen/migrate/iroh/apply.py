@@ -53,7 +53,7 @@ async def migrate_iroh(
     translation = translate(server)
     findings = [Finding(Consequence.UNCHECKED, problem) for problem in translation.problems]
     for origin in unserved:
-        message = f'the node serves no packets under "{origin}": add it to dns_server.origins on every node'
+        message = f'the node serves no packets under "{origin}": add it with `aspen config set origins`'
         findings.append(Finding(Consequence.REFUSED, message))
     findings += [finding for report in zone_reports for finding in report.findings]
     findings += await mover.findings()
