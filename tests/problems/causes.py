@@ -69,9 +69,11 @@ def _store(percent):
     return _reading(health.check_map, Fake(environment=Fake(info=lambda: info, stat=lambda: {"psize": 1})))
 
 
-def _damaged_store(scene):
+def _damaged_store(scene, has_witness=False):
     store = Fake(path=scene.victim.store.path, integrity=Fake(damage=Damage("data.mdb is damaged")))
-    return _reading(Replication.checks, Fake(damage=ReplicaDamage(store), divergence=None))(scene)
+    damage = ReplicaDamage(store)
+    damage.has_witness = has_witness
+    return _reading(Replication.checks, Fake(damage=damage, divergence=None))(scene)
 
 
 @contextmanager
@@ -239,7 +241,7 @@ CAUSES = {
     ),
     "member_behind": _reading(health.check_replica, Currency.BEHIND, 0, 0),
     "voters_missing": _reading(status.check_members, status.Reachability(voters=3), 5),
-    "member_diverged": lambda scene: patch.object(scene.victim._replication.divergence, "diverged", {3}),
+    "member_diverged": partial(_damaged_store, has_witness=True),
     "store_damaged": _damaged_store,
     "repairs_repeated": _repeated_repairs,
     "data_split": lambda scene: patch.object(scene.victim._replication.divergence, "is_split", True),
