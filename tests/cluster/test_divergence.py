@@ -1,6 +1,7 @@
 """A damaged node is found, stops serving while there is a good copy, and is repaired from it."""
 
 import asyncio
+import json
 import os
 
 import aiohttp
@@ -196,6 +197,25 @@ async def test_a_damaged_leader_stops_serving_and_returns(nodes, may_repair, siz
 
     await victim.shutdown()
     await answers_become([await nodes.start(str(victim.node_id), node_id=victim.node_id, **SETTINGS)], RIGHT)
+
+
+async def test_a_damaged_member_does_not_sign_its_wrong_records(nodes, may_repair):
+    _, victim = members = await start_cluster(nodes, 2)
+    addition = {"op": "add", "name": "www", "type": "A", "data": ["192.0.2.1"]}
+    async with NodeClient(url_of(victim)) as client:
+        zones = NodeZones(client)
+        await zones.secure("example.com")
+        flip_bit(victim)
+        await answers_become([victim], "SERVFAIL")
+        body = json.dumps({"changes": [addition]}).encode()
+        assert await status_of(victim, "POST", "/v1/zones/example.com/records", body) == 503
+        may_repair.set()
+        await repaired(victim)
+        await answers_become(members, RIGHT)
+        await zones.change("example.com", [addition])
+    for node in members:
+        async with NodeClient(url_of(node)) as client:
+            assert (await NodeZones(client).check("example.com"))["problems"] == 0
 
 
 async def test_members_with_the_same_damage_do_not_outvote_the_intact_one(nodes, may_repair):
