@@ -61,11 +61,14 @@ class ReplicaDamage:
     def is_quarantined(self) -> bool:
         return self.is_empty or (self.has_witness and self.is_damaged)
 
+    @property
+    def finding(self) -> str:
+        found = self._store.integrity.damage
+        return "this node's data has diverged from the majority" if found is None else found.reason
+
     def describe(self) -> str:
         """Say what is damaged, and what happens next or what the operator can do."""
-        found = self._store.integrity.damage
-        finding = "this node's data has diverged from the majority" if found is None else found.reason
-        return f"{finding}. {self._outlook()}"
+        return f"{self.finding}. {self._outlook()}"
 
     def _outlook(self) -> str:
         found = self._store.integrity.damage

@@ -158,7 +158,7 @@ class Replication(Part):
         divergence = self.divergence
         if self.damage.is_damaged:
             reason = self.damage.describe()
-            problem = Observation(codes.STORE_DAMAGED, reason)
+            problem = Observation(codes.STORE_DAMAGED, self.damage.finding)
             if self.damage.is_outvoted or self.damage.has_witness:
                 problem = Observation(codes.MEMBER_DIVERGED)
             yield Check("state", HealthState.UNHEALTHY, reason, problems=(problem,))

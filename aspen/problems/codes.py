@@ -125,7 +125,8 @@ STORE_DAMAGED: Final = _define(
     "critical",
     "member",
     "The store of {subject} fails its own check",
-    "Test the disk and the memory, and keep your old backups. docs/how-to/troubleshoot.md has the steps.",
+    "Test its disk and memory. Start or upgrade any other members, or else restore a backup with "
+    "`aspen cluster restore`. `aspen health` on that node says how to save or accept the data as it is.",
 )
 REPAIRS_REPEATED: Final = _define(
     "repairs_repeated",

@@ -5,6 +5,7 @@ import signal
 
 import pytest
 
+from tests.support.e2e.browser import chromium, opened
 from tests.support.e2e.cluster import running
 from tests.support.state.disk_damage import damage_at, zero_block
 from tests.support.waiting import wait_until
@@ -41,3 +42,20 @@ def test_failed_query_leads_to_a_scan_and_only_a_crash_is_reported_as_one(tmp_pa
         assert "previous_run_crashed" in node.log()
         assert node.request("GET", "/health").json["status"] == "unhealthy"
         assert node.dig("h0.example.com").answer
+
+
+@pytest.mark.nightly
+def test_the_dashboard_accepts_damaged_data(tmp_path):
+    with running(tmp_path, 1) as cluster:
+        (node,) = cluster
+        assert node.request("PUT", "/v1/kv/k", b"the damaged value").status == 200
+        node.stop()
+        damage_at(node.data_dir, b"the damaged value")
+        node.start()
+        node.wait_ready()
+        assert node.request("GET", "/v1/cluster/backup").status == 503
+        with chromium() as browser, opened(browser, f"{node.addr}/ui/") as page:
+            page.get_by_role("button", name="Accept data…").click()
+            page.get_by_role("dialog").get_by_role("button", name="Accept data").click()
+            page.get_by_role("dialog").wait_for(state="detached")
+        assert node.request("GET", "/v1/cluster/backup").status == 200

@@ -18,6 +18,24 @@ import { formatRelativeTime } from "../zones/wording.js";
 const MAX_UNFOLDED = 5;
 const SETTINGS_CODES = ["settings_differ", "setting_unusable", "restart_pending"];
 
+/** The problems that an administrator can end by vouching for the node. */
+const OVERRIDES = [
+  {
+    code: "clock_unconfirmed",
+    title: "Confirm this node's clock",
+    warning: "Confirm only if the clock is right. Otherwise, signed zones will get expired signatures.",
+    action: "Confirm clock",
+    run: () => send("POST", "/v1/cluster/confirm-clock", {}),
+  },
+  {
+    code: "store_damaged",
+    title: "Accept this node's damaged data",
+    warning: "Accept it only if you have no good backup. Wrong data stays wrong, and goes into new backups.",
+    action: "Accept data",
+    run: () => send("POST", "/v1/cluster/accept-damage"),
+  },
+];
+
 /**
  * Return the page of a problem's subject, if the user may open it. The name is empty if it is hidden.
  * @param {Problem} problem
@@ -51,23 +69,17 @@ function withCode(text) {
 }
 
 /**
- * Only the node that serves the dashboard can be told that its clock is right.
+ * Return the button for a problem's override. It can reach only the node that serves the dashboard.
  * @param {Problem} problem
  */
-function remedyButton({ code, members }) {
+function overrideButton({ code, members }) {
+  const override = OVERRIDES.find((each) => each.code === code);
   const status = /** @type {{node_id: number} | null} */ (live.status);
-  const isOwnClock = code === "clock_unconfirmed" && members[0]?.node_id === status?.node_id;
-  const properties = { type: "button", onclick: confirmClock };
-  return isOwnClock && mayWrite("admin") && h("p", null, h("button", properties, "Confirm clock…"));
-}
-
-function confirmClock() {
-  const warning = "Confirm only if the clock is right. Otherwise, signed zones will get expired signatures.";
-  dialog("Confirm this node's clock", h("p", null, warning), {
-    action: "Confirm clock",
-    danger: true,
-    run: () => send("POST", "/v1/cluster/confirm-clock", {}),
-  });
+  const isOwn = members.some((member) => member.node_id === status?.node_id);
+  if (!override || !isOwn || !mayWrite("admin")) return false;
+  const { title, warning, action, run } = override;
+  const onclick = () => dialog(title, h("p", null, warning), { action, danger: true, run });
+  return h("p", null, h("button", { type: "button", onclick }, `${action}…`));
 }
 
 /** @param {Problem} problem */
@@ -79,7 +91,7 @@ function problemItem(problem) {
   return h(
     "li",
     { class: "callout", "data-code": code, "data-subject": subject.name },
-    h("div", null, h("p", null, headline), h("p", null, withCode(remedy)), remedyButton(problem)),
+    h("div", null, h("p", null, headline), h("p", null, withCode(remedy)), overrideButton(problem)),
     h("p", { class: "state" }, since, href && href !== location.hash && h("a", { href }, text)),
   );
 }
