@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from aspen.errors import ControlPlaneError, NoLeader, NoRoom, OutcomeUnknown, Overloaded, StorageFull
+from aspen.raft.core import refill
 from aspen.raft.core.admission import AddLearner, ChangeRefusal, RefusalCode, Remove
 from aspen.raft.core.driver import LeaderTimes
 from aspen.raft.core.messages import ConfChangeV2, Entry, EntryKind, HardState, Message, encode_conf_change
@@ -426,6 +427,24 @@ def test_fetched_snapshot_is_attributed_to_latest_leader(meanwhile, term, answer
     is_needed = node.driver.fetched(Message(M.SNAP, to=1, sender=2, term=2, snapshot=snapshot(5)))
     node.run()
     assert (is_needed, node.sent_to(M.APP_RESP)) == (bool(answered), answered)
+
+
+def test_a_refill_waits_until_its_index_is_committed_and_on_disk():
+    node = follower()
+    stored = node.raw.raft.log.unstable.offset
+    node.is_sent(command())
+    assert not refill.can_install(node.driver, stored)
+
+    node.disk_is_slow = True
+    node.is_sent(command(), commit=stored + 1)
+    assert refill.can_install(node.driver, stored)
+    assert not refill.can_install(node.driver, stored + 1)
+
+
+def test_a_refill_yields_to_a_snapshot_from_the_leader():
+    node = follower()
+    node.driver.fetched(Message(M.SNAP, to=1, sender=2, term=1, snapshot=snapshot(5)))
+    assert not refill.can_install(node.driver, 5)
 
 
 # --- writes -----------------------------------------------------------------------------------
