@@ -180,8 +180,8 @@ def test_rollover_survives_leader_failures(tmp_path):
             node.enter = partial(enter_shifted, hours)
         cluster.restore()
 
-    with NameServer({}, "example.") as parent, running(tmp_path, 3, workers=0) as cluster:
-        shift_clocks(-14)  # start in the past, because validators use real time
+    in_the_past = partial(enter_shifted, -14)  # because validators use real time
+    with NameServer({}, "example.") as parent, running(tmp_path, 3, workers=0, enter=in_the_past) as cluster:
         address = {"name": "ns1", "type": "A", "ttl": 300, "data": ["192.0.2.53"]}
         ask("POST", {"name": ZONE, "nameservers": ["ns1"], "records": [address]}, "")
         old = ask("POST", {"policy": {"parents": [parent.address]}})["ds"]
