@@ -316,7 +316,7 @@ async def test_a_copy_made_during_a_dispute_is_no_witness(nodes, may_repair, mon
     damage(one)
     await states_become([one, two], "degraded", "degraded")
     for node in (one, two):
-        assert await node.compact() > 1
+        await eventually(node.compact, "the log is compacted", until=lambda first_index: first_index > 1)
     three = await add_member(nodes, one, 3)
     await eventually(lambda: len(three.hashes.own_by_index) > 2, "the copy has seen several checks")
     assert [node.repair.repairs for node in (one, two, three)] == [0, 0, 0]
