@@ -342,7 +342,7 @@ class DeterministicMember(ClusterMember):
 
     def progressed(self) -> None:
         """Notify the lease keeper. Other waiters poll their condition as simulated time advances."""
-        self.lease_keeper.on_progress()
+        self.lease_keeper.follow_leadership()
 
     # --- requests -----------------------------------------------------------------------------
 

@@ -142,7 +142,7 @@ class LeaseKeeper:
         self._pending: dict[bytes, _PendingRequest] = {}
         self._leadership: _Leadership | None = None
         self._known_leader = (0, 0)
-        """The term and the leader's node ID at the last call of `on_progress`."""
+        """The term and the leader's node ID at the last call of `follow_leadership`."""
 
     # --- renewals -----------------------------------------------------------------------------
 
@@ -349,7 +349,7 @@ class LeaseKeeper:
         self._times.sweep(self._member.applied_index)
         self._poll()
 
-    def on_progress(self) -> None:
+    def follow_leadership(self) -> None:
         """React to a change of the leader, if there was one."""
         leader = self._member.term, self._member.leader_id
         if leader != self._known_leader:

@@ -120,7 +120,13 @@ class Part:
         return ()
 
     def on_progress(self) -> None:
-        """Called after `start`, and whenever the applied index, role, leader or membership changes."""
+        """Called after `start`, after every write, and with each of the next three. Keep it cheap."""
+
+    def on_leadership_changed(self) -> None:
+        """Called after `start`, and whenever the term, role, leader or quarantine changes."""
+
+    def on_settings_changed(self) -> None:
+        """Called after `start`, whenever a cluster setting may have changed, and after the initial sync."""
 
     def on_members_changed(self) -> None:
         """Called after `start`, and whenever the membership changes."""
@@ -152,6 +158,8 @@ class Parts:
             if type(part).on_progress is not Part.on_progress:
                 self.progress_listeners.append(part.on_progress)
             part.on_progress()
+            part.on_leadership_changed()
+            part.on_settings_changed()
             part.on_members_changed()
 
     def close_soon(self) -> asyncio.Task[None]:

@@ -50,7 +50,6 @@ class NodeChecks(Part):
         self._watch = ServiceWatch(self._store, self._voters, self._decision_task.writes)
         self._in_use = asyncio.Event()
         """The periodic tasks run only while this is set, so a cluster without checks doesn't poll."""
-        self._seen_generation: int | None = None
         self._undecidable_inputs: object = None
         self._undecidable: dict[str, int] = {}
         self.admin = CheckAdmin(
@@ -82,11 +81,9 @@ class NodeChecks(Part):
         self.run_in_background(self._repeat(self._renew_ballot), "check lease")
         self.run_in_background(self._repeat(self._compare_services), "check comparison")
 
-    def on_progress(self) -> None:
-        generation = self.node.settings_generation
-        if generation == self._seen_generation or self._in_use.is_set():
+    def on_settings_changed(self) -> None:
+        if self._in_use.is_set():
             return
-        self._seen_generation = generation
         # If the store can't be read now, the periodic tasks find out whether they are needed.
         with suppress(StorageError, lmdb.Error):
             if not self._store.is_in_use():
@@ -116,7 +113,6 @@ class NodeChecks(Part):
         if not checks and not self._store.is_in_use():
             self._in_use.clear()
             self._watch.backlog.cancel_all()
-            self._seen_generation = None
             self._decision_task.interval_ms = limits.CHECK_IDLE_POLL_MS
 
     def _count_results(self) -> None:

@@ -79,7 +79,9 @@ class NodeKv(Part):
 
     def on_progress(self) -> None:
         self.hub.wake()
-        self.lease_keeper.on_progress()
+
+    def on_leadership_changed(self) -> None:
+        self.lease_keeper.follow_leadership()
 
     def routes(self, http: HttpServer) -> None:
         common_arguments = (self.node.proposer, self.node.kv, self._leases, self.lease_keeper, self.hub)

@@ -33,7 +33,7 @@ class LeaderTasks(Part):
     async def close(self) -> None:
         await self.node.leader_task_runner.stop()
 
-    def on_progress(self) -> None:
+    def on_leadership_changed(self) -> None:
         self.node.leader_task_runner.follow_leadership()
 
     def leader_tasks(self) -> Iterator[LeaderTask]:

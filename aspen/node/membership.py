@@ -101,7 +101,7 @@ class Membership(Part):
         network.transport.connect_to([member.node_id for member in self.node.consensus.roster.members])
         self._recheck_connections()
 
-    def on_progress(self) -> None:
+    def on_leadership_changed(self) -> None:
         has_leader = bool(self._consensus.leader_id)
         if has_leader and not self._had_leader:
             self._recheck_connections()  # Without a leader, removed nodes were admitted.

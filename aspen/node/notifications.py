@@ -46,7 +46,6 @@ class NodeNotifications(Part):
         self._outages = Announcer(self._destinations, node.clock.monotonic_ms, self._own_name)
         self._leader: LeaderAnnouncer | None = None
         self._term: int | None = None
-        self._seen_generation = -1
         self._in_use = asyncio.Event()
         """Clear while the cluster has no destination, so that no timer runs."""
         self._announcing = asyncio.Lock()
@@ -64,11 +63,7 @@ class NodeNotifications(Part):
     def routes(self, http: HttpServer) -> None:
         NotificationRoutes(self._destinations, self._own_name).add_routes(http.router)
 
-    def on_progress(self) -> None:
-        generation = self.node.settings_generation
-        if generation == self._seen_generation:
-            return
-        self._seen_generation = generation
+    def on_settings_changed(self) -> None:
         with suppress(StorageError, lmdb.Error):  # While the store can't be read, assume that there is work.
             if not self.node.settings.any_under(PREFIX):
                 self._in_use.clear()

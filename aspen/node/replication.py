@@ -73,10 +73,11 @@ class Replication(Part):
         self.on_state_replaced: Callable[[], None] = lambda: None
         node.hashes.on_update = self.divergence.compare
         node.consensus.connected_keys = self._connected_keys
-        self._settings_generation = node.settings_generation
-        self._roster: Roster | None = None
+        # The state of which the parts were last notified.
         self._notified_state: tuple[object, ...] = ()
-        """The Raft state of which the parts were last notified."""
+        self._leadership: tuple[object, ...] = ()
+        self._settings: tuple[object, ...] = ()
+        self._roster: Roster | None = None
 
     async def start(self) -> None:
         node = self.node
@@ -126,12 +127,10 @@ class Replication(Part):
             log.warning("quarantine_started")
         else:
             log.info("quarantine_ended")
-        self._notified_state = ()
         consensus.driver.append(AppendJob())  # When the empty job is done, the parts are notified.
 
-    def on_progress(self) -> None:
-        if self._settings_generation != self.node.settings_generation:
-            self._update_binding()
+    def on_settings_changed(self) -> None:
+        self._update_binding()
 
     def _update_binding(self) -> None:
         """Bind proposals to their term if every member that can lead respects that.
@@ -139,7 +138,6 @@ class Replication(Part):
         The cluster's level doesn't prove it. An older version can join by replaying the log, and runs until
         it meets a command that it doesn't know.
         """
-        self._settings_generation = self.node.settings_generation
         settings = self.node.settings
         driver = self.node.consensus.driver
         levels = [member_level(settings, voter) for voter in driver.raw.raft.configuration.all_voters]
@@ -193,17 +191,28 @@ class Replication(Part):
         return peers | {self.node.identity.endpoint_id}
 
     def _notify_parts(self) -> None:
-        driver = self.node.consensus.driver
-        is_syncing = self.node.early_start.initial_sync.is_pending
-        state = driver.applied_index, driver.roster, driver.leader_id, driver.role, is_syncing
+        node = self.node
+        driver = node.consensus.driver
+        roster = driver.roster
+        leadership = driver.raw.term, driver.role, driver.leader_id, node.consensus.is_quarantined
+        settings = node.settings_generation, node.early_start.initial_sync.is_pending
+        state = driver.applied_index, roster, leadership, settings
         if state == self._notified_state:
             return  # Most Raft activity affects only the log.
         self._notified_state = state
-        for on_progress in self.node.parts.progress_listeners:
+        if settings != self._settings:
+            self._settings = settings
+            for part in node.parts.started:
+                part.on_settings_changed()
+        if leadership != self._leadership:
+            self._leadership = leadership
+            for part in node.parts.started:
+                part.on_leadership_changed()
+        for on_progress in node.parts.progress_listeners:
             on_progress()
-        if driver.roster is not self._roster:
-            self._roster = driver.roster
-            for part in self.node.parts.started:
+        if roster is not self._roster:
+            self._roster = roster
+            for part in node.parts.started:
                 part.on_members_changed()
 
     def _on_dns_changed(self) -> None:
@@ -224,7 +233,6 @@ class Replication(Part):
         self.on_state_replaced()
         # A refill changes the data, but not necessarily the applied index or the versions in the store.
         self.node.zones.forget()
-        self._notified_state = ()
         self.follow_quarantine()
         self.node.settings_generation += 1
         # A new epoch makes the DNS workers reopen the store. Set it before `note_changes` alerts them.

@@ -85,7 +85,6 @@ class SharedConfig(Part):
         self._replies: AwaitedReplies[_Report] = AwaitedReplies()
         self._tasks = Tasks()
         self._progressed = asyncio.Event()
-        self._seen_generation: int | None = None
 
     async def start(self) -> None:
         self._frames.receiver = self._receive
@@ -99,9 +98,9 @@ class SharedConfig(Part):
 
     def on_progress(self) -> None:
         self._progressed.set()
-        node = self.node
-        if node.settings_generation != self._seen_generation and not node.early_start.initial_sync.is_pending:
-            self._seen_generation = node.settings_generation
+
+    def on_settings_changed(self) -> None:
+        if not self.node.early_start.initial_sync.is_pending:
             self._follow_replica()
 
     def _follow_replica(self) -> None:

@@ -99,6 +99,8 @@ class Zones(Part):
 
     def on_progress(self) -> None:
         self._refresher.on_progress()
+
+    def on_leadership_changed(self) -> None:
         self.node.dnssec.chains.follow_leadership(self.node.consensus.leading_term())
 
     def routes(self, http: HttpServer) -> None:
