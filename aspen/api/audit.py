@@ -6,6 +6,7 @@ from typing import Protocol
 
 from aspen import limits
 from aspen.audit.reader import AuditFilter, AuditReader
+from aspen.base.home_loop import home_loop_of, runs_in_home_loop
 from aspen.errors import InputError
 from aspen.http.server.routing import Caller
 from aspen.operations.audit import AuditEntry, AuditPage
@@ -22,10 +23,12 @@ class _AuditedNode(Protocol):
     def store(self) -> TableStore: ...
 
 
+@runs_in_home_loop
 class AuditClient:
     """Reads the audit log. It needs a real node, because a deterministic cluster keeps none."""
 
     def __init__(self, node: _AuditedNode) -> None:
+        self._home_loop = home_loop_of(node)
         self._proposer = node.proposer
         self._reader = AuditReader(node.proposer, node.store)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from aspen.api.calls import acting_on
+from aspen.base.home_loop import home_loop_of, runs_in_home_loop
 from aspen.checks.admin import CheckAdmin
 from aspen.operations.checks import CheckConfig, CheckList, CheckRemoved, CheckStatus, CheckWritten
 from aspen.state.ports import Consistency
@@ -18,6 +19,7 @@ class _CheckingNode(Protocol):
     def check_admin(self) -> CheckAdmin: ...
 
 
+@runs_in_home_loop
 class CheckClient:
     """Manages health-checked addresses. It needs a real node, because a deterministic one can't run probes.
 
@@ -26,6 +28,7 @@ class CheckClient:
     """
 
     def __init__(self, node: _CheckingNode) -> None:
+        self._home_loop = home_loop_of(node)
         self._admin = node.check_admin
         self._node_id = node.node_id
 

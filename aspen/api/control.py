@@ -8,6 +8,7 @@ from typing import Protocol
 from aspen.api.calls import acting_on
 from aspen.api.kv import Handle
 from aspen.base.addresses import split_peer_address
+from aspen.base.home_loop import home_loop_of, runs_in_home_loop
 from aspen.base.z32 import encode_key
 from aspen.config import format_address
 from aspen.errors import NOT_INITIALIZED, ControlPlaneError, IdentityError
@@ -101,10 +102,12 @@ class ClusterController(Protocol):
         """Return the membership according to the local node, which may lag behind the leader."""
 
 
+@runs_in_home_loop
 class RaftControlClient:
     """The `ClusterController` of a node in this process."""
 
     def __init__(self, node: Handle) -> None:
+        self._home_loop = home_loop_of(node)
         self._node_id = node.control.member.node_id
         self._control = node.control
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from aspen.api.calls import acting_on
+from aspen.base.home_loop import home_loop_of, runs_in_home_loop
 from aspen.state.ports import Consistency
 from aspen.state.zones.forward_rules import ForwardRule
 from aspen.zones.forwarding.admin import ForwardAdmin, ForwardDetails
@@ -19,6 +20,7 @@ class _ForwardingNode(Protocol):
     def forward_admin(self) -> ForwardAdmin: ...
 
 
+@runs_in_home_loop
 class ForwardClient:
     """Manages the rules of conditional forwarding. It needs a real node.
 
@@ -27,6 +29,7 @@ class ForwardClient:
     """
 
     def __init__(self, node: _ForwardingNode) -> None:
+        self._home_loop = home_loop_of(node)
         self._admin = node.forward_admin
         self._node_id = node.node_id
 

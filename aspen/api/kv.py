@@ -9,6 +9,7 @@ from typing import ClassVar, Protocol, TypeVar
 
 from msgspec.structs import replace
 
+from aspen.base.home_loop import home_loop_of, runs_in_home_loop
 from aspen.base.text import keys_to_bytes, pairs_to_bytes, to_bytes, to_optional_bytes
 from aspen.errors import CommandError, KeyValueStoreError, NoLeader, NotLeader, OutcomeUnknown, ProposalError
 from aspen.kv.folders import Folders
@@ -219,10 +220,12 @@ class KeyValueStore(Protocol):
     ) -> AsyncIterator[tuple[int, list[KvEvent]]]: ...
 
 
+@runs_in_home_loop
 class KvClient:
     """The `KeyValueStore` of a node in this process. Failures raise subclasses of `KeyValueStoreError`."""
 
     def __init__(self, node: Handle) -> None:
+        self._home_loop = home_loop_of(node)
         self._node = node
 
     async def write(self, command: AnyWrite, *, idempotency_key: str | None = None) -> KvResult:

@@ -8,6 +8,7 @@ import msgspec
 
 from aspen.api.calls import acting_on
 from aspen.api.kv import Handle
+from aspen.base.home_loop import home_loop_of, runs_in_home_loop
 from aspen.dns.zones.views import ViewDefinition
 from aspen.state.ports import Consistency
 from aspen.zones.edit.commit import ZoneCommitter
@@ -15,6 +16,7 @@ from aspen.zones.review.views import ReviewedViews
 from aspen.zones.variants.views import ViewAdmin, ViewChange
 
 
+@runs_in_home_loop
 class ViewClient:
     """Manages the views of split-horizon DNS. It needs a real node.
 
@@ -23,6 +25,7 @@ class ViewClient:
     """
 
     def __init__(self, node: Handle) -> None:
+        self._home_loop = home_loop_of(node)
         self._node_id = node.control.member.node_id
         self._proposer = node.proposer
         changes = getattr(node, "zone_changes", None) or ZoneCommitter(node.proposer, node.zones)

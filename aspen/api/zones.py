@@ -10,6 +10,7 @@ import msgspec
 
 from aspen.api.calls import acting_on
 from aspen.api.kv import Handle
+from aspen.base.home_loop import home_loop_of, runs_in_home_loop
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.zones.annotation import Comment as Comment
 from aspen.dns.zones.record_input import NewZone as NewZone
@@ -83,6 +84,7 @@ class ZoneStore(Protocol):
     async def list_zones(self, consistency: Consistency = ...) -> list[ZoneSummary]: ...
 
 
+@runs_in_home_loop
 class ZoneClient:
     """The `ZoneStore` of a node in this process.
 
@@ -92,6 +94,7 @@ class ZoneClient:
     """
 
     def __init__(self, node: Handle) -> None:
+        self._home_loop = home_loop_of(node)
         self._node_id = node.control.member.node_id
         self._node = node
         # A real node has `zone_changes`, which signs each change to a DNSSEC zone. A handle without that

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple, Self
 import structlog
 from structlog.contextvars import bind_contextvars, bound_contextvars
 
+from aspen.base.home_loop import HomeLoop, runs_in_home_loop
 from aspen.base.systemd import NO_SOCKETS, ActivatedSockets
 from aspen.cluster.early_start import EarlyStart
 from aspen.config import RENAMED_SETTINGS, ClusterBootstrapConfig, ControlBackend, settings
@@ -122,6 +123,7 @@ async def start_node(
     return node
 
 
+@runs_in_home_loop
 class Node(NodeBase):
     """A running node, as returned by `bootstrap_node`."""
 
@@ -134,6 +136,7 @@ class Node(NodeBase):
         joining_http: JoiningHttp | None = None,
     ) -> None:
         super().__init__(config, identity, early_start)
+        self._home_loop = HomeLoop()
         # First construct the parts that other parts depend on.
         network = Network(self)
         tls = Tls(self, lambda: dns.context if dns else None)

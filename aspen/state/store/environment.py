@@ -164,9 +164,13 @@ class DataDirectoryLock:
             os.close(self._descriptor)
             raise StorageError(f"the data directory {data_dir} is in use by process {holder}") from None
         os.ftruncate(self._descriptor, 0)
-        os.pwrite(self._descriptor, f"{os.getpid()}\n".encode(), 0)
+        self._holder_pid = os.getpid()
+        os.pwrite(self._descriptor, f"{self._holder_pid}\n".encode(), 0)
 
     def release(self) -> None:
+        # Closing alone would leave the lock to any forked child, which shares the open file.
+        if os.getpid() == self._holder_pid:
+            fcntl.flock(self._descriptor, fcntl.LOCK_UN)
         os.close(self._descriptor)
 
 
