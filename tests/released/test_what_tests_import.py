@@ -51,6 +51,7 @@ ALLOWED = {
         dns.dnssec.parent_problems""",
     "formats on disk and between processes": """raft.node.log_files raft.node.storage state.store.*
         dns.answer.packet_answers dns.answer.packet_zone nameserver.members_file nameserver.udp_answers""",
+    "what Aspen expects of structlog and prometheus-client": "telemetry.embedded_log telemetry.metrics",
     "what Aspen expects of the system and of aioquic": """base.systemd nameserver.datagrams nameserver.sockets
         net.quic_internals""",
 }
