@@ -211,7 +211,10 @@ class IdempotentRequests:
             headers = freshness_headers(self._proposer) | request.call.headers
             if stored.body:
                 headers["Content-Type"] = JSON
-            return web.Response(status=stored.status, body=stored.body or None, headers=headers)
+            body = stored.body
+            if stored.status >= 400 and AUTOMATIC not in request.call.request.headers:
+                body = _explain_replay(body)
+            return web.Response(status=stored.status, body=body or None, headers=headers)
         attempt.has_changed = True
         attempt.continuations = attempt.stored_continuations = record.continuations
         if operation.idempotency is Idempotency.ONE_CHANGE:
@@ -284,6 +287,15 @@ def _problem_of(response: web.StreamResponse) -> dict[str, str]:
     assert isinstance(response.body, bytes)
     problem: dict[str, str] = msgspec.json.decode(response.body)
     return problem
+
+
+def _explain_replay(refusal: bytes) -> bytes:
+    """Say in a stored refusal that it is old, because its cause may have been fixed since."""
+    problem = msgspec.json.decode(refusal or b"{}")
+    if "reason" not in problem:
+        return refusal
+    problem["reason"] += f" (replayed for the same {KEY.name}; use a new key to try again)"
+    return msgspec.json.encode(problem)
 
 
 def _as_sent(text: str) -> bytes:

@@ -283,6 +283,14 @@ async def test_secrets_are_not_stored_with_the_key(node):
         assert secret.encode() not in b"".join(stored_keys(node))
 
 
+async def test_replayed_refusal_says_that_it_is_one(node):
+    write = ("DELETE", "/v1/zones/absent.example")
+    first = await node.send(*write, Idempotency_Key="key")
+    repeat = await node.send(*write, Idempotency_Key="key")
+    assert repeat.error == first.error == (404, "no_such_zone")
+    assert repeat.json["reason"].startswith(first.json["reason"] + " (replayed")
+
+
 async def test_long_refusal_is_shortened(node):
     write = ("POST", f"{ZONE}/import", ZONE_FILE + b"bad A not-an-address\n" * 50)
     first = await node.send(*write, Idempotency_Key="key")
