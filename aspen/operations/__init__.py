@@ -227,7 +227,8 @@ CONSISTENCY: Final = Parameter(
 )
 END_IF_STALLED: Final = Parameter(
     "Aspen-End-If-Stalled",
-    "With `true`, a long poll fails with 503 `not_ready` as soon as the node isn't current.",
+    "With `true`, a node that isn't current fails a long poll with 503 `not_ready`, and ends a watch without "
+    "breaking the connection.",
     where="header",
 )
 # The response headers that show how current the node's replica is.

@@ -11,6 +11,7 @@ from aspen import limits
 from aspen.operations import (
     BINARY,
     CONSISTENCY,
+    END_IF_STALLED,
     EVENT_STREAM,
     FRESHNESS,
     JSON,
@@ -225,6 +226,7 @@ WATCH: Final = _read(
         Parameter("from", "The first revision to report. The default is the next revision.", int),
         _KEYS_ONLY,
         Parameter("Last-Event-ID", "Resume the stream after this revision.", int, where="header"),
+        END_IF_STALLED,
     ),
     right=Permission.KEY_RANGE,
 )

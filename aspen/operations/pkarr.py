@@ -12,6 +12,7 @@ from aspen import limits
 from aspen.operations import (
     BINARY,
     CONSISTENCY,
+    END_IF_STALLED,
     EVENT_STREAM,
     FRESHNESS,
     READ_BY_HANDLER,
@@ -139,6 +140,7 @@ _RESUME_PARAMETERS: Final = (
         schema={"type": "string", "pattern": "^[0-9]{1,18}$"},
         where="header",
     ),
+    END_IF_STALLED,
 )
 WATCH_KEY: Final = _public(
     "GET /v1/packets/watch",

@@ -15,6 +15,7 @@ import pytest
 
 from aspen.client import Client, Lock, NodeClient, Semaphore, Session
 from aspen.client.services import Services
+from aspen.config import HttpsConfig
 from aspen.errors import ClientUnavailable
 from aspen.raft.core.messages import MessageType
 from tests.cluster.links import drop_frames
@@ -24,8 +25,9 @@ from tests.support.e2e.clients import sign
 from tests.support.e2e.cluster import environment_without_aspen
 from tests.support.e2e.forked import ASPEN, run_aspen
 from tests.support.node_handle import NodeHandle
+from tests.support.programs import needs
 from tests.support.real_node import COOKIE, settled, url_of
-from tests.support.releases import RELEASES
+from tests.support.releases import RELEASES, last_release_below
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
@@ -398,7 +400,8 @@ async def test_change_of_leader_disturbs_no_watch_or_long_poll(scene, monkeypatc
 @pytest.fixture
 async def lagging(nodes, monkeypatch):
     """A node that still applies writes but counts as behind, and ends every wait at once."""
-    node = await nodes.bootstrap("1", **SETTINGS)
+    https = HttpsConfig(cert_mode="self_signed", domains=["localhost"], port=0, dot_port=0, doq_port=0)
+    node = await nodes.bootstrap("1", dns=SETTINGS["dns"] | {"https_config": https})
     monkeypatch.setattr("aspen.limits.RAFT_READY_LAG_ENTRIES", -1)
     monkeypatch.setattr("aspen.limits.LAG_ALLOWED_MS", 0)
     monkeypatch.setattr("aspen.limits.STALLED_WAIT_MS", 0)
@@ -422,6 +425,54 @@ async def test_watch_that_is_ended_amid_its_backlog_misses_nothing(lagging, capl
     assert seen == written
     assert interruptions
     assert caplog.text.count("still waiting for changes") == 1
+
+
+@needs("curl")
+@pytest.mark.parametrize("version", ["--http1.1", "--http2"])
+@pytest.mark.parametrize("asks_for_end", [False, True])
+async def test_ended_watch_is_a_success_only_for_a_client_that_asks(lagging, version, asks_for_end):
+    header = ["--header", "Aspen-End-If-Stalled: true"] if asks_for_end else []
+    url = {
+        "--http1.1": f"{url_of(lagging)}/v1/watch?prefix=app/",
+        "--http2": f"https://127.0.0.1:{lagging.http.https_address[1]}/v1/packets/watch?key={sign().z32}",
+    }[version]
+    command = ["curl", "-sfN", "--insecure", "--noproxy", "*", version, *header, url]
+    curl = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
+    output, _ = await curl.communicate()
+    assert b'"stalled"' in output.split(b"event: ")[-1]
+    assert (curl.returncode == 0) == asks_for_end
+
+
+RESUMING_PROGRAM = """
+import asyncio, sys
+from aspen.client import NodeClient
+
+async def main():
+    async with NodeClient(sys.argv[1]) as client:
+        stalls = 0
+        async for event in client.kv_watch(key="watched"):
+            stalls += bool(event.stalled)
+            if stalls == 5:
+                return print("resumed")
+
+asyncio.run(main())
+"""
+
+
+async def test_node_client_and_command_of_0_4_0_resume_an_ended_watch(lagging):
+    tree = await asyncio.to_thread(last_release_below(10).tree)
+    options = {"env": environment_without_aspen() | {"PYTHONPATH": str(tree)}, "cwd": tree}
+    options |= {"stdout": asyncio.subprocess.PIPE, "stderr": asyncio.subprocess.PIPE}
+    url = url_of(lagging)
+    revision = (await NodeHandle(lagging).send("PUT", "/v1/kv/other", b"")).json["revision"]
+    watch = ["kv", "watch", "watched", "--from", str(revision), "--count", "1", "--addr", url]
+    command = await asyncio.create_subprocess_exec(*ASPEN, *watch, **options)
+    program = await asyncio.create_subprocess_exec(sys.executable, "-c", RESUMING_PROGRAM, url, **options)
+    assert (await program.communicate())[0] == b"resumed\n"
+    assert b"still waiting for changes" in await command.stderr.readline()
+    await NodeHandle(lagging).send("PUT", "/v1/kv/watched", b"new")
+    assert b"new" in (await command.communicate())[0]
+    assert command.returncode == 0
 
 
 async def test_wait_for_the_results_of_a_check_ends(lagging, monkeypatch):

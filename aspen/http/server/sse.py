@@ -8,7 +8,8 @@ An idle stream sends heartbeats, which detect dead connections and stop proxies 
 shutdown, each stream ends at an event boundary. A client that reconnects resumes after the last event ID that
 it received (see `resume_point`). `Waker` wakes the sources when there are new events.
 
-While the node isn't current, `StallGuard` ends each stream after a last heartbeat with the reason.
+While the node isn't current, `StallGuard` ends each stream after a last heartbeat with the reason. Unless the
+client is known to resume, the response is then left incomplete, so that `curl` doesn't report a success.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from aspen.http.server.connection import Exchange, get_exchange, streaming
 from aspen.http.server.errors import error_response
 from aspen.http.server.routing import Call
 from aspen.http.server.service import Request, StreamSignal
-from aspen.http.server.stall_guard import StallGuard
+from aspen.http.server.stall_guard import StallGuard, resumes_after_stall
 from aspen.limits import HTTP_HALF_CLOSED_HEARTBEAT_MS, HTTP_STREAM_RETRY_MS, WATCHER_WAKE_BATCH
 from aspen.operations import EVENT_STREAM
 
@@ -112,6 +113,8 @@ async def event_stream(
                     batches,
                     lambda: progress(signal.stalled or stall_guard.reason),
                 )
+                if signal.stalled and not resumes_after_stall(call):
+                    exchange.close()
             except ConnectionError:
                 pass  # the client has disconnected
             except Exception:

@@ -22,6 +22,20 @@ from aspen.operations import END_IF_STALLED
 from aspen.state.ports import Consistency
 
 
+def asks_for_end(call: Call) -> bool:
+    return call.request.headers.get(END_IF_STALLED.name) == "true"
+
+
+def resumes_after_stall(call: Call) -> bool:
+    """Return True if the client of a watch expects a stalled node to end the stream regularly.
+
+    Browsers reconnect by themselves. The `NodeClient` of 0.4.0 resumes only after a regular end, and can be
+    recognized only by the user agent of aiohttp.
+    """
+    agent = call.request.headers.get("User-Agent", "")
+    return asks_for_end(call) or agent.startswith("Mozilla/") or " aiohttp/" in agent
+
+
 class StallGuard:
     def __init__(self) -> None:
         self.reason = ""
@@ -52,7 +66,7 @@ class StallGuard:
     @asynccontextmanager
     async def long_poll(self, call: Call) -> AsyncIterator[None]:
         """If the node stalls, cancel the block and raise `NotReady`, provided that the client wants that."""
-        if call.request.headers.get(END_IF_STALLED.name) != "true":
+        if not asks_for_end(call):
             yield
             return
         stalled = ""
