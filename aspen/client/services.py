@@ -40,8 +40,8 @@ _RENEWALS_PER_TTL: Final = 3
 _RETRIES_PER_RENEWAL: Final = 10
 """The delay before retrying a failed renewal is the renewal interval divided by this number."""
 
-Check = Callable[[], Awaitable[str | None]]
-"""A health check. It returns None if the instance is healthy, and a description of the failure otherwise."""
+Check = Callable[[], Awaitable[str | bool | None]]
+"""A health check. It passes with None or True, and fails with a description, False or an exception."""
 
 
 class Services:
@@ -89,7 +89,7 @@ class Services:
         instance_id: str,
         instance: ServiceInstance,
         *,
-        ttl_ms: int = SERVICE_TTL_MS,
+        ttl_ms: float = SERVICE_TTL_MS,
         owner: str = "",
         standby: bool = False,
         timeout_ms: int | None = None,
@@ -175,7 +175,7 @@ class Services:
         instance: ServiceInstance,
         check: Check | None = None,
         *,
-        ttl_ms: int = SERVICE_TTL_MS,
+        ttl_ms: float = SERVICE_TTL_MS,
         failures: int = 1,
         successes: int = 1,
         hands_over: Callable[[], bool] = lambda: False,
@@ -183,6 +183,9 @@ class Services:
         on_wait: Callable[[str], None] = lambda _: None,
     ) -> None:
         """Keep an instance registered until the task is cancelled, and then remove it.
+
+        `check` passes if it returns None or True. It fails if it returns False or a description of the
+        failure, or raises an exception. The description or the exception becomes the instance's `output`.
 
         `check` runs three times per `ttl_ms`, and each run times out after `ttl_ms / 6`. After `failures`
         consecutive failures, the instance is excluded from DNS but stays registered. It is included again
@@ -310,14 +313,29 @@ def describe_timeout(timeout_s: float) -> str:
 
 
 async def check_with_timeout(check: Check, timeout_s: float) -> str | None:
-    """Run a health check, and report a timeout as a failure."""
+    """Run a health check. Return None if it passes, and otherwise a description of the failure."""
     import asyncio
 
+    task = asyncio.current_task()
     try:
-        async with asyncio.timeout(timeout_s):
-            return await check()
-    except TimeoutError:
-        return describe_timeout(timeout_s)
+        async with asyncio.timeout(timeout_s) as timeout:
+            result = await check()
+    except (Exception, asyncio.CancelledError) as error:
+        # A check also gets `CancelledError` if something that it awaits is cancelled, which is a failure.
+        if task is not None and task.cancelling():
+            raise asyncio.CancelledError from error
+        if timeout.expired():
+            return describe_timeout(timeout_s)
+        result = f"{type(error).__name__}: {error}".removesuffix(": ")
+    if result is None or result is True:
+        return None
+    if not isinstance(result, str):
+        return "the check returned False" if result is False else _wrong_result(result)
+    return result.encode(errors="backslashreplace").decode()  # JSON can't contain lone surrogates.
+
+
+def _wrong_result(result: object) -> str:
+    return f"the check must return None, a bool or a str, not {type(result).__name__}"
 
 
 def parse_check(text: str, instance: ServiceInstance) -> Check:

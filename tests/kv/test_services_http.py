@@ -244,6 +244,11 @@ async def test_an_instance_expires_only_after_a_quorum_confirms_the_leader(nodes
     await eventually(lambda: node.node.kv.get(b"aspen/services/web/a") is None)
 
 
+async def cancel_this_task() -> None:
+    asyncio.current_task().cancel()
+    await asyncio.sleep(0)
+
+
 class FakeCluster(KvCalls):
     """A fake cluster that accepts every registration and answers the final DELETE with 404."""
 
@@ -258,21 +263,50 @@ class FakeCluster(KvCalls):
 
 @pytest.mark.parametrize(
     ("failures", "successes", "checked", "in_dns"),
-    [(1, 1, "+-+--+", "+-+--+"), (2, 3, "+-+--+-+++-", "++++-----++"), (3, 2, "-+-++", "----+")],
+    [
+        (1, 1, "+-+--+", "+-+--+"),
+        (2, 3, "+-+--+-+++-", "++++-----++"),
+        (3, 2, "-+-++", "----+"),
+        (2, 1, "+!+!!+", "++++-+"),
+    ],
 )
 async def test_instance_health_follows_the_check_thresholds(failures, successes, checked, in_dns):
     results = iter(checked)
     cluster = FakeCluster()
 
     async def check() -> str | None:
-        # When exhausted, StopIteration becomes a RuntimeError.
-        return {"+": None, "-": "down"}[next(results)]
+        result = next(results, None)
+        if result is None:
+            await cancel_this_task()
+        if result == "!":
+            raise ConnectionRefusedError("the database is restarting")
+        return {"+": None, "-": "down"}[result]
 
     counts = {"failures": failures, "successes": successes}
     keeping = Services(cluster).keep("web", "a", ServiceInstance(("192.0.2.7",)), check, ttl_ms=3, **counts)
-    with pytest.raises(RuntimeError):  # The 404 on deregistration must not mask this error.
-        await keeping
+    with pytest.raises(asyncio.CancelledError):  # The 404 on deregistration must not mask this error.
+        await asyncio.create_task(keeping)
     assert cluster.in_dns == in_dns
+
+
+@pytest.mark.parametrize(
+    ("outcome", "output"),
+    [
+        (True, None),
+        (False, "the check returned False"),
+        (200, "the check must return None, a bool or a str, not int"),
+        (OSError("no file \udcff"), r"OSError: no file \udcff"),
+        (TimeoutError("the database is slow"), "TimeoutError: the database is slow"),
+        (asyncio.CancelledError(), "CancelledError"),
+    ],
+)
+async def test_every_outcome_of_a_check_is_a_result(outcome, output):
+    async def check():
+        if isinstance(outcome, BaseException):
+            raise outcome
+        return outcome
+
+    assert await check_with_timeout(check, 60) == output
 
 
 @pytest.mark.parametrize("failures", [1, 2])
@@ -297,12 +331,13 @@ async def test_checks_that_fail_during_an_outage_are_discarded(failures):
 
     async def check() -> str | None:
         if len(cluster.in_dns) >= 3:
-            raise EOFError
+            await cancel_this_task()
         return "network is unreachable" if cluster.is_down else None
 
     instance = ServiceInstance(("192.0.2.7",))
-    with pytest.raises(EOFError):
-        await Services(cluster).keep("web", "a", instance, check, ttl_ms=3, failures=failures, successes=3)
+    keeping = Services(cluster).keep("web", "a", instance, check, ttl_ms=3, failures=failures, successes=3)
+    with pytest.raises(asyncio.CancelledError):
+        await asyncio.create_task(keeping)
     assert cluster.in_dns == "+++"
 
 
