@@ -21,6 +21,7 @@ another node, and a delayed duplicate can't affect a later place with the same k
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from contextlib import aclosing, asynccontextmanager, suppress
@@ -33,8 +34,10 @@ from aspen.base.text import to_bytes
 from aspen.client.calls import HttpResponse, KvCalls, accepts_once, compare, op_delete, op_get, op_put
 from aspen.client.idempotency import without_keys
 from aspen.client.queue_keys import is_place, limit_of, place_key
-from aspen.limits import CLIENT_REQUEST_MS, SEMAPHORE_HOLDERS
+from aspen.limits import CLIENT_REQUEST_MS, CLIENT_RETRY_MAX_MS, SEMAPHORE_HOLDERS
 from aspen.operations.kv_types import KvEntry
+
+log = logging.getLogger("aspen.client.session")
 
 T = TypeVar("T")
 
@@ -73,6 +76,8 @@ class Place:
         """The key's create revision. It is 0 until the key is known to have been created."""
         self.held = False
         """Whether the place has been admitted as a holder."""
+        self.is_lost = False
+        """Whether the holder has found that someone else deleted the key."""
         self.deleted = asyncio.Event()
 
 
@@ -87,9 +92,10 @@ class Session:
 
     The event `lost` is set as soon as the lease may have expired, which is one TTL after the last successful
     renewal was sent. The program must then stop using anything that it acquired through the session.
+    The loss is logged as a warning. A session is used only once, so create a new one to continue.
     """
 
-    def __init__(self, client: KvCalls, ttl_ms: int) -> None:
+    def __init__(self, client: KvCalls, ttl_ms: float) -> None:
         self.client = client
         self.lease = 0
         self.lost = asyncio.Event()
@@ -114,7 +120,12 @@ class Session:
             await self.revoke()
 
     async def start(self) -> None:
-        """Create the lease and start renewing it. Entering the context manager does this."""
+        """Create the lease and start renewing it. Entering the context manager does this.
+
+        Raises `RuntimeError` if the session has already been started, or has ended.
+        """
+        if self._expires_at or self.lost.is_set():
+            raise RuntimeError("a session can be started only once: create a new Session")
         loop = asyncio.get_running_loop()
         started_at = loop.time()
         self.lease = (await self.calls.lease_grant(self._ttl_ms)).lease
@@ -324,8 +335,10 @@ class Session:
                 self._expires_at = sent_at + ttl_s
                 self._renewed.set()
                 self._renewed.clear()
-        except TimeoutError:
-            pass  # The lease has expired, or may have.
+        except TimeoutError as error:
+            if not self.lost.is_set():
+                cause = str(error) or "it could not be renewed in time"
+                log.warning("aspen: warning: lost the session with lease %d: %s", self.lease, cause)
         finally:
             if not self.lost.is_set():  # If `abandon` cancelled this task, `lost` is already set.
                 self.lost.set()
@@ -344,7 +357,8 @@ class Session:
                 await self.client.lease_keep_alive(self.lease, timeout_ms=max(int(remaining_s * 1_000), 1))
             except errors.ClientError as error:
                 if error.code == "lease_not_found":
-                    raise TimeoutError from None  # `_keep_alive` treats this like a missed deadline.
+                    # `_keep_alive` treats this like a missed deadline.
+                    raise TimeoutError("the lease has expired or was revoked") from None
                 await self._wait_before_retry()
             else:
                 return sent_at
@@ -363,6 +377,10 @@ class Session:
 
 def _session_lost_error() -> errors.ClientUnavailable:
     return errors.ClientUnavailable(0, "lease_not_found", "the session was lost while it waited")
+
+
+def _lock_lost_error(cause: str) -> errors.ClientUnavailable:
+    return errors.ClientUnavailable(0, "lock_lost", cause)
 
 
 def _check_session(session: object) -> None:
@@ -395,12 +413,84 @@ class _Queue:
         _check_session(session)
         self._session = session
         self._prefix = to_bytes(name, "a name") + b"/"
+        self._name = self._prefix.removesuffix(b"/").decode(errors="backslashreplace")
         self._has_queued = False
+
+    @property
+    def key(self) -> bytes | None:
+        """The key that represents the held lock or the leadership, or None.
+
+        Its `create_revision` is the fencing token, or the term.
+        """
+        place = self._held_place()
+        return None if place is None else place.key
+
+    async def wait_lost(self) -> None:
+        """Wait until the lock or the leadership is lost, because its key was deleted or the session ended.
+
+        Returns at once if it isn't held.
+        """
+        session = self._session
+        place = self._held_place()
+        if place is None:
+            return
+        with suppress(errors.ClientUnavailable):  # The session was lost. Other outages are retried.
+            async with session.while_alive():
+                while True:
+                    queue, revision = await session.retry(lambda: session.scan(self._prefix))
+                    if all(entry.create_revision != place.revision for entry in queue):
+                        break
+                    await session.wait_changed(revision + 1, key=place.key)
+                if place.owner is self and not place.is_lost:
+                    place.is_lost = True
+                    log.warning("aspen: warning: lost %r: its key or lease was deleted", self._name)
+
+    @asynccontextmanager
+    async def while_held(self) -> AsyncIterator[None]:
+        """Run a block only while the lock or the leadership is held. Release it after the block.
+
+        When `wait_lost` would return, the block is cancelled, and `ClientUnavailable` is raised with code
+        `lock_lost`. If `wait_lost` would raise an error, as for a revoked token, that is raised instead.
+        """
+        place = self._held_place()
+        if place is None or place.is_lost or not self._session.valid:
+            raise _lock_lost_error(f"{self._name!r} is not held")
+        failure: Exception | None = None
+
+        async def interrupt_on_loss() -> None:
+            nonlocal failure
+            try:
+                await self.wait_lost()
+            except Exception as error:  # The block must not go on unwatched.
+                failure = error
+            timeout.reschedule(asyncio.get_running_loop().time())
+
+        tasks = Tasks()
+        try:
+            async with asyncio.timeout(None) as timeout:
+                tasks.start(interrupt_on_loss())
+                yield
+        except TimeoutError:
+            if not timeout.expired():
+                raise
+            cause = "its key or lease was deleted" if self._session.valid else "its session has ended"
+            raise failure or _lock_lost_error(f"lost {self._name!r}: {cause}") from None
+        finally:
+            await tasks.stop()
+
+    def _held_place(self) -> Place | None:
+        return next((place for place in self._own_places() if place.held), None)
+
+    def _own_places(self) -> list[Place]:
+        return [place for place in self._session.places.values() if place.owner is self]
 
     async def _acquire(self, value: bytes, timeout_ms: int | None) -> int:
         """Join the queue and wait to be admitted. Return the create revision of this task's place."""
         self._has_queued = True
         session = self._session
+        for place in self._own_places():
+            if place.is_lost:  # Otherwise, `key` and `wait_lost` would keep referring to it.
+                session.leave(place)
         async with _time_limit(timeout_ms, "not acquired"), session.while_alive():
             place = await session.take(self._prefix, self, value, limit=self._limit)
             try:
@@ -431,7 +521,7 @@ class _Queue:
         """
         limit = limit_of(first_key)
         if limit != self._limit:
-            name = self._prefix.removesuffix(b"/").decode(errors="backslashreplace")
+            name = self._name
             reason = f"{name!r} is held with a limit of {limit}, but this contender's limit is {self._limit}"
             raise errors.ClientError(0, "limit_mismatch", reason)
 
@@ -503,7 +593,7 @@ class Semaphore(_Queue):
     `timeout_ms` is the default for `acquire`, and also applies to the context manager.
 
     Tasks can share the object, and each `release` then frees its oldest place. A task that relies on `token`,
-    `key` or `wait_lost` needs an object of its own.
+    `key`, `wait_lost` or `while_held` needs an object of its own.
     """
 
     def __init__(
@@ -541,27 +631,6 @@ class Semaphore(_Queue):
         self.token = await self._acquire(self._value, self._timeout_ms if timeout_ms is None else timeout_ms)
         return self.token
 
-    @property
-    def key(self) -> bytes | None:
-        """The key that represents the held lock, or None. Its `create_revision` is the fencing token."""
-        places = self._session.places.values()
-        return next((place.key for place in places if place.held and place.owner is self), None)
-
-    async def wait_lost(self) -> None:
-        """Wait until the lock is no longer held, because its key was deleted or the session was lost."""
-        session = self._session
-        key = self.key
-        if key is None:
-            return
-        token = session.places[key].revision
-        with suppress(errors.ClientUnavailable):  # The session was lost. Other outages are retried.
-            async with session.while_alive():
-                while True:
-                    queue, revision = await session.retry(lambda: session.scan(self._prefix))
-                    if all(entry.create_revision != token for entry in queue):
-                        return
-                    await session.wait_changed(revision + 1, key=key)
-
     async def release(self) -> None:
         """Release the lock.
 
@@ -595,7 +664,8 @@ class Lock(Semaphore):
 class Election(_Queue):
     """Elects one leader at a time among several candidates.
 
-    The leader publishes a value that every client can read.
+    The leader publishes a value that every client can read. It learns that it was deposed from `wait_lost` or
+    `while_held`, as the holder of a lock does.
     """
 
     async def campaign(self, value: str | bytes, *, timeout_ms: int | None = None) -> int:
@@ -613,6 +683,28 @@ class Election(_Queue):
     async def leader(self) -> KvEntry | None:
         """Return the leader's entry, or None if there is no leader. Its `create_revision` is the term."""
         return await self._read_first_place()
+
+    async def wait_leader(self, *, after: int = 0, timeout_ms: int | None = None) -> KvEntry:
+        """Wait until there is a leader, and return its entry.
+
+        To wait for a new leader, pass the term of the previous one as `after`. The wait outlasts outages, and
+        the loss of the session. Raises `TimeoutError` after `timeout_ms`.
+        """
+        session = self._session
+        async with _time_limit(timeout_ms, "no new leader was elected"):
+            while True:
+                try:
+                    queue, revision = await session.scan(self._prefix, keys_only=False)
+                    # If the cluster was recreated, a new term can be lower than `after`.
+                    if queue and queue[0].create_revision != after:
+                        return queue[0]
+                    if timeout_ms == 0:
+                        raise TimeoutError
+                    await session.wait_changed(revision + 1, self._prefix)
+                except (errors.ClientUnavailable, errors.ClientCompacted):
+                    if timeout_ms == 0:
+                        raise
+                    await asyncio.sleep(CLIENT_RETRY_MAX_MS / 1_000)
 
 
 class Counter:

@@ -3,6 +3,7 @@
 The node has the secrets and the configuration of docs/how-to/production.md, but is its cluster's only member.
 """
 
+import asyncio
 import json
 import re
 import shlex
@@ -12,10 +13,12 @@ from typing import NamedTuple
 
 import pytest
 
+from aspen.client import Client
 from tests.support.cli.documented import block_with, blocks_for, fill_placeholders
 from tests.support.lab.machines import Machine, on_one_lan
 from tests.support.lab.public_dns import NODE_COMMAND
 from tests.support.programs import needs
+from tests.support.real_node import real_node, url_of
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root, needs("openssl", "curl", "dig")]
@@ -101,6 +104,26 @@ def test_deleted_key_is_restored(request, site):
     deleted_at = int(re.search(r"(\d+)\s+delete", changes)[1])
     site.node.run(fill_placeholders(restore, revision=str(deleted_at - 1)))
     assert site.node.run("aspen kv get app/colour -o -") == "blue"
+
+
+async def test_python_candidate_campaigns_again(request, tmp_path):
+    (program,) = blocks_for(request)["how-to/locks.md"]
+    names = {}
+    exec(program, names)
+    terms = asyncio.Queue()
+
+    async def lead(term):
+        terms.put_nowait(term)
+        await asyncio.Event().wait()
+
+    async with real_node(tmp_path) as node, Client([url_of(node)]) as client:
+        candidate = asyncio.create_task(names["campaign"](client, "a", lead))
+        first_term = await terms.get()
+        await client.kv_delete_prefix("scheduler/")
+        assert await terms.get() > first_term
+        candidate.cancel()
+        await asyncio.wait([candidate])
+        assert (await client.kv_scan("scheduler/")).entries == ()
 
 
 def test_python_program_takes_a_lock(request, site):

@@ -12,6 +12,7 @@ A waiter has run nothing yet. If it loses its lease, it can safely take a new on
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import sys
 import time
@@ -46,6 +47,7 @@ class LockHolder:
         # Use the cluster client even for one address, because it retries during a leader election.
         self._client = Client(nodes.addrs, token=nodes.token)
         self._exit_code: int | None = None
+        logging.getLogger("aspen.client.session").disabled = True  # The command reports a loss itself.
         self._create_session()
 
     def _create_session(self) -> None:
@@ -129,10 +131,14 @@ class LockHolder:
         self._nodes.show(document, lock.token)
         sys.stdout.flush()
         try:
-            cause = await self._wait_lost()
+            async with lock.while_held():
+                await asyncio.Event().wait()
         except asyncio.CancelledError:  # A signal is the normal way to release the lock.
-            return Exit.OK
-        raise self._lost_error(cause if self._session.valid else _NOT_RENEWED)
+            pass
+        except ClientError as error:
+            cause = self._cause_of_loss(error) if self._session.valid else _NOT_RENEWED
+            raise self._lost_error(cause) from None
+        return Exit.OK
 
     async def _run_job(self, command: Sequence[str]) -> int:
         variables = {
@@ -147,29 +153,28 @@ class LockHolder:
         ) as job:
             tasks = Tasks()
             tasks.start(self._extend_deadline(job))
-            ended = tasks.start(job.wait())
-            lost = tasks.start(self._wait_lost())
-            await asyncio.wait([ended, lost], return_when=asyncio.FIRST_COMPLETED)
-            is_overdue = job.is_overdue
-            await tasks.stop()
-        if is_overdue or ended.cancelled():
-            cause = _NOT_RENEWED if is_overdue else lost.result()
+            try:
+                async with self._lock.while_held():
+                    exit_code = await job.wait()
+                    cause = _NOT_RENEWED if job.is_overdue else None
+            except ClientError as error:
+                cause = _NOT_RENEWED if job.is_overdue else self._cause_of_loss(error)
+            finally:
+                await tasks.stop()
+        if cause is not None:
             raise self._lost_error(cause, consequence=", and stopped the command")
-        return ended.result()
+        return exit_code
 
-    async def _wait_lost(self) -> str:
-        """Wait until the lock is lost, and return the cause."""
-        try:
-            await self._lock.wait_lost()
-        except ClientError as error:  # For example, the token has expired or was revoked.
-            return str(error)
-        return "its key or lease was deleted"
+    def _cause_of_loss(self, error: ClientError) -> str:
+        if error.code == "lock_lost":
+            return "its key or lease was deleted"
+        return str(error)  # For example, the token has expired or was revoked.
 
     def _deadline(self) -> float:
         return self._session.expires_at - (1 - limits.LOCK_TERMINATE_FRACTION) * self._ttl_s
 
     async def _extend_deadline(self, job: Job) -> None:
-        with suppress(ClientUnavailable):  # The session was lost, which `Lock.wait_lost` reports.
+        with suppress(ClientUnavailable):  # The session was lost, which `Lock.while_held` reports.
             while True:
                 job.set_deadline(self._deadline())
                 await self._session.wait_renewed()
