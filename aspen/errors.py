@@ -664,8 +664,11 @@ class ClientNotFound(ClientError):
 class ClientCompareFailed(ClientError):
     """The precondition of a write was not met, so nothing was changed.
 
-    `current` is the key's current entry as a JSON object, or None if the key doesn't exist.
+    `entry` is the key's current `KvEntry`, or None if the key doesn't exist. `current` is the same as a JSON
+    object, with base64 text.
     """
+
+    entry: Any = None  # This module is below the one that defines `KvEntry`.
 
     def __init__(self, status: int, code: str, reason: str, *, current: dict[str, Any] | None = None) -> None:
         super().__init__(status, code, reason)

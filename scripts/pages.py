@@ -254,7 +254,7 @@ PACKAGE_INTROS: Final = {
     "aspen.node": "This package runs a node in your process. Use the node through `aspen.api`.",
     "aspen.api": (
         "These clients call a node in the same process. In the signatures below, `Text` means `str` or "
-        "`bytes`, and `Pairs` means a mapping or a tuple of key-value pairs."
+        "`bytes`, and `Pairs` means a mapping or a collection of key-value pairs."
     ),
     "aspen.deterministic": (
         "This package simulates a cluster for tests. See the [example](#test-against-a-simulated-cluster)."
@@ -636,7 +636,7 @@ def _blocking_annotation(annotation: Any, function: Any, imports: Imports) -> An
     namespace = {**vars(typing), **vars(abc), **vars(kv_types), **function.__globals__}
     for name in namespace.keys() & re.findall(r"(?<![\w.])[A-Za-z]\w*", text):
         # A type alias doesn't record its module. All those in use are defined next to `KvCalls`.
-        is_alias = getattr(namespace[name], "__name__", name) != name
+        is_alias = getattr(namespace[name], "__name__", None) != name
         module = KvCalls.__module__ if is_alias else namespace[name].__module__
         imports[module].add(name)
     return _Verbatim(text)

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import ClassVar, Protocol, TypeVar
+from typing import Protocol, TypeAlias, TypeVar
 
 from msgspec.structs import replace
 
 from aspen.base.home_loop import home_loop_of, runs_in_home_loop
+from aspen.base.text import Pairs as Pairs
 from aspen.base.text import keys_to_bytes, pairs_to_bytes, to_bytes, to_optional_bytes
 from aspen.errors import CommandError, KeyValueStoreError, NoLeader, NotLeader, OutcomeUnknown, ProposalError
 from aspen.kv.folders import Folders
@@ -55,7 +56,6 @@ class Handle(Protocol):
 
 Text = str | bytes
 """A key or a value. Strings are encoded as UTF-8."""
-Pairs = Mapping[str, str] | Mapping[bytes, bytes] | tuple[tuple[Text, Text], ...]
 
 
 class WriteCommand:
@@ -93,7 +93,7 @@ class WriteCommand:
     class DeleteMulti:
         """Delete several keys."""
 
-        keys: tuple[Text, ...]
+        keys: Sequence[Text]
 
     @dataclass(frozen=True, slots=True)
     class DeletePrefix:
@@ -122,23 +122,15 @@ class WriteCommand:
         """Set some keys and delete others. A key may appear only once."""
 
         pairs: Pairs = ()
-        deletes: tuple[Text, ...] = ()
+        deletes: Sequence[Text] = ()
 
-    Any: ClassVar[object]
+    Any: TypeAlias = (
+        Set | SetMulti | Delete | DeleteMulti | DeletePrefix | CompareAndSwap | CompareAndDelete | Batch
+    )
     """The union of all command types, for annotations."""
 
 
-AnyWrite = (
-    WriteCommand.Set
-    | WriteCommand.SetMulti
-    | WriteCommand.Delete
-    | WriteCommand.DeleteMulti
-    | WriteCommand.DeletePrefix
-    | WriteCommand.CompareAndSwap
-    | WriteCommand.CompareAndDelete
-    | WriteCommand.Batch
-)
-WriteCommand.Any = AnyWrite
+AnyWrite: TypeAlias = WriteCommand.Any
 
 
 def _to_raft_command(command: AnyWrite) -> KvPlainCommand:

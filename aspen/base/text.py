@@ -29,6 +29,15 @@ def keys_to_bytes(keys: Iterable[object]) -> list[bytes]:
     return [to_bytes(key, "a key") for key in keys]
 
 
+Pairs = (
+    Mapping[str, str | bytes]
+    | Mapping[bytes, str | bytes]
+    | Mapping[str | bytes, str | bytes]
+    | Iterable[tuple[str | bytes, str | bytes]]
+)
+"""Keys with their values. Each type of key is listed, because a mapping is invariant in it."""
+
+
 def pairs_to_bytes(pairs: Iterable[object]) -> list[tuple[bytes, bytes]]:
     """Convert a mapping, or a collection of (key, value) pairs."""
     converted = []
@@ -39,6 +48,13 @@ def pairs_to_bytes(pairs: Iterable[object]) -> list[tuple[bytes, bytes]]:
         key, value = pair
         converted.append((to_bytes(key, "a key"), to_bytes(value, "a value")))
     return converted
+
+
+def split_list(texts: str | Iterable[str]) -> list[str]:
+    """Return the items of one text or several, each of which may separate its items with commas."""
+    texts = [texts] if isinstance(texts, str) else texts
+    items = (item.strip() for text in texts for item in text.split(","))
+    return [item for item in items if item]
 
 
 def bytes_to_json(name: str, data: bytes) -> dict[str, str | None]:

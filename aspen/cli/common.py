@@ -24,6 +24,7 @@ from typing import IO, TYPE_CHECKING, Annotated, Any, ClassVar, Literal, TypeVar
 import typer
 
 from aspen.base.files import decode_text
+from aspen.base.text import split_list
 from aspen.cli.command import Options, option
 from aspen.cli.failures import report_errors
 from aspen.cli.table import print_table as print_table
@@ -132,8 +133,7 @@ class Nodes(Output):
         logging.getLogger("aspen.client").disabled = as_json  # Its messages are notes for people.
         self.explicit_token = token
         """The token from --token or ASPEN_TOKEN."""
-        entries = [entry.strip() for text in addr or () for entry in text.split(",")]
-        self.explicit_addrs = [entry for entry in entries if entry]
+        self.explicit_addrs = split_list(addr or ())
         """The addresses from --addr or ASPEN_ADDR. Empty if the default is used."""
         self.listed_addrs = self.explicit_addrs or [DEFAULT_ADDR]
 

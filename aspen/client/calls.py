@@ -8,9 +8,10 @@ from one of the two classes and supplies the transport. The zone operations are 
 from __future__ import annotations
 
 import logging
+import math
 import os
 import re
-from collections.abc import AsyncGenerator, AsyncIterable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeVar, cast, overload
 from urllib.parse import quote, urlsplit
@@ -20,9 +21,10 @@ import msgspec
 from aspen import errors
 from aspen.base.aliases import renamed_keyword
 from aspen.base.files import DECODE_ERRORS
+from aspen.base.text import Pairs as Pairs
 from aspen.base.text import keys_to_bytes, pairs_to_bytes, to_bytes, to_optional_bytes
 from aspen.client.conditions import condition_query
-from aspen.client.idempotency import Send, current_keys
+from aspen.client.idempotency import KeySequence, Send, current_keys
 from aspen.limits import (
     AUDIT_PAGE_DEFAULT,
     AUDIT_PAGE_MAX,
@@ -81,6 +83,8 @@ accepts_once: Final = renamed_keyword("once", "idempotency_key")
 """A decorator that accepts `once=`, the former name of the keyword argument `idempotency_key=`."""
 
 DEFAULT_ADDR: Final = "http://127.0.0.1:8080"
+CLIENT_BUSY: Final = "client_busy"
+"""The error code of a request that timed out in the client's own queue."""
 
 # With these error codes, the node rejected a write before proposing it (see `aspen.errors.ProposalError`).
 _NOT_PROPOSED_CODES: Final = {
@@ -198,7 +202,10 @@ def response_error(status: int, body: bytes, is_write: bool, path: str = "") -> 
     if status == 404 and code in _NOT_FOUND_CODES:
         return errors.ClientNotFound(status, code, reason, field=details.field)
     if code == "compare_failed":
-        return errors.ClientCompareFailed(status, code, reason, current=details.current)
+        failure = errors.ClientCompareFailed(status, code, reason, current=details.current)
+        with suppress(msgspec.ValidationError):  # The key doesn't exist.
+            failure.entry = msgspec.convert(details.current, kv_types.KvEntry)
+        return failure
     if code == "older":
         # The node already has a pkarr packet that is newer than the submitted one.
         return errors.ClientOlder(status, code, reason, stored_timestamp_us=details.stored_timestamp_us)
@@ -298,8 +305,8 @@ async def _headers_for_key(client: KvCalls, operation: Operation, key: str) -> d
 
 
 async def send_idempotently(client: KvCalls, operation: Operation, send: Send[T]) -> T:
-    """Send an operation. Inside `idempotent_writes`, it gets a key if it can use one."""
-    keys = current_keys()
+    """Send an operation. With `idempotent_writes`, as a block or an option, it gets a key if it can."""
+    keys = current_keys() or (KeySequence(None) if client._has_automatic_keys else None)
     is_renewal = operation in (kv.KEEP_ALIVE, kv.KEEP_ALIVE_BATCH)  # A key would make it write to disk.
     if keys is None or is_renewal or not isinstance(operation.idempotency, Idempotency):
         return await send({})
@@ -346,6 +353,13 @@ def build_path(operation: Operation, *names: str | bytes | int) -> str:
     return operation.path.format_map({parameter.name: value for parameter in operation.in_path})
 
 
+def whole_ms(duration_ms: float) -> int:
+    """Round a duration such as `1.5 * 1000` up to an integer. Other values are left for the node to check."""
+    if isinstance(duration_ms, float) and math.isfinite(duration_ms):
+        return math.ceil(duration_ms) if duration_ms >= 0 else math.floor(duration_ms)
+    return cast("int", duration_ms)
+
+
 def build_query(operation: Operation, **arguments: object) -> dict[str, str | bytes]:
     """Return the query parameters of an operation.
 
@@ -365,6 +379,8 @@ def build_query(operation: Operation, **arguments: object) -> dict[str, str | by
             value = "true"
         elif value is False:
             value = "false" if defaults[name] else None
+        elif isinstance(value, float) and name.endswith("_ms"):
+            value = whole_ms(value)
         if value is not None:
             query[name] = value if isinstance(value, bytes) else str(value)
     return query
@@ -450,6 +466,8 @@ class KvCalls:
 
     _honors_keys = False
     """True once the cluster is known to honor idempotency keys outside the key-value store."""
+    _has_automatic_keys = False
+    """True if each write gets an idempotency key, even outside a block of `idempotent_writes`."""
 
     async def call(
         self,
@@ -505,7 +523,7 @@ class KvCalls:
         with explaining_old_node(self, operation):
             if idempotency_key is not None:
                 response = await send(await _headers_for_key(self, operation, idempotency_key))
-            elif current_keys() is None or query.get("dry_run"):
+            elif query.get("dry_run"):
                 response = await send({})
             else:
                 response = await send_idempotently(self, operation, send)
@@ -543,7 +561,7 @@ class KvCalls:
         value: str | bytes,
         *,
         lease: int = 0,
-        ttl_ms: int = 0,
+        ttl_ms: float = 0,
         if_value: str | bytes | None = None,
         if_mod_revision: int | None = None,
         idempotency_key: str | None = None,
@@ -551,7 +569,8 @@ class KvCalls:
         """Set a key. It is deleted when its `lease` ends or after `ttl_ms`, if you pass either.
 
         `if_value` and `if_mod_revision` make the write conditional: it raises `ClientCompareFailed` unless
-        the key matches. Use `if_mod_revision=0` to require that the key doesn't exist.
+        the key matches. Use `if_mod_revision=0` to require that the key doesn't exist. A condition can't be
+        combined with `ttl_ms`. To claim a key for a while, call `lease_grant` first, and pass `lease`.
         """
         key = to_bytes(key, "a key")
         value = to_bytes(value, "a value")
@@ -648,16 +667,16 @@ class KvCalls:
     @accepts_once
     async def kv_batch(
         self,
-        pairs: Iterable[tuple[str | bytes, str | bytes]] = (),
+        pairs: Pairs = (),
         deletes: Sequence[str | bytes] = (),
         *,
         lease: int = 0,
-        ttl_ms: int = 0,
+        ttl_ms: float = 0,
         idempotency_key: str | None = None,
     ) -> kv_types.KvWritten:
         """Set the keys in `pairs` and delete the keys in `deletes`, atomically."""
         puts = [kv_types.PairBody(key, value) for key, value in pairs_to_bytes(pairs)]
-        body = kv_types.BatchBody(puts, keys_to_bytes(deletes), lease, ttl_ms)
+        body = kv_types.BatchBody(puts, keys_to_bytes(deletes), lease, whole_ms(ttl_ms))
         return await self.perform(kv.BATCH, kv_types.KvWritten, body=body, idempotency_key=idempotency_key)
 
     async def kv_delete_prefix(self, prefix: str | bytes) -> kv_types.KvWritten:
@@ -762,11 +781,10 @@ class KvCalls:
     # --- leases -------------------------------------------------------------------------------
 
     @accepts_once
-    async def lease_grant(self, ttl_ms: int, *, idempotency_key: str | None = None) -> kv_types.LeaseInfo:
+    async def lease_grant(self, ttl_ms: float, *, idempotency_key: str | None = None) -> kv_types.LeaseInfo:
         """Create a lease that expires unless it is renewed within `ttl_ms`."""
-        return await self.perform(
-            kv.GRANT, kv_types.LeaseInfo, body=kv_types.LeaseBody(ttl_ms), idempotency_key=idempotency_key
-        )
+        body = kv_types.LeaseBody(whole_ms(ttl_ms))
+        return await self.perform(kv.GRANT, kv_types.LeaseInfo, body=body, idempotency_key=idempotency_key)
 
     async def lease_keep_alive(self, lease: int, *, timeout_ms: int | None = None) -> kv_types.LeaseInfo:
         """Renew a lease. Raises `ClientNotFound` with code `lease_not_found` if it has already ended."""

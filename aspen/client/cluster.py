@@ -9,8 +9,10 @@ from contextlib import AsyncExitStack, aclosing
 from typing import Self
 
 from aspen import limits
+from aspen.base.text import split_list, to_optional_bytes
 from aspen.client.failover import ClusterCalls
-from aspen.client.node import NodeClient, read_watch, report_stall
+from aspen.client.follow import Follower, KvUpdate
+from aspen.client.node import NodeClient, read_watch, report_stall, warn_about_watch
 from aspen.client.timeouts import DEFAULT_TIMEOUT_MS
 from aspen.errors import ClientCompacted, ClientUnavailable
 from aspen.operations.kv_types import Changes
@@ -26,25 +28,30 @@ class Client(ClusterCalls):
 
     With `monotonic=True`, a read never returns an older state than an earlier read or write of this client,
     regardless of which node serves it.
+
+    With `idempotent_writes=True`, each write gets an idempotency key, as in a block of `idempotent_writes()`.
+    If a node fails during a write, the client then repeats it on another node, and it is applied only once.
     """
 
     def __init__(
         self,
-        addrs: Sequence[str],
+        addrs: str | Sequence[str],
         *,
         token: str | None = None,
         timeout_ms: int = DEFAULT_TIMEOUT_MS,
         monotonic: bool = False,
+        idempotent_writes: bool = False,
     ) -> None:
         """Create a client. `timeout_ms` applies to a call including its retries.
 
         A timeout that you pass is a hard limit. The default is extended for a steady download.
 
-        Raises `ConfigError` for an invalid address.
+        Addresses may be separated by commas, as in `ASPEN_ADDR`. Raises `ConfigError` for an invalid one.
         """
-        addrs = [addrs] if isinstance(addrs, str) else addrs
-        self._clients = [NodeClient(addr, token=token, timeout_ms=timeout_ms) for addr in addrs]
-        super().__init__(self._clients, timeout_ms, monotonic)
+        self._clients = [NodeClient(addr, token=token, timeout_ms=timeout_ms) for addr in split_list(addrs)]
+        super().__init__(self._clients, timeout_ms, monotonic, idempotent_writes)
+        # With several nodes, a watch gives up on a silent node sooner, because another one can take over.
+        self._silence_ms = limits.CLIENT_WATCH_IDLE_TIMEOUT_MS if len(self._clients) > 1 else None
         self._stack = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
@@ -58,21 +65,59 @@ class Client(ClusterCalls):
     async def pause(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
+    async def kv_follow(
+        self, prefix: str | bytes = b"", *, key: str | bytes | None = None
+    ) -> AsyncGenerator[KvUpdate, None]:
+        """Yield the values under `prefix`, or of a single `key`: first as they are, then after each change.
+
+        The first update arrives even if no key exists. A write that leaves all values as they were yields
+        nothing. The keys of one write always change in the same update.
+
+        While the cluster is unavailable, even at the start, this logs one warning and keeps trying. After an
+        outage, a compaction or a restore from a backup, one update has all the differences. Other errors,
+        such as a revoked token, are raised.
+
+        All values are kept in memory. To see every single write instead, use `kv_watch`.
+        """
+        if prefix and key is not None:
+            raise ValueError("pass either a prefix or a key, not both")
+        follower = Follower(self, self._watch_once, prefix, to_optional_bytes(key, "a key"))
+        async with aclosing(follower.updates(warn_about_watch)) as updates:
+            async for update in updates:
+                yield update
+
+    async def _watch_once(
+        self, prefix: str | bytes, key: bytes | None, start: int | None
+    ) -> AsyncGenerator[Changes, None]:
+        """Watch on one node. If it fails or stalls, switch to another and raise `ClientUnavailable`."""
+        index = self._current
+        node = self._clients[index]
+        try:
+            async with aclosing(read_watch(node, prefix, key, start, self._silence_ms)) as events:
+                async for event in events:
+                    if event.stalled:
+                        raise ClientUnavailable(0, "unavailable", f"{node.base}: {event.stalled}")
+                    if start is None or event.revision >= start - 1:  # Otherwise, the node is catching up.
+                        self.revision = max(self.revision, event.revision)
+                        yield event
+            raise ClientUnavailable(0, "unreachable", f"{node.base} has ended the watch")
+        except ClientUnavailable:
+            self._fail_over(index)
+            raise
+
     async def kv_watch(
         self, prefix: str | bytes = b"", *, key: str | bytes | None = None, start: int | None = None
     ) -> AsyncGenerator[Changes, None]:
         """Yield every change under `prefix`, or to a single `key`, exactly once and in order.
 
-        The watch starts at revision `start`, or now if that is None. If a node fails, stops responding or is
-        no longer current, the watch resumes on another node. If no node is current, it logs one warning and
-        keeps waiting.
+        The watch starts at revision `start` or, if that is None, when the iteration begins. A `Changes`
+        object with no changes only reports progress. If a node fails, stops responding or is no longer
+        current, the watch resumes on another node. If no node is current, it logs one warning and waits.
 
         Raises `ClientCompacted` if the nodes don't have the revision to resume from. Raises
-        `ClientUnavailable` if no node responds within the client's `timeout_ms`.
+        `ClientUnavailable` if no node responds within the client's `timeout_ms`. `kv_follow` outlasts both.
         """
         loop = asyncio.get_running_loop()
-        # With several nodes, give up on a silent node sooner, because another one can take over.
-        idle_timeout_ms = limits.CLIENT_WATCH_IDLE_TIMEOUT_MS if len(self._nodes) > 1 else None
         backoff_ms = limits.CLIENT_RETRY_MIN_MS
         failed_attempts = 0
         failing_since = 0.0
@@ -80,7 +125,7 @@ class Client(ClusterCalls):
         has_warned = False
         while True:
             index = self._current
-            watch = read_watch(self._clients[index], prefix, key, start, idle_timeout_ms)
+            watch = read_watch(self._clients[index], prefix, key, start, self._silence_ms)
             try:
                 async with aclosing(watch):
                     async for event in watch:

@@ -19,7 +19,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from aspen import limits
-from aspen.client.calls import HttpResponse, KvCalls, NodeCalls, Query
+from aspen.client.calls import CLIENT_BUSY, HttpResponse, KvCalls, NodeCalls, Query
 from aspen.client.idempotency import hides_outcome, may_still_repeat, refuses_automatic_key
 from aspen.client.timeouts import DEFAULT_TIMEOUT_MS, ExtensibleMs
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
@@ -35,7 +35,11 @@ class ClusterCalls(KvCalls):
     """The key-value operations, with failover. A subclass implements `pause`."""
 
     def __init__(
-        self, nodes: Sequence[NodeCalls], timeout_ms: int = DEFAULT_TIMEOUT_MS, monotonic: bool = False
+        self,
+        nodes: Sequence[NodeCalls],
+        timeout_ms: int = DEFAULT_TIMEOUT_MS,
+        monotonic: bool = False,
+        idempotent_writes: bool = False,
     ) -> None:
         """`timeout_ms` applies to a call including its retries. Raises `ConfigError` if `nodes` is empty."""
         if not nodes:
@@ -43,6 +47,7 @@ class ClusterCalls(KvCalls):
         self._nodes = nodes
         self._timeout_ms = timeout_ms
         self._monotonic = monotonic
+        self._has_automatic_keys = idempotent_writes
         self._current = 0
         """The index of the node that receives the next request."""
         self._failures = [0] * len(nodes)
@@ -119,7 +124,7 @@ class ClusterCalls(KvCalls):
             except ClientUnavailable as error:
                 if refuses_automatic_key(error, headers):
                     raise
-                self._fail_over(index, is_unreachable=error.status == 0)
+                self._fail_over(index, is_unreachable=error.status == 0 and error.code != CLIENT_BUSY)
                 last_error = error
                 if error.code == "future_revision" and "min_revision" in parameters:
                     is_revision_missing = True

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Mapping
-from contextlib import aclosing, asynccontextmanager
-from typing import Self, TypeVar
+from contextlib import aclosing, asynccontextmanager, nullcontext
+from dataclasses import dataclass
+from types import SimpleNamespace
+from typing import Final, Self, TypeVar
 
 import aiohttp
 from yarl import URL
@@ -15,6 +18,7 @@ from aspen.base.bodies import read_body
 from aspen.base.progress_deadline import ProgressDeadline
 from aspen.base.text import to_bytes, to_optional_bytes
 from aspen.client.calls import (
+    CLIENT_BUSY,
     DEFAULT_ADDR,
     NodeCalls,
     Query,
@@ -31,13 +35,29 @@ from aspen.client.calls import (
 )
 from aspen.client.timeouts import DEFAULT_TIMEOUT_MS, ExtensibleMs
 from aspen.errors import ClientError, ClientUnavailable
-from aspen.limits import CLIENT_CONNECT_MS, CLIENT_IDLE_TIMEOUT_MS, CLIENT_RESPONSE_BYTES
+from aspen.limits import (
+    CLIENT_CONNECT_MS,
+    CLIENT_IDLE_TIMEOUT_MS,
+    CLIENT_OPEN_REQUESTS,
+    CLIENT_RESPONSE_BYTES,
+)
 from aspen.operations import admin, kv, queries
 from aspen.operations.kv_types import Changes
 
 log = logging.getLogger("aspen.client.watch")
 
 _T = TypeVar("_T")
+
+# The requests that renew a lease or a service's registration. The path may begin with a proxy's sub-path.
+_RENEWAL: Final = re.compile(r"POST .*/v1/leases/[^/]+|PUT .*/v1/services/[^/]+/[^/]+")
+
+
+@dataclass
+class _Progress:
+    """How far a request has come, which decides what a timeout means."""
+
+    is_queued: bool = True
+    is_sent: bool = False
 
 
 def parse_addr(text: str) -> URL:
@@ -70,16 +90,23 @@ class NodeClient(NodeCalls):
         self._session: aiohttp.ClientSession | None = None
         self._stream_session: aiohttp.ClientSession | None = None
         self._streams: set[aiohttp.ClientResponse] = set()
+        self._slots = asyncio.Semaphore(CLIENT_OPEN_REQUESTS)
 
     async def __aenter__(self) -> Self:
-        self._session = aiohttp.ClientSession(timeout=self._timeout, headers=self._headers)
-        # By default, aiohttp silently resends a PUT or DELETE if the connection closes before the response.
-        # That would repeat a write whose outcome is unknown. There is no public option to turn this off.
-        self._session._retry_connection = False
-        # A stream occupies its connection until it ends. Streams get their own connection pool, so that they
-        # can't use up the connections for ordinary requests.
-        unlimited = aiohttp.TCPConnector(limit=0)
-        self._stream_session = aiohttp.ClientSession(connector=unlimited, headers=self._headers)
+        tracing = aiohttp.TraceConfig()
+        tracing.on_request_headers_sent.append(_note_sent)
+        # The connection pools are unlimited, because only some requests should wait for others.
+        self._session = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(limit=0),
+            timeout=self._timeout,
+            headers=self._headers,
+            middlewares=[_send_once],
+            trace_configs=[tracing],
+        )
+        # A stream has its own pool. An idle connection to a node that has vanished would delay it for long.
+        self._stream_session = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(limit=0), headers=self._headers
+        )
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -88,6 +115,7 @@ class NodeClient(NodeCalls):
                 await session.close()
         self._session = None
         self._stream_session = None
+        self._slots = asyncio.Semaphore(CLIENT_OPEN_REQUESTS)  # The next use may be in another event loop.
 
     async def exchange(
         self,
@@ -110,14 +138,23 @@ class NodeClient(NodeCalls):
                 timeout.reschedule(deadline.at_s)
 
         target = request_target(path, query)
+        # A long poll would occupy its slot for too long, and a renewal can't afford to wait for one.
+        skips_queue = "wait_ms" in (query or {}) or _RENEWAL.fullmatch(f"{method} {path}")
+        progress = _Progress()
         try:
-            async with (
-                timeout,
-                self._send(self._session, method, target, body, headers, self._timeout) as response,
-            ):
-                revision = response.headers.get("Aspen-Revision", "")
-                return response.status, await _read_bounded(response, extend_deadline), revision
+            async with timeout, nullcontext() if skips_queue else self._slots:
+                progress.is_queued = False
+                async with self._send(
+                    self._session, method, target, body, headers, self._timeout, progress
+                ) as response:
+                    revision = response.headers.get("Aspen-Revision", "")
+                    return response.status, await _read_bounded(response, extend_deadline), revision
         except TimeoutError as error:
+            if progress.is_queued:
+                reason = f"this client already has {CLIENT_OPEN_REQUESTS} requests open at {self.base}"
+                raise ClientUnavailable(0, CLIENT_BUSY, f"the request was not sent: {reason}") from None
+            if not progress.is_sent:
+                raise connect_error(self.base, OSError("timed out")) from None
             raise no_response_error(self.base, method, error) from None
 
     async def stream(
@@ -254,6 +291,7 @@ class NodeClient(NodeCalls):
         body: bytes | AsyncIterable[bytes] | None,
         headers: Mapping[str, str] | None,
         timeouts: aiohttp.ClientTimeout,
+        progress: _Progress | None = None,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Send a request and yield its response. Errors of aiohttp are translated into `ClientError`."""
         if session is None:
@@ -264,7 +302,13 @@ class NodeClient(NodeCalls):
             all_headers[name] = check_header_value(name, text)
         try:
             async with session.request(
-                method, url, data=body, headers=all_headers, allow_redirects=False, timeout=timeouts
+                method,
+                url,
+                data=body,
+                headers=all_headers,
+                allow_redirects=False,
+                timeout=timeouts,
+                trace_request_ctx=progress,
             ) as response:
                 yield response
         except aiohttp.ClientConnectorCertificateError as error:
@@ -277,6 +321,26 @@ class NodeClient(NodeCalls):
             raise connect_error(self.base, OSError(str(error))) from None
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             raise no_response_error(self.base, method, error) from None
+
+
+async def _note_sent(_session: object, context: SimpleNamespace, _details: object) -> None:
+    context.trace_request_ctx.is_sent = True
+
+
+async def _send_once(
+    request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+) -> aiohttp.ClientResponse:
+    """Keep aiohttp from resending a PUT or DELETE whose connection has closed before the response.
+
+    That would repeat a write whose outcome is unknown. aiohttp does it only after two classes of errors, so
+    this middleware replaces them with their base class.
+    """
+    try:
+        return await send(request)
+    except aiohttp.ClientConnectorError:
+        raise  # Nothing was sent, and aiohttp doesn't try again.
+    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
+        raise aiohttp.ClientConnectionError(str(error)) from error
 
 
 def read_watch(
@@ -306,7 +370,11 @@ async def _read_events(lines: AsyncGenerator[bytes, None], kind: type[_T]) -> As
 
 def report_stall(node: NodeClient, event: Changes) -> None:
     """Warn that a watch has no current node to move to."""
-    log.warning("aspen: warning: %s: %s; still waiting for changes", node.base, event.stalled)
+    warn_about_watch(f"{node.base}: {event.stalled}; still waiting for changes")
+
+
+def warn_about_watch(text: str) -> None:
+    log.warning("aspen: warning: %s", text)
 
 
 async def _read_bounded(

@@ -463,7 +463,7 @@ class NodeZones:
             return await self._wait_for_import(node, zone, request, bytes_sent)
 
         with explaining_old_node(node, operation):
-            response = await send_idempotently(node, operation, send)
+            response = await send_idempotently(self._client, operation, send)
         return response.read(dict[str, Any])
 
     async def _wait_for_import(

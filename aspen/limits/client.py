@@ -8,6 +8,10 @@ from typing import Final
 CLIENT_CONNECT_MS: Final = 3_000
 CLIENT_REQUEST_MS: Final = 10_000
 
+# The asyncio client has at most this many requests open at one node, and queues the others. Watches, long
+# polls and renewals don't count, and never wait.
+CLIENT_OPEN_REQUESTS: Final = 100
+
 # Of several nodes, a command tries last those that don't answer a probe within this time.
 CLIENT_PROBE_MS: Final = 2_000
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Collection, Iterable
-from typing import Annotated, Final, TypeVar
+from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 
 import msgspec
 
@@ -69,6 +69,19 @@ class ServiceInstance(msgspec.Struct, frozen=True, omit_defaults=True):
     """The output of the health check."""
     ttl_s: Annotated[int, msgspec.Meta(ge=0, le=86_400)] = 5
     """The TTL of the instance's DNS records."""
+
+    if TYPE_CHECKING:  # msgspec generates this constructor, which also accepts lists.
+
+        def __init__(
+            self,
+            addresses: tuple[str, ...] | list[str],
+            port: int = 0,
+            tags: tuple[str, ...] | list[str] = (),
+            weight: int = 1,
+            passing: bool = True,
+            output: str = "",
+            ttl_s: int = 5,
+        ) -> None: ...
 
 
 class OwnedInstance(ServiceInstance, frozen=True, omit_defaults=True):

@@ -256,6 +256,31 @@ async def test_python_client_repeats_on_request(node):
         assert dying.keys == [None, key, key, None]
 
 
+async def test_option_makes_every_write_safe_to_repeat(node):
+    async with losing_responses(node.url) as dying:
+        for write, result in (
+            (lambda client: client.kv_increment("n"), lambda answer: answer.value),
+            (lambda client: client.kv_delete("n"), lambda answer: answer.changed),
+            (lambda client: NodeZones(client).change("a.test", [CHANGE]), lambda answer: answer["changed"]),
+        ):
+            async with Client(f"{dying.url}, {node.url}", idempotent_writes=True) as client:
+                assert result(await write(client)) == 1
+        assert len(set(dying.keys) - {None}) == 3
+
+
+async def test_option_leaves_sessions_and_chosen_keys_alone(node):
+    async with (
+        losing_responses(node.url, answers=100) as proxy,
+        Client([proxy.url], idempotent_writes=True) as client,
+        Session(client, 60_000) as session,
+    ):
+        await client.lease_keep_alive(session.lease)
+        await client.kv_increment("n", idempotency_key="mine")
+        with idempotent_writes("block"):
+            await client.kv_increment("n")
+    assert proxy.keys == [None, None, "mine", "block", None]
+
+
 async def test_blocking_client_repeats_on_request(node):
     def write(addrs):
         with idempotent_writes(), SyncClient(addrs) as first:

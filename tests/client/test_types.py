@@ -13,6 +13,7 @@ import pytest
 from aspen.client import Client, NodeClient, responses
 from aspen.client import zones as client_module
 from aspen.client.zones import DryRunZones, NodeZones
+from aspen.errors import ClientCompareFailed
 from tests.support.cli.documented import ROOT
 from tests.support.real_node import node_in_thread, url_of
 
@@ -142,3 +143,48 @@ def test_mypy_rejects_reading_an_unknown_key(tmp_path):
     assert re.findall(r"error: (.*?)  \[", output) == [
         f'TypedDict "Zone" has no key "{key}"' for key in ("indexed", "optional", "tested")
     ]
+
+
+WORKING_CALLS = """
+from aspen.api import WriteCommand
+from aspen.client import Client, ServiceInstance, Services, Session
+
+async def check() -> bool:
+    return True
+
+async def use(client: Client, texts: dict[str, str], mixed: dict[bytes, str]) -> WriteCommand.Any:
+    await client.kv_batch({"a": "b"})
+    await client.kv_batch(texts, ttl_ms=1.5 * 1000)
+    await client.kv_batch([("a", b"b")])
+    Session(Client("a:1,b:1"), 1.5 * 1000)
+    instance = ServiceInstance(addresses=["192.0.2.1"], tags=["blue"])
+    await Services(client).keep("web", "a", instance, check)
+    return WriteCommand.Batch(mixed, deletes=["c"])
+"""
+
+
+@pytest.mark.source
+def test_mypy_accepts_calls_that_work(tmp_path):
+    module = tmp_path / "calls.py"
+    module.write_text(WORKING_CALLS)
+    result = subprocess.run([sys.executable, "-m", "mypy", module], cwd=ROOT, capture_output=True, text=True)
+    assert result.returncode == 0, result.stdout
+
+
+async def test_computed_ttl_is_accepted(empty_node):
+    async with Client([empty_node.url]) as client:
+        leases = [
+            (await client.kv_put("a", "1", ttl_ms=1.5 * 60_000)).lease,
+            (await client.kv_batch({"b": "1"}, ttl_ms=89_999.5)).lease,
+            (await client.lease_grant(1.5 * 60_000)).lease,
+        ]
+        assert [(await client.lease_get(lease)).ttl_ms for lease in leases] == 3 * [90_000]
+
+
+async def test_failed_comparison_has_the_current_entry(empty_node):
+    async with Client([empty_node.url]) as client:
+        await client.kv_put("a", b"\xff")
+        for key, entry in (("a", await client.kv_get("a")), ("missing", None)):
+            with pytest.raises(ClientCompareFailed) as failed:
+                await client.kv_put(key, "new", if_value="other")
+            assert failed.value.entry == entry
