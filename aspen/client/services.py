@@ -191,6 +191,8 @@ class Services:
         consecutive failures, the instance is excluded from DNS but stays registered. It is included again
         after `successes` consecutive successes.
 
+        If the first registration fails, its error is raised. Later outages of the cluster are outlasted.
+
         `on_change` is called after the first registration and whenever the instance's state changes.
 
         If another process owns an instance with this ID, `on_wait` is called with the reason, and this method
