@@ -190,7 +190,7 @@ async def polled_instances(client: Client | NodeClient, **options) -> list[str]:
 async def watched_packet(scene: Scene, key: str) -> tuple[str, list[str]]:
     """Act like a browser behind a load balancer. Return why the stream ended, and the next event's keys."""
     target = f"/v1/packets/watch?key={key}"
-    stream = await scene.at_victim.stream(target)
+    stream = await scene.at_victim.stream(target, Aspen_End_If_Stalled="true")
     while (event := await stream.event()) is not None:
         last = event
     await stream.close()
