@@ -98,6 +98,14 @@ class AspenError(Exception):
     def message(self) -> Message:
         return Message(str(self), self._summary or str(self))
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        # By default, unpickling passes `args` to the constructor, but most subclasses take other arguments.
+        return _restore_error, (type(self), self.args), vars(self)
+
+
+def _restore_error(kind: type[AspenError], args: tuple[object, ...]) -> AspenError:
+    return kind.__new__(kind, *args)
+
 
 class CodedError(AspenError):
     """An error with several possible causes. `code` identifies the cause for programs and metrics."""
