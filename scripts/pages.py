@@ -29,6 +29,7 @@ import textwrap
 import typing
 from collections import abc, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager
 from enum import Enum
 from pathlib import Path
 from types import ModuleType
@@ -247,9 +248,10 @@ def _setting_default(path: str, field: Any) -> str:
 PACKAGE_INTROS: Final = {
     "aspen.client": "These clients use the [HTTP API](http-api.md), and raise subclasses of `ClientError`.",
     "aspen.client.sync": (
-        "This module has blocking versions of `Client`, `Session`, `Lock`, `Semaphore`, `Election`, "
-        "`Counter` and `Barrier`. They have the same methods as the originals, and are used without "
-        "`await` or `async`."
+        "This module has blocking versions of `Client`, `NodeZones`, `Services`, `Session`, `Lock`, "
+        "`Semaphore`, `Election`, `Counter` and `Barrier`. They have the same methods as the originals, and "
+        "are used without `await` or `async`. The differences are listed here. A thread can't be cancelled, "
+        "so `while_held` gives its block an [`Event`](#event) to check, and raises only after the block."
     ),
     "aspen.node": "This package runs a node in your process. Use the node through `aspen.api`.",
     "aspen.api": (
@@ -287,6 +289,9 @@ API_CLASSES: Final = (
 )
 """The main classes of `aspen.api`, in the order of the page. Its other names follow them."""
 
+SYNC_RESULTS: Final = (sync.Stream, sync.Event, sync.Registration)
+"""The classes of `aspen.client.sync` that have no asyncio counterpart."""
+
 SESSION_INTERNALS: Final = ("leave", "retry", "scan", "take", "wait_changed", "wait_deleted", "while_alive")
 
 HIDDEN_METHODS: Final = {
@@ -298,12 +303,17 @@ HIDDEN_METHODS: Final = {
 """Methods that have public names, but are meant for Aspen's own modules."""
 
 LISTED_METHODS: Final = {
-    sync.SyncClient: ("increment", "watch"),
+    sync.SyncClient: ("close", "increment", "watch"),
+    sync.Stream: ("close",),
+    sync.Event: ("is_set", "wait"),
     Node: ("shutdown", "wait_closed"),
     deterministic.DeterministicMember: (),
     api.Handle: (),
 }
 """Classes of which only these methods are documented."""
+
+NEVER_CONSTRUCTED: Final = (Node, deterministic.DeterministicMember, *SYNC_RESULTS)
+"""Programs receive objects of these classes, but never construct one."""
 
 PUBLIC_ERRORS: Final = (
     errors.ClientError,
@@ -329,7 +339,7 @@ def python_page(page: str) -> str:
     client_objects.remove(sync.SyncClient)
     packages = {
         "aspen.client": client_objects,
-        "aspen.client.sync": [sync.SyncClient],
+        "aspen.client.sync": [sync.SyncClient, *SYNC_RESULTS],
         "aspen.node": [bootstrap_node, Node],
         "aspen.api": _public_objects(api, first=API_CLASSES),
         "aspen.deterministic": _public_objects(deterministic),
@@ -369,8 +379,7 @@ def _class_blocks(cls: type, described: dict[Any, str], level: int) -> Iterator[
 
     is_record = dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct)
     is_protocol = typing.Protocol in cls.__bases__
-    # Programs receive a `Node` or a `DeterministicMember`, but never construct one.
-    is_constructed = not (is_record or is_protocol or cls in (Node, deterministic.DeterministicMember))
+    is_constructed = not (is_record or is_protocol or cls in NEVER_CONSTRUCTED)
     has_constructor = is_constructed and not issubclass(cls, Enum) and inspect.isfunction(cls.__init__)
     if has_constructor:
         yield _signature_block(cls.__name__, cls.__init__, is_constructor=True)
@@ -560,17 +569,27 @@ SYNC_CLASSES: Final = (
     sync.Election,
     sync.Counter,
     sync.Barrier,
+    sync.Services,
+    sync.NodeZones,
 )
 
 SYNC_HIDDEN: Final = {
     sync.SyncClient: ("pause", "perform"),
     sync.Session: (
         "run",
-        *SESSION_INTERNALS,
-        *("changed", "gone", "living", "patiently"),  # aliases for old names
+        *(name for name in SESSION_INTERNALS if name != "while_alive"),
     ),
 }
 """Methods that are omitted from the stubs. Classes that are not listed omit only `run`."""
+
+BLOCKING_TYPES: Final = {
+    r"AsyncIterator\[None\]": "AbstractContextManager[Event]",
+    r"AsyncIterator\[(.+)\]": r"Stream[\1]",
+    r"AsyncGenerator\[(.+), None\]": r"Stream[\1]",
+    r"KvCalls|NodeCalls \| ClusterCalls": "SyncClient",
+    r"kv_types\.": "",
+}
+"""Patterns of the types in asyncio signatures, and what the blocking classes have instead."""
 
 Imports = defaultdict[str, set[str]]
 """Maps a module to the names that the stub file imports from it."""
@@ -579,13 +598,17 @@ Imports = defaultdict[str, set[str]]
 def sync_types() -> str:
     """Return stubs for `aspen.client.sync`, derived from the asyncio classes that it wraps."""
     imports: Imports = defaultdict(set)
-    imports["asyncio"].add("Event")
+    imports["aspen.client"].update(("requests", "responses"))
     imports["typing"].add("TypeVar")
     imports[Client.__module__].add("Client")
     classes = [_class_stub(wrapper, imports) for wrapper in SYNC_CLASSES]
     # Names from these modules are built in, or are defined by the stub file itself.
     for module in ("builtins", sync.__name__, Session.__module__):
         imports.pop(module, None)
+    imports[sync.Stream.__module__].discard("T")
+    for cls in SYNC_RESULTS:
+        imports[cls.__module__].discard(cls.__name__)
+        imports[cls.__module__].add(f"{cls.__name__} as {cls.__name__}")
     import_lines = [f"from {module} import {', '.join(names)}" for module, names in imports.items()]
     text = "\n".join(["# Generated by scripts/pages.py.", *import_lines, 'T = TypeVar("T")', *classes])
     text = _run_ruff(text, "check", "--select=I", "--fix-only", "--quiet")
@@ -600,6 +623,8 @@ def _class_stub(wrapper: Any, imports: Imports) -> str:
     members = [f"{name}: {'int' if value == '0' else 'Event'}" for name, value in attributes.items()]
     if wrapped is Client:
         members.append("calls: Client")
+    if wrapped is Session:
+        members.append("client: SyncClient")
     for name, prop in inspect.getmembers(wrapped, lambda member: isinstance(member, property)):
         members.append(f"@property\n{_method_stub(name, prop.fget, imports)}")
     members.append(_method_stub("__init__", wrapped.__init__, imports))
@@ -607,23 +632,29 @@ def _class_stub(wrapper: Any, imports: Imports) -> str:
         members.append(_method_stub("__enter__", wrapped.__aenter__, imports))
         members.append(_method_stub("__exit__", wrapped.__aexit__, imports))
     for name, function in inspect.getmembers(wrapper, inspect.isfunction):
-        if not name.startswith("_") and name not in SYNC_HIDDEN.get(wrapper, ("run",)):
+        is_old_name = function.__name__ != name and wrapper is not sync.SyncClient
+        if not name.startswith("_") and not is_old_name and name not in SYNC_HIDDEN.get(wrapper, ("run",)):
             members.append(_method_stub(name, function, imports))
-    docstring = (wrapper.__doc__ or wrapped.__doc__).replace("async ", "")
-    stub = "\n".join([f"class {wrapper.__name__}:", f'"""{docstring}"""', *members])
+    stub = "\n".join([f"class {wrapper.__name__}:", f'"""{wrapper.__doc__}"""', *members])
     return stub.replace("\n", "\n    ")
 
 
 def _method_stub(name: str, function: Any, imports: Imports) -> str:
+    docstring = function.__doc__
     function = inspect.unwrap(function)
     signature = inspect.signature(function)
     parameters = [
         parameter.replace(annotation=_blocking_annotation(parameter.annotation, function, imports))
         for parameter in signature.parameters.values()
     ]
+    # A stub has no need of a default that is a function.
+    parameters = [
+        each.replace(default=_Verbatim("...")) if inspect.isfunction(each.default) else each
+        for each in parameters
+    ]
     return_annotation = _blocking_annotation(signature.return_annotation, function, imports)
     signature = signature.replace(parameters=parameters, return_annotation=return_annotation)
-    body = f'"""{function.__doc__}"""' if function.__doc__ else "..."
+    body = f'"""{docstring}"""' if docstring else "..."
     return f"def {name}{signature}:\n    {body}"
 
 
@@ -631,10 +662,14 @@ def _blocking_annotation(annotation: Any, function: Any, imports: Imports) -> An
     """Replace the asyncio types in an annotation of `function`, and add the names it uses to `imports`."""
     if not isinstance(annotation, str):
         return annotation
-    text = re.sub(r"AsyncGenerator\[(.+), None\]", r"Generator[\1]", annotation)
-    text = text.replace("kv_types.", "").replace("KvCalls", "SyncClient")
+    text = annotation
+    for pattern, replacement in BLOCKING_TYPES.items():
+        text = re.sub(pattern, replacement, text)
     namespace = {**vars(typing), **vars(abc), **vars(kv_types), **function.__globals__}
+    namespace["AbstractContextManager"] = AbstractContextManager
     for name in namespace.keys() & re.findall(r"(?<![\w.])[A-Za-z]\w*", text):
+        if inspect.ismodule(namespace[name]):
+            continue
         # A type alias doesn't record its module. All those in use are defined next to `KvCalls`.
         is_alias = getattr(namespace[name], "__name__", None) != name
         module = KvCalls.__module__ if is_alias else namespace[name].__module__

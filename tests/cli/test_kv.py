@@ -379,10 +379,7 @@ from aspen.client.sync import SyncClient
 client = SyncClient("{addr}")
 client.put(b"sync/k", b"1")
 if not os.fork():
-    try:
-        client.get(b"sync/k")
-    except RuntimeError:
-        os._exit(7)
+    os._exit(7 if client.get(b"sync/k").value == b"1" else 1)
 print(os.waitstatus_to_exitcode(os.wait()[1]), client.get(b"sync/k").value)
 """
     done = subprocess.run([sys.executable, "-W", "error", "-c", script], capture_output=True, timeout=60)
