@@ -130,6 +130,7 @@ lint: $(VENV)/.installed-test scripts/javascript/node_modules/.installed
 	$(BIN)/ruff check .
 	$(BIN)/python scripts/client_types.py build/types
 	$(BIN)/mypy $(foreach file,requests.py responses.py,--shadow-file aspen/client/$(file) build/types/$(file))
+	$(BIN)/mypy examples/greeter/asyncio_app.py examples/greeter/wsgi_app.py
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/javascript/lint.py
 

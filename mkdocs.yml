@@ -101,6 +101,7 @@ nav:
           - Register services: how-to/services.md
           - Use the key-value store: how-to/kv.md
           - Use locks and leases: how-to/locks.md
+          - Build a Python application: how-to/python-application.md
   - Reference:
       - Interfaces:
           - Command line: reference/cli.md
