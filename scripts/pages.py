@@ -598,7 +598,7 @@ Imports = defaultdict[str, set[str]]
 def sync_types() -> str:
     """Return stubs for `aspen.client.sync`, derived from the asyncio classes that it wraps."""
     imports: Imports = defaultdict(set)
-    imports["aspen.client"].update(("requests", "responses"))
+    imports["aspen.client"].add("responses")
     imports["typing"].add("TypeVar")
     imports[Client.__module__].add("Client")
     classes = [_class_stub(wrapper, imports) for wrapper in SYNC_CLASSES]

@@ -3,7 +3,7 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Literal, Self, TypeVar
 
-from aspen.client import requests, responses
+from aspen.client import responses
 from aspen.client.blocking import Event as Event
 from aspen.client.blocking import Stream as Stream
 from aspen.client.calls import HttpResponse, Pairs, Query
