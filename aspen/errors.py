@@ -360,7 +360,7 @@ class NetworkError(CodedError):
     """The DHT can't be queried at the moment. Nothing was changed.
 
     `code` becomes `error` in the JSON response. It is `network_busy` if too many lookups are in progress, and
-    `network_unreachable` if no DHT node responds.
+    `network_unreachable` if too few DHT nodes respond.
     """
 
 

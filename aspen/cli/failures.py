@@ -49,6 +49,10 @@ class Exit(IntEnum):
     """Only for `aspen node run`: the node can no longer be a member and must not be restarted."""
 
 
+class SourcesUnavailable(ClientUnavailable):
+    """A pkarr relay, the DHT or a DNS server couldn't be queried. No node is involved."""
+
+
 class ExitCodeError(AspenError):
     """A failure with a given exit code, such as that of a child process. `code` identifies it in JSON."""
 
@@ -130,6 +134,8 @@ def exit_code(error: AspenError) -> Exit:
 def _hint(error: AspenError) -> str:
     """Return advice on how to fix the error, or an empty string."""
     match error:
+        case SourcesUnavailable():
+            return "Check the sources' addresses and this machine's network. The DHT needs outgoing UDP."
         case ClientError(code="unreachable"):
             return f"{_how_to_start()}, or select another node with --addr or ASPEN_ADDR."
         case ClientError(code="limit_mismatch"):

@@ -19,10 +19,15 @@ from aspen.base.z32 import encode_key
 from aspen.cli.command import Group, Options, argument, option
 from aspen.cli.common import Nodes, Output, print_json, printable, warn
 from aspen.cli.durations import duration
-from aspen.cli.failures import Exit
+from aspen.cli.failures import Exit, SourcesUnavailable
 from aspen.cli.names import ParsedRecord, parse_new_records, ttl_argument
 from aspen.cli.pkarr_admin import PublicKey, key_list_commands, list_packets, parse_public_key, remove_packet
-from aspen.limits import PKARR_COMMAND_RETRY_MS, PKARR_RECORD_FILE_BYTES, PKARR_RETENTION_MS
+from aspen.limits import (
+    DHT_LIBTORRENT_MESSAGE_BYTES,
+    PKARR_COMMAND_RETRY_MS,
+    PKARR_RECORD_FILE_BYTES,
+    PKARR_RETENTION_MS,
+)
 
 if TYPE_CHECKING:
     from aspen.client import responses
@@ -59,7 +64,7 @@ class RemoteOptions(Options):
         ] = None,
     ) -> None:
         self._relays = relay or []
-        self._dht = dht
+        self.uses_dht = dht
         self._bootstrap = bootstrap
         self.is_selected = bool(relay or dht)
 
@@ -69,7 +74,7 @@ class RemoteOptions(Options):
         from aspen.pkarr.dht import DhtClient, parse_bootstrap
 
         clients: list[Any] = [await stack.enter_async_context(PkarrRelayClient(url)) for url in self._relays]
-        if self._dht:
+        if self.uses_dht:
             client = DhtClient(parse_bootstrap(self._bootstrap))
             await client.start()
             stack.push_async_callback(client.close)
@@ -166,6 +171,11 @@ def publish_to_remotes(remotes: RemoteOptions, sign: SignPacket, output: Output)
     results = [{"name": name, "published": not reason, "reason": reason} for name, reason in problems.items()]
     lines = [packet.z32, *(f"{name}: {reason or 'published'}" for name, reason in problems.items())]
     output.show({**_packet_json(packet), "places": results}, "\n".join(lines))
+    if remotes.uses_dht and len(packet.message) > DHT_LIBTORRENT_MESSAGE_BYTES:
+        warn(
+            f"the records take {len(packet.message)} bytes, and DHT nodes that run libtorrent store at most "
+            f"{DHT_LIBTORRENT_MESSAGE_BYTES}"
+        )
     if any(problems.values()):
         raise SystemExit(Exit.FAILED)
 
@@ -468,8 +478,15 @@ def _resolve_from_remotes(remotes: RemoteOptions, key: bytes, server: str | None
 
 app.command("list")(list_packets)
 app.command("remove")(remove_packet)
-app.add_group("deny", key_list_commands("denied", "Denied keys can't publish."))
-app.add_group("allow", key_list_commands("allowed", "While any key is allowed, no other key can publish."))
+app.add_group(
+    "deny", key_list_commands("denied", "Denied keys can't publish, and aren't looked up in the DHT.")
+)
+app.add_group(
+    "allow",
+    key_list_commands(
+        "allowed", "While any key is allowed, no other key can publish, or is looked up in the DHT."
+    ),
+)
 
 
 # --- output -----------------------------------------------------------------------------------
@@ -493,7 +510,7 @@ def _show_resolution(output: Output, resolved: ResolvedKey, key: bytes) -> None:
         output.show(document, "\n".join([head, *map(printable, lines)]))
     elif resolved.failures:
         reason = "no packet was found, and some sources did not respond"
-        raise errors.ClientUnavailable(status=0, code="unreachable", reason=reason)
+        raise SourcesUnavailable(status=0, code="unreachable", reason=reason)
     else:
         raise errors.ClientNotFound(404, "not_found", "no packet was found for this key")
 

@@ -170,7 +170,8 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     dht_bootstrap_nodes: list[str] = []
     """DHT bootstrap nodes, as `host:port`. Defaults to well-known public nodes."""
     dht_port: Port = 0
-    """UDP port for DHT traffic. 0 selects any free port."""
+    """UDP port for DHT traffic. 0 selects any free port. The socket binds `quic_host` if that is a public
+    IPv4 address, or a private one and this port is set. Otherwise, it binds all addresses."""
     store_dht_results: Shared[bool] = False
     """Store packets found in the DHT as if they had been published to this cluster."""
     workers: Annotated[int, msgspec.Meta(ge=0, le=DNS_WORKERS)] = 0

@@ -22,6 +22,7 @@ from aspen.dns.client import DohDns, PlainDns
 from aspen.identity import Address, EndpointId
 from aspen.net.endpoint import Endpoint
 from aspen.pkarr.client import DhtSource, PkarrRelayClient, PkarrTarget, Resolver
+from aspen.pkarr.core.krpc import is_public
 from aspen.pkarr.dht import DhtClient, parse_bootstrap
 
 log = structlog.get_logger("aspen.discovery")
@@ -114,13 +115,27 @@ class Sources:
         return is_new
 
 
-def create_dht_client(config: ClusterBootstrapConfig) -> DhtClient:
-    """Return a client that binds `quic_host` if that is a non-loopback IPv4 address, and else 0.0.0.0."""
+def uses_dht(config: ClusterBootstrapConfig) -> bool:
+    is_for_discovery = config.iroh.enable_pkarr and config.iroh.enable_pkarr_dht
+    return is_for_discovery or config.dns_server.enable_dht_fallback or config.publishes_to_dht
+
+
+def dht_host(config: ClusterBootstrapConfig) -> str:
+    """Return the address that the DHT client binds.
+
+    A private `quic_host` may belong to a cluster network without a route to the internet, so the kernel
+    chooses the source address instead. With a fixed port, that could conflict with another node's socket.
+    """
     host = config.quic_host
-    if not is_address(host) or ":" in host or is_loopback(host):
-        host = "0.0.0.0"  # noqa: S104  it answers no queries
+    is_usable = is_address(host) and ":" not in host and not is_loopback(host)
+    if is_usable and (is_public(host) or config.dns_server.dht_port):
+        return host
+    return "0.0.0.0"  # noqa: S104  it answers no queries
+
+
+def create_dht_client(config: ClusterBootstrapConfig) -> DhtClient:
     dns = config.dns_server
-    return DhtClient(parse_bootstrap(dns.dht_bootstrap_nodes), host=host, port=dns.dht_port)
+    return DhtClient(parse_bootstrap(dns.dht_bootstrap_nodes), host=dht_host(config), port=dns.dht_port)
 
 
 async def open_pkarr_targets(

@@ -135,10 +135,24 @@ PKARR_RESIGN_MS: Final = 86_400_000
 
 # An item is stored on this many nodes (Kademlia's k).
 DHT_CLOSEST: Final = 20
-# A lookup has at most this many queries in flight.
+# A result counts if this many of those nodes have contributed to it, or a majority in a smaller DHT.
+DHT_ENOUGH_NODES: Final = 5
+# A lookup starts from this many known nodes.
+DHT_SEEDS: Final = 2 * DHT_CLOSEST
+# A lookup has at most this many queries in flight, not counting those that have stalled.
 DHT_LOOKUP_CONCURRENCY: Final = 16
 # The timeout for a single query.
 DHT_QUERY_MS: Final = 1_000
+# A query has *stalled* after this many average round trips, but not before its timeout divided by the second
+# value. The next node is then asked too.
+DHT_STALL_ROUND_TRIPS: Final = 2
+DHT_STALL_DIVISOR: Final = 5
+# A lookup waits for stalled queries only to this many closest nodes. Other clients store items on as few.
+DHT_AWAITED: Final = 8
+# After this time, a lookup no longer waits even for those, so that a DNS query gets its answer.
+DHT_HURRY_MS: Final = 2_000
+# A lookup checks at this interval whether a query has stalled, or may now be sent.
+DHT_TICK_MS: Final = 50
 # After this time, a lookup returns the best result that it has so far.
 DHT_LOOKUP_MS: Final = 8_000
 # After finding its first packet, a lookup continues for this long in case another node has a newer one.
@@ -155,21 +169,41 @@ DHT_ADDRESS_REPORTERS: Final = 5
 DHT_LOOKUPS: Final = 64
 # The client remembers this many responsive nodes as starting points for later lookups.
 DHT_NODES: Final = 512
-# The host names of the bootstrap nodes are resolved again after this time.
-DHT_BOOTSTRAP_MS: Final = 600_000
-# If no node responds to a lookup, new lookups fail immediately for this long.
-DHT_UNREACHABLE_MS: Final = 2_000
+# The rate and the burst size of the queries to one node. Publications leave the reserve to other lookups.
+DHT_NODE_QUERIES_PER_S: Final = 3.5
+DHT_NODE_BURST: Final = 12
+DHT_NODE_RESERVE: Final = 4
+# A lookup prefers to start from nodes that have used up at most this much of their burst.
+DHT_NODE_BUSY_QUERIES: Final = 3
+# The queries to this many nodes are counted.
+DHT_PACED_NODES: Final = 8_192
 # Larger datagrams are ignored.
 DHT_DATAGRAM_BYTES: Final = 4_096
 # The socket requests a receive buffer of this size. The kernel caps it at net.core.rmem_max.
 DHT_RECEIVE_BUFFER_BYTES: Final = 2 * 1_048_576
 # The lookup cache holds this many results, both positive and negative.
 DHT_CACHE_ENTRIES: Final = 4_096
-# A packet is cached for its lowest TTL, clamped to this range.
+# A packet, whether cached or stored, is looked up again after its lowest TTL, clamped to this range.
 DHT_CACHE_MIN_MS: Final = 30_000
 DHT_CACHE_MAX_MS: Final = 3_600_000
 # A negative result is cached for this long.
 DHT_NEGATIVE_MS: Final = 30_000
+# A request for a stored packet waits this long for a newer one. pkarr's clients time out after two seconds.
+DHT_REFRESH_WAIT_MS: Final = 1_500
+
+# --- The connection to the DHT ----------------------------------------------------------------
+
+# The DHT counts as unreachable after this many attempts to join have failed in a row.
+DHT_JOIN_ATTEMPTS: Final = 3
+# The pause between two attempts.
+DHT_JOIN_PAUSE_MS: Final = 500
+# While the DHT is unreachable, the pause is longer by this time, unless a lookup is waiting.
+DHT_REJOIN_MS: Final = 10_000
+# The connection is checked if no lookup has confirmed it during a period of this length.
+DHT_CHECK_MS: Final = 30_000
+# The host names of the bootstrap nodes are resolved again after the first time, or the second if one failed.
+DHT_BOOTSTRAP_MS: Final = 600_000
+DHT_BOOTSTRAP_RETRY_MS: Final = 10_000
 
 # --- Publishing to the DHT --------------------------------------------------------------------
 
@@ -178,6 +212,13 @@ DHT_PUBLISH_PER_S: Final = 60
 DHT_PUBLISH_MAX_PER_S: Final = 1_000
 # The number of concurrent publications is limited to the publication rate multiplied by this time.
 DHT_PUBLISH_OVERLAP_S: Final = 8
+# No publication starts while this many are waiting for nodes that have been asked too often.
+DHT_PUBLISH_HELD: Final = 3
+# A failed publication is queued again after a delay that doubles within this range.
+DHT_RETRY_MIN_MS: Final = 2_000
+DHT_RETRY_MAX_MS: Final = 30_000
+# It is dropped after this many attempts. None is made while the client isn't connected.
+DHT_PUBLISH_ATTEMPTS: Final = 20
 # The publication queue has one *lane* for each priority. Each lane holds at most this many packets.
 DHT_PUBLISH_LANE_SIZE: Final = 8_192
 # Publications that a client is waiting for may start this much earlier than the rate limit would allow.
@@ -188,6 +229,8 @@ DHT_PUBLISH_CATCH_UP_MS: Final = 250
 # that, one copy is published every `DHT_REPEAT_MS`.
 DHT_REPEAT_BURST: Final = 5
 DHT_REPEAT_MS: Final = 10_000
+# libtorrent nodes reject a packet with a larger DNS message, because they count its length prefix too.
+DHT_LIBTORRENT_MESSAGE_BYTES: Final = 996
 # `PUT /{key}` responds within this time, because pkarr's clients time out after two seconds.
 DHT_REPORT_MS: int = 1_500
 # The last part of `DHT_REPORT_MS` is reserved for storing the packet on the DHT nodes found so far.
@@ -199,12 +242,23 @@ DHT_REPORT_STORE_MS: Final = 400
 DHT_ITEM_LIFE_MS: Final = 7_200_000
 # At this interval, the leader starts a *round*, in which it republishes the stored packets.
 DHT_REPUBLISH_MS: Final = DHT_ITEM_LIFE_MS // 2
+# A round that takes longer than this is logged.
+DHT_REPUBLISH_SLOW_MS: Final = DHT_REPUBLISH_MS + 300_000
+# A late round goes at this multiple of its usual rate, and at least at the pace of this many packets a round.
+DHT_REPUBLISH_CATCH_UP: Final = 2
+DHT_REPUBLISH_MIN_PACE: Final = 360
+# A packet whose turn is this late is about to expire, and is limited only by `dht_publish_per_sec`.
+DHT_REPUBLISH_URGENT_MS: Final = 2_700_000
+# A round's position waits for this many attempts to publish a packet.
+DHT_REPUBLISH_AWAITED_ATTEMPTS: Final = 3
+# A round reads this many packets at a time.
+DHT_REPUBLISH_PAGE: Final = 16
 # A round skips packets that this node has published within this time.
 DHT_REPUBLISH_SKIP_MS: Final = 300_000
 # A round's unfinished publications are limited to the publication rate multiplied by this time.
 DHT_REPUBLISH_PENDING_S: Final = 20
 # The leader saves the round's progress to the Raft log at this interval.
-DHT_REPUBLISH_SAVE_MS: Final = 10_000
+DHT_REPUBLISH_SAVE_MS: Final = 120_000
 # A new leader saves more often. Its interval is at most its time as the leader divided by this value.
 DHT_REPUBLISH_SAVE_DIVISOR: Final = 4
 # The leader queues more packets for the round at this interval.
@@ -212,3 +266,5 @@ DHT_REPUBLISH_TICK_MS: Final = 1_000
 
 # These relations must hold however the values above are tuned.
 assert PKARR_VERIFY_BATCH <= PKARR_PUT_BATCH
+assert DHT_NODE_BURST + 10 * DHT_NODE_QUERIES_PER_S < 50  # libtorrent bans at 50 messages in ten seconds.
+assert DHT_REPUBLISH_SKIP_MS + DHT_REPUBLISH_MS + DHT_REPUBLISH_URGENT_MS < DHT_ITEM_LIFE_MS

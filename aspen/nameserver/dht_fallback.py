@@ -22,6 +22,7 @@ from aspen.base.ratelimit import rate_limit_key
 from aspen.dns.answer.cluster_records import PacketSource
 from aspen.errors import InvariantViolation, NetworkError
 from aspen.limits import DNS_CNAME_CHAIN, DNS_DHT_WAIT_MS
+from aspen.state.packets.overdue import Choice
 
 T = TypeVar("T")
 
@@ -30,34 +31,41 @@ _MAX_ATTEMPTS: Final = DNS_CNAME_CHAIN + 2
 
 
 class UnknownKey(Exception):
-    """A public key isn't in the replica and hasn't been looked up recently."""
+    """A public key hasn't been looked up recently, and its packet is missing from the replica, or overdue."""
 
-    def __init__(self, public_key: bytes, source: ExternalSource | None = None) -> None:
+    def __init__(
+        self, public_key: bytes, source: ExternalSource | None = None, *, is_stored: bool = False
+    ) -> None:
         """`source` is where to look the key up. It is None in a UDP worker, which can't wait for lookups."""
         super().__init__(public_key.hex())
         self.public_key = public_key
         self.source = source
+        self.is_stored = is_stored
 
 
 class ExternalSource(Protocol):
     """Looks up keys that aren't in the replica."""
 
-    def cached_result(self, public_key: bytes) -> tuple[bool, bytes | None]:
-        """Return `(is_cached, block)` for the most recent lookup of a key.
-
-        `block` is the packet's precomputed answers, or None if no packet was found or nothing is cached.
-        """
+    def choose(self, public_key: bytes, *, is_stored: bool) -> Choice:
+        """Decide how to answer for a key. `is_stored` says whether the replica has a packet for it."""
         ...
 
-    def on_packet_served(self, public_key: bytes) -> None:
-        """Report that a key was answered from the replica. The source may then check for a newer packet."""
+    def found_answers(self, public_key: bytes) -> bytes | None:
+        """Return the precomputed answers of a key for which `choose` has just returned `DHT`."""
+        ...
+
+    def start_refresh(self, public_key: bytes) -> object:
+        """Start to look for a newer version of a stored packet."""
+        ...
+
+    async def refresh(self, public_key: bytes) -> None:
+        """Look for a newer version of a stored packet, and wait briefly for it. This method never raises."""
         ...
 
     async def look_up(self, public_key: bytes, client: str) -> None:
         """Look up a key on behalf of a client, as identified by `rate_limit_key`. This method never raises.
 
-        Afterwards `cached_result` has a result, unless the source was unreachable or the client was rate
-        limited.
+        Afterwards `choose` has an answer, unless the source was unreachable or the client was rate limited.
         """
         ...
 
@@ -66,8 +74,7 @@ class ExternalSource(Protocol):
 class ForwardingPacketSource:
     """The packet source of a UDP worker. It raises `UnknownKey` to have the query forwarded.
 
-    A query is forwarded if its key isn't in the replica, or if the stored packet is due for a refresh. In the
-    second case, the node process answers from the replica and checks for a newer packet in the background.
+    A query is forwarded if its key isn't in the replica, or if the stored packet is due for a refresh.
     """
 
     _records: PacketSource
@@ -82,31 +89,34 @@ class ForwardingPacketSource:
 
 @dataclass(slots=True)
 class FallbackPacketSource:
-    """The packet source of the node process. It reads the replica first, then the external source's cache."""
+    """The packet source of the node process. It reads the replica or the external source's cache."""
 
     _records: PacketSource
     _source: ExternalSource
+    defers_overdue: bool = False
+    """True if the reader answers `UnknownKey` with `answer_with_lookups`, as the transports do. Other readers
+    get an overdue packet at once, while it is refreshed in the background."""
 
     def packet_answers(self, public_key: bytes) -> bytes | None:
         """Raises `UnknownKey` if the key must be looked up first, and `NetworkError` if the lookup failed."""
         block = self._records.packet_answers(public_key)
-        if block is not None:
-            self._source.on_packet_served(public_key)
+        choice = self._source.choose(public_key, is_stored=block is not None)
+        if choice is Choice.REPLICA:
             return block
-        is_cached, block = self._source.cached_result(public_key)
         state = _lookup_state.get()
-        if state is None:
-            # Outside `answer_with_lookups`, we can neither wait for a lookup nor mark the answer as external.
-            if not is_cached or block is not None:
-                raise UnknownKey(public_key, self._source)
-            return None
-        if not is_cached:
-            if public_key in state.attempted_keys:
-                raise NetworkError("network_unreachable", "the key couldn't be looked up")
-            raise UnknownKey(public_key, self._source)
-        if block is not None:
+        was_attempted = state is not None and public_key in state.attempted_keys
+        if choice is Choice.REFRESH:
+            if not was_attempted and (self.defers_overdue or state is not None):
+                raise UnknownKey(public_key, self._source, is_stored=True)
+            self._source.start_refresh(public_key)
+            return block
+        # Outside `answer_with_lookups`, we can't mark the answer as external.
+        if choice is Choice.DHT and state is not None:
             state.used_external_data = True
-        return block
+            return self._source.found_answers(public_key)
+        if was_attempted:
+            raise NetworkError("network_unreachable", "the key couldn't be looked up")
+        raise UnknownKey(public_key, self._source)
 
 
 class _LookupState:
@@ -147,7 +157,9 @@ async def answer_with_lookups(
                 state.attempted_keys.add(error.public_key)
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(deadline):
-                        if error.source is not None:
+                        if error.source is not None and error.is_stored:
+                            await error.source.refresh(error.public_key)
+                        elif error.source is not None:
                             await error.source.look_up(error.public_key, rate_limit_key(client[0]))
         raise InvariantViolation("a query referred to more unknown keys than a CNAME chain can contain")
     finally:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -79,6 +80,13 @@ from aspen.zones.routes.views import QueryAsRoute
 log = structlog.get_logger("aspen.dns")
 
 
+def _for_transports(context: AnswerContext) -> AnswerContext:
+    """Return a copy for the readers that can defer a query while its packet is refreshed from the DHT."""
+    if isinstance(context.packets, FallbackPacketSource):
+        return context._replace(packets=replace(context.packets, defers_overdue=True))
+    return context
+
+
 class NodeDns(Part):
     """Serves DNS over UDP, TCP and HTTPS, and keeps the answer context up to date."""
 
@@ -103,7 +111,7 @@ class NodeDns(Part):
         )
         if dht is not None and dht.performs_lookups:
             # Add the members' records before the DHT fallback, so that their keys skip the DHT.
-            records = FallbackPacketSource(PacketsWithMembers(records, self._member_records), dht)
+            records = FallbackPacketSource(PacketsWithMembers(records, self._member_records), dht.chooser)
         kv_texts = LmdbKvSource(node.store)
         context = AnswerContext.build(
             records,
@@ -117,7 +125,7 @@ class NodeDns(Part):
         context.status.now_s = int(node.now_s())
         context.status.staleness = Staleness(self._page.dns_staleness)
         self.context = context
-        self.responder = Responder(context)
+        self.responder = Responder(_for_transports(context))
         """All transports of this process share its cache."""
         self._origin_keys = OriginKeys(
             context.online, node.settings, node.zone_changes.origins, node.dnssec.keys_of
@@ -289,7 +297,7 @@ class NodeDns(Part):
             self.settings = settings
             self.context = self.context.with_settings(settings, LmdbKvSource(self.node.store))
             self.queries.context = self.context
-            self.responder.use_context(self.context)
+            self.responder.use_context(_for_transports(self.context))
             self._origin_keys.reload()
         self._upstream.reconfigure(config.dns_server, self.context, settings)
         self._connect_upstream()

@@ -15,10 +15,11 @@ from prometheus_client.metrics_core import Metric
 
 from aspen import limits
 from aspen.base.ratelimit import Rate
+from aspen.base.tasks import start_task
 from aspen.base.z32 import decode_key
 from aspen.cluster.duties import LeaderTask, PacketExpiry
 from aspen.config import ClusterBootstrapConfig, format_address
-from aspen.discovery.sources import create_dht_client, open_pkarr_targets
+from aspen.discovery.sources import create_dht_client, open_pkarr_targets, uses_dht
 from aspen.errors import AspenError
 from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import HttpServer
@@ -28,6 +29,8 @@ from aspen.node.peer_addresses import published_addresses
 from aspen.pkarr.client import Publisher
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import EndpointInfo, parse_address
+from aspen.pkarr.dht_choice import PacketChooser
+from aspen.pkarr.dht_connection import UNREACHABLE_HINT, DhtConnection, DhtState
 from aspen.pkarr.dht_network import DhtItem, DhtNetwork
 from aspen.pkarr.dht_publisher import DhtPublisher
 from aspen.pkarr.dht_republish import DhtRepublish
@@ -42,7 +45,6 @@ from aspen.problems import codes
 from aspen.problems.report import Observation
 from aspen.state.packets.admissions import LmdbAdmissions
 from aspen.state.packets.events import LmdbPacketEvents
-from aspen.state.packets.overdue import OverduePackets
 from aspen.state.packets.table import PacketRetention
 from aspen.telemetry.metrics import counter, counters, gauge, histograms
 
@@ -55,10 +57,8 @@ class Pkarr(Part):
     def __init__(self, node: NodeBase) -> None:
         super().__init__(node)
         config = node.config
-        iroh = config.iroh
         uses_dht_for_clients = config.dns_server.enable_dht_fallback or config.publishes_to_dht
-        uses_dht_for_discovery = iroh.enable_pkarr and iroh.enable_pkarr_dht
-        self.dht = Dht(node, self) if uses_dht_for_clients or uses_dht_for_discovery else None
+        self.dht = Dht(node, self) if uses_dht(config) else None
         self._retention = _retention(config)
         self._capacity = _capacity(config)
         admission = KeyAdmission(self._capacity, node.packets, node.settings, node.cluster_secrets.current)
@@ -175,10 +175,9 @@ class Dht(Part):
         """Whether keys that are missing from the replica are looked up in the DHT."""
         self.publishes = config.publishes_to_dht
         self._pkarr = pkarr
-        self._overdue = OverduePackets(node.packets, node.clock.wall_ms)
         self.client = create_dht_client(config)
         self._dht = DhtNetwork(self.client, node.clock.monotonic_ms, store=self._store_lookup_result)
-        self.look_up = self._dht.look_up
+        self.chooser = PacketChooser(node.packets, self._dht, self._is_allowed, node.clock.wall_ms)
         self._publisher = DhtPublisher(self.client, dns.dht_publish_per_sec, self._store_newer)
         self.wait_for_result = self._publisher.wait_for_result
         self._republish = DhtRepublish(self._publisher, node.packets, node.settings, node.proposer)
@@ -189,26 +188,22 @@ class Dht(Part):
         self.resources.push_async_callback(self._dht.close)
         self._publisher.start()
         self.resources.push_async_callback(self._publisher.close)
+        self.resources.push_async_callback(start_task(self._log_outages(), "dht-outages"))
 
     def leader_tasks(self) -> Iterator[LeaderTask]:
         if self.publishes:
             yield self._republish
 
+    async def _log_outages(self) -> None:
+        connection = self.client.connection
+        while True:
+            await connection.wait_for(DhtState.UNREACHABLE)
+            log.warning("dht_unreachable", reason=connection.failure, hint=UNREACHABLE_HINT)
+            await connection.wait_for(DhtState.CONNECTED)
+            log.info("dht_connected")
+
     def checks(self) -> Iterator[Check]:
-        if not self.publishes:
-            return
-        interval_s = self._republish_interval_s()
-        lifetime_s = limits.DHT_ITEM_LIFE_MS / 1_000
-        if interval_s <= lifetime_s:
-            yield Check("dht", HealthState.HEALTHY)
-            return
-        reason = (
-            f"republishing all packets takes at least {interval_s / 60:.0f} minutes, but they expire from "
-            f"the DHT after {lifetime_s / 60:.0f}: check that the DHT is reachable, or raise "
-            "dns_server.dht_publish_per_sec"
-        )
-        problem = Observation(codes.DHT_SLOW, f"a round takes at least {interval_s / 60:.0f} minutes")
-        yield Check("dht", HealthState.DEGRADED, reason, problems=(problem,))
+        yield check_dht(self.client.connection, self._republish_interval_s())
 
     def _republish_interval_s(self) -> float:
         return self._republish.interval_s(self.node.clock.wall_ms()) if self.publishes else 0.0
@@ -216,13 +211,18 @@ class Dht(Part):
     def metrics(self) -> Iterator[Metric]:
         yield counter("aspen_dht_lookups", "Lookups in the BitTorrent DHT.", self._dht.lookups)
         yield counter("aspen_dht_found", "DHT lookups that found a packet.", self._dht.found)
+        yield counter(
+            "aspen_dht_lookup_failures", "DHT lookups that too few nodes answered.", self._dht.failures
+        )
+        is_connected = self.client.connection.state is DhtState.CONNECTED
+        yield gauge("aspen_dht_connected", "1 if this node is connected to the DHT.", int(is_connected))
         publisher = self._publisher
         yield counter("aspen_dht_published", "Packets published to the DHT.", publisher.published)
-        help_text = "Packets that no DHT node accepted."
+        help_text = "Attempts to publish a packet that no DHT node accepted."
         yield counter("aspen_dht_publish_failures", help_text, publisher.failures)
         help_text = "Publications that found a more recent item in the DHT."
         yield counter("aspen_dht_publish_conflicts", help_text, publisher.conflicts)
-        help_text = "Packets not queued because the queue was full."
+        help_text = "Packets left to the next round, because the queue was full or all attempts failed."
         yield counter("aspen_dht_publish_dropped", help_text, publisher.dropped)
         yield gauge("aspen_dht_publish_waiting", "Packets queued to be published.", publisher.queue_length)
         help_text = "Longest time between two republications of a packet; 0 if publishing is off."
@@ -232,28 +232,15 @@ class Dht(Part):
         self, public_key: bytes, client: str | None = None, *, bypass_cache: bool = False
     ) -> DhtItem:
         """Look up a key in the DHT. Return None without a lookup if the key isn't allowed."""
-        is_allowed = self._pkarr.intake.is_allowed(public_key)
+        is_allowed = self._is_allowed(public_key)
         return await self._dht.resolve(public_key, client, bypass_cache=bypass_cache) if is_allowed else None
+
+    def _is_allowed(self, public_key: bytes) -> bool:
+        return self._pkarr.intake.is_allowed(public_key)
 
     def publish(self, packet: SignedPacket, *, is_renewal: bool) -> None:
         if self.publishes:
             self._publisher.publish(packet, is_renewal=is_renewal)
-
-    def cached_result(self, public_key: bytes) -> tuple[bool, bytes | None]:
-        """Return `(is_known, answers)` for a key, without starting a DHT lookup.
-
-        `answers` contains the DNS answers of the key's packet, or is None if no packet is known.
-        """
-        stored = self.node.packets.get(public_key)
-        is_deleted = stored is not None and stored.tombstone
-        if is_deleted or not self._pkarr.intake.is_allowed(public_key):
-            return True, None  # Such a key has no packet, whatever the DHT says.
-        return self._dht.cached_result(public_key)
-
-    def on_packet_served(self, public_key: bytes) -> None:
-        """Check the DHT for a newer version of a packet that was just served, if a check is due."""
-        if self._overdue.claim_refresh(public_key) and self._pkarr.intake.is_allowed(public_key):
-            self._dht.refresh(public_key)
 
     async def _store_lookup_result(self, packet: SignedPacket) -> None:
         """Replicate a packet found in the DHT, if `store_dht_results` is set or its key is already served."""
@@ -272,6 +259,25 @@ class Dht(Part):
             await self._pkarr.intake.store_from_dht(newer)
         except AspenError as error:
             log.info("dht_packet_not_stored", key=newer.z32, reason=str(error))
+
+
+def check_dht(connection: DhtConnection, republish_interval_s: float) -> Check:
+    reasons = []
+    problems = []
+    if connection.state is DhtState.UNREACHABLE:
+        reasons.append(f"{connection.failure}: {UNREACHABLE_HINT}")
+        problems.append(Observation(codes.DHT_UNREACHABLE, connection.failure))
+    lifetime_s = limits.DHT_ITEM_LIFE_MS / 1_000
+    if republish_interval_s > lifetime_s:
+        minutes = f"{republish_interval_s / 60:.0f} minutes"
+        reasons.append(
+            f"republishing all packets takes at least {minutes}, but they expire from the DHT after "
+            f"{lifetime_s / 60:.0f}: check that the DHT is reachable, or raise dns_server.dht_publish_per_sec"
+        )
+        problems.append(Observation(codes.DHT_SLOW, f"a round takes at least {minutes}"))
+    if not problems:
+        return Check("dht", HealthState.HEALTHY)
+    return Check("dht", HealthState.DEGRADED, "; ".join(reasons), problems=tuple(problems))
 
 
 class PkarrDiscovery(Part):

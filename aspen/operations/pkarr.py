@@ -272,6 +272,9 @@ def _key_list(name: str, effect: str) -> tuple[Operation, Operation, Operation]:
 
 
 DENIED: Final = _key_list("denied", "Keys on this list can't publish packets.")
-ALLOWED: Final = _key_list("allowed", "Unless this list is empty, only the keys on it can publish packets.")
+ALLOWED: Final = _key_list(
+    "allowed",
+    "Unless this list is empty, only the keys on it can publish packets, or are looked up in the DHT.",
+)
 KEY_LISTS: Final = {"denied": DENIED, "allowed": ALLOWED}
 KeyList = Literal["denied", "allowed"]

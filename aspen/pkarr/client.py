@@ -225,7 +225,7 @@ class DhtSource:
         """
         result = await self._client.put(packet)
         if result.newer is None and not result.node_count:
-            reasons = ", ".join(dict.fromkeys(result.refusals)) or "no node responded"
+            reasons = ", ".join(dict.fromkeys(result.refusals)) or "too few nodes responded"
             raise NetworkError("network_unreachable", f"no DHT node accepted the packet: {reasons}")
         return result.newer
 

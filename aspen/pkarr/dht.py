@@ -1,8 +1,6 @@
 """A BitTorrent DHT client that reads and writes signed packets (BEP 5, BEP 44).
 
-`core/dht_lookup.py` implements the lookup algorithm, and `core/krpc.py` the message formats. This module adds
-the socket, the clock and randomness. It accepts a response only if its source address and transaction ID
-match a pending query.
+`dht_socket.py` sends the queries, and `dht_connection.py` joins the DHT.
 
 libtorrent's Python binding isn't an option here, because it needs the private key to store an item, and a
 pkarr relay doesn't have that key.
@@ -11,37 +9,32 @@ pkarr relay doesn't have that key.
 from __future__ import annotations
 
 import asyncio
-import heapq
-import secrets
-import socket
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Final, NamedTuple
 
 import structlog
 
 from aspen import limits
 from aspen.base.addresses import split_peer_address
-from aspen.base.ratelimit import keep_latest
-from aspen.errors import BindError, ConfigError, InputError, NetworkError, PacketError
+from aspen.base.tasks import wait_at_most
+from aspen.errors import ConfigError, NetworkError, PacketError
 from aspen.identity import Address
 from aspen.pkarr.core import krpc
-from aspen.pkarr.core.dht_lookup import Lookup
+from aspen.pkarr.core.dht_lookup import are_enough
 from aspen.pkarr.core.packet import SignedPacket
+from aspen.pkarr.dht_connection import DhtConnection, DhtState
+from aspen.pkarr.dht_socket import DhtSocket, Reply, Search
 
 log = structlog.get_logger("aspen.pkarr.dht")
 
 DEFAULT_BOOTSTRAP: Final = (
-    "router.bittorrent.com:6881",
     "dht.transmissionbt.com:6881",
     "dht.libtorrent.org:25401",
     "relay.pkarr.org:6881",
+    "router.bittorrent.com:6881",
 )
-_TRANSACTION_BYTES: Final = 4
-
-_Reply = krpc.DhtResponse | krpc.DhtError | None
-"""The outcome of a query. None means that the node didn't respond in time."""
 
 
 def parse_bootstrap(texts: Sequence[str] | None) -> list[Address]:
@@ -63,8 +56,9 @@ class DhtLookup(NamedTuple):
     packet: SignedPacket | None
     """The newest packet. It is None if no packet was found, or if the key has a newer, invalid item."""
     nodes_answered: int
-    """The number of nodes that responded. Zero means that the DHT is unreachable."""
+    """The number of nodes that responded. It is zero if the client isn't connected."""
     timed_out: bool = False
+    """True if too few of the closest nodes responded in time to show that the key has no newer item."""
     invalid: krpc.InvalidItem | None = None
     """The key's newest item if that item is correctly signed but isn't a valid packet, and otherwise None."""
 
@@ -90,7 +84,7 @@ class DhtPutResult(NamedTuple):
     """True if the DHT has a newer item. If that item isn't a valid packet, `newer` is still None."""
 
 
-class DhtClient(asyncio.DatagramProtocol):
+class DhtClient:
     """A DHT client that gets and puts packets, but doesn't answer the queries of other nodes (BEP 43).
 
     The caller is responsible for limiting concurrent calls to `get` and `put`.
@@ -104,170 +98,47 @@ class DhtClient(asyncio.DatagramProtocol):
         port: int = 0,
     ) -> None:
         """`bootstrap` lists the entry points into the DHT as (host name or IPv4 address, port)."""
-        self._bootstrap = tuple(bootstrap)
-        self._bind_address = (host, port)
-        self.own_id = secrets.token_bytes(krpc.ID_BYTES)
-        self._transport: asyncio.DatagramTransport | None = None
-        self._pending: dict[tuple[bytes, Address], asyncio.Future[_Reply]] = {}
-        self._known_nodes: dict[Address, bytes] = {}
-        """The IDs of responsive nodes, with the most recent last. Lookups start from these nodes."""
-        self._own_host_reports: dict[str, set[str]] = {}
-        """Maps each address that was reported as our public address to the hosts that reported it."""
-        self._bootstrap_cache: tuple[Address, ...] = ()
-        self._bootstrap_expires_s = -float("inf")
-        self._bootstrap_lock = asyncio.Lock()
+        self.socket = DhtSocket((host, port))
+        self.connection = DhtConnection(self.socket, bootstrap)
 
     async def start(self) -> None:
-        """Open the UDP socket. Raises `ConfigError` if it can't be bound."""
-        loop = asyncio.get_running_loop()
-        try:
-            self._transport, _ = await loop.create_datagram_endpoint(
-                lambda: self, local_addr=self._bind_address, family=socket.AF_INET
-            )
-        except OSError as error:
-            host, port = self._bind_address
-            message = f"the DHT client can't bind {host}:{port}"
-            raise BindError(message, error, setting="dns_server.dht_port") from None
-        # The buffer must absorb the responses to many concurrent lookups while the event loop is busy.
-        udp = self._transport.get_extra_info("socket")
-        udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, limits.DHT_RECEIVE_BUFFER_BYTES)
+        """Open the UDP socket, and begin to join. Raises `ConfigError` if the socket can't be bound."""
+        await self.socket.open()
+        self.connection.start()
 
     async def close(self) -> None:
-        if self._transport is not None:
-            self._transport.close()
-            self._transport = None
-        for waiter in self._pending.values():
-            waiter.cancel()
-        self._pending.clear()
+        await self.connection.close()
+        self.socket.close()
 
     async def get(self, public_key: bytes, timeout_ms: int = limits.DHT_LOOKUP_MS) -> DhtLookup:
         """Look up a key, and return the newest packet that the closest nodes provide before the timeout."""
-        search = _Search(self, public_key)
-        await search.run(timeout_ms, can_end_early=search.has_item)
-        lookup = search.lookup
-        packet = search.packet if search.invalid is None else None
-        return DhtLookup(packet, lookup.response_count, timed_out=not lookup.done, invalid=search.invalid)
+        items = _ItemSearch(self, public_key, is_urgent=True)
+        await items.run(timeout_ms, can_end_early=items.has_item)
+        if items.search is None:
+            return DhtLookup(None, nodes_answered=0, timed_out=True)
+        lookup = items.search.lookup
+        packet = items.packet if items.invalid is None else None
+        is_complete = lookup.has_converged or (lookup.done and lookup.is_conclusive)
+        return DhtLookup(packet, lookup.response_count, timed_out=not is_complete, invalid=items.invalid)
 
     async def put(self, packet: SignedPacket, timeout_ms: int = limits.DHT_LOOKUP_MS) -> DhtPutResult:
         """Store a packet on the nodes closest to its key, unless one of them has a newer item."""
         return await DhtPut(self, packet).run(timeout_ms)
 
-    async def query_node(self, address: Address, target: bytes) -> krpc.DhtResponse | None:
-        """Send a `get` query to a single node. Return its response, or None if the query fails."""
-        return self._record_reply(address, await self._send_get(address, target))
 
-    def _send_get(self, address: Address, target: bytes) -> asyncio.Future[_Reply]:
-        return self._send(address, partial(krpc.get_query, self.own_id, target))
+class _ItemSearch:
+    """Looks up a key once the client is connected, and keeps the newest item from the responses."""
 
-    def _record_reply(self, address: Address, reply: _Reply) -> krpc.DhtResponse | None:
-        """Remember a node that responded to a `get`, or forget a node that didn't. Return the response."""
-        self._known_nodes.pop(address, None)
-        if not isinstance(reply, krpc.DhtResponse):
-            return None
-        if reply.own_host is not None:
-            self._record_own_host(reply.own_host, address[0])
-        keep_latest(self._known_nodes, address, reply.node_id, limits.DHT_NODES)
-        return reply
-
-    def _record_own_host(self, host: str, reporter: str) -> None:
-        """Record a report of our public address. Once enough nodes agree, derive our ID from it (BEP 42)."""
-        if krpc.is_valid(self.own_id, host):
-            return
-        reporters = self._own_host_reports.setdefault(host, set())
-        reporters.add(reporter)
-        is_confirmed = len(reporters) >= limits.DHT_ADDRESS_REPORTERS
-        if is_confirmed:
-            self.own_id = krpc.make_id(host, secrets.token_bytes(krpc.ID_BYTES))
-        # False reports must not grow the table without limit. Any small cap will do, so reuse the threshold.
-        has_too_many_addresses = len(self._own_host_reports) > limits.DHT_ADDRESS_REPORTERS
-        if is_confirmed or has_too_many_addresses:
-            self._own_host_reports.clear()
-
-    def _send(self, address: Address, encode_query: Callable[[bytes], bytes]) -> asyncio.Future[_Reply]:
-        """Send a query, and return a future for the reply. Closing the client cancels the future.
-
-        `encode_query` is called with the transaction ID. Publishing one packet takes dozens of queries, so
-        this method uses callbacks to avoid the cost of creating a task for every query.
-        """
-        loop = asyncio.get_running_loop()
-        reply: asyncio.Future[_Reply] = loop.create_future()
-        if self._transport is None:
-            reply.set_result(None)
-            return reply
-        transaction = secrets.token_bytes(_TRANSACTION_BYTES)
-        try:
-            self._transport.sendto(encode_query(transaction), address)
-        except OSError:
-            reply.set_result(None)
-            return reply
-
-        def time_out() -> None:
-            if not reply.done():
-                reply.set_result(None)
-
-        def forget(_: object) -> None:
-            timer.cancel()
-            self._pending.pop((transaction, address), None)
-
-        timer = loop.call_later(limits.DHT_QUERY_MS / 1_000, time_out)
-        self._pending[transaction, address] = reply
-        reply.add_done_callback(forget)
-        return reply
-
-    def datagram_received(self, data: bytes, addr: tuple[str | int, ...]) -> None:
-        if len(data) > limits.DHT_DATAGRAM_BYTES:
-            return
-        try:
-            message = krpc.parse(data)
-        except InputError:
-            return  # The datagram is malformed, or it is a query, which read-only nodes ignore (BEP 43).
-        waiter = self._pending.get((message.transaction, (str(addr[0]), int(addr[1]))))
-        if waiter is not None and not waiter.done():
-            waiter.set_result(message)
-
-    async def _new_lookup(self, target: bytes) -> Lookup:
-        """Create a lookup from the closest known nodes. If too few are known, add the bootstrap nodes."""
-        target_int = int.from_bytes(target, "big")
-        seed_count = 2 * limits.DHT_CLOSEST
-        nodes = self._known_nodes
-        closest = heapq.nsmallest(
-            seed_count, nodes, key=lambda address: int.from_bytes(nodes[address], "big") ^ target_int
-        )
-        seeds = [krpc.DhtContact(nodes[address], address) for address in closest]
-        bootstrap = await self._bootstrap_addresses() if len(seeds) < seed_count else ()
-        return Lookup(target, seeds, bootstrap)
-
-    async def _bootstrap_addresses(self) -> tuple[Address, ...]:
-        """Resolve the bootstrap nodes. Concurrent lookups share the cached result, even a failure."""
-        loop = asyncio.get_running_loop()
-        async with self._bootstrap_lock:
-            if loop.time() < self._bootstrap_expires_s:
-                return self._bootstrap_cache
-            resolve = partial(loop.getaddrinfo, family=socket.AF_INET, type=socket.SOCK_DGRAM)
-            resolving = (resolve(host, port) for host, port in self._bootstrap)
-            addresses: list[Address] = []
-            for result in await asyncio.gather(*resolving, return_exceptions=True):
-                if not isinstance(result, BaseException):
-                    addresses += [(str(sockaddr[0]), int(sockaddr[1])) for *_, sockaddr in result]
-            self._bootstrap_cache = tuple(dict.fromkeys(addresses))
-            ttl_ms = limits.DHT_BOOTSTRAP_MS if self._bootstrap_cache else limits.DHT_UNREACHABLE_MS
-            self._bootstrap_expires_s = loop.time() + ttl_ms / 1_000
-            return self._bootstrap_cache
-
-
-class _Search:
-    """Runs a `Lookup` over the network, and keeps the newest item from its responses."""
-
-    def __init__(self, client: DhtClient, public_key: bytes) -> None:
+    def __init__(self, client: DhtClient, public_key: bytes, *, is_urgent: bool) -> None:
         self._client = client
         self._public_key = public_key
-        self._target = krpc.target(public_key)
-        self.lookup = Lookup(self._target, seeds=(), bootstrap=())  # a placeholder until `run`
+        self._is_urgent = is_urgent
+        self.search: Search | None = None
+        """None until the client is connected."""
         self.packet: SignedPacket | None = None
         self._invalid: krpc.InvalidItem | None = None
         self._seen_items: list[tuple[object, ...]] = []
         """The items seen so far. Most nodes return the same item, so this avoids verifying it repeatedly."""
-        self._reply_received = asyncio.Event()
 
     @property
     def invalid(self) -> krpc.InvalidItem | None:
@@ -281,36 +152,18 @@ class _Search:
         return self.packet is not None or self._invalid is not None
 
     async def run(self, timeout_ms: int, can_end_early: Callable[[], bool]) -> None:
-        """Query nodes until the lookup completes or times out.
-
-        Once `can_end_early` returns True, the lookup continues for at most `DHT_SETTLE_MS`.
-        """
-        lookup = await self._client._new_lookup(self._target)
-        self.lookup = lookup
-        now = asyncio.get_running_loop().time
-        deadline = now() + timeout_ms / 1_000
-        with suppress(TimeoutError):
-            async with asyncio.timeout_at(deadline) as timeout:
-                while not lookup.done:
-                    for address in lookup.next_to_query(limits.DHT_LOOKUP_CONCURRENCY):
-                        reply = self._client._send_get(address, self._target)
-                        reply.add_done_callback(partial(self._on_reply, address))
-                    self._reply_received.clear()
-                    await self._reply_received.wait()
-                    settle_deadline = now() + limits.DHT_SETTLE_MS / 1_000
-                    if settle_deadline < deadline and can_end_early():
-                        deadline = settle_deadline
-                        timeout.reschedule(deadline)
-
-    def _on_reply(self, address: Address, reply: asyncio.Future[_Reply]) -> None:
-        self._reply_received.set()
-        response = self._client._record_reply(address, None if reply.cancelled() else reply.result())
-        if response is None:
-            self.lookup.on_failure(address)
+        started_s = asyncio.get_running_loop().time()
+        hurry_s = started_s + limits.DHT_HURRY_MS / 1_000 if self._is_urgent else inf
+        connection = self._client.connection
+        await wait_at_most(connection.join(), timeout_ms)
+        if connection.state is not DhtState.CONNECTED:
             return
-        own_id = self._client.own_id
-        contacts = (contact for contact in response.contacts if contact.node_id != own_id)
-        self.lookup.on_response(address, response.node_id, contacts, response.token)
+        target = krpc.target(self._public_key)
+        self.search = Search(self._client.socket, target, self._on_response, is_urgent=self._is_urgent)
+        await self.search.run(started_s + timeout_ms / 1_000, can_end_early, hurry_s)
+        connection.observe(self.search.lookup)
+
+    def _on_response(self, address: Address, response: krpc.DhtResponse) -> None:
         self._read_item(address, response.fields)
 
     def _read_item(self, address: Address, fields_untrusted: Mapping[bytes, krpc.Value]) -> None:
@@ -341,22 +194,28 @@ class DhtPut:
     def __init__(self, client: DhtClient, packet: SignedPacket) -> None:
         self.packet = packet
         self._client = client
-        self._search = _Search(client, packet.public_key)
-        self._replies: dict[Address, asyncio.Future[_Reply]] = {}
+        self._items = _ItemSearch(client, packet.public_key, is_urgent=False)
+        self._replies: dict[Address, asyncio.Future[Reply]] = {}
+        self._has_held_puts = False
 
     @property
-    def reached_dht(self) -> bool:
-        """True if any node has responded to the lookup."""
-        return self._search.lookup.response_count > 0
+    def is_held(self) -> bool:
+        """True while a query is waiting because its node has been asked too often."""
+        search = self._items.search
+        return self._has_held_puts or (search is not None and search.is_held)
+
+    @property
+    def is_final(self) -> bool:
+        """True if repeating the operation would gain nothing, because enough nodes have decided on it."""
+        result = self.result
+        too_big_count = sum(error.code == krpc.TOO_BIG for error in self._errors())
+        return result.is_outdated or are_enough(result.node_count + too_big_count, len(self._replies))
 
     @property
     def result(self) -> DhtPutResult:
         """The result so far."""
-        replies = [
-            reply.result() for reply in self._replies.values() if reply.done() and not reply.cancelled()
-        ]
-        nodes = sum(isinstance(reply, krpc.DhtResponse) for reply in replies)
-        errors = [reply for reply in replies if isinstance(reply, krpc.DhtError)]
+        nodes = sum(isinstance(reply, krpc.DhtResponse) for reply in self._received())
+        errors = self._errors()
         refusals = tuple(map(_describe_error, errors))
         # Error responses aren't signed, so we believe "too old" only if a majority of the nodes reports it.
         too_old_count = sum(reply.code == krpc.TOO_OLD for reply in errors)
@@ -364,36 +223,58 @@ class DhtPut:
         return DhtPutResult(nodes, self._newer_packet(), refusals, is_outdated)
 
     async def run(self, timeout_ms: int = limits.DHT_LOOKUP_MS) -> DhtPutResult:
-        await self._search.run(timeout_ms, can_end_early=self._has_found_newer)
-        self.store_at_closest()
+        await self._items.run(timeout_ms, can_end_early=self._has_found_newer)
+        await wait_at_most(self._store_at_all_closest(), timeout_ms)
+        self._has_held_puts = False
         if self._replies:
             await asyncio.wait(self._replies.values())
         if self.result.is_outdated and not self._has_found_newer():
             # A newer item was stored after our lookup. Look the key up again to fetch it.
-            self._search = _Search(self._client, self.packet.public_key)
-            await self._search.run(timeout_ms, can_end_early=self._has_found_newer)
+            self._items = _ItemSearch(self._client, self.packet.public_key, is_urgent=False)
+            await self._items.run(timeout_ms, can_end_early=self._has_found_newer)
         return self.result
 
-    def store_at_closest(self) -> None:
+    async def _store_at_all_closest(self) -> None:
+        while not self.store_at_closest():
+            self._has_held_puts = True
+            await asyncio.sleep(limits.DHT_TICK_MS / 1_000)
+
+    def store_at_closest(self) -> bool:
         """Send the packet to the closest nodes that have responded so far, at most once per node.
 
-        A single unreachable node delays the end of a lookup by `DHT_QUERY_MS`, although the closest live
-        nodes are usually known earlier. A caller with a deadline can call this before the lookup ends.
+        A caller with a deadline can call this before the lookup ends. Nothing is sent until the lookup is
+        conclusive, because nobody would find the packet on distant nodes. Return False if a node was left
+        out because it has been asked too often.
         """
-        if self._has_found_newer():
-            return
+        search = self._items.search
+        if search is None or not search.lookup.is_conclusive or self._has_found_newer():
+            return True
+        dht_socket = self._client.socket
+        now_s = asyncio.get_running_loop().time()
         fields = krpc.item_fields(self.packet)
-        for node in self._search.lookup.closest:
-            if node.token is not None and node.address not in self._replies:
-                query = partial(krpc.put_query, self._client.own_id, node.token, fields)
-                self._replies[node.address] = self._client._send(node.address, query)
+        has_sent_all = True
+        for node in search.lookup.closest:
+            if node.token is None or node.address in self._replies:
+                continue
+            if dht_socket.contacts.claim_query(node.address, now_s, is_urgent=False):
+                query = partial(krpc.put_query, dht_socket.own_id, node.token, fields)
+                self._replies[node.address] = dht_socket.send(node.address, query)
+            else:
+                has_sent_all = False
+        return has_sent_all
+
+    def _received(self) -> list[Reply]:
+        return [reply.result() for reply in self._replies.values() if reply.done() and not reply.cancelled()]
+
+    def _errors(self) -> list[krpc.DhtError]:
+        return [reply for reply in self._received() if isinstance(reply, krpc.DhtError)]
 
     def _newer_packet(self) -> SignedPacket | None:
-        packet = self._search.packet
+        packet = self._items.packet
         return packet if packet is not None and packet.more_recent_than(self.packet) else None
 
     def _has_found_newer(self) -> bool:
-        invalid_item = self._search.invalid
+        invalid_item = self._items.invalid
         is_superseded = invalid_item is not None and invalid_item.sequence > self.packet.timestamp_us
         return is_superseded or self._newer_packet() is not None
 

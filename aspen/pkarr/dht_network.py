@@ -26,7 +26,8 @@ from aspen.errors import AspenError, NetworkError
 from aspen.pkarr.core.krpc import InvalidItem
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.dht import DhtClient
-from aspen.state.packets.table import answer_ttls
+from aspen.pkarr.dht_connection import DhtState
+from aspen.state.packets.overdue import fresh_for_ms
 
 log = structlog.get_logger("aspen.pkarr.network")
 
@@ -34,7 +35,7 @@ DhtItem = SignedPacket | InvalidItem | None
 """The newest item that the DHT has for a key, if any."""
 
 
-class _CacheEntry(NamedTuple):
+class CacheEntry(NamedTuple):
     """The result of the last lookup of a key."""
 
     item: DhtItem
@@ -55,25 +56,29 @@ class DhtNetwork:
         self._dht = dht
         self._now = now_ms
         self._store = store
-        self._cache: dict[bytes, _CacheEntry] = {}
+        self._cache: dict[bytes, CacheEntry] = {}
         self._running_lookups: dict[bytes, asyncio.Task[DhtItem]] = {}
         self._client_by_key: dict[bytes, str | None] = {}
         """Maps the key of each running lookup to the client that started it."""
-        self._unreachable_until_ms = -1
-        """After a lookup without any response, new lookups fail immediately until this time."""
         self._tasks = Tasks()
         self.lookups = 0
         """The number of lookups that have been started."""
         self.found = 0
         """The number of lookups that found a packet."""
+        self.failures = 0
+        """The number of lookups that neither found an item nor showed that there is none."""
 
     async def close(self) -> None:
         await self._tasks.stop()
 
-    def cached_result(self, public_key: bytes) -> tuple[bool, bytes | None]:
-        """Return whether the cache has a result for a key, and the DNS answers if the result is a packet."""
-        entry = self._get_cached(public_key)
-        return (entry is not None, entry.answers if entry is not None else None)
+    def cached(self, public_key: bytes) -> CacheEntry | None:
+        """Return the result of the last lookup of a key, unless it has expired."""
+        entry = self._cache.get(public_key)
+        return entry if entry is not None and self._now() < entry.expires_ms else None
+
+    def found_answers(self, public_key: bytes) -> bytes | None:
+        """Return the DNS answers of the entry that `cached` has just returned."""
+        return self._cache[public_key].answers
 
     async def resolve(
         self, public_key: bytes, client: str | None = None, *, bypass_cache: bool = False
@@ -86,11 +91,9 @@ class DhtNetwork:
             if (task := self._running_lookups.get(public_key)) is not None:
                 # Don't reuse its result: the running lookup may have started before the latest publication.
                 await asyncio.wait({task})
-        elif (entry := self._get_cached(public_key)) is not None:
+        elif (entry := self.cached(public_key)) is not None:
             return entry.item
         if (task := self._running_lookups.get(public_key)) is None:
-            if self._now() < self._unreachable_until_ms:
-                raise NetworkError("network_unreachable", "no DHT node is responding")
             client_lookups = list(self._client_by_key.values()).count(client)
             running = len(self._running_lookups)
             free_slots = limits.DHT_LOOKUPS - running
@@ -103,21 +106,22 @@ class DhtNetwork:
             self._client_by_key[public_key] = client
         return await asyncio.shield(task)  # Other requests may be waiting for the same lookup.
 
-    def refresh(self, public_key: bytes) -> None:
-        """Refresh a key in the background, unless the DHT is unreachable or half of the slots are in use."""
-        if len(self._running_lookups) < limits.DHT_LOOKUPS // 2 and self._now() >= self._unreachable_until_ms:
-            self._start_lookup(public_key)
+    @property
+    def can_refresh(self) -> bool:
+        """True unless the DHT is unreachable or half of the slots are in use."""
+        is_unreachable = self._dht.connection.state is DhtState.UNREACHABLE
+        return not is_unreachable and len(self._running_lookups) < limits.DHT_LOOKUPS // 2
+
+    def refresh(self, public_key: bytes) -> asyncio.Task[DhtItem] | None:
+        """Start to look up a key in the background, if `can_refresh`."""
+        return self._start_lookup(public_key) if self.can_refresh else None
 
     async def look_up(self, public_key: bytes, client: str) -> None:
-        """Look up a key so that `cached_result` has a result for it. Errors are logged instead of raised."""
+        """Look up a key so that `cached` has a result for it. Errors are logged instead of raised."""
         try:
             await self.resolve(public_key, client)
         except NetworkError as error:
             log.debug("dht_lookup_failed", error=error.code)
-
-    def _get_cached(self, public_key: bytes) -> _CacheEntry | None:
-        entry = self._cache.get(public_key)
-        return entry if entry is not None and self._now() < entry.expires_ms else None
 
     def _start_lookup(self, public_key: bytes) -> asyncio.Task[DhtItem]:
         if (task := self._running_lookups.get(public_key)) is None:
@@ -135,9 +139,11 @@ class DhtNetwork:
     async def _run_lookup(self, public_key: bytes) -> DhtItem:
         self.lookups += 1
         lookup = await self._dht.get(public_key)
-        if not lookup.nodes_answered:
-            self._unreachable_until_ms = self._now() + limits.DHT_UNREACHABLE_MS
-        item: DhtItem = lookup.result() or lookup.invalid
+        try:
+            item: DhtItem = lookup.result() or lookup.invalid
+        except NetworkError:
+            self.failures += 1
+            raise
         cached = self._cache[public_key].item if public_key in self._cache else None
         if item is not None and cached is not None and _order(cached) > _order(item):
             item = cached  # The nodes that store the newer item didn't respond this time.
@@ -153,9 +159,8 @@ class DhtNetwork:
         cache_ms = limits.DHT_NEGATIVE_MS
         if isinstance(item, SignedPacket):
             answers = build_answer_block(item.message, item.z32.encode())
-            ttl_ms = 1_000 * min(answer_ttls(item.message), default=0)
-            cache_ms = min(max(ttl_ms, limits.DHT_CACHE_MIN_MS), limits.DHT_CACHE_MAX_MS)
-        entry = _CacheEntry(item, answers, self._now() + cache_ms)
+            cache_ms = fresh_for_ms(item.message)
+        entry = CacheEntry(item, answers, self._now() + cache_ms)
         keep_latest(self._cache, public_key, entry, limits.DHT_CACHE_ENTRIES)
 
     async def _store_found(self, packet: SignedPacket) -> None:

@@ -6,7 +6,7 @@ addition, the leader republishes all stored packets in hourly *rounds* (see `dht
 Publications start at a fixed rate, no matter how many packets arrive. Each start time is called a *slot*.
 Many publications run concurrently, because each spends most of its time waiting for unreachable nodes.
 
-The queue holds only the newest packet of each key. It has four priority *lanes*, which are served in the
+The queue holds only the newest packet of each key. It has five priority *lanes*, which are served in the
 order in which `Lane` lists them. A key may wait in several lanes, and leaves all of them when its publication
 starts. Two rules modify this order:
 
@@ -16,6 +16,9 @@ starts. Two rules modify this order:
   slots from the next second. Under overload, some clients then get their result in time, instead of all
   clients getting it too late.
 
+The queue waits while the client isn't connected, and while a running publication is held up by the limit on
+queries to one node. A publication that too few nodes have acknowledged is queued again after a delay.
+
 Anyone can replay a packet, and a publication costs dozens of datagrams. Repeated publications of the same
 packet are therefore rate-limited per key. A PUT over that limit gets the previous publication's result.
 """
@@ -23,7 +26,6 @@ packet are therefore rate-limited per key. A PUT over that limit gets the previo
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -38,6 +40,7 @@ from aspen.base.ratelimit import Rate, RateLimiter, keep_latest
 from aspen.base.tasks import Tasks
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.dht import DhtClient, DhtPut, DhtPutResult
+from aspen.pkarr.dht_connection import DhtState
 
 log = structlog.get_logger("aspen.pkarr.network")
 
@@ -49,6 +52,8 @@ class Lane(Enum):
     """A client is waiting for the result."""
     CHANGED = auto()
     """The packet has new records."""
+    RETRY = auto()
+    """An earlier attempt has failed."""
     RENEWED = auto()
     """The packet has the same records as its predecessor."""
     ROUND = auto()
@@ -61,12 +66,13 @@ class Publication:
     def __init__(self, packet: SignedPacket) -> None:
         self.packet = packet
         self.put: DhtPut | None = None
-        """The running operation, or None before it starts and after it ends."""
+        """The running attempt, if any."""
         self.started_s = 0.0
-        self.ended = asyncio.Event()
-        """Set when the publication ends, or when a newer packet replaces this one in the queue."""
-        self.was_unreachable = False
-        """True if the publication ended without a response from any node."""
+        self.failed_attempts = 0
+        self.has_result = asyncio.Event()
+        """Set while the publication is neither queued nor running."""
+        self.has_ended = False
+        """True if there will be no further attempt."""
         self._result = _NOT_STORED
 
     @property
@@ -74,13 +80,15 @@ class Publication:
         """The result so far."""
         return self._result if self.put is None else self.put.result
 
-    def end(self) -> None:
+    def end_attempt(self) -> None:
         """Save the result, release the lookup's state, and wake any waiters."""
-        if self.put is not None:
-            self._result = self.put.result
-            self.was_unreachable = not (self.put.reached_dht or self._result.is_outdated)
+        self._result = self.result
         self.put = None
-        self.ended.set()
+        self.has_result.set()
+
+    def end(self) -> None:
+        self.end_attempt()
+        self.has_ended = True
 
 
 class DhtPublisher:
@@ -100,7 +108,7 @@ class DhtPublisher:
         """The last publication that was started for each of the most recent keys."""
         repeat_rate = Rate(1_000 / limits.DHT_REPEAT_MS, limits.DHT_REPEAT_BURST)
         self._repeat_limiter = RateLimiter(repeat_rate, limits.DHT_PUBLISH_LANE_SIZE)
-        self._in_progress = 0
+        self._running: set[DhtPut] = set()
         self._is_republish_slot = False
         self._has_work = asyncio.Event()
         self._tasks = Tasks()
@@ -121,6 +129,10 @@ class DhtPublisher:
         return len(self._queued)
 
     @property
+    def is_connected(self) -> bool:
+        return self._client.connection.state is DhtState.CONNECTED
+
+    @property
     def round_lane_size(self) -> int:
         return len(self._lanes[Lane.ROUND])
 
@@ -133,7 +145,7 @@ class DhtPublisher:
         last = self._last_started.get(key)
         is_repeat = last is not None and last.packet == packet and key not in self._queued
         if is_repeat:
-            retry_after_s = self._repeat_limiter.take(key, time.monotonic())
+            retry_after_s = self._repeat_limiter.take(key, _now_s())
             if retry_after_s > 0:
                 return  # The rate limit for repeats is exceeded.
         lane = Lane.RENEWED if is_renewal else Lane.CHANGED
@@ -148,8 +160,8 @@ class DhtPublisher:
         """Queue a packet for the leader's round. The caller is responsible for limiting that lane's size."""
         last = self._last_started.get(packet.public_key)
         if last is not None and last.packet == packet:
-            is_recent = time.monotonic() - last.started_s < limits.DHT_REPUBLISH_SKIP_MS / 1_000
-            if not last.ended.is_set() or (is_recent and last.result.node_count):
+            is_recent = _now_s() - last.started_s < limits.DHT_REPUBLISH_SKIP_MS / 1_000
+            if not last.has_ended or (is_recent and last.result.node_count):
                 return last
         return self._enqueue(packet, Lane.ROUND)
 
@@ -170,10 +182,10 @@ class DhtPublisher:
             return DhtPutResult(node_count=0, newer=publication.packet, refusals=(), is_outdated=True)
         # Shortly before the deadline, store the packet on the nodes that the lookup has found so far.
         store_s = min(limits.DHT_REPORT_STORE_MS / 1_000, wait_s / 2)
-        await _wait_for_event(publication.ended, wait_s - store_s)
+        await _wait_for_event(publication.has_result, wait_s - store_s)
         if publication.put is not None:
             publication.put.store_at_closest()
-        await _wait_for_event(publication.ended, store_s)
+        await _wait_for_event(publication.has_result, store_s)
         if self._queued.get(key) is publication:
             self._demote(key)
         return publication.result
@@ -222,46 +234,78 @@ class DhtPublisher:
                 await self._has_work.wait()
                 next_slot_s = max(next_slot_s, now())
                 continue
+            if not self.is_connected:
+                await self._client.connection.wait_for(DhtState.CONNECTED)
+                continue
             borrow_s = limits.DHT_PUBLISH_BORROW_MS / 1_000 if self._lanes[Lane.AWAITED] else 0.0
             # Cap the number of concurrent publications at the number started in `DHT_PUBLISH_OVERLAP_S`.
-            is_saturated = self._in_progress >= self.per_s * limits.DHT_PUBLISH_OVERLAP_S
-            if now() + borrow_s < next_slot_s or is_saturated:
+            is_saturated = len(self._running) >= self.per_s * limits.DHT_PUBLISH_OVERLAP_S
+            if now() + borrow_s < next_slot_s or is_saturated or self._is_held():
                 await asyncio.sleep(interval_s)
                 continue
             self._start(self._dequeue())
             # Catch up on a limited number of slots that were missed while the event loop was busy.
             next_slot_s = max(next_slot_s, now() - limits.DHT_PUBLISH_CATCH_UP_MS / 1_000) + interval_s
 
+    def _is_held(self) -> bool:
+        return sum(put.is_held for put in self._running) >= limits.DHT_PUBLISH_HELD
+
     def _start(self, publication: Publication) -> None:
-        self._in_progress += 1
         publication.put = DhtPut(self._client, publication.packet)
-        publication.started_s = time.monotonic()
+        publication.started_s = _now_s()
+        self._running.add(publication.put)
         keep_latest(
             self._last_started, publication.packet.public_key, publication, limits.DHT_PUBLISH_LANE_SIZE
         )
         self._tasks.start(self._run(publication, publication.put))
 
     async def _run(self, publication: Publication, put: DhtPut) -> None:
-        key = publication.packet.z32
         try:
-            result = await put.run()
-            if result.is_outdated:
-                self.conflicts += 1
-                # The newer item is either a packet, or some other signed value that we can't use.
-                log.info("dht_publish_superseded", key=key, is_packet=result.newer is not None)
-                if result.newer is not None:
-                    await self._on_newer_packet(result.newer)
-            elif result.node_count:
-                self.published += 1
-            else:
-                self.failures += 1
-                if put.reached_dht:  # Don't log every packet during an outage.
-                    log.info("dht_publish_rejected", key=key, errors=result.refusals[:3])
+            await self._record_result(publication, await put.run())
         except Exception:
-            log_internal_error(log, "dht_publish_crashed", key=key)
+            log_internal_error(log, "dht_publish_crashed", key=publication.packet.z32)
         finally:
-            self._in_progress -= 1
+            self._running.discard(put)
+            publication.end_attempt()
+        if put.is_final:
             publication.end()
+        else:
+            publication.failed_attempts += 1
+            self._tasks.start(self._retry(publication))
+
+    async def _record_result(self, publication: Publication, result: DhtPutResult) -> None:
+        key = publication.packet.z32
+        if result.is_outdated:
+            self.conflicts += 1
+            # The newer item is either a packet, or some other signed value that we can't use.
+            log.info("dht_publish_superseded", key=key, is_packet=result.newer is not None)
+            if result.newer is not None:
+                await self._on_newer_packet(result.newer)
+        elif result.node_count:
+            self.published += 1
+        else:
+            self.failures += 1
+            if result.refusals and not publication.failed_attempts:  # An outage is logged only once.
+                log.info("dht_publish_rejected", key=key, errors=result.refusals[:3])
+
+    async def _retry(self, publication: Publication) -> None:
+        """Queue a failed publication again after a delay, unless another has taken its place by then."""
+        delay_ms = limits.DHT_RETRY_MIN_MS << (publication.failed_attempts - 1)
+        await asyncio.sleep(min(delay_ms, limits.DHT_RETRY_MAX_MS) / 1_000)
+        key = publication.packet.public_key
+        if key in self._queued or self._last_started.get(key, publication) is not publication:
+            publication.end()
+        elif publication.failed_attempts < limits.DHT_PUBLISH_ATTEMPTS and self._has_room(Lane.RETRY):
+            publication.has_result.clear()
+            self._queued[key] = publication
+            self._enqueue(publication.packet, Lane.RETRY)
+        else:
+            self.dropped += 1
+            publication.end()
+
+
+def _now_s() -> float:
+    return asyncio.get_running_loop().time()
 
 
 async def _wait_for_event(event: asyncio.Event, timeout_s: float) -> None:

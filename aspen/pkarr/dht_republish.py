@@ -1,14 +1,15 @@
 """Republishes all stored packets to the DHT, because DHT nodes drop an item after two hours (BEP 44).
 
-The leader does this in *rounds*. A round visits all keys in order, as fast as `DhtPublisher` allows. Rounds
-start an hour apart. If a round takes longer than an hour, the next round starts as soon as it ends.
+The leader does this in hourly *rounds*, which visit all keys in order. Each publication contacts about a
+hundred hosts, so a round is spread over its hour: a key is *due* at the point of the hour that its first
+bytes select. Keys are evenly distributed, and each keeps its time while others come and go.
 
 A round's *position* is the last key up to which all publications have finished. It is stored as a replicated
-setting, so a new or restarted leader resumes there. A failover thus repeats a few seconds of work, but skips
-nothing. The position doesn't advance while the DHT is unreachable.
+setting, so a new or restarted leader resumes there. A failover thus repeats a little work, but skips nothing.
+The position doesn't advance while the DHT is unreachable.
 
-Deriving the position from the time of day would need no state, but would skip keys whenever the cluster is
-down or a round is running late.
+A round that has fallen behind catches up at a multiple of its usual rate. Only packets that are about to
+expire, or have expired, are published as fast as `DhtPublisher` allows.
 """
 
 from __future__ import annotations
@@ -18,7 +19,6 @@ from typing import Final
 
 import msgspec
 import structlog
-from msgspec.structs import replace
 
 from aspen import limits
 from aspen.base.tasks import Pace
@@ -34,21 +34,31 @@ log = structlog.get_logger("aspen.pkarr.republish")
 
 _BEFORE_FIRST_KEY: Final = b""
 _QUEUED_RUNS: Final = 2
-"""The queue is filled with enough packets to last this many runs of `DhtRepublish`. The reserve keeps the
+"""The queue may be filled with enough packets to last this many runs of `DhtRepublish`. The reserve keeps the
 publisher busy if a run is late."""
+_PREFIX_BYTES: Final = 4
+"""This many bytes of a key select its time in the round."""
 
 
 class Round(msgspec.Struct, frozen=True):
-    """The progress of the current round, or of the last one."""
+    """The progress of the current round."""
 
     began_ms: int
     after: bytes | None
-    """All keys up to and including this one have been republished. None means that the round is complete."""
+    """All keys up to and including this one have been republished. Older versions of Aspen store None for a
+    complete round."""
     last_took_ms: int = 0
     """The duration of the last complete round."""
+    origin_ms: int | None = None
+    """The time at which the lowest possible key is due. Older versions don't store it."""
 
 
 _SAVED_ROUND: Final = Setting("dht/republish", json_codec(Round))
+
+
+def _offset_ms(public_key: bytes) -> int:
+    """Return the time from the origin of a round until a key is due."""
+    return (int.from_bytes(public_key[:_PREFIX_BYTES]) * limits.DHT_REPUBLISH_MS) >> (8 * _PREFIX_BYTES)
 
 
 class DhtRepublish:
@@ -65,15 +75,19 @@ class DhtRepublish:
         self._settings = settings
         self._proposer = proposer
         self._led_for_ms = 0
-        self._round: Round | None = None
+        self._has_resumed = False
+        """True once the saved round has been read in this term."""
+        self._began_ms = 0
+        self._origin_ms = 0
+        self._last_took_ms = 0
+        self._position = _BEFORE_FIRST_KEY
         self._saved_at_ms = 0
         """How long this node had been the leader when it last saved the position."""
         self._pending: deque[Publication] = deque()
-        """The publications beyond the round's position, in key order."""
-        self._last_read_key: bytes | None = None
-        """The last key that was read from the store, or None if there are no more keys."""
-        self._is_probing = False
-        """True while the DHT seems to be unreachable. Only one packet at a time is tried then."""
+        """The publications beyond the position, in key order."""
+        self._last_read_key = _BEFORE_FIRST_KEY
+        self._allowance = 1.0
+        """The number of packets that may be queued now, apart from urgent ones."""
 
     def interval_s(self, now_ms: int) -> float:
         """Estimate the longest time that a packet goes without being republished. Works on any member.
@@ -92,60 +106,99 @@ class DhtRepublish:
 
         Always return False, which means that the next run can wait for the regular interval.
         """
-        current = self._round
-        if current is None or led_for_ms <= self._led_for_ms:
+        if not self._has_resumed or led_for_ms <= self._led_for_ms:
             # This is a new term, so another leader may have advanced the position.
-            self._round = None
+            self._has_resumed = False
             await self._proposer.barrier(Consistency.CONSISTENT)
-            current = _SAVED_ROUND.get(self._settings) or Round(began_ms=now_ms, after=_BEFORE_FIRST_KEY)
-            self._rewind(current)
-            self._saved_at_ms = led_for_ms
+            self._resume(now_ms)
+            self._has_resumed = True
+            self._saved_at_ms = self._led_for_ms = led_for_ms
+        self._add_allowance(led_for_ms - self._led_for_ms)
         self._led_for_ms = led_for_ms
-        is_complete = current.after is None
-        if is_complete and abs(now_ms - current.began_ms) >= limits.DHT_REPUBLISH_MS:
-            current = Round(began_ms=now_ms, after=_BEFORE_FIRST_KEY, last_took_ms=current.last_took_ms)
-            self._rewind(current)
-        if current.after is not None:
-            current = self._advance(current)
-            await self._queue_more()
-            if not self._pending and self._last_read_key is None:
-                current = _complete_round(current, now_ms)
-        self._round = current
-        await self._save_round(current, led_for_ms)
+        self._advance()
+        if self._publisher.is_connected:
+            self._limit_lag(now_ms)
+            has_read_all = await self._queue_due(now_ms)
+            # The round lasts its whole hour, or a key that arrives after the last one would miss its turn.
+            if has_read_all and not self._pending and now_ms >= self._origin_ms + limits.DHT_REPUBLISH_MS:
+                self._begin_next_round(now_ms)
+        await self._save_round(led_for_ms)
         return False
 
-    def _rewind(self, current: Round) -> None:
-        """Forget the pending publications, and continue reading keys from the round's position."""
+    def _resume(self, now_ms: int) -> None:
+        saved = _SAVED_ROUND.get(self._settings)
+        if saved is None:  # The very first round starts with the time of its first key.
+            first = self._packets.records(_BEFORE_FIRST_KEY, 1)
+            origin_ms = now_ms - (_offset_ms(first[0].public_key) if first else 0)
+            saved = Round(now_ms, _BEFORE_FIRST_KEY, origin_ms=origin_ms)
+        # Older versions publish all keys when a round begins. Each key's turn must come within an hour of
+        # that, and the keys beyond the position were last published in the round before.
+        if saved.origin_ms is not None:
+            self._origin_ms = saved.origin_ms
+        elif saved.after is None:
+            self._origin_ms = saved.began_ms
+        else:
+            self._origin_ms = saved.began_ms - limits.DHT_REPUBLISH_MS
+        self._began_ms = saved.began_ms
+        self._last_took_ms = saved.last_took_ms
+        self._position = self._last_read_key = saved.after or _BEFORE_FIRST_KEY
         self._pending.clear()
-        self._last_read_key = current.after
 
-    def _advance(self, current: Round) -> Round:
-        """Advance the position past the publications that have finished."""
-        while self._pending and self._pending[0].ended.is_set():
-            publication = self._pending.popleft()
-            self._is_probing = publication.was_unreachable
-            if publication.was_unreachable:
-                self._rewind(current)
-            else:
-                current = replace(current, after=publication.packet.public_key)
-        return current
+    def _begin_next_round(self, now_ms: int) -> None:
+        took_ms = max(0, now_ms - self._began_ms)
+        if took_ms > limits.DHT_REPUBLISH_SLOW_MS:
+            hint = (
+                "the round took over an hour; check that the DHT is reachable, or raise dht_publish_per_sec"
+            )
+            log.warning("dht_republish_slow", took_s=took_ms // 1_000, hint=hint)
+        self._last_took_ms = took_ms
+        self._began_ms = now_ms
+        self._origin_ms += limits.DHT_REPUBLISH_MS
+        self._position = self._last_read_key = _BEFORE_FIRST_KEY
 
-    async def _queue_more(self) -> None:
-        per_s = self._publisher.per_s
-        queue_target = max(1, _QUEUED_RUNS * per_s * self.interval_ms // 1_000)
-        max_pending = 1 if self._is_probing else per_s * limits.DHT_REPUBLISH_PENDING_S
-        count = min(queue_target - self._publisher.round_lane_size, max_pending - len(self._pending))
-        if self._last_read_key is None or count <= 0:
-            return
-        page = self._packets.payloads(self._last_read_key, count)
-        self._last_read_key = None
-        if len(page) == count:
-            self._last_read_key, _ = page[-1]
+    def _limit_lag(self, now_ms: int) -> None:
+        """Move the schedule if the clock has gone back, or if more than one pass over all keys is urgent."""
+        latest_ms = now_ms - _offset_ms(self._last_read_key)
+        earliest_ms = latest_ms - limits.DHT_REPUBLISH_MS - limits.DHT_REPUBLISH_URGENT_MS
+        self._origin_ms = min(max(self._origin_ms, earliest_ms), latest_ms)
+
+    def _add_allowance(self, elapsed_ms: int) -> None:
+        per_round = max(limits.DHT_REPUBLISH_CATCH_UP * self._packets.count(), limits.DHT_REPUBLISH_MIN_PACE)
+        per_ms = per_round / limits.DHT_REPUBLISH_MS
+        most = 1 + per_ms * _QUEUED_RUNS * self.interval_ms
+        self._allowance = min(self._allowance + per_ms * elapsed_ms, most)
+
+    def _advance(self) -> None:
+        """Advance the position past the publications that have finished, or that keep failing."""
+        while self._pending:
+            first = self._pending[0]
+            if not first.has_ended and first.failed_attempts < limits.DHT_REPUBLISH_AWAITED_ATTEMPTS:
+                return
+            self._position = self._pending.popleft().packet.public_key
+
+    async def _queue_due(self, now_ms: int) -> bool:
+        """Queue the packets whose time has come. Return True if the round has no further key."""
         pace = Pace()
-        for public_key, payload in page:
-            with pace:
-                self._queue(public_key, payload)
-            await pace.throttle()
+        while page := self._packets.records(self._last_read_key, limits.DHT_REPUBLISH_PAGE):
+            for record in page:
+                lag_ms = now_ms - self._origin_ms - _offset_ms(record.public_key)
+                may_start = self._allowance >= 1 or lag_ms >= limits.DHT_REPUBLISH_URGENT_MS
+                if lag_ms < 0 or not may_start or not self._has_room():
+                    return False
+                self._last_read_key = record.public_key
+                with pace:
+                    if not record.tombstone:
+                        self._allowance = max(0.0, self._allowance - 1)
+                        self._queue(record.public_key, record.payload)
+                await pace.throttle()
+        return True
+
+    def _has_room(self) -> bool:
+        per_s = self._publisher.per_s
+        return (
+            self._publisher.round_lane_size < _QUEUED_RUNS * per_s * self.interval_ms / 1_000
+            and len(self._pending) < per_s * limits.DHT_REPUBLISH_PENDING_S
+        )
 
     def _queue(self, public_key: bytes, payload: bytes) -> None:
         try:
@@ -155,27 +208,17 @@ class DhtRepublish:
         else:
             self._pending.append(self._publisher.republish(packet))
 
-    async def _save_round(self, current: Round, led_for_ms: int) -> None:
+    async def _save_round(self, led_for_ms: int) -> None:
         """Save the position if it is time to do so.
 
         Every change of a setting flushes the DNS caches, so the position is saved infrequently. A new leader
         saves it more often, so that the round makes progress even if leadership changes all the time.
         """
+        current = Round(self._began_ms, self._position, self._last_took_ms, self._origin_ms)
         saved = _SAVED_ROUND.get(self._settings)
         if current == saved or (saved is None and not self._packets.count()):
             return
         interval_ms = min(limits.DHT_REPUBLISH_SAVE_MS, led_for_ms // limits.DHT_REPUBLISH_SAVE_DIVISOR)
-        if current.after is None or led_for_ms - self._saved_at_ms >= interval_ms:
+        if led_for_ms - self._saved_at_ms >= interval_ms:
             await propose_setting(self._proposer, _SAVED_ROUND.put(current))
             self._saved_at_ms = led_for_ms
-
-
-def _complete_round(current: Round, now_ms: int) -> Round:
-    took_ms = max(0, now_ms - current.began_ms)
-    if took_ms > limits.DHT_REPUBLISH_MS:
-        log.warning(
-            "dht_republish_slow",
-            took_s=took_ms // 1_000,
-            hint="the round took over an hour; check that the DHT is reachable, or raise dht_publish_per_sec",
-        )
-    return Round(current.began_ms, after=None, last_took_ms=took_ms)

@@ -345,6 +345,13 @@ RESTART_PENDING: Final = _define(
     "A changed setting is waiting for a restart of {members}",
     "Restart these members, one at a time.",
 )
+DHT_UNREACHABLE: Final = _define(
+    "dht_unreachable",
+    "warning",
+    "cluster",
+    "The DHT can't be reached from {members}",
+    "Check that the firewall lets IPv4 UDP out, and that the bootstrap nodes are up.",
+)
 DHT_SLOW: Final = _define(
     "dht_slow",
     "warning",

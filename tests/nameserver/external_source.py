@@ -9,6 +9,7 @@ from aspen.nameserver import dht_fallback as source
 from aspen.nameserver.connection_answers import MessageAnswers, Padding
 from aspen.nameserver.dht_answers import DhtAnswers, with_dht_lookups
 from aspen.nameserver.dht_fallback import answer_with_lookups, uses_external_data
+from aspen.state.packets.overdue import Choice
 from tests.support.dns.dns_zones import MemoryZones
 from tests.support.dns.packets import MemoryRecords
 
@@ -24,7 +25,7 @@ class FakePacketSource:
         self.fails = False
         self.looked_up = []
         self.cached_keys = set()
-        self.served_keys = []
+        self.overdue_keys = set()
         self.open = asyncio.Event()
         self.open.set()
         self.ours = MemoryRecords(dict(ours))
@@ -32,11 +33,22 @@ class FakePacketSource:
         self.context = AnswerContext.build(self.records, DnsSettings(), MemoryZones(zones))
         self.responder = Responder(self.context)
 
-    def on_packet_served(self, public_key):
-        self.served_keys.append(public_key)
+    def choose(self, public_key, *, is_stored):
+        if is_stored:
+            return Choice.REFRESH if public_key in self.overdue_keys else Choice.REPLICA
+        if public_key not in self.cached_keys:
+            return Choice.LOOK_UP
+        return Choice.DHT if public_key in self.answers else Choice.REPLICA
 
-    def cached_result(self, public_key):
-        return (True, self.answers.get(public_key)) if public_key in self.cached_keys else (False, None)
+    def found_answers(self, public_key):
+        return self.answers[public_key]
+
+    def start_refresh(self, public_key):
+        self.overdue_keys.discard(public_key)
+
+    async def refresh(self, public_key):
+        self.looked_up.append(public_key)
+        await self.open.wait()
 
     async def look_up(self, public_key, client):
         self.looked_up.append(public_key)

@@ -27,9 +27,18 @@ EXISTING, MISSING = (query_for(name, id=0, use_edns=0) for name in (KEY_NAME, f"
 async def test_local_packet_needs_no_lookup_unless_due():
     source = FakePacketSource({KEY: b"theirs"}, ours={KEY: b"ours"})
     assert await source.read(KEY) == ([b"ours"], False)
-    assert (source.looked_up, source.served_keys) == ([], [KEY])
+    assert source.looked_up == []
     for key, due, read in ((KEY, (), b"ours"), (OTHER, (), WAIT), (KEY, (KEY,), WAIT)):
         assert source.read_without_waiting(key, due) == read
+
+
+async def test_overdue_packet_is_served_after_a_refresh_or_without_waiting_for_it():
+    source = FakePacketSource({}, ours={KEY: b"ours"})
+    source.overdue_keys.add(KEY)
+    assert (source.read_without_waiting(KEY), source.overdue_keys) == (b"ours", set())  # as for an ALIAS
+    source.overdue_keys.add(KEY)
+    source.open.clear()
+    assert (await source.read(KEY, wait_ms=1), source.looked_up) == (([b"ours"], False), [KEY])
 
 
 async def test_unknown_key_is_looked_up_once():

@@ -10,7 +10,7 @@ from aspen.errors import NetworkError
 from aspen.limits import DHT_ADDRESS_REPORTERS, DHT_CLOSEST
 from aspen.pkarr.core.krpc import TOO_OLD, InvalidItem, encode, is_valid, item_fields, target
 from aspen.pkarr.dht import DhtClient
-from tests.support.pkarr.small_dht import HOST, running, signed_item
+from tests.support.pkarr.small_dht import HOST, query_node, running, signed_item
 from tests.support.state.signed_packets import ALICE, BOB, KEY, NOW_US, PACKET, packet
 
 TARGET = bytes(20)
@@ -19,6 +19,7 @@ TARGET = bytes(20)
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
     monkeypatch.setattr("aspen.limits.DHT_QUERY_MS", 60_000)
+    monkeypatch.setattr("aspen.limits.DHT_JOIN_PAUSE_MS", 1)
 
 
 async def test_a_packet_is_stored_at_the_twenty_nodes_closest_to_its_key():
@@ -31,24 +32,27 @@ async def test_a_packet_is_stored_at_the_twenty_nodes_closest_to_its_key():
 
 
 async def test_node_id_is_derived_once_enough_nodes_agree_on_our_address():
-    async with running(*(f"127.0.0.{1 + n}" for n in range(DHT_ADDRESS_REPORTERS))) as (client, nodes):
+    async with running(*(f"127.0.0.{1 + n}" for n in range(DHT_ADDRESS_REPORTERS))) as (_, nodes):
+        fresh = DhtClient([], host=HOST).socket
+        await fresh.open()
         for node in nodes:
-            assert not is_valid(client.own_id, "9.8.7.6")
+            assert not is_valid(fresh.own_id, "9.8.7.6")
             for _ in range(2 * DHT_ADDRESS_REPORTERS):  # repeated reports from one node count once
-                assert await client.query_node(node.address, TARGET) is not None
-        assert is_valid(client.own_id, "9.8.7.6")
+                assert await query_node(fresh, node) is not None
+        assert is_valid(fresh.own_id, "9.8.7.6")
+        fresh.close()
 
 
 async def test_incoming_queries_and_unsolicited_responses_are_ignored():
     """A read-only node does not respond (BEP 43)."""
     async with running(HOST) as (client, (node,)):
-        await client.query_node(node.address, TARGET)
+        await query_node(client.socket, node)
         ping = {b"t": b"tt", b"y": b"q", b"q": b"ping", b"a": {b"id": node.id}}
         forged = [{b"t": t, b"y": b"r", b"r": {b"id": TARGET}} for t in (bytes(4), b"", b"garbage")]
         for datagram in (*map(encode, (ping, *forged)), os.urandom(60)):
             node.transport.sendto(datagram, node.asked_by)
         for _ in range(2):  # any response would arrive before the second of these
-            assert (await client.query_node(node.address, TARGET)).node_id == node.id
+            assert (await query_node(client.socket, node)).node_id == node.id
         assert node.other_messages == []
 
 
@@ -57,17 +61,17 @@ async def test_key_is_unknown_if_the_lookup_times_out(turn_clock):
         assert (await client.get(KEY)).result() is None
         is_asked = asyncio.Event()
         nodes[2].datagram_received = lambda *_: is_asked.set()
-        getting = asyncio.create_task(client.get(KEY, timeout_ms=20_000))
+        getting = asyncio.create_task(client.get(KEY, timeout_ms=10_000))
         await is_asked.wait()
         for node in nodes[:2] * 2:  # these answers come after those to the lookup
-            await client.query_node(node.address, TARGET)
-        turn_clock(20)
+            await query_node(client.socket, node)
+        turn_clock(10)
         result = await getting
         assert result.nodes_answered == 2
         with pytest.raises(NetworkError, match="too few DHT nodes"):
             result.result()
         is_asked.clear()
-        asking = asyncio.create_task(client.query_node(nodes[2].address, TARGET))
+        asking = asyncio.create_task(query_node(client.socket, nodes[2]))
         await is_asked.wait()
     await asyncio.wait({asking}, timeout=30)
     assert asking.cancelled(), "closing cancels pending lookups"

@@ -1,6 +1,8 @@
 """A DHT of ten libtorrent nodes on loopback: an independent implementation of BEP 5 and BEP 44."""
 
 import asyncio
+import random
+from contextlib import AsyncExitStack
 
 import pytest
 from typer.testing import CliRunner
@@ -10,7 +12,10 @@ from aspen.identity import Identity
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.dht import DhtClient
 from tests.support.pkarr.dht_nodes import running
-from tests.support.state.signed_packets import packet
+from tests.support.pkarr.small_dht import publishing
+from tests.support.state.signed_packets import packet, somebody
+from tests.support.tiers import seeded
+from tests.support.waiting import eventually
 
 
 @pytest.fixture(scope="module")
@@ -72,3 +77,42 @@ def test_cli_publishes_and_resolves(nodes, tmp_path):
     result = pkarr("resolve", owner.z32)
     assert "from dht, signed" in result
     assert f"{owner.z32}. 60 IN A 192.0.2.4" in result
+
+
+def test_cli_warns_of_a_packet_that_libtorrent_rejects(nodes, tmp_path):
+    owner = Identity.generate()
+    owner.save(tmp_path / "key")
+    overhead = len(packet("@ TYPE65280 \\# 0", by=owner).message)
+    for size, exit_code in ((996, 0), (997, 1)):
+        record = f"@ TYPE65280 \\# {size - overhead} {'00' * (size - overhead)}"
+        options = ["--key", str(tmp_path / "key"), "--dht", "--bootstrap", str(nodes[6])]
+        done = CliRunner().invoke(app, ["pkarr", "publish", *options, record])
+        assert (done.exit_code, "store at most 996" in done.stderr) == (exit_code, bool(exit_code))
+
+
+@pytest.mark.parametrize(
+    ("size", "dead_count", "packet_count"), [(8, 0, 26), pytest.param(60, 20, 200, marks=pytest.mark.nightly)]
+)
+@pytest.mark.slow
+async def test_burst_of_puts_stays_within_the_default_limits(size, dead_count, packet_count):
+    """A node that receives 50 messages in ten seconds bans their sender for five minutes."""
+    packets = [packet(by=somebody(number)) for number in range(packet_count)]
+    chance = random.Random(seeded(0))
+    with running(size, has_rate_limits=True) as nodes:
+        for node in chance.sample(nodes[3:], dead_count):
+            node.session.apply_settings({"enable_dht": False})
+        async with AsyncExitStack() as stack:
+            client = DhtClient([nodes[2].address])
+            stack.push_async_callback(client.close)
+            await client.start()
+            async with publishing(client) as publisher:
+                for each in packets:
+                    publisher.publish(each, is_renewal=False)
+                await eventually(lambda: publisher.published >= 4)
+                assert (await client.get(bytes(32))).result() is None
+                await eventually(lambda: publisher.published >= packet_count, timeout_s=200)
+                print(
+                    f"{publisher.published} publications succeeded, and {publisher.failures} attempts failed"
+                )
+            for each in chance.sample(packets, 3):
+                assert (await client.get(each.public_key)).packet == each

@@ -1,4 +1,4 @@
-"""The order and rate of DHT publishing, and the leader's republish rounds."""
+"""The order and rate of DHT publishing. See test_dht_schedule.py for the leader's rounds."""
 
 import asyncio
 import copy
@@ -8,21 +8,22 @@ import pytest
 from aiohttp import ClientSession
 
 from aspen import limits
+from aspen.pkarr.core.krpc import TOO_BIG
 from aspen.state.packets.commands import PacketPut
-from tests.support.pkarr.small_dht import HOST, Leader, running, started_publisher
+from tests.support.pkarr.small_dht import HOST, query_node, running, started_publisher
 from tests.support.real_node import real_node, set_limit, url_of
 from tests.support.state.signed_packets import NOW_US, PACKET, packet, somebody
 from tests.support.waiting import eventually
 
 PACKETS = sorted((packet(by=somebody(number)) for number in range(30)), key=lambda each: each.public_key)
 KEYS = [each.public_key for each in PACKETS]
-HOUR_MS = 3_600_000
 
 
 @pytest.fixture
 async def dht(monkeypatch):
     """Yield the only node of a DHT. `dht.publisher(per_s)` returns a started publisher."""
     set_limit(monkeypatch, "DHT_QUERY_MS", 60_000)
+    set_limit(monkeypatch, "DHT_NODE_BURST", 1_000)
     async with running(HOST) as (client, (node,)), AsyncExitStack() as stack:
 
         def publisher(per_s: int = 1_000):
@@ -72,14 +73,26 @@ async def test_unreachable_node_does_not_hide_the_count(monkeypatch, turn_clock)
         with turn_clock.stopped():
             publisher.publish(PACKET, is_renewal=False)
             reporting = asyncio.create_task(publisher.wait_for_result(PACKET, 6))
+            del nodes[1].asked_by
             while not hasattr(nodes[1], "asked_by"):
-                await client.query_node(nodes[0].address, bytes(20))
+                await query_node(client.socket, nodes[0])
             for _ in range(2):  # advance to the store phase, then to the deadline
                 for node in nodes[:2] * 4:  # these answers follow those to the publication
-                    await client.query_node(node.address, bytes(20))
+                    await query_node(client.socket, node)
                 turn_clock(3)
             assert (await reporting).node_count == 2
         await publisher.close()
+
+
+@pytest.mark.parametrize(("code", "is_retried"), [(202, True), (TOO_BIG, False)])
+async def test_rejected_packet_is_retried_unless_it_is_too_big(dht, monkeypatch, code, is_retried):
+    set_limit(monkeypatch, "DHT_RETRY_MIN_MS", 1)
+    dht.put_error = code
+    publication = dht.publisher().republish(PACKET)
+    await eventually(lambda: publication.has_ended or publication.failed_attempts)
+    dht.put_error = None
+    await eventually(lambda: publication.has_ended)
+    assert dht.puts == [NOW_US] * is_retried
 
 
 async def test_only_the_newest_queued_packet_is_published(dht):
@@ -113,78 +126,6 @@ async def test_rate_holds_while_nodes_are_unreachable(dht, turn_clock):
                 await asyncio.sleep(0)
             assert publisher.queue_length == len(PACKETS) - started
             turn_clock(1 / 8 + 1e-6)
-
-
-# --- the leader's rounds ----------------------------------------------------------------------
-
-
-@pytest.fixture
-async def packet_node(tmp_path, monkeypatch):
-    """A node that stores `PACKETS`. At 1,000 publications per second, each run queues ten."""
-    set_limit(monkeypatch, "DHT_REPUBLISH_TICK_MS", 5)
-    set_limit(monkeypatch, "DHT_REPUBLISH_SKIP_MS", 0)
-    async with real_node(tmp_path) as started:
-        await asyncio.gather(*(started.proposer.propose(PacketPut(p.public_key, p.payload)) for p in PACKETS))
-        yield started
-
-
-async def test_round_publishes_each_packet_once_an_hour(dht, packet_node):
-    leader = Leader(packet_node, dht.publisher())
-    await leader.finish()
-    await leader.turn(HOUR_MS - 1)
-    assert dht.keys == KEYS
-    await leader.finish(HOUR_MS)
-    assert dht.keys == KEYS * 2
-
-
-async def test_round_skips_empty_and_forged_packets(dht, packet_node):
-    empty = bytes(64) + (NOW_US + 1).to_bytes(8) + bytes(12)
-    await packet_node.proposer.propose(PacketPut(KEYS[0], empty))
-    await packet_node.proposer.propose(PacketPut(b"\xff" * 32, PACKET.payload))
-    await Leader(packet_node, dht.publisher()).finish()
-    assert dht.keys == KEYS[1:]
-
-
-async def test_new_leader_resumes_at_the_saved_position(dht, packet_node):
-    first = Leader(packet_node, dht.publisher())
-    await first.turn()
-    await first.turn()  # saves the first ten, and publishes the next
-    dht.keys.clear()
-    await Leader(packet_node, dht.publisher()).finish()
-    assert dht.keys == KEYS[10:]
-
-
-async def test_former_leader_resumes_at_the_saved_position(dht, packet_node):
-    first = Leader(packet_node, dht.publisher())
-    await first.turn()
-    await Leader(packet_node, dht.publisher()).finish()
-    dht.keys.clear()
-    first.led_for_ms = 0
-    await first.finish()
-    assert dht.keys == []
-
-
-async def test_round_waits_for_an_unreachable_dht(dht, packet_node):
-    leader = Leader(packet_node, dht.publisher())
-    dht.refuses = True
-    await leader.finish()
-    assert leader.publisher.failures == 10 + 5, "after the first run, the leader tries one packet at a time"
-    dht.refuses = False
-    await leader.finish()
-    assert dht.keys == KEYS
-
-
-async def test_interval_shows_a_late_round(dht, packet_node):
-    leader = Leader(packet_node, dht.publisher())
-    follower = Leader(packet_node, dht.publisher())
-    await leader.turn()
-    await leader.turn()
-    assert follower.duty.interval_s(0) == 3_600
-    assert follower.duty.interval_s(3 * HOUR_MS) == 3 * 3_600
-    for _ in range(2):
-        await leader.turn(3 * HOUR_MS)
-    await leader.turn(3 * HOUR_MS)  # the next round begins
-    assert follower.duty.interval_s(3 * HOUR_MS) == 3 * 3_600
 
 
 async def test_health_warns_of_too_many_packets_for_the_rate(dht, tmp_path, monkeypatch):

@@ -1,6 +1,7 @@
 """DHT lookups for the pkarr relay and DNS: caching, limits and coalescing."""
 
 import asyncio
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -17,7 +18,6 @@ OLD = packet()
 NEW = packet(later_us=5)
 KEYS = [number.to_bytes(32) for number in range(10_000)]
 LIVES = [(packet("@ 120 A 192.0.2.1"), 120_000), (packet("@ 0 A 192.0.2.1"), DHT_CACHE_MIN_MS)]
-UNKNOWN = (False, None)
 
 
 class ScriptedDht:
@@ -26,6 +26,7 @@ class ScriptedDht:
     def __init__(self) -> None:
         self.now_ms = 1_000_000
         self.found = DhtLookup(None, 8)
+        self.connection = SimpleNamespace(state=None)
         self.gets = 0
         self.proposed = []
         self.open = asyncio.Event()
@@ -69,14 +70,13 @@ async def dht():
 
 @pytest.mark.parametrize(("there", "life_ms"), [*LIVES, (None, limits.DHT_NEGATIVE_MS)])
 async def test_result_is_proposed_and_cached_for_its_ttl(dht, there, life_ms):
-    assert dht.network.cached_result(KEY) == UNKNOWN
+    assert dht.network.cached(KEY) is None
     assert await dht.resolve(there) == (there, 1)
     assert dht.proposed == ([there] if there else [])
-    known, answers = dht.network.cached_result(KEY)
-    assert (known, answers is None) == (True, there is None)
+    assert (dht.network.cached(KEY).answers is None) == (there is None)
     assert await dht.resolve(NEW, life_ms - 1) == (there, 1)
     dht.now_ms += 1
-    assert dht.network.cached_result(KEY) == UNKNOWN
+    assert dht.network.cached(KEY) is None
     assert await dht.resolve(NEW) == (NEW, 2)
 
 
@@ -137,24 +137,15 @@ async def test_client_leaves_as_many_lookup_slots_as_it_uses(dht):
     assert sum(isinstance(each, NetworkError) for each in ended) == ended.count(None) == DHT_LOOKUPS // 2
 
 
-async def test_unresponsive_dht_is_reported_and_backed_off(dht):
-    dht.found = DhtLookup(None, 0)
-    for _ in range(3):
+async def test_failed_lookup_is_counted_and_not_cached(dht):
+    for dht.found in (DhtLookup(None, 0), DhtLookup(None, 8, timed_out=True)):
         with refused(NetworkError, "network_unreachable"):
             await dht.network.resolve(KEY)
-    assert (dht.gets, dht.network.cached_result(KEY)) == (
-        1,
-        UNKNOWN,
-    )  # a failure is not a negative result
-    dht.now_ms += limits.DHT_UNREACHABLE_MS
-    dht.found = DhtLookup(None, 8, timed_out=True)
-    with pytest.raises(NetworkError):
-        await dht.network.resolve(KEY)
-    assert dht.network.cached_result(KEY) == UNKNOWN
-    assert await dht.resolve(None) == (None, 3)
+        assert dht.network.cached(KEY) is None
+    assert (await dht.resolve(None), dht.network.failures) == ((None, 3), 2)
 
 
 async def test_cache_is_bounded(dht):
     for key in KEYS[: limits.DHT_CACHE_ENTRIES + 10]:
         await dht.network.resolve(key)
-    assert sum(dht.network.cached_result(key)[0] for key in KEYS) == limits.DHT_CACHE_ENTRIES
+    assert sum(dht.network.cached(key) is not None for key in KEYS) == limits.DHT_CACHE_ENTRIES

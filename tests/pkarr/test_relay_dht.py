@@ -1,17 +1,21 @@
 """PUTs are republished to the DHT, and the result is reported as pkarr's relay specification requires."""
 
+import dns.asyncquery
+import dns.message
+import dns.rcode
 import pytest
 
 from aspen import limits
 from aspen.pkarr.core.krpc import item_fields
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import build_message
-from aspen.state.packets.commands import PacketPut
+from aspen.state.packets.commands import PacketDelete, PacketPut
 from tests.support.http.pkarr_helpers import put, send_together
 from tests.support.pkarr import small_dht
 from tests.support.real_node import set_limit
 from tests.support.state.signed_packets import (
     ALICE,
+    BOB,
     KEY,
     NOW_US,
     PACKET,
@@ -42,9 +46,11 @@ SECOND_PUTS = {
 @pytest.fixture
 async def dht(monkeypatch):
     """Yield three DHT nodes, with timeouts long enough never to fire."""
-    for name in ("QUERY", "LOOKUP", "REPORT"):
+    for name in ("QUERY", "LOOKUP", "REPORT", "REFRESH_WAIT"):
         set_limit(monkeypatch, f"DHT_{name}_MS", 30_000)
     set_limit(monkeypatch, "DHT_REPEAT_MS", 3_600_000)
+    set_limit(monkeypatch, "DHT_RETRY_MIN_MS", 30_000)
+    set_limit(monkeypatch, "DHT_NODE_BURST", 1_000)
     async with small_dht.running(*[small_dht.HOST] * 3) as (_, nodes):
         yield nodes
 
@@ -110,7 +116,8 @@ async def test_web_pages_may_read_the_headers(client):
 
 async def test_count_is_zero_at_the_deadline(dht, client, monkeypatch):
     set_limit(monkeypatch, "DHT_REPORT_MS", 10)
-    dht[0].is_unreachable = True
+    for node in dht:
+        node.is_unreachable = True
     assert await count(client, PAYLOAD) == (204, "0")
 
 
@@ -161,3 +168,77 @@ async def test_invalid_item_hides_only_an_older_stored_packet(dht, client, seque
     await client.propose(PacketPut(KEY, PAYLOAD))
     dht[1].item = small_dht.signed_item(ALICE, b"no packet", sequence)
     assert (await client.get(BARE + "?policy=NetworkOnly")).status == status
+
+
+# --- the choice between the replica and the DHT -----------------------------------------------
+
+OLD = packet("@ 30 A 192.0.2.1")
+NEW = packet("@ 30 A 192.0.2.2", later_us=1)
+each_protocol = pytest.mark.parametrize("protocol", ["http", "udp", "tcp"])
+
+
+async def served(client, protocol: str) -> SignedPacket | str:
+    """Return the packet that is served for Alice's key, or "absent", or "failed"."""
+    if protocol == "http":
+        response = await client.get(PATH)
+        if response.status == 200:
+            return SignedPacket(KEY, response.body)
+        return {404: "absent", 503: "failed"}[response.status]
+    host, port = client.node.dns_address
+    query = dns.message.make_query(f"{ALICE.z32}.aspen.test", "A")
+    reply = await getattr(dns.asyncquery, protocol)(query, host, 30, port)
+    if reply.answer:
+        return {"192.0.2.1": OLD, "192.0.2.2": NEW}[reply.answer[0][0].address]
+    return {dns.rcode.NXDOMAIN: "absent", dns.rcode.SERVFAIL: "failed"}[reply.rcode()]
+
+
+@each_protocol
+async def test_first_request_after_the_ttl_gets_the_newer_packet(dht, client, protocol):
+    await client.propose(PacketPut(KEY, OLD.payload))
+    dht[1].item = item_fields(NEW)
+    for client.later_ms, expected in ((29_000, OLD), (31_000, NEW)):
+        assert await served(client, protocol) == expected
+    assert client.node.packets.get(KEY).payload == NEW.payload
+
+
+@each_protocol
+async def test_overdue_packet_is_served_if_the_dht_is_slow(dht, client, protocol, monkeypatch):
+    set_limit(monkeypatch, "DHT_REFRESH_WAIT_MS", 1)
+    await client.propose(PacketPut(KEY, OLD.payload))
+    client.later_ms = 31_000
+    for node in dht:
+        node.is_unreachable = True
+    assert await served(client, protocol) == OLD
+
+
+@each_protocol
+@pytest.mark.parametrize(("found", "expected"), [(OLD, "absent"), (NEW, NEW)], ids=["same", "newer"])
+async def test_only_a_newer_packet_replaces_a_removed_one(dht, client, protocol, found, expected):
+    await client.propose(PacketPut(KEY, OLD.payload))
+    await client.propose(PacketDelete(KEY))
+    dht[1].item = item_fields(found)
+    assert [await served(client, protocol) for _ in range(2)] == [expected] * 2
+
+
+@each_protocol
+async def test_allow_list_hides_other_keys_in_the_dht(dht, start, protocol):
+    settings = {"dht_bootstrap_nodes": ["{}:{}".format(*dht[0].address)], "enable_dht_fallback": True}
+    dht[1].item = item_fields(OLD)
+    assert await served(await start(settings, allowed_keys=[BOB.z32]), protocol) == "absent"
+
+
+async def test_outage_is_reported_and_its_packets_are_published_afterwards(dht, client, monkeypatch):
+    async def health() -> dict:
+        return next(check for check in (await client.get("/health")).json["checks"] if check["name"] == "dht")
+
+    for name in ("JOIN_PAUSE", "REJOIN", "RETRY_MIN"):
+        set_limit(monkeypatch, f"DHT_{name}_MS", 10)
+    for node in dht:
+        node.refuses = True
+    assert await served(client, "http") == "failed"
+    assert (await client.put(PATH, PAYLOAD)).status == 204
+    await eventually(health, until=lambda check: check.get("codes") == ["dht_unreachable"])
+    for node in dht:
+        node.refuses = False
+    await eventually(lambda: dht[0].puts == [NOW_US])
+    assert (await health())["status"] == "healthy"

@@ -3,14 +3,12 @@
 import asyncio
 import base64
 
-import dns.asyncquery
-import dns.message
 import pytest
 
 from aspen.api import Consistency
 from aspen.errors import NoLeader
 from aspen.identity import Identity
-from aspen.limits import PKARR_CACHE_MIN_MS, PKARR_FUTURE_MS, PKARR_PUT_BATCH, PKARR_REASON_BYTES
+from aspen.limits import PKARR_FUTURE_MS, PKARR_PUT_BATCH, PKARR_REASON_BYTES
 from aspen.pkarr.core.krpc import item_fields
 from aspen.state.level import CLUSTER_SETTING
 from aspen.state.packets.commands import PacketDelete, PacketPut, PacketsEvict, PacketsPut
@@ -308,8 +306,9 @@ async def test_operator_inspects_and_deletes_a_packet(client):
 @pytest.fixture
 async def dht(monkeypatch):
     """Yield a single DHT node. Failures and misses aren't cached, and nothing times out."""
-    for name, value in {"NEGATIVE": 0, "UNREACHABLE": 0, "QUERY": 30_000, "REPORT": 30_000}.items():
+    for name, value in {"NEGATIVE": 0, "JOIN_PAUSE": 1, "QUERY": 30_000, "REPORT": 30_000}.items():
         set_limit(monkeypatch, f"DHT_{name}_MS", value)
+    set_limit(monkeypatch, "DHT_NODE_BURST", 1_000)
     async with small_dht.running(small_dht.HOST) as (_, (node,)):
         bootstrap = {"dht_bootstrap_nodes": ["{}:{}".format(*node.address)]}
         node.fallback_settings = bootstrap | {"enable_dht_fallback": True}
@@ -415,17 +414,3 @@ async def test_packet_from_the_dht_is_evictable(dht, start):
     assert (await client.get(NETWORK_ONLY)).status == 200
     await eventually(lambda: client.node.packets.get(KEY))
     assert (await client.propose(PacketsEvict((KEY,)))).removed == 1
-
-
-@pytest.mark.parametrize("by_dns", [False, True])
-async def test_stored_packet_is_refreshed_from_the_dht(dht, start, by_dns):
-    """This happens even without `store_dht_results`, but only once resolvers' caches have expired."""
-    client = await start(dht.fallback_settings)
-    query = dns.message.make_query(f"_iroh.{ALICE.z32}.aspen.test", "TXT")
-    host, port = client.node.dns_address
-    await client.put(PATH, PAYLOAD)
-    dht.item = item_fields(newer := packet(later_us=1))
-    for count, client.later_ms in enumerate((PKARR_CACHE_MIN_MS - 1, PKARR_CACHE_MIN_MS)):
-        await (dns.asyncquery.tcp(query, host, 30, port) if by_dns else client.get(PATH))
-        assert await lookups(client) == count
-    await eventually(lambda: proposed_payloads(client) == [PAYLOAD, newer.payload])

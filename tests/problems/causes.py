@@ -275,7 +275,10 @@ CAUSES = {
         scene.victim.live_config, "errors", {"dns_server.resolvers": "it is this node's own address"}
     ),
     "restart_pending": _restart_pending,
-    "dht_slow": _reading(pkarr.Dht.checks, Fake(publishes=True, _republish_interval_s=lambda: DAY_S)),
+    "dht_unreachable": _reading(
+        pkarr.check_dht, Fake(state=pkarr.DhtState.UNREACHABLE, failure="silence"), 0
+    ),
+    "dht_slow": _reading(pkarr.check_dht, Fake(state=pkarr.DhtState.CONNECTED), DAY_S),
     "zone_expired": _secondary(expired=True),
     "zone_not_transferred": _secondary(expired=True, is_new=True),
     "zone_refresh_failing": _secondary(expired=False),

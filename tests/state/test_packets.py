@@ -192,7 +192,7 @@ def test_strict_ttl_serves_each_record_for_its_own_ttl(state):
 
 @pytest.mark.parametrize(
     ("ttls", "ttl_ms"),
-    [([30], limits.PKARR_CACHE_MIN_MS), ([3_600, 7_200], 3_600_000), ([604_800], limits.PKARR_CACHE_MAX_MS)],
+    [([1], 30_000), ([60], 60_000), ([1_800, 7_200], 1_800_000), ([604_800], 3_600_000)],
 )
 def test_served_packet_is_refreshed_once_per_ttl(ttls, ttl_ms):
     state = State()

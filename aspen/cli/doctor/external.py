@@ -15,16 +15,20 @@ from typing import Final
 
 import aiohttp
 
+from aspen.base.tasks import wait_at_most
 from aspen.cli.findings import DoctorFinding, ok, problem, skipped, warning
 from aspen.config import ClusterBootstrapConfig, parse_address
 from aspen.config.forwarding import parse_resolver
+from aspen.discovery.sources import dht_host, uses_dht
 from aspen.dns.client import DnsClient, DohDns, PlainDns
 from aspen.dns.resolver_query import Question
 from aspen.dns.resolvers import Resolvers
 from aspen.dns.wire.message import NS, TXT
 from aspen.dns.wire.name import ROOT, name_from_text
 from aspen.errors import ConfigError, NetworkError, RelayError
-from aspen.limits import DOCTOR_TIMEOUT_MS, GOSSIP_MAX_SKEW_MS
+from aspen.limits import DHT_LOOKUP_MS, DOCTOR_TIMEOUT_MS, GOSSIP_MAX_SKEW_MS
+from aspen.pkarr.dht import DhtClient, parse_bootstrap
+from aspen.pkarr.dht_connection import UNREACHABLE_HINT, DhtState
 
 _DEFAULT_PKARR_RELAY: Final = "https://dns.iroh.link/pkarr"
 # The all-zero public key, in z-base-32. Nobody publishes under it, so a working service answers "not found".
@@ -58,6 +62,8 @@ async def external_findings(config: ClusterBootstrapConfig) -> list[DoctorFindin
     probes += [check_host_name("iroh.bootstrap_nodes", text) for text in iroh.bootstrap_nodes]
     dht_nodes = config.dns_server.dht_bootstrap_nodes
     probes += [check_host_name("dns_server.dht_bootstrap_nodes", text) for text in dht_nodes]
+    if uses_dht(config):
+        probes.append(check_dht(config))
     return [*await asyncio.gather(*probes), *skipped_checks]
 
 
@@ -76,6 +82,23 @@ async def check_resolver(text: str) -> DoctorFinding:
     finally:
         await resolvers.close()
     return ok(topic, f"{text} resolves names")
+
+
+async def check_dht(config: ClusterBootstrapConfig) -> DoctorFinding:
+    """Check that this machine can join the DHT, from the node's address but another port."""
+    topic = "DHT"
+    try:
+        client = DhtClient(parse_bootstrap(config.dns_server.dht_bootstrap_nodes), host=dht_host(config))
+        await client.start()
+    except ConfigError as error:
+        return skipped(topic, str(error))  # The checks of the configuration and the ports report the problem.
+    try:
+        await wait_at_most(client.connection.join(), DHT_LOOKUP_MS)
+    finally:
+        await client.close()
+    if client.connection.state is DhtState.CONNECTED:
+        return ok(topic, "this machine can join the DHT")
+    return problem(topic, f"this machine can't join the DHT: {client.connection.failure}", UNREACHABLE_HINT)
 
 
 async def check_dns_discovery(config: ClusterBootstrapConfig) -> DoctorFinding:

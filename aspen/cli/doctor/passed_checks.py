@@ -29,6 +29,6 @@ PASSED_CHECKS: Final = {
     "address_checks": "enough voters can probe each checked address",
     "resolvers": "no upstream resolver is silent or returns only errors",
     "forward_rules": "no server of a forwarding rule is silent or returns only errors",
-    "dht": "packets are republished before they expire from the DHT",
+    "dht": "the DHT is reachable, and no packet expires from it before it is republished",
     "clock": "this node's clock agrees with the cluster's",
 }

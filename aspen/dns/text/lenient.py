@@ -44,6 +44,8 @@ _ADDRESS: Final = re.compile(r"[\d.]+|[\da-f.]*:[\da-f:.]*", re.IGNORECASE | re.
 """Text that looks like an IPv4 or IPv6 address. It is validated later."""
 _NETWORK: Final = re.compile(f"(?:{_ADDRESS.pattern})/[\\d.]*\\d", re.IGNORECASE | re.ASCII)
 """Text that looks like a network, with a prefix length or a netmask."""
+_PUBLIC_KEY: Final = re.compile(r"[13-9a-km-uw-z]{51}[yo]\.?", re.IGNORECASE | re.ASCII)
+"""A pkarr key in z-base-32, whose last character holds a single bit."""
 _INVALID_IN_NAME: Final = re.compile(r'[@:,;<>"]')
 _INVALID_IN_ZONE_NAME: Final = re.compile(r'[\s@,;:"()<>*]|(?<!\d)/|/(?!\d)')
 """A character that is invalid in a zone name. A slash is allowed between digits (RFC 2317)."""
@@ -187,9 +189,10 @@ def _find_names(rrtype: str, data: str) -> list[re.Match[str]]:
 class NameQualifier:
     """Qualifies names that lack a trailing dot, and reports each decision through `note`.
 
-    A single label is relative to the zone. A name with several labels is ambiguous. It is taken as relative
-    if the zone has that name or a wildcard that matches it, and as absolute otherwise. `exists` reports
-    whether the zone has a name. URLs, lists and IP addresses raise `InputError`.
+    A single label is relative to the zone. A name with several labels is ambiguous, and so is a public key in
+    the records of a key. It is taken as relative if the zone has that name, or a wildcard that matches its
+    several labels, and as absolute otherwise. `exists` reports whether the zone has a name. URLs, lists and
+    IP addresses raise `InputError`.
     """
 
     def __init__(self, zone: str, exists: Callable[[str], bool], note: Note) -> None:
@@ -218,6 +221,10 @@ class NameQualifier:
                 if is_numeric:
                     raise InputError(f"{name!r} is an IP address, but a host name is expected")
                 qualified = name + "."
+        elif (
+            _PUBLIC_KEY.fullmatch(name) and _PUBLIC_KEY.fullmatch(self._zone) and not self._exists(qualified)
+        ):
+            qualified = name + "."
         self._report(name, qualified)
         return qualified
 

@@ -5,6 +5,14 @@ nodes, a few at a time, for nodes that are even closer, and ends when the `DHT_C
 have responded. Each query is a BEP 44 `get`, whose response also contains any item stored under the target.
 The same lookup therefore serves both to read an item and to find the nodes that should store it.
 
+Many contacts in the public DHT are silent. A query that is much slower than usual has *stalled*: it gives up
+its place to the next node, but its response still counts. Only the `DHT_AWAITED` closest nodes, which are the
+likeliest to have the item, are awaited until their queries time out. A caller in a hurry can stop as soon as
+that many responsive nodes are known, and no closer one remains to be asked.
+
+A lookup also ends if the network fails on the way, so its end proves nothing. It is *conclusive* only if
+enough of the closest nodes that it has heard of have responded.
+
 These rules limit the influence of malicious nodes:
 
 - A node whose ID doesn't match its address (BEP 42) is treated as farther away than all other nodes.
@@ -15,27 +23,52 @@ These rules limit the influence of malicious nodes:
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from bisect import insort
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum
-from ipaddress import IPv4Address
+from itertools import islice
+from operator import attrgetter
 
 from aspen.identity import Address
-from aspen.limits import DHT_CLOSEST, DHT_CONTACTS_PER_ANSWER, DHT_LOOKUP_CANDIDATES, DHT_LOOKUP_QUERIES
+from aspen.limits import (
+    DHT_AWAITED,
+    DHT_CLOSEST,
+    DHT_CONTACTS_PER_ANSWER,
+    DHT_ENOUGH_NODES,
+    DHT_LOOKUP_CANDIDATES,
+    DHT_LOOKUP_QUERIES,
+)
 from aspen.pkarr.core.krpc import DhtContact, is_public, is_valid
 
 _INVALID_ID_PENALTY = 1 << 160
 """Added to the distance of a node with an invalid ID. It exceeds any XOR distance between 160-bit IDs."""
+_UNSPECIFIED = "0.0.0.0"  # noqa: S104  (nothing binds it)
+_FIRST_MULTICAST_OCTET = 224
+"""All addresses from this one on are multicast or reserved."""
+_DISTANCE = attrgetter("distance")
 
 
 class _State(Enum):
     NEW = 1
     QUERIED = 2
-    ANSWERED = 3
-    FAILED = 4
+    STALLED = 3
+    ANSWERED = 4
+    FAILED = 5
+    STORES_NOTHING = 6
+    """The node has responded without a write token, as bootstrap servers and nodes without BEP 44 do."""
 
 
-@dataclass(slots=True)
+_PENDING = (_State.QUERIED, _State.STALLED)
+_PROMISING = (_State.NEW, _State.QUERIED, _State.ANSWERED)
+
+
+def are_enough(count: int, total: int) -> bool:
+    """Return True if `count` of `total` nodes can speak for the DHT. In a tiny one, a majority can."""
+    return count >= DHT_ENOUGH_NODES or 2 * count > total
+
+
+@dataclass(slots=True, eq=False)
 class Candidate:
     address: Address
     node_id: bytes | None
@@ -50,13 +83,27 @@ class Lookup:
     """The state machine of one lookup.
 
     Until `done` is true, query the nodes that `next_to_query` returns, and report each outcome by calling
-    `on_response` or `on_failure`.
+    `on_response` or `on_failure`, possibly after `on_stall`.
     """
 
-    def __init__(self, target: bytes, seeds: Iterable[DhtContact], bootstrap: Iterable[Address]) -> None:
-        """`bootstrap` contains addresses of nodes with unknown IDs. They are queried first."""
+    def __init__(
+        self,
+        target: bytes,
+        seeds: Iterable[DhtContact],
+        bootstrap: Iterable[Address],
+        *,
+        needs_tokens: bool = True,
+    ) -> None:
+        """`bootstrap` contains addresses of nodes with unknown IDs. They are queried first.
+
+        Clear `needs_tokens` if the queries are `find_node`, whose responses have no write token.
+        """
+        self._needs_tokens = needs_tokens
         self._target = int.from_bytes(target, "big")
         self._candidates: dict[Address, Candidate] = {}
+        self._by_distance: list[Candidate] = []
+        self._in_flight: set[Address] = set()
+        """The nodes whose queries have neither ended nor stalled."""
         self._address_by_host: dict[str, Address] = {}
         """Maps each IP address to the node that is used at that address."""
         self.query_count = 0
@@ -65,16 +112,19 @@ class Lookup:
             self._add(contact)
         for address in bootstrap:
             # A bootstrap node sorts first until its response reveals its ID.
-            self._candidates.setdefault(address, Candidate(address, node_id=None, distance=-1))
+            if address not in self._candidates:
+                self._insert(Candidate(address, node_id=None, distance=-1))
 
-    def next_to_query(self, max_in_flight: int) -> list[Address]:
-        """Return the nodes to query next, and mark them as queried."""
-        in_flight = sum(node.state is _State.QUERIED for node in self._candidates.values())
-        budget = max(0, min(max_in_flight - in_flight, DHT_LOOKUP_QUERIES - self.query_count))
-        unqueried = [node for node in self._closest_alive() if node.state is _State.NEW]
-        chosen = unqueried[:budget]
+    def next_to_query(
+        self, max_in_flight: int, may_query: Callable[[Address], bool] = lambda _: True
+    ) -> list[Address]:
+        """Return the nodes to query next, and mark them as queried. `may_query` can postpone a node."""
+        budget = max(0, min(max_in_flight - len(self._in_flight), DHT_LOOKUP_QUERIES - self.query_count))
+        unqueried = (node for node in self._closest_in(_PROMISING) if node.state is _State.NEW)
+        chosen = list(islice((node for node in unqueried if may_query(node.address)), budget))
         for candidate in chosen:
             candidate.state = _State.QUERIED
+            self._in_flight.add(candidate.address)
         self.query_count += len(chosen)
         return [candidate.address for candidate in chosen]
 
@@ -89,9 +139,13 @@ class Lookup:
         if candidate.node_id is not None and candidate.node_id != node_id:
             candidate.state = _State.FAILED  # The node's ID differs from the one that was advertised.
             return
-        candidate.node_id = node_id
-        candidate.distance = self._distance(node_id, address)
+        if candidate.node_id is None:
+            candidate.node_id = node_id
+            candidate.distance = self._distance(node_id, address)
+            self._by_distance.sort(key=_DISTANCE)
         candidate.token = token
+        if token is None and self._needs_tokens:
+            candidate.state = _State.STORES_NOTHING
         for contact in list(contacts)[:DHT_CONTACTS_PER_ANSWER]:
             if contact.address not in self._candidates and _is_valid_referral(address, contact.address):
                 self._add(contact)
@@ -100,32 +154,62 @@ class Lookup:
         """Record that a query has timed out or returned an error."""
         self._finish_query(address, _State.FAILED)
 
+    def on_stall(self, address: Address) -> None:
+        """Record that a query has taken much longer than usual, unless it has ended."""
+        self._finish_query(address, _State.STALLED)
+
     @property
     def done(self) -> bool:
         """True if the closest nodes have all responded, or the query budget is exhausted."""
-        states = {node.state for node in self._closest_alive()}
-        if _State.QUERIED in states:
+        states = {node.state for node in self._closest_in(_PROMISING)}
+        if _State.QUERIED in states or (_State.NEW in states and self.query_count < DHT_LOOKUP_QUERIES):
             return False
-        return _State.NEW not in states or self.query_count >= DHT_LOOKUP_QUERIES
+        alive = self._closest_in((*_PROMISING, _State.STALLED))
+        awaited = alive[:DHT_AWAITED] if self.is_conclusive else alive
+        return not any(node.state is _State.STALLED for node in awaited)
+
+    @property
+    def has_converged(self) -> bool:
+        """True if the lookup is conclusive, and only stalled or more distant nodes have yet to respond."""
+        nodes = self._closest_in(_PROMISING)[:DHT_AWAITED]
+        return all(node.state is _State.ANSWERED for node in nodes) and self.is_conclusive
+
+    @property
+    def is_conclusive(self) -> bool:
+        """True if enough of the closest nodes have responded. Silent nodes count among the closest here."""
+        nodes = self._closest_in((*_PROMISING, _State.STALLED, _State.FAILED))
+        states = [node.state for node in nodes if node.node_id is not None]
+        return are_enough(states.count(_State.ANSWERED), len(states))
 
     @property
     def closest(self) -> list[Candidate]:
         """The closest nodes that have responded, in order of distance."""
-        answered = (node for node in self._candidates.values() if node.state is _State.ANSWERED)
-        return sorted(answered, key=lambda node: node.distance)[:DHT_CLOSEST]
+        return self._closest_in((_State.ANSWERED,))
 
-    def _closest_alive(self) -> list[Candidate]:
-        """Return the closest nodes that haven't failed, plus all bootstrap nodes with unknown IDs."""
-        alive = [node for node in self._candidates.values() if node.state is not _State.FAILED]
-        alive.sort(key=lambda node: node.distance)
-        bootstrap_count = sum(node.node_id is None for node in alive)
-        return alive[: DHT_CLOSEST + bootstrap_count]
+    @property
+    def silent(self) -> list[Address]:
+        """The nodes whose queries have failed or stalled."""
+        states = (_State.FAILED, _State.STALLED)
+        return [node.address for node in self._candidates.values() if node.state in states]
+
+    def _closest_in(self, states: tuple[_State, ...]) -> list[Candidate]:
+        """Among the nodes in these states, return all bootstrap nodes with unknown IDs, and the closest."""
+        nodes = []
+        count = 0
+        for node in self._by_distance:
+            if node.state in states:
+                nodes.append(node)
+                count += node.node_id is not None
+                if count == DHT_CLOSEST:
+                    break
+        return nodes
 
     def _finish_query(self, address: Address, state: _State) -> Candidate | None:
         candidate = self._candidates.get(address)
-        if candidate is None or candidate.state is not _State.QUERIED:
+        if candidate is None or candidate.state not in _PENDING:
             return None
         candidate.state = state
+        self._in_flight.discard(address)
         return candidate
 
     def _add(self, contact: DhtContact) -> None:
@@ -135,13 +219,17 @@ class Lookup:
         distance = self._distance(contact.node_id, contact.address)
         if len(self._candidates) >= DHT_LOOKUP_CANDIDATES:
             # Make room by dropping the farthest unqueried node, provided that the new node is closer.
-            unqueried = [node for node in self._candidates.values() if node.state is _State.NEW]
-            farthest = max(unqueried, key=lambda node: node.distance, default=None)
+            farthest = next((node for node in reversed(self._by_distance) if node.state is _State.NEW), None)
             if farthest is None or farthest.distance <= distance:
                 return
             del self._candidates[farthest.address]
-        self._candidates[contact.address] = Candidate(contact.address, contact.node_id, distance)
+            self._by_distance.remove(farthest)
+        self._insert(Candidate(contact.address, contact.node_id, distance))
         self._address_by_host[host] = contact.address
+
+    def _insert(self, candidate: Candidate) -> None:
+        self._candidates[candidate.address] = candidate
+        insort(self._by_distance, candidate, key=_DISTANCE)
 
     def _is_host_in_use(self, host: str) -> bool:
         """Return True if `host` is a public address at which another node is already in use."""
@@ -156,7 +244,7 @@ class Lookup:
 
 def _is_valid_referral(source: Address, referral: Address) -> bool:
     """Return True if the node at `source` may refer a lookup to the address `referral`."""
-    ip = IPv4Address(referral[0])
-    if ip.is_multicast or ip.is_reserved or ip.is_unspecified:
+    host = referral[0]
+    if host == _UNSPECIFIED or int(host.partition(".")[0]) >= _FIRST_MULTICAST_OCTET:
         return False
-    return is_public(referral[0]) or not is_public(source[0])
+    return not is_public(source[0]) or is_public(host)

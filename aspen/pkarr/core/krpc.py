@@ -1,7 +1,7 @@
 """Wire formats of the BitTorrent DHT: KRPC messages (BEP 5), node IDs, and packets stored as items.
 
-Aspen is a read-only node in the sense of BEP 43: it sends `get` and `put` queries, but doesn't answer the
-queries of other nodes. It therefore works behind any firewall, and stores nothing for others.
+Aspen is a read-only node in the sense of BEP 43: it sends `find_node`, `get` and `put` queries, but doesn't
+answer the queries of other nodes. It therefore needs no open port, and stores nothing for others.
 
 Each datagram contains one bencoded message (BEP 3). Bencoding supports integers, byte strings, lists, and
 dictionaries with byte strings as keys. The encoder sorts the keys. The decoder accepts them in any order,
@@ -87,8 +87,15 @@ class InvalidItem(NamedTuple):
     sequence: int
 
 
+TOO_BIG: Final = 205
+"""The error code of a node for which a value is too large."""
 TOO_OLD: Final = 302
 """The error code of a node that already has an item with a higher sequence number."""
+
+
+def find_node_query(own_id: bytes, target: bytes, transaction: bytes) -> bytes:
+    """Encode a `find_node` query, which requests the nodes closest to a target."""
+    return _query(transaction, b"find_node", {b"id": own_id, b"target": target})
 
 
 def get_query(own_id: bytes, target: bytes, transaction: bytes) -> bytes:

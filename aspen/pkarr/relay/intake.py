@@ -26,6 +26,7 @@ from aspen.base.tasks import Tasks
 from aspen.pkarr.core.packet import MESSAGE_START, SIGNATURE_BYTES, SignedPacket, order
 from aspen.pkarr.core.records import verify_packet
 from aspen.pkarr.dht import DhtPutResult
+from aspen.pkarr.dht_choice import PacketChooser
 from aspen.pkarr.dht_network import DhtItem
 from aspen.pkarr.relay.conditions import NO_CONDITIONS, Conditions
 from aspen.pkarr.relay.publish_policy import PublishPolicy
@@ -78,8 +79,9 @@ class PacketNetwork(Protocol):
         """
         ...
 
-    def on_packet_served(self, public_key: bytes) -> None:
-        """Report that the stored packet was served. If its TTL has passed, this starts a DHT lookup."""
+    @property
+    def chooser(self) -> PacketChooser:
+        """Decides whether a request is answered from the replica or the DHT."""
         ...
 
     def publish(self, packet: SignedPacket, *, is_renewal: bool) -> None:

@@ -31,11 +31,13 @@ from aspen.http.server.service import Request
 from aspen.operations import UNKNOWN_PATH, pkarr
 from aspen.operations.pkarr import RELAY_PAYLOAD, SIGNED_PACKET
 from aspen.pkarr.core.krpc import InvalidItem
-from aspen.pkarr.core.packet import MESSAGE_START, SignedPacket, order, parse_key
+from aspen.pkarr.core.packet import MESSAGE_START, SignedPacket, parse_key
 from aspen.pkarr.dht import DhtPutResult
+from aspen.pkarr.dht_choice import supersedes
 from aspen.pkarr.dht_network import DhtItem
 from aspen.pkarr.relay.conditions import NO_CONDITIONS, AnyPacket, Conditions, etag
 from aspen.pkarr.relay.intake import Intake, Put
+from aspen.state.packets.overdue import Choice
 from aspen.state.packets.table import LmdbPackets, PacketRecord, answer_ttls, cache_ms
 from aspen.state.ports import Consistency, Proposer, require_data
 from aspen.telemetry.tracing import CURRENT, Trace
@@ -165,22 +167,17 @@ class Relay:
         if policy == GetPolicy.NETWORK_ONLY:
             dht_item, failure = await self._query_all_sources(public_key, client)
         require_data(self._proposer)
+        if policy == GetPolicy.CACHE_FIRST:
+            dht_item = await self._query_dht_if_needed(public_key, client)
         headers = freshness_headers(self._proposer)
         stored = self._packets.get(public_key)
         live = self._intake.if_live(stored)
-        if policy == GetPolicy.CACHE_FIRST and self._network is not None and self._network.performs_lookups:
-            if live is None:
-                dht_item = await self._network.resolve(public_key, client)
-            else:
-                self._network.on_packet_served(public_key)
         # The DHT's item must be newer than a tombstone too, or it would resurrect an unpublished packet.
         local = stored if stored is not None and stored.tombstone else live
-        if isinstance(dht_item, InvalidItem) and (local is None or dht_item.sequence > local.timestamp_us):
+        if isinstance(dht_item, InvalidItem) and supersedes(dht_item, local):
             headers[pkarr.INVALID_ITEM_SEQUENCE] = str(dht_item.sequence)
             return problem(404, "not_found", "the DHT's most recent item is not a valid packet", headers)
-        if isinstance(dht_item, SignedPacket) and (
-            local is None or order(dht_item.payload) > local.recency_key
-        ):
+        if isinstance(dht_item, SignedPacket) and supersedes(dht_item, local):
             headers[_SOURCE_HEADER] = "network"
             return self._serve(call.request, dht_item, media_type, headers)
         if live is not None:
@@ -189,6 +186,17 @@ class Relay:
         if failure is not None:
             raise failure  # A 404 would be wrong, because the source that failed may have a packet.
         return _not_found(stored, headers)
+
+    async def _query_dht_if_needed(self, public_key: bytes, client: str | None) -> DhtItem:
+        """Return the DHT's item if it may be the answer. Raises `NetworkError` if that can't be known."""
+        network = self._network
+        if network is None or not network.performs_lookups:
+            return None
+        is_stored = self._intake.if_live(self._packets.get(public_key)) is not None
+        choice = network.chooser.choose(public_key, is_stored=is_stored)
+        if choice is Choice.REFRESH:
+            await network.chooser.refresh(public_key)
+        return await network.resolve(public_key, client) if choice in (Choice.DHT, Choice.LOOK_UP) else None
 
     async def _query_all_sources(
         self, public_key: bytes, client: str | None

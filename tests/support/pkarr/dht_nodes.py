@@ -32,18 +32,18 @@ _SETTINGS = {
     "dht_prefer_verified_node_ids": False,
     "dht_enforce_node_id": False,
     "dht_ignore_dark_internet": False,
-    "dht_block_ratelimit": 1_000_000,
-    "dht_upload_rate_limit": 10_000_000,
 }
+_NO_RATE_LIMITS = {"dht_block_ratelimit": 1_000_000, "dht_upload_rate_limit": 10_000_000}
 
 
 class Node:
     """A DHT-only libtorrent session. Each node has its own address, except that the first two share one."""
 
-    def __init__(self, number: int) -> None:
+    def __init__(self, number: int, has_rate_limits: bool) -> None:
         self.host = f"127.0.{max(0, number - 1)}.1"
         mask = lt.alert.category_t.dht_notification | lt.alert.category_t.dht_operation_notification
-        self.session = lt.session({**_SETTINGS, "listen_interfaces": f"{self.host}:0", "alert_mask": mask})
+        settings = _SETTINGS if has_rate_limits else _SETTINGS | _NO_RATE_LIMITS
+        self.session = lt.session({**settings, "listen_interfaces": f"{self.host}:0", "alert_mask": mask})
         wait_until(self.session.listen_port, "libtorrent listens", WAIT_S, 0.005)
 
     def __str__(self) -> str:
@@ -93,14 +93,14 @@ class Node:
 
 
 @contextmanager
-def running(size: int = 10) -> Iterator[list[Node]]:
+def running(size: int = 10, *, has_rate_limits: bool = False) -> Iterator[list[Node]]:
     """Yield `size` nodes that have all been introduced to each other."""
-    nodes = [Node(number) for number in range(size)]
+    nodes = [Node(number, has_rate_limits) for number in range(size)]
     try:
         for node, other in permutations(nodes, 2):
             node.session.add_dht_node(other.address)
         for node in nodes:
-            node.wait_for_others(size - 2)
+            node.wait_for_others(min(size - 2, 16))
         yield nodes
     finally:
         for node in nodes:

@@ -5,17 +5,21 @@ import math
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
 from unittest.mock import AsyncMock
 
-from aspen import limits
+from aspen.discovery.sources import dht_host as dht_host
 from aspen.identity import Identity
+from aspen.limits import DHT_PUBLISH_PER_S
 from aspen.net.local_addresses import reachable_addresses
 from aspen.node.pkarr import ip_addresses_only
-from aspen.pkarr.core.krpc import decode, encode
+from aspen.pkarr.core.krpc import decode, encode, get_query
 from aspen.pkarr.dht import DhtClient
 from aspen.pkarr.dht_publisher import DhtPublisher
-from aspen.pkarr.dht_republish import DhtRepublish
+from aspen.pkarr.dht_republish import _SAVED_ROUND, DhtRepublish, Round
+from aspen.pkarr.dht_socket import DhtSocket
+from aspen.state.settings import LmdbSettings
 
 HOST = "127.0.0.1"
 
@@ -72,7 +76,7 @@ def signed_item(owner: Identity, value: Any, sequence: int) -> dict[bytes, Any]:
 
 @asynccontextmanager
 async def running(*hosts: str) -> AsyncIterator[tuple[DhtClient, list[Node]]]:
-    """Yield a client and one node per host. The nodes know each other."""
+    """Yield a client that has joined, and one node per host. The nodes know each other."""
     loop = asyncio.get_running_loop()
     nodes: list[Node] = []
     for number, host in enumerate(hosts):
@@ -82,10 +86,26 @@ async def running(*hosts: str) -> AsyncIterator[tuple[DhtClient, list[Node]]]:
         node.others = (nodes[at + 1 :] + nodes[:at])[:20]
     client = DhtClient([nodes[0].address], host=HOST)
     await client.start()
+    await client.connection.join()
     yield client, nodes
     await client.close()
     for node in nodes:
         node.transport.close()
+
+
+async def query_node(dht_socket: DhtSocket, node: Node) -> Any:
+    """Send a `get` query to a single node, and return its reply."""
+    return await dht_socket.send(node.address, partial(get_query, dht_socket.own_id, bytes(20)))
+
+
+@asynccontextmanager
+async def publishing(client: DhtClient) -> AsyncIterator[DhtPublisher]:
+    """Yield a started publisher with the default rate."""
+    publisher = started_publisher(client, DHT_PUBLISH_PER_S)
+    try:
+        yield publisher
+    finally:
+        await publisher.close()
 
 
 def started_publisher(client: DhtClient, per_s: int) -> DhtPublisher:
@@ -94,29 +114,19 @@ def started_publisher(client: DhtClient, per_s: int) -> DhtPublisher:
     return publisher
 
 
-class Leader:
-    """The leader's republish task for one term, run step by step by the test."""
+class RoundsOf:
+    """The republishing rounds of a `State`."""
 
-    def __init__(self, node, publisher: DhtPublisher) -> None:
-        self.publisher = publisher
-        self.duty = DhtRepublish(publisher, node.packets, node.settings, node.proposer)
-        self.led_for_ms = 0
+    def __init__(self, state) -> None:
+        self._state = state
+        self._settings = LmdbSettings(state.store)
 
-    async def turn(self, now_ms: int = 0) -> None:
-        """Run the task once and wait for the publications that it queued."""
-        self.led_for_ms += limits.DHT_REPUBLISH_SAVE_MS
-        publisher = self.publisher
-        queued = []
-        republish = publisher.republish
-        publisher.republish = lambda each: queued.append(republish(each)) or queued[-1]
-        await self.duty.run(now_ms, self.led_for_ms)
-        del publisher.republish
-        for each in queued:
-            await each.ended.wait()
+    def new_task(self, publisher: DhtPublisher) -> DhtRepublish:
+        return DhtRepublish(publisher, self._state.packets, self._settings, self._state)
 
-    async def finish(self, now_ms: int = 0) -> None:
-        for _ in range(6):
-            await self.turn(now_ms)
+    async def save_old(self, began_ms: int, after: bytes | None) -> None:
+        """Store a round as the releases up to 0.4.0 do."""
+        await self._state.propose(_SAVED_ROUND.put(Round(began_ms, after)))
 
 
 def advertised_and_published(host: str) -> tuple[list[str], list[str]]:
