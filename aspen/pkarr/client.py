@@ -30,6 +30,7 @@ from aspen.identity import Identity
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import LABEL, EndpointInfo, build_message, texts_at
 from aspen.pkarr.dht import DhtClient
+from aspen.pkarr.dht_connection import DhtState
 
 log = structlog.get_logger("aspen.pkarr.publisher")
 
@@ -229,6 +230,13 @@ class DhtSource:
             raise NetworkError("network_unreachable", f"no DHT node accepted the packet: {reasons}")
         return result.newer
 
+    @property
+    def is_connected(self) -> bool:
+        return self._client.connection.state is DhtState.CONNECTED
+
+    async def wait_connected(self) -> None:
+        await self._client.connection.wait_for(DhtState.CONNECTED)
+
 
 PkarrTarget = PkarrRelayClient | DhtSource
 """A service that stores signed packets, and so supports both publishing and resolving."""
@@ -303,7 +311,8 @@ class Publisher:
 
     Each target has a separate task, so an unreachable target doesn't delay the others. After a success, the
     task waits for `republish_ms`. After a failure, it backs off exponentially from `retry_ms` up to
-    `republish_ms`. All delays have 10% jitter, so that nodes don't publish simultaneously.
+    `republish_ms`, or waits for an unreachable DHT to return. All delays have 10% jitter, so that nodes don't
+    publish simultaneously.
 
     The publisher signs a new packet when the records change, when the packet is a day old, or when a target
     has a newer packet. Otherwise it resends the same packet, which usually saves the relay a write.
@@ -419,6 +428,9 @@ class Publisher:
             except Exception:
                 log_internal_error(log, "pkarr_publish_crashed", target=target.name)
                 published = False
+            if not published and isinstance(target, DhtSource) and not target.is_connected:
+                await target.wait_connected()
+                continue
             failures = self.progress[target.name].failures
             delay_ms = self._republish_ms
             if not published:

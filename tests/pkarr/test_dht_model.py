@@ -6,9 +6,10 @@ import pytest
 
 from aspen import limits
 from aspen.errors import NetworkError
+from aspen.pkarr.client import DhtSource, Publisher
 from tests.support.pkarr.model_dht import BITS, ModelDht, now_s, simulated
 from tests.support.pkarr.small_dht import publishing
-from tests.support.state.signed_packets import KEY, PACKET, packet, somebody
+from tests.support.state.signed_packets import ALICE, KEY, NOW_US, PACKET, A, packet, somebody
 from tests.support.tiers import scaled, seeded, seeds
 
 each_seed = pytest.mark.parametrize("seed", seeds(1, nightly=4))
@@ -128,6 +129,20 @@ async def test_only_the_newest_packet_is_retried_and_not_forever():
         publisher.publish(newer, is_renewal=True)
         await asyncio.sleep(900)
         assert (publisher.queue_length, publisher.dropped) == (0, 1)
+
+
+@simulated
+async def test_own_packet_arrives_within_a_minute_of_the_end_of_an_outage():
+    dht = ModelDht(seeded(5))
+    dht.is_up = False
+    async with dht.client() as client:
+        publisher = Publisher(ALICE, [DhtSource(client)], lambda: [A], wall_us=lambda: NOW_US)
+        publisher.start()
+        await asyncio.sleep(1_200)
+        dht.is_up = True
+        await asyncio.sleep(60)
+        assert dht.copies(packet()) >= 4
+        await publisher.close()
 
 
 @pytest.mark.nightly
