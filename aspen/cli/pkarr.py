@@ -75,6 +75,10 @@ class RemoteOptions(Options):
 
         clients: list[Any] = [await stack.enter_async_context(PkarrRelayClient(url)) for url in self._relays]
         if self.uses_dht:
+            from aspen.config import LogFormat, LogLevel
+            from aspen.telemetry.embedded_log import divert_log
+
+            divert_log(LogFormat.CONSOLE, LogLevel.WARNING)  # By default, all entries go to standard output.
             client = DhtClient(parse_bootstrap(self._bootstrap))
             await client.start()
             stack.push_async_callback(client.close)

@@ -162,6 +162,7 @@ def outside(doctor):
     """Return a function that returns the findings about the external services in these `iroh` settings."""
 
     def run(**iroh: object) -> str:
+        iroh["enable_pkarr_dht"] = False  # Doctor would ask the public bootstrap nodes.
         report = doctor(
             BASE_CONFIG + "".join(f"iroh.{name} = {json.dumps(value)}\n" for name, value in iroh.items())
         )

@@ -21,6 +21,7 @@ def doctor(node: NodeProcess, level: str) -> dict[str, str]:
         "ASPEN_IROH_ENABLE_MDNS": "false",
         # The node acts as its own pkarr relay and DNS discovery server.
         "ASPEN_IROH_ENABLE_PKARR": "true",
+        "ASPEN_IROH_ENABLE_PKARR_DHT": "false",
         "ASPEN_IROH_PKARR_RELAY_URL": f"{node.addr}/pkarr",
         "ASPEN_IROH_ENABLE_DNS_DISCOVERY": "true",
         "ASPEN_IROH_DNS_DISCOVERY_URL": f"dns://{node.host}:{node.dns_port}",
