@@ -25,6 +25,7 @@ class FakePacketSource:
         self.fails = False
         self.looked_up = []
         self.cached_keys = set()
+        self.served_keys = []
         self.overdue_keys = set()
         self.open = asyncio.Event()
         self.open.set()
@@ -35,6 +36,7 @@ class FakePacketSource:
 
     def choose(self, public_key, *, is_stored):
         if is_stored:
+            self.served_keys.append(public_key)
             return Choice.REFRESH if public_key in self.overdue_keys else Choice.REPLICA
         if public_key not in self.cached_keys:
             return Choice.LOOK_UP

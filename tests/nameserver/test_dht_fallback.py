@@ -27,7 +27,7 @@ EXISTING, MISSING = (query_for(name, id=0, use_edns=0) for name in (KEY_NAME, f"
 async def test_local_packet_needs_no_lookup_unless_due():
     source = FakePacketSource({KEY: b"theirs"}, ours={KEY: b"ours"})
     assert await source.read(KEY) == ([b"ours"], False)
-    assert source.looked_up == []
+    assert (source.looked_up, source.served_keys) == ([], [KEY])
     for key, due, read in ((KEY, (), b"ours"), (OTHER, (), WAIT), (KEY, (KEY,), WAIT)):
         assert source.read_without_waiting(key, due) == read
 
