@@ -16,12 +16,12 @@ from contextlib import aclosing
 from typing import NamedTuple
 
 import msgspec
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from aspen import limits
 from aspen.client.calls import KvCalls
 from aspen.errors import ClientCompacted, ClientUnavailable
-from aspen.operations.kv_types import Change, Changes
+from aspen.operations.kv_types import Change, Changes, KvScan
 
 
 class KvUpdate(msgspec.Struct, frozen=True):
@@ -116,9 +116,7 @@ class WatchReader:
 
     async def _scan(self) -> AsyncGenerator[Batch, None]:
         """Yield a change for each key whose current state differs from what has been delivered."""
-        # Appending a zero byte gives the smallest later key, so the range contains only `key`.
-        end = None if self._key is None else self._key + b"\0"
-        page = await self._client.kv_scan(self._prefix, start=self._key, end=end)
+        page = await self._read_first_page()
         revision = page.revision
         self._advance_to(revision)
         missing = set(self._delivered)
@@ -133,6 +131,14 @@ class WatchReader:
         self._needs_scan = False
         deletes = tuple(Change("delete", key, mod_revision=revision) for key in sorted(missing))
         yield Batch(revision, deletes, is_scan=True)
+
+    async def _read_first_page(self) -> KvScan:
+        if self._key is None:
+            return await self._client.kv_scan(self._prefix)
+        # Unlike a get, a scan reports a revision even if the key is missing. Longer keys sort after it.
+        page = await self._client.kv_scan(self._key, limit=1)
+        entries = tuple(entry for entry in page.entries if entry.key == self._key)
+        return replace(page, entries=entries, cursor=None)
 
     def _advance_to(self, revision: int) -> None:
         self._start = revision + 1

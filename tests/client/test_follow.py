@@ -44,6 +44,15 @@ async def test_single_key_is_followed(empty_node):
             await anext(client.kv_follow("a", key="b"))
 
 
+async def test_missing_key_and_longest_key_are_followed(empty_node):
+    longest = b"k" * limits.KV_KEY_BYTES
+    async with Client([empty_node.url]) as client:
+        await client.kv_batch({longest: "1", "kl": "1"})
+        for key, values in (("k", {}), (longest, {longest: b"1"})):
+            async with aclosing(client.kv_follow(key=key)) as updates:
+                assert (await anext(updates)).values == values
+
+
 async def test_first_update_has_all_pages(empty_node):
     values = {b"k/%04d" % number: b"v" for number in range(limits.KV_SCAN_DEFAULT + 1)}
     async with Client([empty_node.url]) as client, aclosing(client.kv_follow("k/")) as updates:
