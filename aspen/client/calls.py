@@ -294,6 +294,16 @@ async def _honors_key(client: KvCalls, operation: Operation) -> bool:
     return client._honors_keys
 
 
+def check_client(client: object) -> None:
+    """Refuse Aspen's blocking and embedded clients, which would fail obscurely. A program's own may work."""
+    kind = type(client)
+    if kind.__module__.startswith("aspen.") and not isinstance(client, KvCalls):
+        raise TypeError(
+            f"expected an asyncio HTTP client, such as aspen.client.Client, not {kind.__module__}."
+            f"{kind.__name__}; for a SyncClient, use the classes in aspen.client.sync"
+        )
+
+
 # --- idempotency keys -------------------------------------------------------------------------
 
 

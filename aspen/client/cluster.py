@@ -31,6 +31,7 @@ class Client(ClusterCalls):
 
     With `idempotent_writes=True`, each write gets an idempotency key, as in a block of `idempotent_writes()`.
     If a node fails during a write, the client then repeats it on another node, and it is applied only once.
+    The exceptions are the import, copy and transfer of a zone, which the caller must repeat.
     """
 
     def __init__(

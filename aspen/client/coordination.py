@@ -31,7 +31,16 @@ from typing import Any, Final, Self, TypeVar
 from aspen import errors
 from aspen.base.tasks import Tasks
 from aspen.base.text import to_bytes
-from aspen.client.calls import HttpResponse, KvCalls, accepts_once, compare, op_delete, op_get, op_put
+from aspen.client.calls import (
+    HttpResponse,
+    KvCalls,
+    accepts_once,
+    check_client,
+    compare,
+    op_delete,
+    op_get,
+    op_put,
+)
 from aspen.client.idempotency import without_keys
 from aspen.client.queue_keys import is_place, limit_of, place_key
 from aspen.limits import CLIENT_REQUEST_MS, CLIENT_RETRY_MAX_MS, SEMAPHORE_HOLDERS
@@ -96,6 +105,7 @@ class Session:
     """
 
     def __init__(self, client: KvCalls, ttl_ms: float) -> None:
+        check_client(client)
         self.client = client
         self.lease = 0
         self.lost = asyncio.Event()
@@ -106,6 +116,7 @@ class Session:
         self._ttl_ms = ttl_ms
         self._expires_at = 0.0
         self._renewed = asyncio.Event()
+        self._renewal_error: errors.ClientError | None = None
         self._tasks = Tasks()
         self._timeouts: set[asyncio.Timeout] = set()
         """One timeout per running `while_alive` block. Expiring a timeout cancels its block."""
@@ -338,6 +349,8 @@ class Session:
         except TimeoutError as error:
             if not self.lost.is_set():
                 cause = str(error) or "it could not be renewed in time"
+                if self._renewal_error is not None:
+                    cause += f" (last error: {self._renewal_error})"
                 log.warning("aspen: warning: lost the session with lease %d: %s", self.lease, cause)
         finally:
             if not self.lost.is_set():  # If `abandon` cancelled this task, `lost` is already set.
@@ -359,8 +372,10 @@ class Session:
                 if error.code == "lease_not_found":
                     # `_keep_alive` treats this like a missed deadline.
                     raise TimeoutError("the lease has expired or was revoked") from None
+                self._renewal_error = error
                 await self._wait_before_retry()
             else:
+                self._renewal_error = None
                 return sent_at
 
     async def _wait_before_retry(self) -> None:
@@ -385,7 +400,8 @@ def _lock_lost_error(cause: str) -> errors.ClientUnavailable:
 
 def _check_session(session: object) -> None:
     if not isinstance(session, Session):
-        raise TypeError(f"expected a Session, not {type(session).__name__}")
+        kind = type(session)
+        raise TypeError(f"expected a Session from aspen.client, not {kind.__module__}.{kind.__name__}")
 
 
 @asynccontextmanager
@@ -711,6 +727,7 @@ class Counter:
     """An integer that many clients can increment atomically."""
 
     def __init__(self, client: KvCalls, key: str | bytes) -> None:
+        check_client(client)
         self._client = client
         self._key = to_bytes(key, "a key")
 

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import asdict, replace
 
-from aspen.client.calls import KvCalls
+from aspen.client.calls import KvCalls, check_client
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.limits import CLIENT_REQUEST_MS, DNS_LABEL_BYTES, SERVICE_OUTPUT_CHARS, SERVICE_TTL_MS
 from aspen.operations import END_IF_STALLED, checks, services
@@ -51,6 +51,7 @@ class Services:
     """
 
     def __init__(self, client: KvCalls) -> None:
+        check_client(client)
         self._client = client
 
     async def list_all(self, consistency: str = "consistent") -> ServiceList:
@@ -116,7 +117,10 @@ class Services:
         )
 
     async def remove(self, service: str, instance_id: str, *, owner: str = "") -> ServiceRemoved:
-        """Remove an instance. Raises `ClientNotFound` if it doesn't exist or doesn't belong to `owner`."""
+        """Remove an instance. Raises `ClientNotFound` if it doesn't exist or doesn't belong to `owner`.
+
+        After a failover, that error can also mean that the first attempt has removed it.
+        """
         return await self._client.perform(
             services.REMOVE, ServiceRemoved, service, instance_id, headers=_owner_header(owner)
         )

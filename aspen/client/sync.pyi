@@ -609,7 +609,10 @@ class Services:
         instance's successor, and takes effect as soon as that owner removes the instance.
         """
     def remove(self, service: str, instance_id: str, *, owner: str = "") -> ServiceRemoved:
-        """Remove an instance. Raises `ClientNotFound` if it doesn't exist or doesn't belong to `owner`."""
+        """Remove an instance. Raises `ClientNotFound` if it doesn't exist or doesn't belong to `owner`.
+
+        After a failover, that error can also mean that the first attempt has removed it.
+        """
     def uncheck(self, service: str, *, dry_run: bool = False) -> CheckRemoved:
         """Stop checking a service's addresses, and remove them. Raises `ClientNotFound` if it has none."""
     def undrain(self, service: str, instance_id: str) -> int:

@@ -25,6 +25,7 @@ from aspen.client.calls import (
     NodeCalls,
     build_path,
     build_query,
+    check_client,
     explaining_old_node,
     require_route,
     send_idempotently,
@@ -85,6 +86,7 @@ class NodeZones:
     """
 
     def __init__(self, client: NodeCalls | ClusterCalls) -> None:
+        check_client(client)
         self._client = client
         self._has_views = False
         """True once the node is known to support views."""

@@ -55,7 +55,7 @@ async def test_wrong_types_are_named(embedded_node, client):
         (lambda: client.kv_batch(["ab"]), "pair, not str"),
         (lambda: Counter(client, "n").add("1"), "delta must be int"),
         (lambda: Lock(Session(client, 1_000), 5), "a name must be"),
-        (lambda: Lock(client, "name"), "expected a Session, not Client"),
+        (lambda: Lock(client, "name"), "expected a Session from aspen.client, not .*Client"),
         (lambda: embedded.write(WriteCommand.Set("n", 5)), "a value must be"),
         (lambda: embedded.write(WriteCommand.DeleteMulti("abc")), "a collection of keys"),
     ):

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from aspen.client import Client, Election, Lock, Semaphore, Session
-from aspen.errors import ClientUnavailable
+from aspen.errors import ClientError, ClientUnavailable
 
 TTL_MS = 60_000
 
@@ -84,6 +84,16 @@ async def test_lost_session_is_logged_and_not_started_again(client, caplog):
         await client.lease_revoke(session.lease)
         await session.lost.wait()
     assert f"lost the session with lease {session.lease}: " in caplog.text
+
+
+async def test_lost_session_says_why_it_was_not_renewed(client, caplog, monkeypatch):
+    async def refuse(*_, **__):
+        raise ClientError(401, "unauthorized", "the token was revoked")
+
+    async with Session(client, 3_000) as session:
+        monkeypatch.setattr(client, "lease_keep_alive", refuse)
+        await session.lost.wait()
+    assert "could not be renewed in time (last error: the token was revoked)" in caplog.text
 
 
 async def test_follower_waits_for_a_new_leader_even_without_its_session(client, session):
