@@ -10,7 +10,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from aiohttp import web
 
 from aspen.client import Client, Election, ServiceInstance, Services, Session
-from aspen.errors import ClientError
 
 NAME = os.environ.get("APP_NAME", "greeter")
 HOST = os.environ.get("APP_HOST", "127.0.0.1")
@@ -63,11 +62,11 @@ async def register() -> None:
 
 async def keep_running(job: Callable[[], Awaitable[None]]) -> None:
     task = asyncio.current_task()
-    while task and not task.cancelling():  # During an outage, a cancelled job fails to clean up.
+    while task and not task.cancelling():  # A cancelled job may raise another error as it cleans up.
         try:
             await job()
-        except ClientError as error:
-            log.warning("%s starts again: %s", job.__name__, error)
+        except Exception as error:
+            log.warning("%s starts again after %r", job.__name__, error)
         await asyncio.sleep(1)
 
 

@@ -8,13 +8,11 @@ import os
 import socket
 import time
 from collections.abc import Callable
-from contextlib import suppress
-from threading import Thread
+from threading import Event, Thread
 from wsgiref.types import StartResponse, WSGIEnvironment
 
 from aspen.client import ServiceInstance
 from aspen.client.sync import Election, Services, Session, SyncClient
-from aspen.errors import ClientError
 
 NAME = os.environ.get("APP_NAME", "greeter")
 HOST = os.environ.get("APP_HOST", "127.0.0.1")
@@ -25,6 +23,7 @@ logging.basicConfig(level=logging.INFO, format="%(process)d %(message)s")
 log = logging.getLogger(NAME)
 
 client = SyncClient(os.environ["ASPEN_ADDR"], token=os.environ.get("ASPEN_TOKEN"), idempotent_writes=True)
+stopping = Event()
 
 with client.kv_follow(f"{NAME}/settings/") as updates:
     settings = next(updates).values  # Don't serve requests before the settings are known.
@@ -64,13 +63,13 @@ def register() -> None:
 
 
 def keep_running(job: Callable[[], None]) -> None:
-    with suppress(RuntimeError):  # The client has been closed.
-        while True:
-            try:
-                job()
-            except ClientError as error:
-                log.warning("%s starts again: %s", job.__name__, error)
-            time.sleep(1)
+    while not stopping.is_set():
+        try:
+            job()
+        except Exception as error:
+            if not stopping.is_set():  # Closing the client interrupts the jobs.
+                log.warning("%s starts again after %r", job.__name__, error)
+        time.sleep(1)
 
 
 def start() -> None:
@@ -79,4 +78,5 @@ def start() -> None:
 
 
 def stop() -> None:
+    stopping.set()
     client.close()
