@@ -157,6 +157,15 @@ class RateLimited(CertificateError):
         self.retry_after_s = retry_after_s
 
 
+class CaUnavailable(CertificateError):
+    """A request to the CA failed in a way that often passes: a server error, a lost connection, or a 404."""
+
+    def __init__(self, reason: str, status: int = 0) -> None:
+        """`status` is the HTTP status, or 0 if there was no response."""
+        super().__init__(reason)
+        self.status = status
+
+
 class CannotSign(AspenError):
     """A response (see `aspen.dns.dnssec.online`) or a zone can't be signed at the moment."""
 

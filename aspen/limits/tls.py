@@ -108,6 +108,11 @@ ACME_DNS_MAX_MS: Final = 120_000
 ACME_ORDER_MS: Final = 240_000
 # The timeout for one request to the CA.
 ACME_REQUEST_MS: Final = 10_000
+# After a passing error from the CA, an order is resumed up to this many times. The delay doubles from this
+# value. If the CA's Retry-After is longer than the maximum, the order fails instead.
+ACME_RESUMPTIONS: Final = 3
+ACME_RESUME_MS: Final = 1_000
+ACME_RESUME_MAX_MS: Final = 60_000
 # The CA is asked to validate at most this many names at once with tls-alpn-01.
 ACME_ALPN_NAMES: Final = 8
 # The status of an order is polled at an interval that doubles from the first value to the second.

@@ -36,7 +36,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from aspen import limits
 from aspen.base.files import DECODE_ERRORS
 from aspen.config import HttpsConfig, is_address
-from aspen.errors import CertificateError, ProposalError, RateLimited
+from aspen.errors import CaUnavailable, CertificateError, ProposalError, RateLimited
 from aspen.identity import fingerprint
 from aspen.identity.key_encryption import KeyEncryptor
 from aspen.state.ports import Consistency, Proposer
@@ -217,7 +217,8 @@ async def _respond_to_challenges(
             # it stays below our per-client limit on TLS handshakes.
             earlier_url, _ = answered[index - limits.ACME_ALPN_NAMES]
             await _wait_for_validation(client, earlier_url)
-        await to_thread(client.request_validation, challenge)
+        if challenge.status == "pending":  # Otherwise the CA got the request before the order was resumed.
+            await to_thread(client.request_validation, challenge)
 
 
 async def _wait_for_validation(client: AcmeClient, url: str) -> None:
@@ -500,7 +501,7 @@ class AcmeRenewalTask:
         log.info("acme_order_started", authority=self._request.authority, names=self._request.names)
         try:
             async with asyncio.timeout(limits.ACME_ORDER_MS / 1_000):
-                await self._obtain(stored)
+                await self._obtain_patiently(stored)
         except RateLimited as error:
             # The pause is measured from the start of the order, so add the time that has passed since then.
             pause_ms = int((time.monotonic() - started_at + error.retry_after_s) * 1_000)
@@ -533,6 +534,27 @@ class AcmeRenewalTask:
         self.failures += 1
         log.error("acme_order_failed", reason=reason, next_try_s=max(self._backoff_ms, pause_ms) // 1_000)
         await self._save_order(self._resumable_order or stored, pause_ms=pause_ms, failed=True)
+
+    async def _obtain_patiently(self, stored: StoredOrder) -> None:
+        """Obtain the certificate despite a few passing errors.
+
+        A request whose response was lost may have taken effect, and not every request can be repeated. So the
+        order is resumed, which starts by reading its state from the CA.
+        """
+        for attempt in range(limits.ACME_RESUMPTIONS):
+            delay_ms = limits.ACME_RESUME_MS * 2**attempt
+            try:
+                return await self._obtain(self._resumable_order or stored)
+            except CaUnavailable as error:
+                reason = str(error)
+            except RateLimited as error:
+                if not 0 < 1_000 * error.retry_after_s <= limits.ACME_RESUME_MAX_MS:
+                    raise
+                reason = str(error)
+                delay_ms = max(delay_ms, 1_000 * error.retry_after_s)
+            log.info("acme_request_failed", reason=reason, next_try_s=delay_ms // 1_000)
+            await asyncio.sleep(delay_ms / 1_000)
+        return await self._obtain(self._resumable_order or stored)
 
     async def _obtain(self, stored: StoredOrder) -> None:
         """Place or resume the order and store its certificate. CA errors raise `CertificateError`."""
@@ -611,8 +633,7 @@ def _create_client(directory_url: str, account_key: bytes, ca_file: str | None) 
 async def _can_resume(client: AcmeClient, stored: StoredOrder) -> bool:
     """Return True if the CA still has this order and it is not invalid.
 
-    The CA has just answered other requests, so it is known to be reachable. An error is therefore taken to
-    mean that the order no longer exists.
+    The CA has just answered other requests, so a refusal is taken to mean that the order no longer exists.
     """
     if not stored.url:
         return False
@@ -620,6 +641,10 @@ async def _can_resume(client: AcmeClient, stored: StoredOrder) -> bool:
         order = await to_thread(client.order, stored.url)
     except RateLimited:
         raise
+    except CaUnavailable as error:
+        if error.status != 404:
+            raise
+        return False
     except CertificateError:
         return False
     return order.status != "invalid"

@@ -30,13 +30,18 @@ from josepy.jwk import JWK
 from aspen import __version__
 from aspen.base.files import DECODE_ERRORS
 from aspen.config import is_address
-from aspen.errors import CertificateError, RateLimited
+from aspen.errors import CaUnavailable, CertificateError, RateLimited
 from aspen.limits import ACME_REASON_CHARS, ACME_REQUEST_MS, ACME_RETRY_AFTER_S
 from aspen.tls.certificates import general_name
 
 _T = TypeVar("_T")
 _BINDING_REQUIRED: Final = "urn:ietf:params:acme:error:externalAccountRequired"
 _RATE_LIMITED: Final = "urn:ietf:params:acme:error:rateLimited"
+_CONNECTION_ERRORS: Final = (
+    requests.ConnectionError,
+    requests.Timeout,
+    requests.exceptions.ChunkedEncodingError,
+)
 
 
 class AcmeProblem(msgspec.Struct, frozen=True):
@@ -55,6 +60,7 @@ class AcmeChallenge(msgspec.Struct, frozen=True):
     type: str
     url: str
     token: str = ""
+    status: str = "pending"
     error: AcmeProblem | None = None
 
 
@@ -134,7 +140,7 @@ class AcmeClient:
                 user_agent=f"aspen/{__version__}",
                 timeout=ACME_REQUEST_MS // 1_000,
             )
-            self._network.session.hooks["response"].append(_check_rate_limit)
+            self._network.session.hooks["response"].append(_check_response)
             self._directory = _decode(self._network.get(directory_url), _Directory)
 
     def register(self, contact: str, binding: tuple[str, str] | None) -> None:
@@ -172,7 +178,8 @@ class AcmeClient:
             except CertificateError as error:
                 # The CA rejects `replaces` if the certificate has already been replaced or belongs to another
                 # account (RFC 9773 §5). After an error from the CA, fall through to an ordinary order.
-                if not isinstance(error.__cause__, acme.errors.Error):
+                is_server_error = isinstance(error, CaUnavailable) and error.status == 500
+                if not is_server_error and not isinstance(error.__cause__, acme.errors.Error):
                     raise
         return self._create(self._directory.new_order, fields)
 
@@ -257,8 +264,8 @@ def _decode(response: requests.Response, struct_type: type[_T]) -> _T:
         raise CertificateError(f"ACME: {response.url} sent an invalid response: {error}") from None
 
 
-def _check_rate_limit(response: requests.Response, *_: Any, **_options: Any) -> None:
-    """Raise `RateLimited` if a response reports a rate limit.
+def _check_response(response: requests.Response, *_: Any, **_options: Any) -> None:
+    """Raise `RateLimited` if a response reports a rate limit, and `CaUnavailable` for a passing error.
 
     This is a `requests` response hook, because the `acme` library's exceptions omit `Retry-After`.
     """
@@ -268,9 +275,15 @@ def _check_rate_limit(response: requests.Response, *_: Any, **_options: Any) -> 
         problem = msgspec.json.decode(response.content, type=AcmeProblem)
     except DECODE_ERRORS:
         problem = AcmeProblem()
-    if response.status_code in (429, 503) or problem.type == _RATE_LIMITED:
-        reason = problem.detail or f"{response.url} answered {response.status_code}"
-        raise RateLimited(f"ACME: {reason[:ACME_REASON_CHARS]}", _retry_after_s(response))
+    status = response.status_code
+    detail = problem.detail or f"{response.url} answered {status}"
+    reason = f"ACME: {detail[:ACME_REASON_CHARS]}"
+    retry_after_s = _retry_after_s(response)
+    if status == 429 or problem.type == _RATE_LIMITED or (status == 503 and retry_after_s):
+        raise RateLimited(reason, retry_after_s)
+    # Every POST goes to a URL that the CA has named, so a 404 may come from a replica that lags.
+    if status >= 500 or (status == 404 and response.request.method == "POST"):
+        raise CaUnavailable(reason, status)
 
 
 def _retry_after_s(response: requests.Response) -> int:
@@ -294,4 +307,8 @@ def _convert_errors() -> Iterator[None]:
             reason = f"{response.url} answered {response.status_code}"
         elif getattr(error, "typ", None) == _BINDING_REQUIRED:
             reason = f"the CA requires the settings acme_eab_kid and acme_eab_hmac_key: {reason}"
-        raise CertificateError(f"ACME: {reason[:ACME_REASON_CHARS]}") from error
+        is_lost = isinstance(error, _CONNECTION_ERRORS) and not isinstance(
+            error, requests.exceptions.SSLError
+        )
+        error_type = CaUnavailable if is_lost else CertificateError
+        raise error_type(f"ACME: {reason[:ACME_REASON_CHARS]}") from error

@@ -1,3 +1,10 @@
-"""Import the fixtures that the support modules define."""
+"""The fixtures of all TLS tests."""
+
+import pytest
 
 from tests.support.http.fixtures import nodes  # noqa: F401
+
+
+@pytest.fixture(autouse=True)
+def quick_resumption(monkeypatch):
+    monkeypatch.setattr("aspen.limits.ACME_RESUME_MS", 1)

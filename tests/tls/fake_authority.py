@@ -43,13 +43,24 @@ class FakeAuthority:
         self.validated: set[str] = set()
         """The names whose challenges the client has asked the CA to validate."""
         self._chains: dict[int, bytes] = {}
+        self.faults: dict[str, list[str]] = {}
+        """By kind of request, what happens to the next ones: an HTTP status, optionally followed by the value
+        of Retry-After, or `drop`, which closes the connection after the request has taken effect."""
 
     async def answer(self, request: web.Request) -> web.Response:
         kind, *rest = request.path.strip("/").split("/")
         body: Any = None
         if request.method == "POST" and (payload := (await request.json())["payload"]):
             body = json.loads(decoded(payload))
-        result, status, headers = getattr(self, f"_{kind or 'directory'}")(body, *rest)
+        kind = kind or "directory"
+        fault, _, retry_after = (self.faults.get(kind) or [""]).pop(0).partition(" ")
+        if fault.isdecimal():
+            return web.Response(
+                status=int(fault), headers={"Retry-After": retry_after} if retry_after else {}
+            )
+        result, status, headers = getattr(self, f"_{kind}")(body, *rest)
+        if fault == "drop":
+            request.transport.abort()
         headers |= {"Replay-Nonce": "bm9uY2U"}
         if isinstance(result, bytes):
             return web.Response(body=result, status=status, headers=headers)

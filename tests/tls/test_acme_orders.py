@@ -2,6 +2,7 @@
 
 import datetime
 import socket
+import time
 from email.utils import format_datetime
 from types import SimpleNamespace
 
@@ -11,7 +12,13 @@ import pytest
 from aspen.config import HttpsConfig
 from aspen.errors import CertificateError
 from aspen.identity import ClusterSecret, fingerprint
-from aspen.limits import ACME_EARLY_RETRY_MAX_MS, ACME_POSTPONE_MS, ACME_RETRY_MAX_MS, ACME_RETRY_MIN_MS
+from aspen.limits import (
+    ACME_EARLY_RETRY_MAX_MS,
+    ACME_POSTPONE_MS,
+    ACME_RESUMPTIONS,
+    ACME_RETRY_MAX_MS,
+    ACME_RETRY_MIN_MS,
+)
 from tests.support.tls.acme_cluster import (
     ACCOUNT,
     CERTIFICATE,
@@ -120,6 +127,49 @@ async def test_rfc8555_6_6_a_rate_limit_is_obeyed(authority, limit):
     authority.limit = None
     await next_leader.run(at_ms, 0)
     assert cluster.served.bundle.names == ("a.example",)
+
+
+@pytest.mark.parametrize("fault", ["503", "500", "drop"])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        "directory",
+        "nonce",
+        "account",
+        "new",
+        "order",
+        "authorization",
+        "challenge",
+        "finalize",
+        "certificate",
+    ],
+)
+async def test_one_passing_error_is_retried_within_the_order(authority, kind, fault):
+    authority.faults[kind] = [fault]
+    cluster = Cluster()
+    leader = acme_task(cluster, authority, "a.example")
+    await leader.run(now_ms(), 0)
+    assert (authority.faults[kind], leader.failures, cluster.served.bundle.names) == ([], 0, ("a.example",))
+    # Only the lost response to a new order leaves that order behind.
+    assert len(authority.orders) == (2 if (kind, fault) == ("new", "drop") else 1)
+
+
+@pytest.mark.parametrize(("kind", "fault", "least_s"), [("new", "503 1", 1), ("order", "404", 0)])
+async def test_short_retry_after_and_lagging_replica_cost_no_order(authority, kind, fault, least_s):
+    authority.faults[kind] = [fault]
+    leader = acme_task(Cluster(), authority, "a.example")
+    started_s = time.monotonic()
+    await leader.run(now_ms(), 0)
+    assert time.monotonic() - started_s >= 0.9 * least_s
+    assert (authority.faults[kind], leader.failures, len(authority.orders)) == ([], 0, 1)
+
+
+@pytest.mark.parametrize(("fault", "requests"), [("502", 1 + ACME_RESUMPTIONS), ("429", 1), ("403", 1)])
+async def test_lasting_error_fails_the_order(authority, fault, requests):
+    authority.faults["new"] = 10 * [fault]
+    leader = acme_task(Cluster(), authority, "a.example")
+    await leader.run(now_ms(), 0)
+    assert (leader.failures, len(authority.faults["new"])) == (1, 10 - requests)
 
 
 class Secondaries(Cluster):
