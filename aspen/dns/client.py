@@ -80,26 +80,27 @@ class PlainDns:
         self._servers = tuple(servers)
         self.host = servers[0][0] if servers else ""
 
-    async def query(self, name: bytes, rrtype: int) -> bytes:
+    async def query(self, name: bytes, rrtype: int, *, dnssec: bool = False) -> bytes:
+        """`dnssec` asks for signatures, and for data that fails validation too (the DO and CD bits)."""
         servers: Sequence[Server] = self._servers or await asyncio.to_thread(system_servers)
         if not servers:
             raise NetworkError("dns_unreachable", "no DNS server is configured")
         for _ in range(limits.DNS_QUERY_ATTEMPTS - 1):
             with suppress(NetworkError):
-                return await self._ask_in_turn(servers, name, rrtype)
-        return await self._ask_in_turn(servers, name, rrtype)
+                return await self._ask_in_turn(servers, name, rrtype, dnssec)
+        return await self._ask_in_turn(servers, name, rrtype, dnssec)
 
-    async def _ask_in_turn(self, servers: Sequence[Server], name: bytes, rrtype: int) -> bytes:
+    async def _ask_in_turn(self, servers: Sequence[Server], name: bytes, rrtype: int, dnssec: bool) -> bytes:
         return await _first_reply(
-            lambda server: self._ask(server, name, rrtype),
+            lambda server: self._ask(server, name, rrtype, dnssec),
             self._silent.put_last(servers),
             turn_s=limits.DNS_UPSTREAM_NEXT_MS / 1_000,
             on_silence=self._silent.add,
         )
 
-    async def _ask(self, server: Server, name: bytes, rrtype: int) -> bytes:
+    async def _ask(self, server: Server, name: bytes, rrtype: int, dnssec: bool) -> bytes:
         try:
-            reply = await _query_server(server, name, rrtype, tcp_only=self._tcp_only)
+            reply = await _query_server(server, name, rrtype, tcp_only=self._tcp_only, dnssec=dnssec)
         except (TimeoutError, OSError, DnsWireError) as error:
             if isinstance(error, DnsWireError):
                 self._silent.discard(server)
@@ -173,8 +174,10 @@ def parse_server(text: str) -> Server:
     return server
 
 
-async def _query_server(server: Server, name: bytes, rrtype: int, *, tcp_only: bool) -> bytes:
-    query = build_query(secrets.randbits(16), name, rrtype, FLAG_RD)
+async def _query_server(server: Server, name: bytes, rrtype: int, *, tcp_only: bool, dnssec: bool) -> bytes:
+    query = build_query(
+        secrets.randbits(16), name, rrtype, FLAG_RD, dnssec_ok=dnssec, checking_disabled=dnssec
+    )
     async with asyncio.timeout(limits.DNS_QUERY_TIMEOUT_MS / 1_000):
         reply = None if tcp_only else await _race_addresses(_query_udp_address, server, query)
         if reply is None or reply[FLAGS_OFFSET] & FLAG_TC:

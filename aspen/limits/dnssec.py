@@ -62,6 +62,14 @@ DNSSEC_PARENT_MAX_S: Final = 3_600
 # At most this many of a zone's nameservers are queried.
 DNSSEC_PARENT_SERVERS: Final = 32
 
+# A question that any of a zone's nameservers can answer is sent to this many, chosen at random.
+DNSSEC_SAMPLE_SERVERS: Final = 3
+
+# A rollover is reported as stuck when it has waited this long for another server to publish a change, or
+# for the shorter time if that server can't be asked.
+DNSSEC_STUCK_S: Final = 2 * 86_400
+DNSSEC_STUCK_SILENT_S: Final = 3_600
+
 # The parents of this many zones can be queried concurrently.
 DNSSEC_PARENT_ZONES: Final = 16
 

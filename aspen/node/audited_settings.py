@@ -19,6 +19,7 @@ from aspen.state.zones.tsig_keys import STORED_TSIG_KEYS
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.zones.aliases.failures import FAILURE_REPORT
 from aspen.zones.dnssec.chain_status import BOGUS_CHAINS, CHAINS
+from aspen.zones.dnssec.chain_warnings import LOST_DS, ROLLOVER_WAITS
 from aspen.zones.draft.attributes import ZONE_ATTRIBUTES
 from aspen.zones.edit.delegation_notes import KEPT_DELEGATIONS
 from aspen.zones.routes.defaults import DEFAULT_NAMESERVERS
@@ -40,7 +41,9 @@ AUDITED_SETTINGS: Final[tuple[Declaration[Any], ...]] = (
     FORWARD_RULES,
     GRANTS,
     HAS_SUPPLIED_SECRETS,
+    LOST_DS,
     OVERDUE_WORK,
+    ROLLOVER_WAITS,
     SHARED_VALUES,
     STORED_ALIASES,
     STORED_TOKENS,

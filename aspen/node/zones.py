@@ -37,6 +37,7 @@ from aspen.telemetry.metrics import counters, gauge
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.dnssec.chain_status import ChainStatuses
+from aspen.zones.dnssec.chain_warnings import ChainWarnings
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.history.expiry import HistoryExpiry
@@ -185,7 +186,7 @@ class Zones(Part):
     def checks(self) -> Iterator[Check]:
         without_keys = () if self._dns is None else self._dns.context.online.without_keys()
         yield check_signatures(self.node.zones, self.node.now_s(), without_keys, self._renewal_failures())
-        yield check_chains(self.node.dnssec.chains.statuses)
+        yield check_chains(self.node.dnssec.chains.statuses, self.node.dnssec.chains.warnings)
         yield check_secondary_zones(self.node.zones, self.node.clock.wall_ms())
         yield from check_catalogs(self._consumed_catalogs)
 
@@ -205,7 +206,7 @@ class Zones(Part):
             "Signed zones waiting for the parent to replace, remove or restore the DS (leader only).",
             node.dnssec.rollovers.waiting if node.consensus.is_leader else 0,
         )
-        help_text = "Signed zones and origins that validators reject because of the parent's DS records."
+        help_text = "Zones and origins that validators reject because of the parent's DS records."
         yield gauge("aspen_zones_bogus", help_text, len(node.dnssec.chains.statuses.bogus()))
         yield gauge("aspen_zones", "Zones, whether enabled or not.", node.zones.count())
         yield gauge("aspen_views", "Views for split-horizon DNS.", len(self.views.all()))
@@ -270,22 +271,30 @@ def _zone_problems(code: Code, apexes: Iterable[bytes]) -> tuple[Observation, ..
     return tuple(Observation(code, name=zone_subject(apex)) for apex in listed)
 
 
-def check_chains(statuses: ChainStatuses) -> Check:
-    """Check for signed zones whose parent has only DS records of other keys."""
+def check_chains(statuses: ChainStatuses, warnings: ChainWarnings) -> Check:
+    """Check for zones whose DS record is wrong or has vanished, and for rollovers that are stuck."""
     name = "chains"
     try:
-        bogus = statuses.bogus()
+        groups = (
+            (codes.DNSSEC_BOGUS, "bogus zones, whose parent has a wrong DS record", statuses.bogus()),
+            (codes.DNSSEC_DS_LOST, "zones whose DS record has vanished", warnings.lost()),
+            (codes.DNSSEC_ROLLOVER_STUCK, "zones whose rollover is stuck", warnings.stuck()),
+        )
     except (StorageError, lmdb.Error):
         return Check(name)  # The store is switching to a new LMDB environment.
-    if not bogus:
+    reasons: list[str] = []
+    named: list[bytes] = []
+    problems: list[Observation] = []
+    for code, description, apexes in groups:
+        if listed := apexes[: limits.HEALTH_ZONES]:
+            names = ", ".join(map(name_to_text, listed))
+            more = f", and {len(apexes) - len(listed)} more" if len(apexes) > len(listed) else ""
+            reasons.append(f"{description} (see `aspen zone dnssec`): {names}{more}")
+            named += listed
+            problems += _zone_problems(code, apexes)
+    if not reasons:
         return Check(name)
-    named = tuple(bogus[: limits.HEALTH_ZONES])
-    names = ", ".join(map(name_to_text, named))
-    more = f", and {len(bogus) - len(named)} more" if len(bogus) > len(named) else ""
-    reason = f"bogus zones, whose parent has a wrong DS record (see `aspen zone dnssec`): {names}{more}"
-    return Check(
-        name, HealthState.DEGRADED, reason, zones=named, problems=_zone_problems(codes.DNSSEC_BOGUS, bogus)
-    )
+    return Check(name, HealthState.DEGRADED, "; ".join(reasons), zones=tuple(named), problems=tuple(problems))
 
 
 def check_secondary_zones(zones: LmdbZones, wall_ms: int) -> Check:

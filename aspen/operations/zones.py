@@ -383,7 +383,8 @@ SECURE: Final = _zone(
     body=Body(_TYPES + "SigningStep"),
     description="The body names one of these steps. `secure` signs the zone and returns when it is fully "
     "signed. The zone is served and can be edited in the meantime. `rollover` publishes a new key. "
-    "`check-parent` queries the parent zone immediately. If the domain is not delegated yet, no resolver can "
+    "`check-parent` queries the parent zone immediately, even for an unsigned zone. "
+    "If the domain is not delegated yet, no resolver can "
     "have cached its records, so the DS record can be submitted without the usual wait. `ds-seen` confirms "
     "that the parent zone publishes the DS record. `key-seen` confirms that the zone's other DNS providers "
     "publish the new key.",

@@ -404,8 +404,23 @@ DNSSEC_BOGUS: Final = _define(
     "critical",
     "zone",
     "{subject} is rejected by validators, because its parent has a wrong DS record",
-    "Unless another provider still serves the zone, give its parent the record from `aspen zone ds {name}`. "
-    "Then run `aspen zone dnssec {name} --check-parent`.",
+    "Remove that record from the parent or, if the zone is signed, replace it with the one from "
+    "`aspen zone ds {name}`. Then run `aspen zone dnssec {name} --check-parent`.",
+)
+DNSSEC_DS_LOST: Final = _define(
+    "dnssec_ds_lost",
+    "warning",
+    "zone",
+    "{subject} is no longer protected by DNSSEC, because its DS record has vanished",
+    "Give its parent the record from `aspen zone ds {name}` again, or stop signing the zone. Then run "
+    "`aspen zone dnssec {name} --check-parent`.",
+)
+DNSSEC_ROLLOVER_STUCK: Final = _define(
+    "dnssec_rollover_stuck",
+    "warning",
+    "zone",
+    "{subject} has a DNSSEC rollover that is stuck",
+    "`aspen zone dnssec {name}` shows which server it is waiting for, and how to go on.",
 )
 DNSSEC_EXPIRED: Final = _define(
     "dnssec_expired",

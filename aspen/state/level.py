@@ -119,6 +119,9 @@ SHARED_SETTINGS_LEVEL: Final = 10
 """From this level on, the cluster may share settings. An older member would ignore them."""
 REPAIR_LEVEL: Final = 10
 """From this level on, intact members refill damaged ones. An older member can't check its own store."""
+CHAIN_WATCH_LEVEL: Final = 10
+"""From this level on, unsigned zones keep a chain status, and vanished DS records and stuck rollovers are
+recorded. An older leader would delete the former, and never update the latter."""
 AUDIT_LEVEL: Final = LEVELS[Audited]
 """From this level on, changes are recorded in the audit log."""
 SIGNING_ALGORITHM_LEVELS: Final = {10: 7, 14: 7}

@@ -400,9 +400,9 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Validating resolvers reject {{ $value }} signed zones, whose parent has a wrong DS record."
+          summary: "Validating resolvers reject {{ $value }} zones, whose parent has a wrong DS record."
           description: >-
-            Run aspen health to see the zones. Unless another provider still serves a zone, replace its DS record
+            Run aspen health to see the zones. Remove the DS record or, if the zone is signed, replace it
             with the one that aspen zone ds prints.
 
       - alert: AspenAliasesFailing

@@ -63,14 +63,17 @@ def test_public_domain_is_delegated_and_validates(request, tmp_path):
         responses = outside.run(query_servers)
         assert responses.count("status: NOERROR") == 12
         assert response_flags(responses) == [{"qr", "aa"}] * 12
-        assert outside.run(resolve) == ""
+        dig, _check_parent = resolve.splitlines()
+        assert outside.run(dig) == ""
 
         for number, server in enumerate(servers, start=1):
             name = f"ns{number}.example.com."
             registry.publish(f"example.com. 60 NS {name}", f"{name} 60 A {server.host.address}")
             registry.publish(f"{name} 60 AAAA 2001:db8::{number}")
         assert "ANSWER: 0, AUTHORITY: 3, ADDITIONAL: 7" in outside.run(query_parent)  # glue and EDNS
-        wait_until(lambda: outside.run(resolve) == "198.51.100.80\n", "the domain resolves", 30, 0.5)
+        wait_until(lambda: outside.run(dig) == "198.51.100.80\n", "the domain resolves", 30, 0.5)
+        first.run(resolve)
+        assert '"insecure"' in first.run("aspen zone dnssec example.com --json")
 
         first.run(sign)
         assert "ad" not in response_flags(first.run(validate))[0]

@@ -286,7 +286,11 @@ CAUSES = {
         zones.check_catalogs, Fake(statuses=lambda: {APEX: Fake(needs_attention=True)})
     ),
     "alias_failing": _alias,
-    "dnssec_bogus": _reading(zones.check_chains, Fake(bogus=lambda: [APEX])),
+    "dnssec_bogus": _reading(zones.check_chains, Fake(bogus=lambda: [APEX]), Fake(lost=list, stuck=list)),
+    "dnssec_ds_lost": _reading(zones.check_chains, Fake(bogus=list), Fake(lost=lambda: [APEX], stuck=list)),
+    "dnssec_rollover_stuck": _reading(
+        zones.check_chains, Fake(bogus=list), Fake(lost=list, stuck=lambda: [APEX])
+    ),
     "dnssec_expired": _signatures(days_left=-1),
     "dnssec_expiring": _signatures(days_left=1),
     "dnssec_keys_locked": _signatures(without_keys=[APEX]),

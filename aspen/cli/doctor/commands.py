@@ -367,7 +367,7 @@ _HEALTH_HINTS: Final = {
     "forward_rules": "check that the server answers this node's queries for the rule's domain",
     "dht": "check that the DHT is reachable, or raise dht_publish_per_sec",
     "clock": "enable NTP on all nodes (timedatectl set-ntp true)",
-    "chains": "unless another provider still serves a zone, give its parent the record from `aspen zone ds`; "
+    "chains": "follow the advice of `aspen zone dnssec ZONE`; "
     "then run `aspen zone dnssec ZONE --check-parent`",
 }
 _MEMBER_CHECKS: Final = frozenset({"membership", "members", "leader", "replica"})

@@ -22,7 +22,7 @@ PASSED_CHECKS: Final = {
     "certificate": "no TLS certificate is about to expire",
     "tasks": "no background work is overdue",
     "signatures": "no DNSSEC signature is about to expire",
-    "chains": "no signed zone is known to have a wrong DS record",
+    "chains": "no DS record is known to be wrong or lost, and no rollover is stuck",
     "followed": "no secondary zone is failing to refresh",
     "aliases": "no ALIAS is failing to update",
     "catalogs": "the consumed catalog zones have no errors",

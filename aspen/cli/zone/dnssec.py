@@ -126,7 +126,11 @@ def dnssec(
         bool, option("--check-parent", "Query the parent zone for its DS first.")
     ] = False,
 ) -> None:
-    """Show a zone's DNSSEC status: its chain of trust, the next step and what that is waiting for."""
+    """Show a zone's DNSSEC status: its chain of trust, the next step and what that is waiting for.
+
+    The parent of an unsigned zone is asked only with --check-parent. Once it was seen delegating to the zone,
+    Aspen keeps checking it for a DS record, which would make validators reject the zone.
+    """
     if check_parent:
         status = nodes.call_zones(lambda zones: zones.check_parent(name))
     else:
@@ -171,11 +175,13 @@ COMMANDS: Final[tuple[Callable[..., None], ...]] = (secure, dnssec, ds, rollover
 def _show_status(nodes: Nodes, status: responses.SigningStatus) -> None:
     def print_text() -> None:
         print(status["next"])
+        chain = [("chain", text)] if sys.stdout.isatty() and (text := _describe_chain(status)) else []
         if status["signed"]:
             ds = [("ds", status["ds"])] if status["ds"] else []
             nsec3 = [("nsec3", status["nsec3param"])] if status.get("nsec3param") else []
-            chain = [("chain", text)] if sys.stdout.isatty() and (text := _describe_chain(status)) else []
             print_table(None, (status["zone"], ""), [*chain, *ds, *map(_key_row, status["keys"]), *nsec3])
+        elif chain:
+            print_table(None, (status["zone"], ""), chain)
         for warning in status["warnings"]:
             print(f"warning: {warning}", file=sys.stderr)
 

@@ -15,6 +15,7 @@ UNKNOWN_SERVERS: Final = "its servers"
 NO_ADDRESS: Final = "has no address"
 NO_ANSWER: Final = "doesn't answer"
 NOT_SERVING: Final = "doesn't serve"
+NOT_SIGNED: Final = f"{NOT_SERVING} the signed parent zone, but an unsigned one"
 NO_DS: Final = "doesn't have it"
 FOREIGN_DS: Final = "has the DS of another key"
 OBSOLETE_DS: Final = "still has the DS"
@@ -41,3 +42,9 @@ def decode_parent_problem(waits_for: str) -> tuple[ParentProblem, str]:
         if description.startswith(phrase):
             return problem, server
     return "", ""
+
+
+def is_unreachable(waits_for: str) -> bool:
+    """Return True if the server that a rollover waits for can't be found or asked."""
+    problem, _server = decode_parent_problem(waits_for)
+    return problem in ("no-servers", "unreachable")

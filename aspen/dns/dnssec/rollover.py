@@ -342,7 +342,7 @@ def describe_ds_problem(keys: ZoneKeys, apex: bytes, server: str, ds_records: Co
                     ds_matches_key(ds, apex, dnskey) for ds in ds_records for dnskey in our_dnskeys
                 )
                 if ds_records and not has_our_ds:
-                    return f"{server} {FOREIGN_DS} instead, so resolvers reject the zone"
+                    return f"{server} {FOREIGN_DS} instead"
                 return f"{server} {NO_DS}"
         # Only a DS for one of our outgoing keys is obsolete. Any other may belong to another signer.
         outgoing = []

@@ -10,7 +10,7 @@ import { stripDot, toSentence } from "../format.js";
 import { mayWriteIn } from "../rights.js";
 import { zonePage, zoneRoute } from "./hosts.js";
 import { describeSteps, dsFields, needsRegistrar } from "./steps.js";
-import { callout, formatDay, formatRelativeTime, wordedFor } from "./wording.js";
+import { callout, formatDay, formatRelativeTime, isPrivateZone, wordedFor } from "./wording.js";
 
 const POLL_INTERVAL_MS = 20_000;
 const SIGNING_TIMEOUT_MS = 1_800_000;
@@ -49,6 +49,9 @@ const FORCE_DISABLE = [
   ["DELETE", undefined, "?force=true"],
 ];
 const PAUSED = "The next step is paused until the cluster’s clock has settled.";
+const UNSIGNED_ADVICE = " Remove that record at your registrar, or sign the zone with its key.";
+const UNCHECKED =
+  "Validators reject an unsigned zone if its parent has a DS record. Asking reveals the zone’s name.";
 const BOGUS_ADVICE = " Unless another provider still serves the zone, remove that record, or replace it.";
 /** The kind and text of the badge for each state of the chain of trust. */
 const CHAIN_BADGES = {
@@ -58,9 +61,12 @@ const CHAIN_BADGES = {
   unknown: ["off", "The chain of trust is unknown."],
 };
 
-function chainNotice({ state, reason, since_ms: since }, checkButton) {
+function chainNotice({ chain, signed }, checkButton) {
+  if (!chain) return checkButton && h("div", { class: "callout chain" }, h("p", null, UNCHECKED), checkButton);
+  const { state, reason, since_ms: since } = chain;
+  const advice = state === "bogus" && (signed ? BOGUS_ADVICE : UNSIGNED_ADVICE);
   const details = since ? `Since ${formatRelativeTime(since)}, ${reason}.` : toSentence(reason);
-  const text = h("p", null, badge(...CHAIN_BADGES[state]), " ", details, state === "bogus" && BOGUS_ADVICE);
+  const text = h("p", null, badge(...CHAIN_BADGES[state]), " ", details, advice);
   return h("div", { class: "callout chain" }, text, checkButton);
 }
 
@@ -131,8 +137,8 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
   const checkParent = async () => {
     const stage = currentStage();
     const wasBogus = status.chain?.state === "bogus";
-    const result = await send("POST", route, { step: "check-parent" });
-    actions.checkedAt = Date.now();
+    const result = await send("POST", route, { step: "check-parent" }, { timeoutMs: SIGNING_TIMEOUT_MS });
+    if (actions) actions.checkedAt = Date.now();
     draw(result);
     const notice = root.querySelector(".step .callout:has(button) p") ?? root.querySelector(".chain p");
     const isBogus = status.chain?.state === "bogus";
@@ -190,11 +196,12 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
     status = result;
     const hasExpired = status.expires_at_ms > 0 && status.expires_at_ms < Date.now();
     const warnings = [...(status.warning_summaries ?? status.warnings), ...(hasExpired ? [status.next] : [])];
-    const checkButton = actions && button("Ask the parent", checkParent, { class: "small" });
+    const mayAsk = mayWriteIn(zone, "zone") && (status.chain || !isPrivateZone(zone));
+    const checkButton = mayAsk && button("Ask the parent", checkParent, { class: "small" });
     const render = () => [
       warnings.map((warning) => callout("warn", toSentence(warning))),
       status.is_paused && callout("warn", PAUSED),
-      status.chain && !isBrief && chainNotice(status.chain, checkButton),
+      !isBrief && chainNotice(status, checkButton),
       content(),
     ];
     redraw(root, [{ ...status, serial: 0 }, actions], render);

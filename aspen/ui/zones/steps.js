@@ -95,7 +95,7 @@ function describeCurrentStep(step, status, actions, zone) {
         !isPrivateZone(zone) &&
         note("If you are migrating the domain, wait two days after changing its name servers."),
       waitNotice(
-        step.parent_problem === "foreign-ds" ? "bad" : "warn",
+        status.chain?.state === "bogus" ? "bad" : "warn",
         title,
         `${describeParentProblem(step)} Aspen will check again within an hour.`,
       ),
@@ -118,7 +118,7 @@ function describeCurrentStep(step, status, actions, zone) {
   if (stage in REGISTRAR_INSTRUCTIONS)
     return p("The parent zone is updated, but the old DS record may still be cached. ", waitText);
   if (status.chain?.state === "bogus") return p(waitText);
-  if (stage !== "settle" || status.parent) return p(waitText, "No action is needed.");
+  if (stage !== "settle" || status.parent || status.chain?.state === "secure") return p(waitText, "No action is needed.");
   if (status.keys.some((key) => !key.since_ms))
     return p(
       waitText,

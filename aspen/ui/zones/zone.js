@@ -48,6 +48,11 @@ function signedBadge(status) {
   return badge("well", "signed");
 }
 
+function unsignedBadge(status) {
+  if (status?.chain?.state === "bogus") return badge("bad", "unsigned, and bogus", status.chain.reason);
+  return badge("off", "unsigned");
+}
+
 function badges(zone, status) {
   const { secondary, signed } = zone;
   const { enabled } = zone.settings;
@@ -57,7 +62,7 @@ function badges(zone, status) {
     secondary?.expired ? badge("bad", "expired") : availability,
     privateBadge(zone),
     secondaryLabel && badge(secondary.error ? "warn" : "well", secondaryLabel, secondary.error),
-    signed ? signedBadge(status) : badge("off", "unsigned"),
+    signed ? signedBadge(status) : unsignedBadge(status),
     openUpdatesBadge(zone),
   ];
 }
@@ -125,8 +130,8 @@ export async function mount(root, { signal: pageSignal, go, rest, query }) {
       [zone, viewNames] = await Promise.all([read(), listViewNames(signal)]);
       tabs.hidden = false;
       drawHead();
-      // If this request fails, the header just shows "signed".
-      if (zone.signed && !view)
+      // If this request fails, the header just shows "signed" or "unsigned".
+      if (!view)
         json(`${path}/dnssec`, { signal }).then(
           (response) => {
             status = response;

@@ -145,6 +145,8 @@ class DnssecAdmin:
         nsec3param = default_nsec3param(self.changes.proposer, self._zones, apex)
         await remember_nsec3param(self.changes.proposer, self._zones, apex, nsec3param)
         await signer.start_unsigning(force=force)
+        if force:
+            await self.chains.forget_ds(apex)
         if force and signer.is_signed():
             await signer.change(lambda keys: self._without_outside_check(apex, keys.ring))
         await self.rollovers.advance(signer, self._now_s())
@@ -178,8 +180,14 @@ class DnssecAdmin:
     async def check_parent(self, apex: bytes) -> SigningStatus:
         """Immediately query the parent, and any other servers that the next rollover step is waiting for."""
         await self.changes.proposer.barrier(Consistency.CONSISTENT)
-        await self.rollovers.check_parent(self._signers.get_active(apex), self._now_s())
-        return await self.status(apex)
+        signer = self._signers.get_active(apex)
+        if self.chains.statuses.signed_id(apex) is not None or signer.is_signed():
+            await self.rollovers.check_parent(signer, self._now_s())
+            return await self.status(apex)
+        await self.status(apex)  # Don't send out a name that isn't a zone.
+        chain = await self.rollovers.observe_on_request(signer)
+        # The status of an unsigned zone is stored only if the zone will be checked again.
+        return await signing_status(self._signers, apex, is_paused=False, observed=chain)
 
     async def ds_seen(self, apex: bytes) -> SigningStatus:
         """Record the operator's confirmation that the parent zone has the current key's DS and no other."""
@@ -213,7 +221,9 @@ class DnssecAdmin:
                 ring = replace_rollover(ring, rollover, msgspec.structs.replace(rollover, is_confirmed=True))
             return ring
 
-        return await self._change_keys(apex, change)
+        await self._change_keys(apex, change)
+        await self.chains.confirm_ds(apex)
+        return await self.status(apex)
 
     async def key_seen(self, apex: bytes) -> SigningStatus:
         """Record the operator's confirmation that the zone's other providers publish the new key."""

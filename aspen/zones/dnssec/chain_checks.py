@@ -1,12 +1,16 @@
-"""Observes the DS records of all signed zones and origins, and records their chain status.
+"""Observes the DS records of zones and origins, and records their chain status.
 
 Every question to a parent goes through `ChainChecks.observe`, whether the schedule, a rollover or an operator
 asks. So the status always reflects the latest answer. Only the schedule is in the leader's memory, and a new
 leader starts by observing every zone.
+
+An unsigned zone may be a LAN's, whose name nobody else should learn. It is therefore scheduled only after its
+parent was seen delegating to it: at an operator's request, or while the zone was signed.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -19,12 +23,17 @@ from aspen.dns.dnssec.keys import key_tag
 from aspen.dns.dnssec.parent_problems import UNKNOWN_SERVERS
 from aspen.dns.dnssec.records import DNSKEY, RRSIG, rrsig_key_tag, type_covered
 from aspen.dns.dnssec.rollover import Rollover, Stage, describe_ds_problem
-from aspen.errors import NetworkError, SigningKeyUnusable
+from aspen.dns.wire.message import NS
+from aspen.dns.wire.name import name_to_text
+from aspen.errors import SigningKeyUnusable
 from aspen.state.idempotency.attempt import part_of
+from aspen.state.settings import SettingCommand
 from aspen.zones.backlog import zone_backlog
 from aspen.zones.dnssec.chain_status import ChainStatus, ChainStatuses, StoredChain, judge, trusted_tags
-from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
+from aspen.zones.dnssec.chain_warnings import ChainWarnings
+from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.dnssec.parents import Parents, find_parents, local_answers
+from aspen.zones.dnssec.server_answers import ServerAnswer
 from aspen.zones.dnssec.signers import Signer, Signers
 
 log = structlog.get_logger("aspen.dnssec")
@@ -34,9 +43,25 @@ class _Link(NamedTuple):
     """What the cluster itself knows about a chain of trust. Any change calls for a new observation."""
 
     zone_id: int
+    is_signed: bool
     dnskeys: frozenset[bytes]
     """The keys that sign the DNSKEY RRset."""
     parents: Parents
+
+
+class _Delegation(NamedTuple):
+    """Where an outside parent sends validators. Both fields are empty if that is unknown."""
+
+    is_here: bool = False
+    other_server: str = ""
+    """A server of the other provider, if the zone here is only a copy."""
+
+
+class Observation(NamedTuple):
+    answers: list[ServerAnswer]
+    """The answers of the outside parent, if the zone has one."""
+    status: ChainStatus | None = None
+    """None if the zone isn't served, or has changed during the queries."""
 
 
 class ChainChecks:
@@ -51,6 +76,7 @@ class ChainChecks:
         self._proposer = signers.changes.proposer
         self._checker = checker
         self.statuses = ChainStatuses(self._zones)
+        self.warnings = ChainWarnings(self._zones)
         self._term: int | None = None
         self._has_run = False
         self._observed: dict[bytes, tuple[_Link, int]] = {}
@@ -76,11 +102,15 @@ class ChainChecks:
         self._has_run = True
         signers = {apex: self._signers.get_active(apex) for apex in self._zones.presigned()}
         signers |= {signer.apex: signer for signer in self._signers.signed()}
+        obsolete_warnings = self.warnings.removals(signers)
+        known = self.statuses.apexes()
+        async for (apex,) in Pace().batches(known - signers.keys(), 1):
+            if self._is_watched(apex):
+                signers[apex] = self._signers.get_active(apex)
         self._observed = {apex: last for apex, last in self._observed.items() if apex in signers}
         self._unreplicated = {apex: last for apex, last in self._unreplicated.items() if apex in signers}
         self._backlog.keep_only(signers)
-        for command in self.statuses.removals(signers):
-            await self._proposer.propose(command)
+        await self._propose([*self.statuses.removals(known - signers.keys()), *obsolete_warnings])
         due = []
         async for (signer,) in Pace().batches(signers.values(), 1):
             with self._backlog.attempt(signer.apex):
@@ -90,6 +120,16 @@ class ChainChecks:
             due, lambda apex: self._check(signers[apex]), concurrency=limits.DNSSEC_PARENT_ZONES
         )
         return False
+
+    def _is_watched(self, apex: bytes) -> bool:
+        """Return True if an unsigned zone or origin is checked without a request."""
+        stored = self.statuses.stored(apex)
+        if stored is None or not self._exists(apex):
+            return False
+        return stored.is_public or not find_parents(self._zones, apex, ()).has_outside
+
+    def _exists(self, apex: bytes) -> bool:
+        return self._zones.has(apex) or apex in self._signers.origins
 
     async def _check(self, signer: Signer) -> None:
         self._backlog.extend(signer.apex, limits.WORK_LONG_STEP_MS)
@@ -104,44 +144,100 @@ class ChainChecks:
         stored = self._stored(signer.apex)
         with suppress(SigningKeyUnusable):
             if stored is not None and self._link(signer) == last_link:
-                return not 0 <= self._now_ms() - observed_ms < _interval_ms(stored.status, observed_ms)
-        return self.statuses.signed_id(signer.apex) is not None
+                return not 0 <= self._now_ms() - observed_ms < self._interval_ms(stored, observed_ms)
+        return self.statuses.served_id(signer.apex) is not None
 
-    async def observe(self, signer: Signer) -> list[ServerAnswer]:
-        """Update a zone's chain status, and return the answers of its outside parent, if it has one."""
+    def _interval_ms(self, stored: StoredChain, observed_ms: int) -> int:
+        """Return the time until the next observation. It doubles while the parent stays silent."""
+        status = stored.status
+        shortest_ms = 1_000 * limits.DNSSEC_PARENT_MIN_S
+        if status.state == "unknown" or self.warnings.has_lost_ds(stored.apex):
+            return min(max(observed_ms - status.since_ms, shortest_ms), limits.DNSSEC_DS_CHECK_MS)
+        return shortest_ms if status.state == "bogus" else limits.DNSSEC_DS_CHECK_MS
+
+    async def observe(self, signer: Signer) -> Observation:
+        """Ask a zone's parents, and update its chain status."""
         apex = signer.apex
-        asked = self._parents(signer)
-        answers = await self._query(apex, asked) if asked.has_outside else []
-        link = self._link(signer)  # The zone may have changed during the queries.
-        if link is not None and link.parents == asked:
-            with part_of(None):  # This is only a side effect of a request.
-                await self._record(signer, link, answers)
-            self._observed[apex] = link, self._now_ms()
-        return answers
+        parents = self._parents(signer)
+        answers = await self._query(apex, parents) if parents.has_outside else []
+        if (before := self._stored(apex)) is not None:
+            answers = list(map(before.screen, answers))
+        link = self._link(signer)
+        if link is None or link.parents != parents:  # The zone has changed during the queries.
+            return Observation(answers)
+        delegation = await self._find_delegation(apex, link, answers)
+        if link != self._link(signer):
+            return Observation(answers)
+        with part_of(None):  # This is only a side effect of a request.
+            status = await self._record(signer, link, answers, delegation)
+        self._observed[apex] = link, self._now_ms()
+        return Observation(answers, status)
 
     async def _query(self, apex: bytes, parents: Parents) -> list[ServerAnswer]:
-        if not parents.listed and not parents.may_look_up:
-            reason = "for a private zone, only listed parent servers are asked"
-        else:
-            try:
-                return await self._checker.query_parent_ds(apex, parents.listed)
-            except NetworkError as error:
-                reason = str(error)
-        return [ServerAnswer(UNKNOWN_SERVERS, failure=f"can't be found: {reason}")]
+        if parents.listed or parents.may_look_up:
+            return await self._checker.query_parent_ds(apex, parents.listed)
+        failure = "can't be found: for a private zone, only listed parent servers are asked"
+        return [ServerAnswer(UNKNOWN_SERVERS, failure=failure)]
+
+    async def _find_delegation(self, apex: bytes, link: _Link, answers: list[ServerAnswer]) -> _Delegation:
+        """Find out whether validators get the zone from here. To save queries, ask only if it matters."""
+        answered = [answer for answer in answers if not answer.failure and not answer.is_nxdomain]
+        if not answered or not link.parents.may_look_up:
+            return _Delegation()
+        state = judge(apex, link.dnskeys, link.parents._replace(local=(), has_outside=True), answered).state
+        if state == "secure":
+            return _Delegation(is_here=True)
+        before = self._stored(apex)
+        is_routine = before is not None and before.was_delegated and not before.had_ds
+        if state != "bogus" and is_routine and not self.warnings.has_lost_ds(apex):
+            return _Delegation()
+        parent = next((answer for answer in answered if answer.rdatas), answered[0])
+        servers = await self._checker.query_delegation(apex, parent)
+        if not servers:
+            return _Delegation()
+        elsewhere = _Delegation(other_server=name_to_text(min(servers)))
+        own_names = self._own_nameservers(apex)
+        # The parent may know our servers by other names. They still answer with our NS records.
+        if own_names.isdisjoint(servers) and (
+            parent.is_cached or own_names.isdisjoint(await self._checker.query_delegated_names(apex, servers))
+        ):
+            return elsewhere
+        # A copy may have kept the other provider's NS records, but it lacks that provider's key. The resolver
+        # proves nothing about a zone that we have just served, because it may have cached our former keys.
+        was_served = before is not None and (before.had_ds or before.status.state in ("secure", "bogus"))
+        if state == "bogus" and not (parent.is_cached and was_served):
+            published = await self._checker.query_delegated_keys(apex, servers, parent)
+            key_sets = [answer.rdatas for answer in published if not answer.failure]
+            if key_sets and all(
+                link.dnskeys.isdisjoint(keys) and trusted_tags(apex, keys, parent) for keys in key_sets
+            ):
+                return elsewhere
+        return _Delegation(is_here=True)
+
+    def _own_nameservers(self, apex: bytes) -> set[bytes]:
+        with self._zones.reading(apex) as stored:
+            zone = stored or self._signers.origins.get(apex)
+            node = {} if zone is None else zone.node(apex) or {}
+        return {name.lower() for name in node[NS].rdatas} if NS in node else set()
 
     def _parents(self, signer: Signer) -> Parents:
         keys = signer.keys()
+        if keys is None and self.statuses.signed_id(signer.apex) is None and self._exists(signer.apex):
+            with suppress(SigningKeyUnusable):  # The list of servers still holds after signing has stopped.
+                keys = self._signers.get(signer.apex).stored_keys()
         return find_parents(self._zones, signer.apex, () if keys is None else keys.ring.policy.parents)
 
     def _link(self, signer: Signer) -> _Link | None:
-        zone_id = self.statuses.signed_id(signer.apex)
-        if zone_id is None:
+        apex = signer.apex
+        zone_id = self.statuses.served_id(apex)
+        if zone_id is None or not (self._exists(apex) or signer.is_signed()):
             return None
+        is_signed = self.statuses.signed_id(apex) is not None
         if (keys := signer.keys()) is not None:
             dnskeys = frozenset(key.dnskey for key in keys.key_signers)
         else:
-            dnskeys = self._presigned_keys(signer.apex)
-        return _Link(zone_id, dnskeys, self._parents(signer))
+            dnskeys = self._presigned_keys(apex) if is_signed else frozenset()
+        return _Link(zone_id, is_signed, dnskeys, self._parents(signer))
 
     def _presigned_keys(self, apex: bytes) -> frozenset[bytes]:
         with self._zones.existing(apex) as zone:
@@ -151,21 +247,63 @@ class ChainChecks:
         tags = {rrsig_key_tag(rrsig) for rrsig in node[RRSIG].rdatas if type_covered(rrsig) == DNSKEY}
         return frozenset(dnskey for dnskey in node[DNSKEY].rdatas if key_tag(dnskey) in tags)
 
-    async def _record(self, signer: Signer, link: _Link, answers: list[ServerAnswer]) -> None:
+    async def _record(
+        self, signer: Signer, link: _Link, answers: list[ServerAnswer], delegation: _Delegation
+    ) -> ChainStatus:
         apex = signer.apex
-        status = judge(apex, link.dnskeys, link.parents, answers)
-        before = self._stored(apex)
-        had_ds = before is not None and before.had_ds
-        has_broken = status.state == "bogus" and (before is None or before.status.state != "bogus")
-        answered = [answer for answer in answers if not answer.failure]
-        has_ds = any(trusted_tags(apex, link.dnskeys, answer) for answer in answered) if answered else had_ds
+        before = self._stored(apex) or StoredChain(apex, link.zone_id, ChainStatus("unknown", ""), False)
+        chain = _next_chain(before, link, answers, delegation)
+        has_broken = chain.status.state == "bogus" and before.status.state != "bogus"
         # A parent that never had a DS record has lost nothing: resolvers may have a trust anchor instead.
-        is_lost = not has_ds and (had_ds or has_broken)
+        signed = [answer for answer in answers if not answer.failure and answer.is_signed]
+        has_gone = bool(signed) and (before.had_ds or self.warnings.has_lost_ds(apex))
+        is_lost = not chain.had_ds and not chain.is_elsewhere and (has_gone or has_broken)
         local = local_answers(self._zones, link.parents)
-        problem = await _rejoin(signer, [*answered, *local] if is_lost else local)
+        problem = await _rejoin(signer, [*signed, *local] if is_lost else local)
         if problem or has_broken:
-            log.warning("ds_lost", zone=signer.name, reason=problem or status.reason)
-        await self._store(StoredChain(apex, link.zone_id, status, has_ds))
+            log.warning("ds_lost", zone=signer.name, reason=problem or chain.status.reason)
+        keys = signer.keys()
+        is_leaving = keys is not None and keys.ring.rollover_at(Stage.LEAVE) is not None
+        if is_leaving or chain.status.state != "unknown" or chain.is_elsewhere:
+            has_vanished = is_lost and chain.status.state == "insecure" and not is_leaving
+            await self._propose(self.warnings.lost_ds_updates(apex, is_lost=has_vanished))
+        return await self._store(chain)
+
+    async def confirm_ds(self, apex: bytes) -> None:
+        """Take the operator's word that the parent has the DS record."""
+        zone_id = self.statuses.signed_id(apex)
+        if zone_id is None:
+            return
+        chain = self._stored(apex) or StoredChain(apex, zone_id, self.statuses.of(apex), had_ds=False)
+        with part_of(None):
+            await self._store(msgspec.structs.replace(chain, ds_evidence=chain.ds_evidence or "confirmed"))
+            await self._propose(self.warnings.lost_ds_updates(apex, is_lost=False))
+
+    async def forget_ds(self, apex: bytes) -> None:
+        """Take the operator's word that the DS record is gone. If it isn't, the next check reports that."""
+        if (chain := self._stored(apex)) is not None:
+            with part_of(None):
+                await self._store(
+                    msgspec.structs.replace(
+                        chain, had_ds=False, ds_evidence="", was_delegated=chain.is_public
+                    )
+                )
+
+    async def record_wait(self, signer: Signer, now_s: int) -> None:
+        """Record whether a rollover is waiting for another server, so that a long wait gets reported."""
+        keys = signer.keys()
+        chain = self._stored(signer.apex)
+        is_secure = chain is not None and chain.status.state == "secure"
+        # A copy has no say about the DS record. Nor does anybody have to submit a first one.
+        is_copy = chain is not None and chain.is_elsewhere
+        rollovers = () if keys is None or is_copy else keys.ring.rollovers
+        waiting = (
+            each for each in rollovers if each.waits_for and (is_secure or each.stage is not Stage.JOIN)
+        )
+        # A key rollover matters more than a `JOIN` beside it.
+        chosen = max(waiting, key=lambda rollover: rollover.stage is not Stage.JOIN, default=None)
+        with part_of(None):
+            await self._propose(self.warnings.wait_updates(signer.apex, chosen, now_s))
 
     async def _record_unusable_keys(self, apex: bytes) -> None:
         """The key ring lists the servers to ask. A bogus zone stays so, because its keys can't change."""
@@ -173,12 +311,13 @@ class ChainChecks:
         before = self._stored(apex)
         if zone_id is not None and (before is None or before.status.state != "bogus"):
             status = ChainStatus("unknown", "the leader can't decrypt the zone's keys")
-            await self._store(StoredChain(apex, zone_id, status, before is not None and before.had_ds))
+            chain = before or StoredChain(apex, zone_id, status, had_ds=False)
+            await self._store(msgspec.structs.replace(chain, status=status))
 
     def _stored(self, apex: bytes) -> StoredChain | None:
         return self.statuses.stored(apex) if self.statuses.are_replicated else self._unreplicated.get(apex)
 
-    async def _store(self, chain: StoredChain) -> None:
+    async def _store(self, chain: StoredChain) -> ChainStatus:
         before = self._stored(chain.apex)
         since_ms = self._now_ms()
         if before is not None and before.status.state == chain.status.state:
@@ -187,20 +326,57 @@ class ChainChecks:
         chain = msgspec.structs.replace(chain, status=status)
         if not self.statuses.are_replicated:
             self._unreplicated[chain.apex] = chain
+        elif not self.statuses.applies(chain):
+            await self._propose(self.statuses.removals([chain.apex]))
         elif chain != before:
-            for command in self.statuses.updates(chain):
-                await self._proposer.propose(command)
+            await self._propose(self.statuses.updates(chain))
+        return status
+
+    async def _propose(self, commands: Iterable[SettingCommand]) -> None:
+        for command in commands:
+            await self._proposer.propose(command)
 
     def _now_ms(self) -> int:
         return int(self._signers.changes.now_s() * 1_000)
 
 
-def _interval_ms(status: ChainStatus, observed_ms: int) -> int:
-    """Return the time until the next observation. It doubles while the parent stays silent."""
-    shortest_ms = 1_000 * limits.DNSSEC_PARENT_MIN_S
-    if status.state == "unknown":
-        return min(max(observed_ms - status.since_ms, shortest_ms), limits.DNSSEC_DS_CHECK_MS)
-    return shortest_ms if status.state == "bogus" else limits.DNSSEC_DS_CHECK_MS
+def _next_chain(
+    before: StoredChain, link: _Link, answers: list[ServerAnswer], delegation: _Delegation
+) -> StoredChain:
+    """Combine an observation with what was known. A failure neither ends an alarm nor removes a DS record."""
+    apex = before.apex
+    answered = [answer for answer in answers if not answer.failure]
+    signed = [answer for answer in answered if answer.is_signed]
+    status = judge(apex, link.dnskeys, link.parents, answers)
+    is_locally_bogus = judge(apex, link.dnskeys, link.parents, ()).state == "bogus"
+    may_ask = link.parents.may_look_up or bool(link.parents.listed)
+
+    is_elsewhere = bool(delegation.other_server) or (before.is_elsewhere and not delegation.is_here)
+    if is_elsewhere and status.state == "bogus" and not is_locally_bogus:
+        server = delegation.other_server or "another server"
+        reason = f"this is a copy of the zone on {server}, and would be bogus in its place: {status.reason}"
+        status = ChainStatus("unknown", reason)
+    elif status.state == "unknown" and before.status.state == "bogus" and before.ds_evidence and may_ask:
+        status = before.status
+
+    evidence = before.ds_evidence
+    if any(answer.rdatas for answer in signed):
+        evidence = "seen"
+    elif any(not answer.is_cached for answer in signed):
+        evidence = ""
+    has_ds = any(trusted_tags(apex, link.dnskeys, answer) for answer in signed) if answered else before.had_ds
+    # A DS record implies a delegation, even if the parent didn't say where it leads.
+    is_delegated = delegation.is_here or (status.state == "bogus" and bool(signed) and not is_locally_bogus)
+    return StoredChain(
+        apex,
+        link.zone_id,
+        status,
+        has_ds,
+        evidence,
+        link.is_signed,
+        was_delegated=before.is_public or is_delegated,
+        is_elsewhere=is_elsewhere,
+    )
 
 
 async def _rejoin(signer: Signer, answers: list[ServerAnswer]) -> str:

@@ -57,8 +57,8 @@ from aspen.state.zones.tables import LayeredDifference, is_newer
 from aspen.state.zones.variant_reader import first_variant
 from aspen.zones.backlog import zone_backlog
 from aspen.zones.dnssec.chain_checks import ChainChecks, log_standstill
-from aspen.zones.dnssec.chain_status import trusted_tags
-from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
+from aspen.zones.dnssec.chain_status import ChainStatus, trusted_tags
+from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.dnssec.parents import (
     find_parents,
     is_in_views,
@@ -66,6 +66,7 @@ from aspen.zones.dnssec.parents import (
     local_delegations,
     name_parent,
 )
+from aspen.zones.dnssec.server_answers import ServerAnswer
 from aspen.zones.dnssec.signers import Signer, Signers
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.signing.delegation import child_ds_records, local_parent, replace_ds
@@ -318,6 +319,8 @@ class KeyRollovers:
                 group[signer.apex] = signer
         self._rollovers.keep_only(signers.keys() - idle.keys())
         self._waiting.intersection_update(busy)
+        for apex in idle.keys() & self._chains.warnings.waiting():  # Its last step was interrupted.
+            await self._chains.record_wait(idle[apex], now_s)
         await self._repair_delegations(signers)
         self._query_backoff = {
             (apex, stage): backoff for (apex, stage), backoff in self._query_backoff.items() if apex in busy
@@ -393,6 +396,11 @@ class KeyRollovers:
             if self._chains.is_due(signer):
                 await self._chains.observe(signer)
 
+    async def observe_on_request(self, signer: Signer) -> ChainStatus | None:
+        """Query the parent of an unsigned zone, and return the zone's chain status."""
+        async with self._slots:
+            return (await self._chains.observe(signer)).status
+
     async def _is_unregistered(self, signer: Signer, ring: KeyRing) -> bool:
         """Return True if the parent zone answers NXDOMAIN for the zone.
 
@@ -405,11 +413,25 @@ class KeyRollovers:
         with local_parent(self._zones, apex) or nullcontext() as parent:
             if parent is not None or ring.may_have_ds or has_secondaries:
                 return False
-        answers = await self._chains.observe(signer)
+        answers = await self._ask_parent(signer)
         return bool(answers) and all(answer.is_nxdomain for answer in answers)
+
+    async def _ask_parent(self, signer: Signer, *, accepts_cached: bool = False) -> list[ServerAnswer]:
+        """Return the outside parent's answers.
+
+        The resolver can't show that all servers have a change, nor how long others will cache the old
+        record. With `accepts_cached`, its answer nevertheless replaces the failures of those servers.
+        """
+        answers = (await self._chains.observe(signer)).answers
+        cached = [answer for answer in answers if answer.is_cached]
+        return cached if cached and accepts_cached else [answer for answer in answers if not answer.is_cached]
 
     async def advance(self, signer: Signer, now_s: int) -> None:
         """Advance a signer's rollovers as far as currently possible, and start one for an expired key."""
+        await self._take_steps(signer, now_s)
+        await self._chains.record_wait(signer, now_s)
+
+    async def _take_steps(self, signer: Signer, now_s: int) -> None:
         for _ in range(2 * len(Stage)):  # Limit the number of steps per call.
             with self._zones.reading(signer.apex) as zone:
                 serial = 0 if zone is None else zone.serial
@@ -620,7 +642,7 @@ class KeyRollovers:
             return rollover
         ttl_s = rollover.remote_ttl_s
         problem = ""
-        for server, dnskeys, failure, _ in await self._query_dnskeys(apex, names):
+        for server, dnskeys, failure, *_ in await self._query_dnskeys(apex, names):
             if dnskeys is not None:
                 ttl_s = max(ttl_s, dnskeys.ttl)
                 missing = [key.tag for key in required_keys if key.dnskey not in dnskeys.rdatas]
@@ -669,7 +691,8 @@ class KeyRollovers:
         if not rollover.is_confirmed:
             if parents.has_outside and not self._try_reserve_query(apex, ring, rollover.stage, now_s):
                 return ring
-            answers = await self._chains.observe(signer)
+            # The end of `JOIN` changes no record, so it needs no certainty.
+            answers = await self._ask_parent(signer, accepts_cached=rollover.stage is Stage.JOIN)
         checked = _with_answers(apex, keys, rollover, answers)
         if checked.waits_for:
             return replace_rollover(ring, rollover, checked)
@@ -693,7 +716,7 @@ class KeyRollovers:
         if parents.has_outside and not rollover.is_confirmed:
             if not self._try_reserve_query(apex, ring, rollover.stage, now_s):
                 return ring
-            answers += await self._chains.observe(signer)
+            answers += await self._ask_parent(signer)
         for answer in answers:
             trusted = trusted_tags(apex, [key.dnskey for key in keys.key_signers], answer)
             if trusted and not any(key.tag in trusted for key in keys.ds_keys):

@@ -1,80 +1,73 @@
-"""Queries other servers to find out whether a key rollover can proceed.
+"""Queries other servers about a zone's chain of trust, and about whether a key rollover can proceed.
 
-The parent zone's servers are queried for the DS records (RFC 7583 §3.3.4), the zone's own nameservers for its
-DNSKEY records, and its secondaries for their serials.
+The parent zone's servers are queried for the DS records (RFC 7583 §3.3.4) and the delegation, the zone's own
+nameservers for its DNSKEY records, and its secondaries for their serials.
+
+The resolver normally names the parent's servers, but there are three ways in which it misleads:
+
+- systemd-resolved denies that a top-level domain exists. The referral of the zone above is then followed.
+- In an office, it may lead to an unsigned internal copy of the parent. The DS record in the zone above
+  reveals that, and that zone's referral leads to the real parent.
+- A firewall may admit only the resolver. Its own answer is then better than none.
 """
 
 from __future__ import annotations
 
 import asyncio
+import random
 import secrets
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from ipaddress import ip_address
-from typing import Final, NamedTuple
+from typing import Final
 
 from aspen import limits
-from aspen.dns.client import DNS_PORT, DnsClient, PlainDns, parse_server
-from aspen.dns.dnssec.parent_problems import NO_ADDRESS, NO_ANSWER, NOT_SERVING
+from aspen.dns.client import DNS_PORT, REFUSED, PlainDns, parse_server
+from aspen.dns.dnssec.parent_problems import NO_ADDRESS, NO_ANSWER, NOT_SIGNED, UNKNOWN_SERVERS
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.exchange import Server, TcpSession, sign_request, udp_exchange, udp_socket
 from aspen.dns.wire.message import (
     AAAA,
-    CLASS_IN,
     DS,
+    FLAG_AA,
     FLAG_TC,
     FLAGS_OFFSET,
     NS,
+    RCODE_MASK,
+    RCODE_OFFSET,
     SOA,
     TXT,
     A,
     Rcode,
-    WireRecord,
     build_query,
     matches_query,
-    read_records,
     validate_message,
 )
-from aspen.dns.wire.name import ROOT, label_offsets, name_from_text, name_to_text, read_name, relative_to
+from aspen.dns.wire.name import ROOT, label_offsets, name_from_text, name_to_text
 from aspen.dns.wire.notification import NotifyTarget
-from aspen.dns.wire.rrset import RRset
 from aspen.dns.wire.tsig import KnownTsigKeys, TsigError, TsigKey
-from aspen.dns.zones.zone import make_rrset, soa_serial
+from aspen.dns.zones.zone import soa_serial
 from aspen.errors import ConfigError, DnsWireError, NetworkError
 from aspen.nameserver.sockets import request_source
+from aspen.zones.dnssec.server_answers import (
+    Nameservers,
+    ServerAnswer,
+    read_answer,
+    read_nameservers,
+    records,
+    records_at,
+    zone_above,
+)
 
-_RCODE_OFFSET: Final = 3
-_RCODE_MASK: Final = 0x0F
-_DS_HEADER_BYTES: Final = 4
-_ANSWER_AND_AUTHORITY: Final = 2
-"""The number of sections to read from a reply."""
-
-
-class ServerAnswer(NamedTuple):
-    """One server's response to a check."""
-
-    server: str
-    found: RRset | None = None
-    """The records returned, or None if there were none."""
-    failure: str = ""
-    """Why the server gave no usable response, such as "doesn't answer". Empty on success."""
-    is_nxdomain: bool = False
-    """True if the name doesn't exist in the parent zone (NXDOMAIN)."""
-
-    @property
-    def rdatas(self) -> tuple[bytes, ...]:
-        return () if self.found is None else self.found.rdatas
-
-    def describe_failure(self) -> str:
-        return f"{self.server} {self.failure}"
+_RESOLVER: Final = "the resolver"
 
 
 class ServerChecker:
     """Finds a zone's authoritative servers through a resolver, and queries each of them directly."""
 
     def __init__(
-        self, resolver: DnsClient, port: int = DNS_PORT, *, keys: KnownTsigKeys, now_s: Callable[[], float]
+        self, resolver: PlainDns, port: int = DNS_PORT, *, keys: KnownTsigKeys, now_s: Callable[[], float]
     ) -> None:
         """`resolver` looks up the servers' names and addresses. The servers are queried on `port`."""
         self._resolver = resolver
@@ -88,18 +81,96 @@ class ServerChecker:
     async def query_parent_ds(self, apex: bytes, servers: Sequence[str]) -> list[ServerAnswer]:
         """Query `servers` (`host:port`) for a zone's DS records, or all of the parent's servers by default.
 
-        Raises `NetworkError`.
+        If none of the latter can be asked, the resolver's answer follows their failures.
         """
         if apex == ROOT:
             return []  # The root zone has no parent.
         await asyncio.sleep(self.reserve_turn(time.monotonic()))
         if servers:
             return await asyncio.gather(*(_query_listed_server(text, apex) for text in servers))
-        for offset in label_offsets(apex)[1:]:  # Find the closest enclosing zone.
-            names = await self._nameservers(apex[offset:])
-            if names:
-                return await self._query_all(names, apex, DS)
-        raise NetworkError("dns_unreachable", "the resolver can't find the parent zone")
+        try:
+            parent, nameservers = await self._find_parent(apex)
+        except NetworkError as error:
+            answers = [ServerAnswer(UNKNOWN_SERVERS, failure=f"can't be found: {error}")]
+        else:
+            answers = await self._query_all(nameservers, apex, DS)
+            if any(not answer.is_signed for answer in answers):
+                answers = await self._bypass_copy(apex, parent, answers)
+        if all(answer.failure for answer in answers):
+            cached = await _ask(_RESOLVER, self._resolver, apex, DS)
+            if not cached.failure:
+                answers.append(cached._replace(is_cached=True))
+        return answers
+
+    async def _find_parent(self, apex: bytes) -> tuple[bytes, Nameservers]:
+        """Return the closest zone above `apex`, and its servers. Raises `NetworkError`."""
+        doubtful: list[bytes] = []  # The resolver hasn't said whether these names are zones.
+        for offset in label_offsets(apex)[1:]:
+            zone = apex[offset:]
+            try:
+                reply = await self._resolver.query(zone, NS)
+            except NetworkError as error:
+                is_top_level = _parent_name(zone) == ROOT  # LLMNR may keep a stub from answering in time.
+                if error.code != REFUSED and not is_top_level:
+                    raise
+                doubtful.append(zone)
+                continue
+            if nameservers := read_nameservers(reply, zone):
+                break
+            if not any(records(reply, SOA)):
+                doubtful.append(zone)
+        else:
+            raise NetworkError("dns_unreachable", "the resolver can't find the parent zone")
+        for name in reversed(doubtful):
+            if referral := await self._query_referral(nameservers, name):
+                zone, nameservers = name, referral
+        return zone, nameservers
+
+    async def _query_referral(self, nameservers: Nameservers, name: bytes) -> Nameservers:
+        """Return the servers to which a zone delegates `name`, if it does. Raises `NetworkError`."""
+        for reply in await self._query_each(_sample(nameservers), name, NS):
+            referral = read_nameservers(reply, name)
+            if referral or zone_above(reply, name) is not None:
+                return referral
+        raise NetworkError("dns_unreachable", f"no server above {name_to_text(name)} answers")
+
+    async def _bypass_copy(
+        self, apex: bytes, parent: bytes, answers: list[ServerAnswer]
+    ) -> list[ServerAnswer]:
+        """Check unsigned answers. If the parent should be signed, replace them with those of the real one."""
+        with suppress(NetworkError):
+            _, above = await self._find_parent(parent)
+            evidence = await self._query_all(_sample(above), parent, DS)
+            if any(answer.is_signed and answer.rdatas for answer in evidence):
+                with suppress(NetworkError):
+                    referral = await self._query_referral(above, parent)
+                    answers = await self._query_all(referral, apex, DS) or answers
+                return [
+                    each if each.is_signed else ServerAnswer(each.server, None, NOT_SIGNED)
+                    for each in answers
+                ]
+        return answers
+
+    async def query_delegation(self, apex: bytes, parent: ServerAnswer) -> Nameservers:
+        """Ask the server that gave an answer where it delegates a zone. Return nothing if it doesn't tell."""
+        client = self._resolver if parent.is_cached else PlainDns(parent.addresses)
+        try:
+            return read_nameservers(await client.query(apex, NS, dnssec=True), apex)
+        except NetworkError:
+            return {}
+
+    async def query_delegated_names(self, apex: bytes, delegation: Nameservers) -> set[bytes]:
+        """Return the targets of the NS records that the delegated servers themselves have for a zone."""
+        replies = await self._query_each(delegation, apex, NS)
+        return {name for reply in replies for name in read_nameservers(reply, apex)}
+
+    async def query_delegated_keys(
+        self, apex: bytes, delegation: Nameservers, parent: ServerAnswer
+    ) -> list[ServerAnswer]:
+        """Ask the delegated servers for a zone's DNSKEY records, by the same route as the parent."""
+        if parent.is_cached:
+            return [await _ask(_RESOLVER, self._resolver, apex, DNSKEY)]
+        return await self._query_all(delegation, apex, DNSKEY)
 
     def reserve_turn(self, now_s: float) -> float:
         """Return how long the next DS check must wait, so that many zones don't flood their parent."""
@@ -111,7 +182,7 @@ class ServerChecker:
         """Query a zone's DNSKEY records from the servers in `names` and any others in its NS records."""
         with suppress(NetworkError):  # The parent zone may still delegate to other nameservers.
             names = {*map(bytes.lower, names), *await self._nameservers(apex)}
-        return await self._query_all(names, apex, DNSKEY)
+        return await self._query_all({name: [] for name in names}, apex, DNSKEY)
 
     async def query_dnskeys_at(self, apex: bytes, hosts: Mapping[bytes, Sequence[str]]) -> list[ServerAnswer]:
         """Like `query_dnskeys`, but without the resolver. `hosts` has the addresses of each server."""
@@ -139,7 +210,7 @@ class ServerChecker:
         if key is None or not is_public:
             return serials
         reply = await self._query_soa(apex, target, None)
-        if reply is None or reply[_RCODE_OFFSET] & _RCODE_MASK == Rcode.SERVFAIL:
+        if reply is None or reply[RCODE_OFFSET] & RCODE_MASK == Rcode.SERVFAIL:
             return None
         return serials + _serials(reply, apex)
 
@@ -162,28 +233,40 @@ class ServerChecker:
         """Query all nameservers of the zone `apex` for the TXT records at `name`. Raises `NetworkError`."""
         return await self._query_all(await self._nameservers(apex), name, TXT)
 
-    async def _query_all(
-        self, server_names: Collection[bytes], qname: bytes, rrtype: int
-    ) -> list[ServerAnswer]:
-        server_names = sorted(server_names, key=name_to_text)[: limits.DNSSEC_PARENT_SERVERS]
-        addresses = await asyncio.gather(*map(self._addresses, server_names))
-        queries = [
-            _query_server(name_to_text(name), servers, qname, rrtype)
-            for name, servers in zip(server_names, addresses, strict=True)
-        ]
-        return await asyncio.gather(*queries)
+    async def _query_all(self, nameservers: Nameservers, qname: bytes, rrtype: int) -> list[ServerAnswer]:
+        located = await self._locate(nameservers)
+        return await asyncio.gather(
+            *(_query_server(name, addresses, qname, rrtype) for name, addresses in located.items())
+        )
 
-    async def _nameservers(self, apex: bytes) -> set[bytes]:
-        reply = await self._resolver.query(apex, NS)
-        records = (record for record in _records(reply, NS) if record.owner.lower() == apex)
-        return {read_name(reply, record.rdata_start)[0].lower() for record in records}
+    async def _query_each(self, nameservers: Nameservers, qname: bytes, rrtype: int) -> list[bytes]:
+        """Return the replies of the servers that answer."""
+
+        async def query(addresses: Sequence[Server]) -> bytes:
+            with suppress(NetworkError):
+                return await PlainDns(addresses).query(qname, rrtype)
+            return b""
+
+        located = await self._locate(nameservers)
+        return list(filter(None, await asyncio.gather(*map(query, filter(None, located.values())))))
+
+    async def _locate(self, nameservers: Nameservers) -> dict[str, list[Server]]:
+        """Return the addresses of each server. Those without glue are looked up."""
+        names = sorted(nameservers, key=name_to_text)[: limits.DNSSEC_PARENT_SERVERS]
+        addresses = await asyncio.gather(*(self._addresses(name, nameservers[name]) for name in names))
+        return dict(zip(map(name_to_text, names), addresses, strict=True))
+
+    async def _nameservers(self, apex: bytes) -> Nameservers:
+        return read_nameservers(await self._resolver.query(apex, NS), apex)
 
     async def look_up(self, name: bytes) -> frozenset[str] | None:
         """Return all addresses that the resolver has for a name, or None if a query has failed."""
         ipv4, ipv6 = await asyncio.gather(self._resolve(name, A), self._resolve(name, AAAA))
         return None if ipv4 is None or ipv6 is None else frozenset(ipv4 + ipv6)
 
-    async def _addresses(self, name: bytes) -> list[Server]:
+    async def _addresses(self, name: bytes, glue: Sequence[str]) -> list[Server]:
+        if glue:
+            return [(host, self._port) for host in glue]
         results = await asyncio.gather(*(self._resolve(name, rrtype) for rrtype in (A, AAAA)))
         return [(host, self._port) for hosts in results for host in hosts or ()]
 
@@ -193,8 +276,7 @@ class ServerChecker:
         except NetworkError:
             return None
         return [
-            str(ip_address(reply[record.rdata_start : record.rdata_end]))
-            for record in _records(reply, rrtype)
+            str(ip_address(reply[record.rdata_start : record.rdata_end])) for record in records(reply, rrtype)
         ]
 
 
@@ -212,8 +294,16 @@ async def _exchange(query: bytes, target: NotifyTarget, local_hosts: Sequence[st
 
 
 def _serials(reply: bytes, apex: bytes) -> list[int]:
-    records = (record for record in _records(reply, SOA) if record.owner.lower() == apex)
-    return [soa_serial(reply[record.rdata_start : record.rdata_end]) for record in records]
+    return [soa_serial(reply[soa.rdata_start : soa.rdata_end]) for soa in records_at(reply, apex, SOA)]
+
+
+def _sample(nameservers: Nameservers) -> Nameservers:
+    count = min(len(nameservers), limits.DNSSEC_SAMPLE_SERVERS)
+    return dict(random.sample(list(nameservers.items()), count))
+
+
+def _parent_name(name: bytes) -> bytes:
+    return name[1 + name[0] :]
 
 
 async def _query_listed_server(text: str, apex: bytes) -> ServerAnswer:
@@ -229,30 +319,29 @@ async def _query_server(
 ) -> ServerAnswer:
     if not addresses:
         return ServerAnswer(server_name, failure=NO_ADDRESS)
+    answer = await _ask(server_name, PlainDns(addresses), qname, rrtype)
+    return answer._replace(addresses=tuple(addresses))
+
+
+async def _ask(server_name: str, client: PlainDns, qname: bytes, rrtype: int) -> ServerAnswer:
     try:
-        reply = await PlainDns(addresses).query(qname, rrtype)
+        # Signatures matter only for a DS. The resolver's keys must be those that it may have rejected.
+        reply = await client.query(qname, rrtype, dnssec=rrtype == DS or server_name == _RESOLVER)
+        answer = read_answer(server_name, reply, qname, rrtype)
+        if rrtype == DS and not answer.is_signed and not reply[FLAGS_OFFSET] & FLAG_AA:
+            return answer._replace(is_signed=await _has_signed_parent(client, qname))
     except NetworkError:
         return ServerAnswer(server_name, failure=NO_ANSWER)
-    records = [record for record in _records(reply, rrtype) if record.owner.lower() == qname]
-    if records:
-        rdatas = [reply[record.rdata_start : record.rdata_end] for record in records]
-        if rrtype == DS and min(map(len, rdatas)) < _DS_HEADER_BYTES:
-            return ServerAnswer(server_name, failure=f"{NO_ANSWER} with valid DS records")
-        return ServerAnswer(server_name, make_rrset(rrtype, max(record.ttl for record in records), rdatas))
-    if rrtype == DNSKEY:  # The zone's own server was queried, so its negative response is reliable.
-        return ServerAnswer(server_name)
-    # Trust a negative response only if its SOA is that of an ancestor zone. The DS is stored in the
-    # parent, so a server that has only the child zone would always respond that there is no DS.
-    soa_owners = [record.owner.lower() for record in _records(reply, SOA)]
-    if any(zone != qname and relative_to(qname, zone) is not None for zone in soa_owners):
-        return ServerAnswer(server_name, is_nxdomain=reply[_RCODE_OFFSET] & _RCODE_MASK == Rcode.NXDOMAIN)
-    return ServerAnswer(server_name, failure=f"{NOT_SERVING} the parent zone")
+    return answer
 
 
-def _records(reply: bytes, rrtype: int) -> Iterator[WireRecord]:
-    """Yield the records of one type from the answer and authority sections of a valid message."""
-    return (
-        record
-        for record in read_records(reply, _ANSWER_AND_AUTHORITY)
-        if record.rrtype == rrtype and record.rrclass == CLASS_IN
-    )
+async def _has_signed_parent(resolver: PlainDns, apex: bytes) -> bool:
+    """Ask for the parent's keys, because a resolver may strip all signatures. Raises `NetworkError`."""
+    zone = _parent_name(apex)
+    reply = await resolver.query(zone, DNSKEY, dnssec=True)
+    if (above := zone_above(reply, zone)) is not None:  # The name above the apex isn't a zone.
+        zone = above
+        reply = await resolver.query(zone, DNSKEY, dnssec=True)
+    if not records_at(reply, zone, DNSKEY) and not any(records(reply, SOA)):
+        raise NetworkError("dns_unreachable", "the resolver doesn't say whether the parent zone is signed")
+    return bool(records_at(reply, zone, DNSKEY))

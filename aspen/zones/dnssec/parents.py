@@ -17,7 +17,7 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
-from aspen.zones.dnssec.parent_checks import ServerAnswer
+from aspen.zones.dnssec.server_answers import ServerAnswer
 from aspen.zones.signing.delegation import is_signed_here, local_parent
 from aspen.zones.signing.placement import Placement, stores_delegation
 

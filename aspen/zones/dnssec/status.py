@@ -16,7 +16,7 @@ import msgspec
 
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.keys import Role, ZoneKey, build_ds, key_tag
-from aspen.dns.dnssec.parent_problems import ParentProblem, decode_parent_problem
+from aspen.dns.dnssec.parent_problems import ParentProblem, decode_parent_problem, is_unreachable
 from aspen.dns.dnssec.records import DNSKEY, NSEC3PARAM, RRSIG, seconds_left
 from aspen.dns.dnssec.rollover import KeyRing, Rollover, Stage, ZoneKeys, foreign_key_records, format_utc_time
 from aspen.dns.dnssec.signer import check_iterations, check_soa_expire
@@ -34,7 +34,8 @@ from aspen.limits import (
     DNSSEC_SCAN_NAMES,
 )
 from aspen.state.zones.reader import LmdbZone
-from aspen.zones.dnssec.chain_status import ChainStatus, ChainStatuses, describe_bogus
+from aspen.zones.dnssec.chain_status import UNSIGNED_PARENT, ChainStatus, ChainStatuses, describe_bogus
+from aspen.zones.dnssec.chain_warnings import ChainWarnings
 from aspen.zones.dnssec.parents import find_parents, serving_ancestor
 from aspen.zones.dnssec.signers import Signers
 from aspen.zones.signing.delegation import child_ds_records, find_undelegated, signed_parent
@@ -102,7 +103,7 @@ class SigningStatus(msgspec.Struct, frozen=True):
     expires_at_ms: int = 0
     """When the earliest signature expires unless it is renewed."""
     warnings: tuple[str, ...] = ()
-    """Problems that make validators reject answers, each with its remedy."""
+    """Problems with the zone's validation or its rollover, each with its remedy."""
     keys: tuple[KeyStatus, ...] = ()
     steps: tuple[StepStatus, ...] = ()
     """The stages of the most urgent process that `next` describes. Empty unless Aspen signs the zone."""
@@ -119,7 +120,7 @@ class SigningStatus(msgspec.Struct, frozen=True):
     had_nsec3: bool = False
     """True if the zone is unsigned, and would be signed with NSEC3 by default because it used that before."""
     chain: ChainStatus | None = None
-    """The chain of trust from the parent zone, if the zone is signed."""
+    """The chain of trust from the parent zone. An unsigned zone has it only if its parent is checked."""
     is_paused: bool = False
     """True if the current step waits for the cluster's clock to settle."""
 
@@ -131,24 +132,39 @@ class SigningStatus(msgspec.Struct, frozen=True):
         )
 
 
-async def signing_status(signers: Signers, apex: bytes, *, is_paused: bool) -> SigningStatus:
+async def signing_status(
+    signers: Signers, apex: bytes, *, is_paused: bool, observed: ChainStatus | None = None
+) -> SigningStatus:
     """Return the status of a zone or origin.
+
+    `observed` takes the place of the stored chain status of an unsigned zone.
 
     Raises `ZoneError.NotFound`, or `SigningKeyUnusable` for an origin.
     """
     status = await _key_status(signers, apex)
+    statuses = ChainStatuses(signers.changes.zones)
+    chain = statuses.of(apex)
     if not status.signed:
-        return status
-    chain = ChainStatuses(signers.changes.zones).of(apex)
+        if observed is None and statuses.stored(apex) is None:
+            return status
+        return _with_unsigned_chain(status, apex, observed or chain)
+    status = status.with_warnings(*(message for _, message in ChainWarnings(signers.changes.zones).of(apex)))
     is_paused = is_paused and any(step.state == "now" for step in status.steps)
     next_step = f"{status.next} {_PAUSED}" if is_paused else status.next
     if chain.state == "bogus":
-        problem = describe_bogus(apex, chain).reason
+        problem = describe_bogus(apex, chain, is_signed=True).reason
         # The description of `JOIN` would only repeat the problem.
         is_joining = any(step.stage == "join" and step.state == "now" for step in status.steps)
         rest = "" if is_joining else f" {next_step.replace(_NO_ACTION, '')}"
         next_step = f"{problem[0].upper()}{problem[1:]}.{rest}"
     return msgspec.structs.replace(status, next=next_step, chain=chain, is_paused=is_paused)
+
+
+def _with_unsigned_chain(status: SigningStatus, apex: bytes, chain: ChainStatus) -> SigningStatus:
+    if chain.state != "bogus":
+        return msgspec.structs.replace(status, chain=chain)
+    problem = describe_bogus(apex, chain, is_signed=False).reason
+    return msgspec.structs.replace(status, next=f"{problem[0].upper()}{problem[1:]}.", chain=chain)
 
 
 async def _key_status(signers: Signers, apex: bytes) -> SigningStatus:
@@ -298,8 +314,31 @@ def _describe_chain_of_trust(signers: Signers, apex: bytes, ring: KeyRing) -> st
     rollover = ring.rollover_at(Stage.LEAVE, Stage.SETTLE, Stage.JOIN)
     if rollover is None:
         return ""
-    has_ds = ChainStatuses(signers.changes.zones).of(apex).state == "secure"
-    return _describe_rollover(name_to_text(apex), rollover, has_ds or ring.may_have_ds)
+    name = name_to_text(apex)
+    chain = ChainStatuses(signers.changes.zones).of(apex)
+    if chain.state == "secure" and rollover.stage is Stage.SETTLE:
+        return "Validators trust the zone. Since its parent has the DS record already, leave it there."
+    if chain.state == "secure" and rollover.stage is Stage.JOIN and not rollover.propagated_by_s:
+        detail = f" ({rollover.waits_for})" if rollover.waits_for else ""
+        return (
+            f"Validators trust the zone. Aspen waits until all of the parent's servers confirm the DS record"
+            f"{detail}.{_describe_override(name, rollover)}"
+        )
+    if chain.reason.startswith(UNSIGNED_PARENT) and rollover.stage is Stage.JOIN:
+        return (
+            "Validators trust the zone once its parent zone is signed, and has the DS record from "
+            f"`aspen zone ds {name}`."
+        )
+    return _describe_rollover(name, rollover, ring.may_have_ds)
+
+
+def _describe_override(name: str, rollover: Rollover) -> str:
+    """Return a further sentence that says how to go on, if the parent zone can't be asked."""
+    if not is_unreachable(rollover.waits_for):
+        return ""
+    if rollover.stage is Stage.LEAVE:
+        return f" If the DS is gone and its TTL has passed, run `aspen zone unsecure {name} --force`."
+    return f" If the leader can't query it, check the record yourself, and run `aspen zone ds-seen {name}`."
 
 
 def _describe_key_rollover(zone: ZoneReader, ring: KeyRing, rollover: Rollover, now_s: int) -> str:
@@ -381,6 +420,7 @@ def _describe_rollover(name: str, rollover: Rollover, may_have_ds: bool) -> str:
     # `on_date` is empty if the stage has no deadline, and `detail` is empty if it isn't waiting for a server.
     on_date = f"On {format_utc_time(rollover.until_s)}" if rollover.until_s else ""
     detail = f" ({rollover.waits_for})" if rollover.waits_for else ""
+    ending = f"{detail}.{_describe_override(name, rollover)}"
     ds_hint = f"the DS record from `aspen zone ds {name}`"
     # `propagated_by_s` stays set until the secondaries have the change that started this stage. If the
     # rollover is waiting for a server during that time, a secondary is holding it up.
@@ -404,7 +444,7 @@ def _describe_rollover(name: str, rollover: Rollover, may_have_ds: bool) -> str:
         case Stage.SETTLE:
             return f"The parent zone can get {ds_hint} later: the leader is calculating when."
         case Stage.JOIN:
-            return f"Validators trust the zone once its parent zone has {ds_hint}{detail}."
+            return f"Validators trust the zone once its parent zone has {ds_hint}{ending}"
         case Stage.PRESIGN if on_date:
             return f"{on_date}, when caches have signatures of both algorithms, the new key is published."
         case Stage.PRESIGN:
@@ -423,7 +463,7 @@ def _describe_rollover(name: str, rollover: Rollover, may_have_ds: bool) -> str:
         case Stage.SUBMIT if on_date:
             return f"{on_date}, when the TTL of the old DS has passed, the new key takes over."
         case Stage.SUBMIT:
-            return f"The new key takes over once the parent zone has {ds_hint}, and no old one{detail}."
+            return f"The new key takes over once the parent zone has {ds_hint}, and no old one{ending}"
         case Stage.RESIGN if on_date:
             return f"{on_date}, when its signatures have left caches, the old key is removed{_NO_ACTION}."
         case Stage.RESIGN:
@@ -432,7 +472,7 @@ def _describe_rollover(name: str, rollover: Rollover, may_have_ds: bool) -> str:
             return f"{on_date}, the signatures of the old algorithm are removed{_NO_ACTION}."
         case Stage.LEAVE if on_date:
             return f"{on_date}, when the TTL of its DS has passed, the zone becomes unsigned."
-    return f"The zone becomes unsigned once its parent zone has removed the DS{detail}."
+    return f"The zone becomes unsigned once its parent zone has removed the DS{ending}"
 
 
 def _describe_renewal(now_s: int, renews_s: int, expires_s: int) -> str:

@@ -4,6 +4,7 @@ import socketserver
 import threading
 from typing import Any
 
+import dns.flags
 import dns.message
 import dns.rrset
 
@@ -26,7 +27,8 @@ class NameServer(socketserver.UDPServer):
         super().server_close()
 
     def finish_request(self, request: Any, client_address: Any) -> None:
-        reply = dns.message.make_response(dns.message.from_wire(request[0]))
+        query = dns.message.from_wire(request[0])
+        reply = dns.message.make_response(query)
         reply.set_rcode(self.rcode)
         name = reply.question[0].name.to_text()
         rrtype = reply.question[0].rdtype.name
@@ -34,4 +36,8 @@ class NameServer(socketserver.UDPServer):
             reply.answer.append(dns.rrset.from_text(name, self.ttl_s, "IN", rrtype, *texts))
         elif self.zone:
             reply.authority.append(dns.rrset.from_text(self.zone, 60, "IN", "SOA", "ns. h. 1 60 60 600 60"))
+        if query.ednsflags & dns.flags.DO:  # Pass for a signed zone. The signatures are invalid.
+            for section in filter(None, (reply.answer, reply.authority)):
+                signature = f"{section[0].rdtype.name} 13 1 60 20400101000000 20200101000000 1 . AAAA"
+                section.append(dns.rrset.from_text(section[0].name, 60, "IN", "RRSIG", signature))
         request[1].sendto(reply.to_wire(), client_address)

@@ -7,7 +7,6 @@ import subprocess
 import time
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Any
 from zlib import crc32
@@ -47,6 +46,7 @@ from aspen.limits import DNSSEC_CLOCK_SKEW_S, DNSSEC_DNSKEY_TTL_S, DNSSEC_REFRES
 from aspen.nameserver.origin_keys import OriginKeys
 from aspen.node.leader_tasks import find_overdue_work
 from aspen.node.tls import AcmeRecords
+from aspen.node.zones import check_chains
 from aspen.state.commands import Command, Result
 from aspen.state.level import CLUSTER_SETTING, LEVEL
 from aspen.state.settings import LmdbSettings, SettingPut
@@ -54,8 +54,9 @@ from aspen.state.store.environment import Store
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneConfigure, ZoneCreate
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.dnssec.chain_status import ChainStatuses, judge
-from aspen.zones.dnssec.parent_checks import ServerAnswer, ServerChecker
+from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.dnssec.parents import Parents
+from aspen.zones.dnssec.server_answers import Nameservers, ServerAnswer
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.primary.handler import PrimaryHandler
@@ -86,13 +87,32 @@ class ParentZone:
         self.servers: dict[str, set[bytes]] = {"ns1.parent.": set(), "ns2.parent.": set()}
         self.ttl_s = 86_400
         self.failure = ""
+        self.is_signed = True
+        self.delegation: list[str] = []
+        """The servers to which the parent delegates every zone. If there are none, it doesn't tell."""
+        self.asked: list[bytes] = []
         self.providers: dict[bytes, RRset] = {}
         """The DNSKEY RRset on each of the zone's own name servers."""
         self.serials: dict[str, int] = {}  # serial by address; unlisted secondaries are up to date
 
     async def query_parent_ds(self, apex: bytes, servers: Sequence[str]) -> list[ServerAnswer]:
         rrsets = {name: make_rrset(DS, self.ttl_s, ds) if ds else None for name, ds in self.servers.items()}
-        return [ServerAnswer(name, rrset, self.failure) for name, rrset in rrsets.items()]
+        self.asked.append(apex)
+        return [
+            ServerAnswer(name, rrset, self.failure, is_signed=self.is_signed)
+            for name, rrset in rrsets.items()
+        ]
+
+    async def query_delegation(self, apex: bytes, parent: ServerAnswer) -> Nameservers:
+        return {name_from_text(name): [] for name in self.delegation}
+
+    async def query_delegated_names(self, apex: bytes, delegation: Nameservers) -> set[bytes]:
+        return set(delegation)
+
+    async def query_delegated_keys(
+        self, apex: bytes, delegation: Nameservers, _: ServerAnswer
+    ) -> list[ServerAnswer]:
+        return await self.query_dnskeys(apex, delegation)
 
     async def query_dnskeys(self, apex: bytes, names: Collection[bytes]) -> list[ServerAnswer]:
         return [ServerAnswer(name_to_text(name), self.providers.get(name)) for name in names]
@@ -155,6 +175,11 @@ class SignedWorld(OneMember):
         changes = ZoneCommitter(self, self.zones, self._seal, lambda: self.now_s)
         return DnssecAdmin(changes, self._made, self.parent, lambda: self.is_clock_settled)
 
+    def use_resolver(self, host: str) -> None:
+        """Replace the fake parent with the real queries of a node that has this resolver."""
+        self.parent = ServerChecker(PlainDns([(host, 53)]), keys={}, now_s=lambda: self.now_s)
+        self.restart()
+
     def change_leader(self) -> None:
         """Simulate a leader change. The new leader knows only the replicated state."""
         self._lead(self._node())
@@ -197,6 +222,11 @@ class SignedWorld(OneMember):
 
     def chains(self) -> ChainStatuses:
         return ChainStatuses(self.zones)
+
+    def problems(self) -> list[str]:
+        """Return the codes of the problems that the health check `chains` reports."""
+        check = check_chains(self.chains(), self._security.chains.warnings)
+        return [problem.code.name for problem in check.problems]
 
     def overdue(self) -> dict[tuple[str, str], str]:
         """Return the reasons for overdue work, by task and zone."""
@@ -404,15 +434,17 @@ class ServerProbe:
         self._servers = ServerChecker(PlainDns([("127.0.0.1", port)]), port, keys={}, now_s=time.time)
         self._apex = name_from_text(zone)
         self.reserve_turn = self._servers.reserve_turn
-        self.keys = partial(self._servers.query_dnskeys, self._apex)
         self.lacking_challenge = AcmeRecords(world._nodes[0], self._servers).servers_without_record
 
     async def serials(self, target: str) -> list[int] | None:
         return await self._servers.query_serials(self._apex, parse_target(target), is_public=True)
 
-    async def ds(self, *servers: str) -> list[tuple[str, RRset | None, str]]:
-        """Return each server's name, DS RRset and error message."""
-        return await self._servers.query_parent_ds(self._apex, servers)
+    async def ds(self, *servers: str) -> list[tuple]:
+        """Return each server's name, DS RRset and error message, and whether it answered NXDOMAIN."""
+        return [answer[:4] for answer in await self._servers.query_parent_ds(self._apex, servers)]
+
+    async def keys(self, names: Collection[bytes]) -> list[tuple]:
+        return [answer[:4] for answer in await self._servers.query_dnskeys(self._apex, names)]
 
 
 class IxfrSecondary:

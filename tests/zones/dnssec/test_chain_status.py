@@ -7,12 +7,12 @@ from structlog.testing import capture_logs
 
 from aspen import limits
 from aspen.dns.dnssec.keys import build_ds
-from aspen.dns.dnssec.records import CDS
+from aspen.dns.dnssec.records import CDS, DNSKEY
 from aspen.dns.dnssec.rollover import PolicyChange, Stage
 from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.zone import make_rrset
-from aspen.state.level import CHAIN_STATUS_LEVEL, CLUSTER_SETTING
+from aspen.state.level import CHAIN_STATUS_LEVEL, CHAIN_WATCH_LEVEL, CLUSTER_SETTING
 from aspen.state.settings import SettingPut
 from tests.support.dns.signed_world import (
     APEX,
@@ -46,6 +46,10 @@ async def world(tmp_path):
     assert not world.stages()
     yield world
     world.store.close()
+
+
+def own_ds(world: SignedWorld) -> bytes:
+    return ds_for(world.keys().ds_keys[0].dnskey)
 
 
 def bogus(world: SignedWorld) -> list[bytes]:
@@ -120,7 +124,7 @@ async def test_status_ends_with_its_zone(world):
     assert (await world.signed()).chain.state == "unknown"
     await world.unsecure(force=True)
     await world.renew()
-    assert not world.chains().removals(kept=())
+    assert not world.chains().apexes()
 
 
 async def test_origins_and_presigned_zones_have_a_status(world):
@@ -318,3 +322,227 @@ def test_checks_are_paced(member):
     waits_s = [checker.reserve_turn(1_000.0) for _ in range(10_000)]
     assert not any(waits_s[: limits.DNSSEC_PARENT_ZONES])
     assert waits_s[-1] == pytest.approx(10_000 / limits.DNSSEC_PARENT_CHECKS_PER_S, abs=1)
+
+
+# --- unsigned zones -------------------------------------------------------------------------------
+
+
+@pytest.fixture
+async def unsigned(tmp_path):
+    """Yield a world with an unsigned zone, which its parent delegates to it."""
+    world = SignedWorld(tmp_path, now_s=PINNED_NOW_S)
+    await world.create()
+    world.parent.delegation = [f"ns1.{ZONE}"]
+    yield world
+    world.store.close()
+
+
+async def test_unsigned_zone_is_watched_after_a_request(unsigned):
+    await unsigned.renew(DAY_S, 2)
+    assert (unsigned.parent.asked, (await unsigned.status()).chain) == ([], None)
+    assert (await unsigned.check_parent()).chain.state == "insecure"
+    unsigned.restart()
+    unsigned.parent.put(WRONG)
+    assert "but the zone isn't signed. Remove that record" in await unsigned.next_step(DAY_S)
+    assert unsigned.problems() == ["dnssec_bogus"]
+    unsigned.parent.put()
+    await unsigned.renew(limits.DNSSEC_PARENT_MIN_S)
+    assert not unsigned.problems()
+
+
+@pytest.mark.parametrize("flaw", ["not delegated", "delegated elsewhere", "silent", "older members"])
+async def test_request_alone_starts_no_watch(unsigned, flaw):
+    unsigned.parent.delegation = {"not delegated": [], "delegated elsewhere": ["ns.other"]}.get(
+        flaw, [f"ns1.{ZONE}"]
+    )
+    unsigned.parent.failure = SILENT if flaw == "silent" else ""
+    if flaw == "older members":
+        unsigned.apply(SettingPut(CLUSTER_SETTING, b"%d" % (CHAIN_WATCH_LEVEL - 1)))
+    assert (await unsigned.check_parent()).chain is not None
+    await unsigned.renew(DAY_S, 2)
+    assert (unsigned.parent.asked, unsigned.chains().apexes()) == ([APEX], set())
+
+
+@pytest.mark.parametrize("settings", [{"views": ("internal",)}, {"query_acl": ("10.0.0.0/8",)}])
+async def test_unsigned_private_zone_is_never_named(unsigned, settings):
+    await unsigned.check_parent()
+    unsigned.configure(**settings)
+    await unsigned.renew(DAY_S, 2)
+    assert (await unsigned.check_parent()).chain.state == "unknown"
+    assert unsigned.parent.asked == [APEX]
+
+
+async def test_watch_ends_with_its_zone_but_survives_disabling(unsigned):
+    unsigned.parent.put(WRONG)
+    await unsigned.check_parent()
+    for is_enabled, problems in ((False, []), (True, ["dnssec_bogus"])):
+        unsigned.configure(enabled=is_enabled)
+        await unsigned.renew(DAY_S)
+        assert unsigned.problems() == problems
+    await unsigned.delete()
+    await unsigned.create()
+    unsigned.parent.asked.clear()
+    await unsigned.renew(DAY_S)
+    assert (unsigned.problems(), unsigned.parent.asked) == ([], [])
+
+
+async def test_unsigned_origin_is_checked_on_request(unsigned):
+    unsigned.restart("aspen.test")
+    unsigned.parent.delegation = []
+    unsigned.parent.put(WRONG)
+    assert (await unsigned.check_parent("aspen.test")).chain.state == "bogus"
+    await unsigned.renew(DAY_S)
+    assert unsigned.problems() == ["dnssec_bogus"]
+    unsigned.restart()
+    await unsigned.renew(DAY_S)
+    assert not unsigned.problems()
+
+
+@pytest.mark.parametrize("was_bogus", [False, True])
+async def test_forced_unsigning_leaves_the_zone_bogus(world, was_bogus):
+    if was_bogus:
+        world.parent.put(WRONG)
+        await world.check_parent()
+    assert (await world.unsecure(force=True)).chain.state == ("bogus" if was_bogus else "unknown")
+    await world.renew(1)
+    assert world.problems() == ["dnssec_bogus"]
+
+
+@pytest.mark.parametrize("is_signed", [False, True])
+@pytest.mark.parametrize("server", ["ns.other", f"ns1.{ZONE}"])
+async def test_trial_copy_raises_no_alarm_until_the_switch(unsigned, is_signed, server):
+    unsigned.parent.put(RIGHT)
+    unsigned.parent.delegation = [server]
+    unsigned.parent.providers[name_from_text(server)] = make_rrset(DNSKEY, 60, [KEY])
+    if is_signed:
+        await unsigned.secure()
+    await unsigned.renew(DAY_S, 4)
+    assert "this is a copy" in (await unsigned.check_parent()).chain.reason
+    assert not unsigned.problems()
+    unsigned.parent.delegation = [f"ns1.{ZONE}"]
+    unsigned.parent.providers.clear()
+    await unsigned.check_parent()
+    assert unsigned.problems() == ["dnssec_bogus"]
+
+
+# --- failures, and answers that prove nothing -----------------------------------------------------
+
+
+async def test_silence_does_not_end_an_alarm(world):
+    world.parent.put(WRONG)
+    await world.check_parent()
+    world.parent.failure = SILENT
+    world.change_leader()
+    await world.renew(DAY_S, 2)
+    assert world.problems() == ["dnssec_bogus"]
+
+
+@pytest.mark.parametrize("ds", [WRONG, None])
+async def test_unsigned_parent_raises_no_alarm(unsigned, ds):
+    unsigned.parent.is_signed = False
+    await unsigned.secure()
+    for records in ([ds or own_ds(unsigned)], []):
+        unsigned.parent.put(*records)
+        await unsigned.renew(DAY_S, 4)
+        status = await unsigned.status()
+        assert (status.chain.state, unsigned.problems()) == ("insecure", [])
+        assert "reject" not in status.next
+
+
+@pytest.mark.parametrize("evidence", ["seen", "confirmed"])
+@pytest.mark.parametrize("ending", ["signed denial", "force"])
+async def test_unsigned_denial_does_not_remove_a_known_ds(unsigned, evidence, ending):
+    world = unsigned
+    await world.secure()
+    if evidence == "seen":
+        world.parent.put(own_ds(world))
+        await world.renew(DAY_S)
+        world.parent.put()
+    world.parent.is_signed = False
+    await world.renew(DAY_S)
+    if evidence == "confirmed":
+        await world.ds_seen()
+    await world.unsecure()
+    world.restart()
+    assert "but an unsigned one" in await world.next_step(DAY_S, 4)
+    assert world.problems() == ["dnssec_rollover_stuck"]
+    if ending == "force":
+        await world.unsecure(force=True)
+    else:
+        world.parent.is_signed = True
+    await world.renew(DAY_S, 4)
+    assert (world.is_signed(), world.problems()) == (False, [])
+
+
+async def test_resolver_ends_no_key_rollover(unsigned):
+    world = unsigned
+
+    async def behind_a_firewall(*_: object) -> list[ServerAnswer]:
+        cached = ServerAnswer("the resolver", make_rrset(DS, 5, [own_ds(world)]), is_cached=True)
+        return [ServerAnswer("ns.", failure=SILENT), cached]
+
+    world.parent.query_parent_ds = behind_a_firewall
+    await world.secure()
+    await world.renew(DAY_S, 2)
+    assert not world.stages()
+    await world.roll_over()
+    assert "aspen zone ds-seen" in await world.next_step(DAY_S, 4)
+    assert (world.stages(), (await world.status()).chain.state) == ({Stage.SUBMIT}, "secure")
+
+
+# --- warnings -------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("ending", ["restored", "ds-seen", "unsecure", "moved away"])
+async def test_vanished_ds_is_reported(world, ending):
+    world.parent.put()
+    await world.renew(DAY_S)
+    world.restart()
+    world.parent.failure = SILENT
+    await world.renew(DAY_S)
+    assert world.problems() == ["dnssec_ds_lost"]
+    assert "has vanished" in (await world.status()).warnings[0]
+    world.parent.failure = ""
+    if ending == "restored":
+        world.parent.put(*world.published(CDS))
+    elif ending == "moved away":
+        world.parent.delegation = ["ns.other"]
+    else:
+        await (world.ds_seen() if ending == "ds-seen" else world.unsecure())
+    await world.renew(DAY_S)
+    assert not world.problems()
+
+
+@pytest.mark.parametrize(
+    ("failure", "patience_s"), [(SILENT, limits.DNSSEC_STUCK_SILENT_S), ("", limits.DNSSEC_STUCK_S)]
+)
+async def test_stuck_rollover_is_reported(world, failure, patience_s):
+    await world.roll_over()
+    world.parent.failure = failure
+    await world.renew(DAY_S)
+    assert world.stages() == {Stage.SUBMIT}
+    world.change_leader()
+    await world.renew(patience_s - 1)
+    assert not world.problems()
+    await world.renew(1)
+    assert world.problems() == ["dnssec_rollover_stuck"]
+    assert "is stuck" in (await world.status()).warnings[0]
+    await world.ds_seen()
+    assert not world.problems()
+
+
+async def test_next_step_agrees_with_a_secure_status(unsigned):
+    world = unsigned
+
+    async def one_is_silent(*_: object) -> list[ServerAnswer]:
+        right = ServerAnswer("ns1.", make_rrset(DS, 60, [own_ds(world)]))
+        return [right, ServerAnswer("ns2.", failure=SILENT)]
+
+    world.parent.query_parent_ds = one_is_silent
+    await world.secure()
+    assert (await world.check_parent()).next.startswith("Validators trust the zone. Since")
+    text = await world.next_step(DAY_S, 2)
+    assert text.startswith("Validators trust the zone. ")
+    assert "(ns2. doesn't answer)" in text
+    assert "aspen zone ds-seen" in text
+    assert world.problems() == ["dnssec_rollover_stuck"]

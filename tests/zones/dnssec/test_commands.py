@@ -177,7 +177,13 @@ async def test_wrong_ds_is_reported_everywhere(zone_node, parent):
         assert (await NodeZones(client).dnssec(ZONE))["chain"]["state"] == "bogus"
 
     parent.rcode = SERVFAIL
-    assert (await aspen("dnssec", ZONE, "--check-parent"))[2].startswith("chain: unknown since ")
+    assert (await aspen("dnssec", ZONE, "--check-parent"))[2].startswith("chain: bogus since ")
+    assert (await aspen("unsecure", ZONE, "--force"))[1].startswith("Validators reject the zone")
+    parent.rcode = 0
+    assert "but the zone isn't signed" in (await aspen("dnssec", ZONE, "--check-parent"))[1]
+    assert (await aspen("check", ZONE))[0] == 1
+    parent.records.clear()
+    assert (await aspen("dnssec", ZONE, "--check-parent"))[2].startswith("chain: insecure since ")
     assert (await aspen("check", ZONE))[0] == 0
 
 

@@ -7,7 +7,6 @@ import dns.rdata
 import pytest
 
 from aspen.dns.wire.rrset import RRset
-from aspen.errors import NetworkError
 from tests.support.dns.dns_zones import wire
 from tests.support.dns.name_servers import NameServer
 from tests.support.dns.signed_world import ServerProbe
@@ -64,8 +63,17 @@ async def test_invalid_parent_answers_are_reported(serve):
 
 async def test_zones_without_a_parent(serve):
     assert await serve(({}, "test."), zone=".")[0].ds() == []
-    with pytest.raises(NetworkError, match="can't find the parent zone"):
-        await serve(({}, "test."))[0].ds()
+    not_found = "its servers", None, "can't be found: the resolver can't find the parent zone", False
+    assert await serve(({}, ""))[0].ds() == [not_found]
+
+
+async def test_resolver_answers_only_if_no_parent_server_does(serve):
+    resolver = RESOLVER | {(ZONE, "DS"): [DS]}
+    asker, _, ns1 = serve((resolver, "test."), ({}, "parent.test."))
+    assert [server for server, *_, failure, _ in await asker.ds() if not failure] == ["ns1.parent.test."]
+    ns1.rcode = dns.rcode.REFUSED
+    assert (await asker.ds())[-1] == ("the resolver", rrset("DS", DS), "", False)
+    assert await asker.ds(ns1.address) == [(ns1.address, None, "doesn't answer", False)]
 
 
 async def test_dnskeys_are_fetched_from_the_zones_servers(serve):

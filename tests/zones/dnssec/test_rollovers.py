@@ -212,7 +212,7 @@ async def test_lost_ds_is_detected(leader):
     assert DONE in await next_step_later()
     leader.parent.servers["ns1.parent."] = set()
     assert DONE in await next_step_later()  # one server is lagging
-    refusing = "has the DS of another key instead, so resolvers reject"
+    refusing = "has the DS of another key instead"
     for wrong, message in (([], "doesn't have it"), ([bytes(4) + ds[4:]], refusing)):
         leader.parent.put(*wrong)
         assert f"(ns1.parent. {message}" in await next_step_later()
