@@ -129,6 +129,22 @@ def test_web_server_mail_and_signed_delegation_of_a_bakery(page, ui_node, regist
     assert answers(ui_node, name) == ["192.0.2.80"]
 
 
+def test_unsigned_zone_with_a_leftover_ds_is_bogus(page, ui_node, registry, name):
+    zone(ui_node, name)
+    registry.rcode = NOERROR
+    registry.records[f"{name}.", "DS"] = [f"12345 13 2 {'ab' * 32}"]
+    visit(page, f"zones/{name}/signing")
+    shows(page, "Asking reveals the zone’s name")
+    look(page, "unsigned-unchecked")
+    button(page, "Ask the parent").click()
+    shows(page, "unsigned, and bogus")
+    shows(page, "Remove that record at your registrar")
+    look(page, "unsigned-bogus")
+    del registry.records[f"{name}.", "DS"]
+    button(page, "Ask the parent").click()
+    shows(page, "Insecure: validators treat this zone as unsigned")
+
+
 def test_signing_waits_for_caches_if_the_domain_is_known(page, ui_node, registry, name):
     zone(ui_node, name)
     registry.rcode = NOERROR

@@ -38,9 +38,9 @@ SERVERS = {
 PACKAGES = ("systemd-resolved", "dnsmasq-base", "libnetfilter-conntrack3", "libnfnetlink0")
 FIREWALL = f"""
 table ip firewall {{
-  chain out {{
-    type filter hook output priority filter
-    ip daddr != {{ {UNBOUND}, {STUB} }} meta l4proto {{ udp, tcp }} th dport 53 drop
+  chain in {{
+    type filter hook input priority filter
+    ip saddr {ASPEN} ip daddr != {UNBOUND} meta l4proto {{ udp, tcp }} th dport 53 drop
   }}
 }}"""
 # The daemon gets a /run of its own, and the user that its package would have created.
@@ -225,7 +225,7 @@ def test_chain_status_agrees_with_unbound(lab, programs, route):
     if route == "dnsmasq":
         start_dnsmasq(server, internet, programs)
     if route.endswith("firewall"):
-        server.run("nft", "-f", "-", given=FIREWALL)
+        outside.run("nft", "-f", "-", given=FIREWALL)  # A rule on the server would fail its queries at once.
 
     def check(zone: str) -> dict:
         return send(node, f"/{zone}/dnssec", {"step": "check-parent"})["chain"]
