@@ -306,15 +306,15 @@ async def test_precondition_is_checked_under_either_name(client):
 
 
 async def test_parent_check_has_two_names(client):
-    outcomes = []
-    for step in ("check-parent", "look"):
-        # The zone is unsigned, so the node asks no other server.
-        path = "/v1/zones/example.com/dnssec"
-        outcomes.append(
-            await client.exchange("POST", path, None, b'{"step":"%s"}' % step.encode(), None, None)
+    # The zone is private, so the node asks no other server.
+    path = "/v1/zones/example.com"
+    await client.exchange("PATCH", path, None, b'{"settings":{"query_acl":["127.0.0.1"]}}', None, None)
+    for step in (b"check-parent", b"look"):
+        status, body, _ = await client.exchange(
+            "POST", f"{path}/dnssec", None, b'{"step":"%s"}' % step, None, None
         )
-    assert outcomes[0] == outcomes[1]
-    assert b"bad_json" not in outcomes[0][1]
+        assert status == 200
+        assert b"for a private zone" in body
 
 
 async def test_openapi_marks_old_fields(client):
