@@ -212,7 +212,9 @@ DHT_PUBLISH_PER_S: Final = 60
 DHT_PUBLISH_MAX_PER_S: Final = 1_000
 # The number of concurrent publications is limited to the publication rate multiplied by this time.
 DHT_PUBLISH_OVERLAP_S: Final = 8
-# No publication starts while this many are waiting for nodes that have been asked too often.
+# A DHT counts as small while the client knows fewer nodes than this.
+DHT_SMALL_NODES: Final = DHT_NODES // 2
+# In a small DHT, no publication starts while this many are waiting for nodes that have been asked too often.
 DHT_PUBLISH_HELD: Final = 3
 # A failed publication is queued again after a delay that doubles within this range.
 DHT_RETRY_MIN_MS: Final = 2_000

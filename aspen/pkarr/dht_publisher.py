@@ -16,8 +16,8 @@ starts. Two rules modify this order:
   slots from the next second. Under overload, some clients then get their result in time, instead of all
   clients getting it too late.
 
-The queue waits while the client isn't connected, and while a running publication is held up by the limit on
-queries to one node. A publication that too few nodes have acknowledged is queued again after a delay.
+The queue waits while the client isn't connected. In a small DHT, it also waits while the limit on queries to
+one node holds up publications. A publication that too few nodes have acknowledged is retried after a delay.
 
 Anyone can replay a packet, and a publication costs dozens of datagrams. Repeated publications of the same
 packet are therefore rate-limited per key. A PUT over that limit gets the previous publication's result.
@@ -248,7 +248,12 @@ class DhtPublisher:
             next_slot_s = max(next_slot_s, now() - limits.DHT_PUBLISH_CATCH_UP_MS / 1_000) + interval_s
 
     def _is_held(self) -> bool:
-        return sum(put.is_held for put in self._running) >= limits.DHT_PUBLISH_HELD
+        """Return True if further publications would only wait for the same busy nodes.
+
+        In a large DHT, other keys have other nodes, so a client with busy keys mustn't hold up the queue.
+        """
+        is_small = len(self._client.socket.contacts) < limits.DHT_SMALL_NODES
+        return is_small and sum(put.is_held for put in self._running) >= limits.DHT_PUBLISH_HELD
 
     def _start(self, publication: Publication) -> None:
         publication.put = DhtPut(self._client, publication.packet)

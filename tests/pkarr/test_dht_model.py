@@ -145,6 +145,22 @@ async def test_own_packet_arrives_within_a_minute_of_the_end_of_an_outage():
         await publisher.close()
 
 
+@simulated
+async def test_keys_whose_nodes_are_busy_do_not_hold_up_other_keys():
+    dht = ModelDht(seeded(6))
+    others = [packet(by=somebody(number)) for number in range(20)]
+    async with dht.client() as client, publishing(client) as publisher:
+        for _ in range(10):  # The client gets to know the DHT.
+            await client.get(dht.chance.randbytes(32))
+        for later_us in range(40):
+            publisher.publish(packet(later_us=later_us), is_renewal=True)
+            await asyncio.sleep(0.05)
+        for each in others:
+            publisher.publish(each, is_renewal=False)
+        await asyncio.sleep(0.5)
+        assert (publisher.queue_length, dht.banned_by) == (0, set())
+
+
 @pytest.mark.nightly
 @simulated
 async def test_default_rate_is_reached_without_a_ban():
