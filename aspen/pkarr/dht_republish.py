@@ -48,7 +48,7 @@ class Round(msgspec.Struct, frozen=True):
     """All keys up to and including this one have been republished. Older versions of Aspen store None for a
     complete round."""
     last_took_ms: int = 0
-    """The duration of the last complete round."""
+    """The duration of the last complete round, not counting outages and earlier leaders' time."""
     origin_ms: int | None = None
     """The time at which the lowest possible key is due. Older versions don't store it."""
 
@@ -80,6 +80,8 @@ class DhtRepublish:
         self._began_ms = 0
         self._origin_ms = 0
         self._last_took_ms = 0
+        self._worked_ms = 0
+        """How long this leader has worked on the current round while it was connected to the DHT."""
         self._position = _BEFORE_FIRST_KEY
         self._saved_at_ms = 0
         """How long this node had been the leader when it last saved the position."""
@@ -113,10 +115,12 @@ class DhtRepublish:
             self._resume(now_ms)
             self._has_resumed = True
             self._saved_at_ms = self._led_for_ms = led_for_ms
-        self._add_allowance(led_for_ms - self._led_for_ms)
+        elapsed_ms = led_for_ms - self._led_for_ms
+        self._add_allowance(elapsed_ms)
         self._led_for_ms = led_for_ms
         self._advance()
         if self._publisher.is_connected:
+            self._worked_ms += elapsed_ms
             self._limit_lag(now_ms)
             has_read_all = await self._queue_due(now_ms)
             # The round lasts its whole hour, or a key that arrives after the last one would miss its turn.
@@ -141,6 +145,7 @@ class DhtRepublish:
             self._origin_ms = saved.began_ms - limits.DHT_REPUBLISH_MS
         self._began_ms = saved.began_ms
         self._last_took_ms = saved.last_took_ms
+        self._worked_ms = 0
         self._position = self._last_read_key = saved.after or _BEFORE_FIRST_KEY
         self._pending.clear()
 
@@ -151,7 +156,9 @@ class DhtRepublish:
                 "the round took over an hour; check that the DHT is reachable, or raise dht_publish_per_sec"
             )
             log.warning("dht_republish_slow", took_s=took_ms // 1_000, hint=hint)
-        self._last_took_ms = took_ms
+        # A pause says nothing about the next round, so health mustn't go on reporting it.
+        self._last_took_ms = self._worked_ms
+        self._worked_ms = 0
         self._began_ms = now_ms
         self._origin_ms += limits.DHT_REPUBLISH_MS
         self._position = self._last_read_key = _BEFORE_FIRST_KEY

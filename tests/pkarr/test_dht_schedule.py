@@ -121,6 +121,19 @@ async def test_expired_packets_return_at_once_and_only_once():
         assert 4 <= sum(each > returned_s for each in cluster.dht.stored_at_s[key]) <= 20
 
 
+@pytest.mark.parametrize("is_stopped", [True, False], ids=["stop", "outage"])
+@simulated
+async def test_round_is_not_reported_as_slow_once_it_has_made_up_for_a_pause(is_stopped):
+    cluster = Cluster(50)
+    await cluster.lead(MINUTE_S)
+    cluster.dht.is_up = False
+    asyncio.get_running_loop().call_later(3 * HOUR_S, setattr, cluster.dht, "is_up", True)
+    await (asyncio.sleep if is_stopped else cluster.lead)(3 * HOUR_S - MINUTE_S)
+    assert cluster.task.interval_s(cluster.wall_ms()) > ITEM_LIFE_S
+    await cluster.lead(4 * MINUTE_S)
+    assert cluster.task.interval_s(cluster.wall_ms()) == HOUR_S
+
+
 @simulated
 async def test_key_that_arrives_after_the_last_one_gets_its_turn():
     low, *_, high = sorted((packet(by=somebody(number)) for number in range(20)), key=lambda p: p.public_key)
