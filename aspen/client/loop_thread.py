@@ -8,6 +8,9 @@ be greenlets. They wait for a `Flag`, which lets the other greenlets run.
 A forked child has a copy of the loop, but no thread that runs it. The child must leave that copy alone,
 because it shares its sockets and its epoll instance with the parent. Even freeing it would close connections
 and run the `finally` blocks of its tasks, so a loop stays in `_RUNNING` until its own thread has ended.
+
+While the interpreter shuts down, daemon threads no longer run, but finalizers may still use a client. It then
+counts as closed, and nothing waits for its thread.
 """
 
 from __future__ import annotations
@@ -73,6 +76,8 @@ class Flag:
             wake()
 
     def wait(self, timeout_s: float | None = None) -> bool:
+        if sys.is_finalizing():
+            return self.is_set
         wake, sleep = _greenlet_sleep() if _uses_gevent() else _thread_sleep()
         self._wakers.append(wake)
         try:
@@ -183,7 +188,7 @@ class Job(Generic[T]):
             self.cancel()  # stops the coroutine if Ctrl-C or `gevent.Timeout` interrupted the wait
         if self.is_inherited:  # Unlike threads, greenlets are copied by a fork.
             raise RuntimeError("this call was made before a fork, and its result belongs to the parent")
-        if self._task.cancelled():
+        if not self.done.is_set or self._task.cancelled():
             raise Closed("this client is closed")
         return self._task.result()
 
@@ -199,15 +204,19 @@ class LoopThread:
         self._join: Callable[[], None] = lambda: None
         self._stopping = asyncio.Event()
         self._stopped = Flag()
-        self.is_closed = False
+        self._is_closed = False
+
+    @property
+    def is_closed(self) -> bool:
+        return self._is_closed or sys.is_finalizing()
 
     def submit(self, call: Coroutine[Any, Any, T], on_done: Callable[[], None] | None = None) -> Job[T]:
         """Start a coroutine. The loop calls `on_done` when it ends. Raises `Closed` after `close`."""
         try:
             self._check_may_block()
+            self._check_open()  # At shutdown, a daemon thread may hold the lock for good.
             with self._lock:
-                if self.is_closed:
-                    raise Closed("this client is closed")
+                self._check_open()
                 if self._loop is None:
                     self._loop = self._start()
                 return Job(self._loop, call, on_done)
@@ -215,25 +224,28 @@ class LoopThread:
             call.close()
             raise
 
+    def _check_open(self) -> None:
+        if self.is_closed:
+            raise Closed("this client is closed")
+
     def _check_may_block(self) -> None:
         if self._loop is not None and asyncio._get_running_loop() is self._loop:
             raise RuntimeError("a blocking call can't be made from the client's own event loop")
 
     def stop(self) -> None:
         """Cancel all jobs and end the thread, without waiting. This is safe in a finalizer."""
-        if self._pid != os.getpid():
+        if self._pid != os.getpid() or self.is_closed:
             return
         with self._lock:
-            was_closed = self.is_closed
-            self.is_closed = True
+            was_closed = self._is_closed
+            self._is_closed = True
             if self._loop is not None and not was_closed:
                 self._loop.call_soon_threadsafe(self._stopping.set)
 
     def close(self) -> None:
         self._check_may_block()
         self.stop()
-        if self._loop is not None:
-            self._stopped.wait()
+        if self._loop is not None and self._stopped.wait():
             self._join()
 
     def _start(self) -> _EventLoop:
@@ -256,7 +268,7 @@ class LoopThread:
             with asyncio.Runner(loop_factory=lambda: loop) as runner:
                 runner.get_loop().run_until_complete(self._serve(partial(report, loop)))
         finally:
-            self.is_closed = True
+            self._is_closed = True
             if _uses_gevent():
                 import_module("gevent").get_hub().destroy(destroy_loop=True)
             _RUNNING.discard(self)

@@ -76,7 +76,8 @@ class SyncClient(Wrapper, kind=Client):
             thread = LoopThread(client)
             for inherited in list(self._connections.values()):
                 client.revision = max(client.revision, inherited.client.revision)
-                thread.is_closed |= inherited.thread.is_closed
+                if inherited.thread.is_closed:
+                    thread.stop()
             weakref.finalize(self, thread.stop).atexit = False
             self._connections.setdefault(pid, _Connection(client, thread))
         return self._connections[pid]

@@ -136,6 +136,19 @@ def pool_receives_errors():
         assert raises(ClientNotFound, lambda: pool.apply_async(read, ["missing"]).get(60))
 
 
+def resources_left_open():
+    """The interpreter closes this generator as it exits, when the client's thread no longer runs."""
+    with (
+        SyncClient(URL) as own,
+        Session(own, ttl_ms=60_000) as session,
+        (lock := Lock(session, f"{MODE}/left")),
+        lock.while_held(),
+        Services(own).keep(MODE, "left", ServiceInstance(addresses=["192.0.2.1"])),
+        own.kv_follow(key=MODE) as updates,
+    ):
+        yield from updates
+
+
 threads_share_a_client()
 computing_does_not_stop_renewals()
 dropped_clients_leave_nothing()
@@ -143,4 +156,6 @@ child_leaves_what_its_parent_holds()
 child_does_not_renew()
 if MODE == "threads":  # gevent doesn't support multiprocessing.
     pool_receives_errors()
+left_open = resources_left_open()
+next(left_open)
 print("done")
