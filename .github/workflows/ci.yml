@@ -82,3 +82,25 @@ jobs:
           name: release
           path: dist
           if-no-files-found: error
+
+  # This job is separate so that the build, which runs other people's code, has no right to write.
+  publish:
+    needs: release
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    env:
+      GH_REPO: ${{ github.repository }}
+      GH_TOKEN: ${{ github.token }}
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          name: release
+          path: dist
+      - name: Attach the files to the tag's release
+        run: |
+          (cd dist && sha256sum --check SHA256SUMS)
+          gh release view "$GITHUB_REF_NAME" >/dev/null ||
+            gh release create "$GITHUB_REF_NAME" --verify-tag --notes "CHANGELOG.md describes this release."
+          gh release upload "$GITHUB_REF_NAME" dist/* --clobber
