@@ -26,6 +26,8 @@
 #   make manifest        regenerate deploy/kubernetes/aspen.yaml from the Helm chart (needs helm)
 #   make fmt             format the code and apply automatic lint fixes
 #   make install         install Aspen as a systemd service, or stage it for a package (PREFIX=/usr/local DESTDIR=)
+#   make prepare         build what `make install` would, without disturbing the installed version
+#   make install-prepared    install that build, which takes seconds
 #   make uninstall       remove what `make install` installed
 #   make deb             build a Debian package in dist/; WHEEL_FILE=… packages a wheel that is already built
 #   make test-deb        install, upgrade and remove that package, set up a cluster with it, and run lintian (needs root)
@@ -44,7 +46,7 @@ ARGS ?=
 
 .PHONY: run cluster test test-all test-installed wheel lint audit lowest docs pages manifest sim mutants
 .PHONY: faults lost-disks soak bench scripts fmt clean venv install uninstall deb test-deb test-containers release
-.PHONY: test-gate test-search test-nightly newest-python test-newest-python test-unprivileged
+.PHONY: prepare install-prepared test-gate test-search test-nightly newest-python test-newest-python test-unprivileged
 .DEFAULT_GOAL := run
 
 # ASPEN_DEV_MAKE tells `aspen dev` which target started it, so that its hints can suggest make commands.
@@ -200,8 +202,8 @@ venv: $(VENV)/.installed
 
 # See docs/how-to/install.md. These variables are documented at the top of deploy/install.sh.
 export DESTDIR PREFIX UNITDIR SYSUSERSDIR TMPFILESDIR
-install:
-	PYTHON="$(PYTHON)" deploy/install.sh install
+install prepare install-prepared:
+	PYTHON="$(PYTHON)" deploy/install.sh $@
 
 uninstall:
 	deploy/install.sh uninstall

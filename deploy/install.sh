@@ -2,6 +2,7 @@
 # Installs or uninstalls Aspen on a machine with systemd. `make install` and `make uninstall` run this script, and
 # `make deb` uses it to stage the package. Packages that provide the program in PREFIX/lib/aspen themselves can use two
 # more commands: `help-files` installs the manual page and shell completion, and `files` installs everything else.
+# For an upgrade, `prepare` does the slow half of `install` while the node runs, and `install-prepared` does the rest.
 #
 #   PREFIX      installation prefix                                      [/usr/local]
 #   DESTDIR     staging directory, for building a package                [none]
@@ -37,7 +38,7 @@ zsh_completion="${ZSHDIR:-$prefix/share/zsh/site-functions}/_aspen"
 fish_completion="$prefix/share/fish/vendor_completions.d/aspen.fish"
 units=("$source_dir"/deploy/systemd/*.{service,socket,timer})
 
-install_program() {
+prepare_program() {
   "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' || {
     echo "Aspen needs Python 3.11 or newer (set PYTHON=…)." >&2
     exit 1
@@ -49,8 +50,9 @@ install_program() {
       exit 1
       ;;
   esac
-  rm -rf "$destdir$home.new"
-  # Build in a temporary directory and move it into place at the end, so that a running node is not disturbed.
+  rm -rf "$destdir$home.new" "$destdir$home.prepared"
+  [[ -n "${WHEEL_FILE:-}" ]] || echo "Building Aspen. With a C compiler, this takes about ten minutes on two cores."
+  # Build in another directory, so that a running node is not disturbed.
   "$python" -m venv "$destdir$home.new"
   PIP_CONSTRAINT="$source_dir/constraints.txt" PIP_BUILD_CONSTRAINT="$source_dir/constraints.txt" \
     "$destdir$home.new/bin/pip" install --quiet --disable-pip-version-check --no-warn-script-location \
@@ -68,9 +70,17 @@ install_program() {
     [[ -w /dev/shm ]] || jobs=1 # Parallel compilation needs /dev/shm, which a chroot may lack.
     "$python" -m compileall -q -j "$jobs" -s "$destdir$home.new" -p "$home" "$destdir$home.new/lib"
   fi
+  mv "$destdir$home.new" "$destdir$home.prepared"
+}
+
+install_program() {
+  [[ -d "$destdir$home.prepared" ]] || {
+    echo "Nothing is prepared in $destdir$home.prepared. Run \`make prepare\` first." >&2
+    exit 1
+  }
   rm -rf "$destdir$home.old"
   [[ ! -e "$destdir$home" ]] || mv "$destdir$home" "$destdir$home.old"
-  mv "$destdir$home.new" "$destdir$home"
+  mv "$destdir$home.prepared" "$destdir$home"
   rm -rf "$destdir$home.old"
   ln -sfn "$home/bin/aspen" "$destdir$prefix/bin/aspen"
   ln -sfn "$home/bin/aspen-node" "$destdir$prefix/bin/aspen-node"
@@ -127,7 +137,12 @@ update_systemd() {
 }
 
 case "${1:-}" in
-  install)
+  prepare)
+    prepare_program
+    echo "Now stop the node, and run: make install-prepared"
+    ;;
+  install | install-prepared)
+    [[ $1 == install-prepared ]] || prepare_program
     install_program
     install_help
     install_files
@@ -136,8 +151,10 @@ case "${1:-}" in
       echo "Aspen is staged in $destdir for packaging. It will run from $home."
     else
       echo "Aspen is installed in $home."
-      echo "To create a cluster, run: aspen setup"
-      echo "To join one, run: aspen setup --join TICKET"
+      if [[ $1 == install ]]; then
+        echo "To create a cluster, run: aspen setup"
+        echo "To join one, run: aspen setup --join TICKET"
+      fi
     fi
     ;;
   help-files)
@@ -157,12 +174,12 @@ case "${1:-}" in
     rm -f "$destdir$prefix/bin/aspen" "$destdir$prefix/bin/aspen-node"
     rm -f "$destdir$man/aspen.1" "$destdir$man/aspen-node.1"
     rm -f "$destdir$bash_completion" "$destdir$zsh_completion" "$destdir$fish_completion"
-    rm -rf "${destdir}$home" "${destdir}$share" "${destdir}$doc"
+    rm -rf "${destdir}$home" "${destdir}$home.prepared" "${destdir}$share" "${destdir}$doc"
     update_systemd uninstall
     echo "Aspen has been uninstalled. Its settings in /etc/aspen and its data in /var/lib/aspen were kept."
     ;;
   *)
-    echo "usage: $0 install|files|help-files|uninstall" >&2
+    echo "usage: $0 install|prepare|install-prepared|files|help-files|uninstall" >&2
     exit 2
     ;;
 esac

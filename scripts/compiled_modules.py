@@ -71,6 +71,7 @@ class CompiledModules(BuildHookInterface):
         if not has_compiler():
             self.app.display_warning("No C compiler found for this Python; building a pure-Python wheel.")
             return
+        self.app.display_info("Compiling Aspen's modules. This takes about ten minutes on two cores.")
         # pip builds the wheel twice, the first time only for its metadata. Its build tracker directory lasts
         # for both builds and is then removed by pip, so it can serve as a cache.
         cache_dir = os.environ.get("ASPEN_COMPILED_FOLDER") or os.environ.get("PIP_BUILD_TRACKER")

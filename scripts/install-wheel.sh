@@ -17,7 +17,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK=1 ASPEN_COMPILED_FOLDER=${ASPEN_COMPILED_FO
 
 rm -rf "$folder" "$build/wheel"
 "$python" -m venv "$folder"
-echo "Building the wheel. The first build takes several minutes."
+echo "Building the wheel. The first build takes about ten minutes."
 # Compile with the same mypyc as `make install`, `make deb` and the Dockerfile. Older versions of pip take the build's
 # constraints from the first variable, and newer ones from the second.
 PIP_CONSTRAINT=$PWD/constraints.txt PIP_BUILD_CONSTRAINT=$PWD/constraints.txt \

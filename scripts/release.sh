@@ -138,7 +138,7 @@ git diff --quiet HEAD || echo "The build includes your uncommitted changes."
 git ls-files --others --exclude-standard --directory --no-empty-directory | sed 's/^/Left out, because git does not track it: /'
 step install_tools "Installing the build tools."
 step build_source_archive "Building the source archive."
-step build_wheel "Building the wheel. The first build takes several minutes."
+step build_wheel "Building the wheel. The first build takes about ten minutes."
 step build_debian_package "Building the Debian package."
 step build_image "Building the image $image."
 step write_checksums "Writing the checksums."

@@ -88,7 +88,7 @@ rm -rf "$work"
 if [[ -n "${WHEEL_FILE:-}" ]]; then
   echo "[1/3] Staging $WHEEL_FILE and its dependencies."
 else
-  echo "[1/3] Compiling Aspen and staging its dependencies. The first build takes several minutes."
+  echo "[1/3] Compiling Aspen and staging its dependencies. The first build takes about ten minutes."
 fi
 stage_files
 
