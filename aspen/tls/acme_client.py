@@ -177,9 +177,10 @@ class AcmeClient:
                 return self._create(self._directory.new_order, fields | {"replaces": replaces})
             except CertificateError as error:
                 # The CA rejects `replaces` if the certificate has already been replaced or belongs to another
-                # account (RFC 9773 §5). After an error from the CA, fall through to an ordinary order.
-                is_server_error = isinstance(error, CaUnavailable) and error.status == 500
-                if not is_server_error and not isinstance(error.__cause__, acme.errors.Error):
+                # account (RFC 9773 §5). After an error from the CA, fall through to an ordinary order. For an
+                # unknown certificate, that error can be a 404 or a 500, which wouldn't pass.
+                may_be_refusal = isinstance(error, CaUnavailable) and error.status in (404, 500)
+                if not may_be_refusal and not isinstance(error.__cause__, acme.errors.Error):
                     raise
         return self._create(self._directory.new_order, fields)
 
@@ -307,8 +308,12 @@ def _convert_errors() -> Iterator[None]:
             reason = f"{response.url} answered {response.status_code}"
         elif getattr(error, "typ", None) == _BINDING_REQUIRED:
             reason = f"the CA requires the settings acme_eab_kid and acme_eab_hmac_key: {reason}"
-        is_lost = isinstance(error, _CONNECTION_ERRORS) and not isinstance(
-            error, requests.exceptions.SSLError
-        )
-        error_type = CaUnavailable if is_lost else CertificateError
+        error_type = CaUnavailable if _is_connection_error(error) else CertificateError
         raise error_type(f"ACME: {reason[:ACME_REASON_CHARS]}") from error
+
+
+def _is_connection_error(error: Exception) -> bool:
+    """Return True if a connection has failed, unless that was because of TLS, which won't pass."""
+    # Older versions of the library turn a refused connection or a failed lookup into a `ValueError`.
+    original = error.__context__ if isinstance(error, ValueError) else error
+    return isinstance(original, _CONNECTION_ERRORS) and not isinstance(original, requests.exceptions.SSLError)

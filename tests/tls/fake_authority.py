@@ -43,6 +43,8 @@ class FakeAuthority:
         self.validated: set[str] = set()
         """The names whose challenges the client has asked the CA to validate."""
         self._chains: dict[int, bytes] = {}
+        self.replaced_status = 409
+        """The HTTP status with which an order for a certificate in `replaced` is refused."""
         self.faults: dict[str, list[str]] = {}
         """By kind of request, what happens to the next ones: an HTTP status, optionally followed by the value
         of Retry-After, or `drop`, which closes the connection after the request has taken effect."""
@@ -85,7 +87,7 @@ class FakeAuthority:
             self.refused += 1
             return {"type": f"urn:ietf:params:acme:error:{kind}", "detail": "too many"}, status, headers
         if body.get("replaces") in self.replaced:
-            return {"type": "urn:ietf:params:acme:error:alreadyReplaced"}, 409, {}
+            return {"type": "urn:ietf:params:acme:error:alreadyReplaced"}, self.replaced_status, {}
         self.orders.append(body)
         return {}, 201, {"Location": f"{self.url}order/{len(self.orders) - 1}"}
 

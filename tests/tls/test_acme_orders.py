@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 
 from aspen.config import HttpsConfig
 from aspen.errors import CertificateError
@@ -88,7 +89,8 @@ async def test_certificate_due_on_arrival_is_reordered_with_backoff(authority):
     assert len(authority.orders) == 3
 
 
-async def test_rfc9773_4_2_ca_suggests_when_to_renew(authority):
+@pytest.mark.parametrize("refusal", [409, 404, 500])
+async def test_rfc9773_4_2_ca_suggests_when_to_renew(authority, refusal):
     authority.window = window(50, 51)
     cluster = Cluster()
     at_ms = now_ms()
@@ -104,7 +106,8 @@ async def test_rfc9773_4_2_ca_suggests_when_to_renew(authority):
     assert cluster.served.bundle != first
     assert [order.get("replaces") for order in authority.orders] == [None, f"{KEY_ID}.AIdlQyE"]
 
-    # §5: if the certificate was already replaced, the order is retried without `replaces`.
+    # §5: if the certificate is unknown or already replaced, the order is retried without `replaces`.
+    authority.replaced_status = refusal
     authority.replaced.add(f"{KEY_ID}.AIdlQyI")
     await leader.run(at_ms + 600_000 + ACME_RETRY_MIN_MS, 0)
     assert "replaces" not in authority.orders[2]
@@ -170,6 +173,14 @@ async def test_lasting_error_fails_the_order(authority, fault, requests):
     leader = acme_task(Cluster(), authority, "a.example")
     await leader.run(now_ms(), 0)
     assert (leader.failures, len(authority.faults["new"])) == (1, 10 - requests)
+
+
+async def test_refused_connection_is_retried():
+    with socket.socket() as closed_port, capture_logs() as logs:
+        closed_port.bind(("127.0.0.1", 0))
+        authority = SimpleNamespace(url=f"http://127.0.0.1:{closed_port.getsockname()[1]}/")
+        await acme_task(Cluster(), authority, "a.example").run(now_ms(), 0)
+    assert [entry["event"] for entry in logs].count("acme_request_failed") == ACME_RESUMPTIONS
 
 
 class Secondaries(Cluster):
