@@ -12,6 +12,7 @@ ParentProblem = Literal["", "no-servers", "unreachable", "no-ds", "foreign-ds", 
 
 UNKNOWN_SERVERS: Final = "its servers"
 """Takes the place of the server's name if the parent zone's servers can't be found."""
+RESOLVER: Final = "the resolver"
 NO_ADDRESS: Final = "has no address"
 NO_ANSWER: Final = "doesn't answer"
 NOT_SERVING: Final = "doesn't serve"
@@ -37,9 +38,9 @@ def decode_parent_problem(waits_for: str) -> tuple[ParentProblem, str]:
     """Return the problem and the server that has it. Both are empty if `waits_for` names no such problem."""
     if waits_for.startswith(UNKNOWN_SERVERS):
         return "no-servers", ""
-    server, _, description = waits_for.partition(" ")
+    server = RESOLVER if waits_for.startswith(f"{RESOLVER} ") else waits_for.partition(" ")[0]
     for phrase, problem in _PROBLEMS.items():
-        if description.startswith(phrase):
+        if waits_for.startswith(f"{server} {phrase}"):
             return problem, server
     return "", ""
 

@@ -63,8 +63,9 @@ export function needsRegistrar(step, { parent }) {
 
 function describeParentProblem({ parent_problem: problem, parent_server: server, waits_for: waitsFor }) {
   if (problem === "no-servers") return "Its name servers can’t be found.";
-  if (problem === "no-ds") return `The server ${stripDot(server)} doesn’t have the DS record.`;
-  return waitsFor && toSentence(server ? `the server ${waitsFor}` : waitsFor);
+  const article = !server || server === "the resolver" ? "" : "the server ";
+  if (problem === "no-ds") return toSentence(`${article}${stripDot(server)} doesn’t have the DS record`);
+  return waitsFor && toSentence(article + waitsFor);
 }
 
 function whereToChangeDs(zone) {

@@ -140,12 +140,14 @@ class ChainChecks:
         self._backlog.mark_done(signer.apex)
 
     def is_due(self, signer: Signer) -> bool:
+        if self.statuses.served_id(signer.apex) is None:
+            return False
         last_link, observed_ms = self._observed.get(signer.apex, (None, 0))
         stored = self._stored(signer.apex)
         with suppress(SigningKeyUnusable):
             if stored is not None and self._link(signer) == last_link:
                 return not 0 <= self._now_ms() - observed_ms < self._interval_ms(stored, observed_ms)
-        return self.statuses.served_id(signer.apex) is not None
+        return True
 
     def _interval_ms(self, stored: StoredChain, observed_ms: int) -> int:
         """Return the time until the next observation. It doubles while the parent stays silent."""

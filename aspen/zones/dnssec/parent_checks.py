@@ -20,11 +20,10 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from ipaddress import ip_address
-from typing import Final
 
 from aspen import limits
 from aspen.dns.client import DNS_PORT, REFUSED, PlainDns, parse_server
-from aspen.dns.dnssec.parent_problems import NO_ADDRESS, NO_ANSWER, NOT_SIGNED, UNKNOWN_SERVERS
+from aspen.dns.dnssec.parent_problems import NO_ADDRESS, NO_ANSWER, NOT_SIGNED, RESOLVER, UNKNOWN_SERVERS
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.exchange import Server, TcpSession, sign_request, udp_exchange, udp_socket
 from aspen.dns.wire.message import (
@@ -59,8 +58,6 @@ from aspen.zones.dnssec.server_answers import (
     records_at,
     zone_above,
 )
-
-_RESOLVER: Final = "the resolver"
 
 
 class ServerChecker:
@@ -97,8 +94,9 @@ class ServerChecker:
             if any(not answer.is_signed for answer in answers):
                 answers = await self._bypass_copy(apex, parent, answers)
         if all(answer.failure for answer in answers):
-            cached = await _ask(_RESOLVER, self._resolver, apex, DS)
-            if not cached.failure:
+            cached = await _ask(RESOLVER, self._resolver, apex, DS)
+            is_copy = not cached.is_signed and any(answer.failure == NOT_SIGNED for answer in answers)
+            if not cached.failure and not is_copy:
                 answers.append(cached._replace(is_cached=True))
         return answers
 
@@ -138,18 +136,19 @@ class ServerChecker:
         self, apex: bytes, parent: bytes, answers: list[ServerAnswer]
     ) -> list[ServerAnswer]:
         """Check unsigned answers. If the parent should be signed, replace them with those of the real one."""
+        above: Nameservers = {}
         with suppress(NetworkError):
             _, above = await self._find_parent(parent)
-            evidence = await self._query_all(_sample(above), parent, DS)
-            if any(answer.is_signed and answer.rdatas for answer in evidence):
-                with suppress(NetworkError):
-                    referral = await self._query_referral(above, parent)
-                    answers = await self._query_all(referral, apex, DS) or answers
-                return [
-                    each if each.is_signed else ServerAnswer(each.server, None, NOT_SIGNED)
-                    for each in answers
-                ]
-        return answers
+        evidence = await self._query_all(_sample(above), parent, DS)
+        if all(answer.failure for answer in evidence):
+            above = {}  # Don't wait for these servers again.
+            evidence = [await _ask(RESOLVER, self._resolver, parent, DS)]
+        if not any(answer.is_signed and answer.rdatas for answer in evidence):
+            return answers
+        with suppress(NetworkError):
+            referral = await self._query_referral(above, parent)
+            answers = await self._query_all(referral, apex, DS) or answers
+        return [each if each.is_signed else ServerAnswer(each.server, None, NOT_SIGNED) for each in answers]
 
     async def query_delegation(self, apex: bytes, parent: ServerAnswer) -> Nameservers:
         """Ask the server that gave an answer where it delegates a zone. Return nothing if it doesn't tell."""
@@ -169,7 +168,7 @@ class ServerChecker:
     ) -> list[ServerAnswer]:
         """Ask the delegated servers for a zone's DNSKEY records, by the same route as the parent."""
         if parent.is_cached:
-            return [await _ask(_RESOLVER, self._resolver, apex, DNSKEY)]
+            return [await _ask(RESOLVER, self._resolver, apex, DNSKEY)]
         return await self._query_all(delegation, apex, DNSKEY)
 
     def reserve_turn(self, now_s: float) -> float:
@@ -326,7 +325,7 @@ async def _query_server(
 async def _ask(server_name: str, client: PlainDns, qname: bytes, rrtype: int) -> ServerAnswer:
     try:
         # Signatures matter only for a DS. The resolver's keys must be those that it may have rejected.
-        reply = await client.query(qname, rrtype, dnssec=rrtype == DS or server_name == _RESOLVER)
+        reply = await client.query(qname, rrtype, dnssec=rrtype == DS or server_name == RESOLVER)
         answer = read_answer(server_name, reply, qname, rrtype)
         if rrtype == DS and not answer.is_signed and not reply[FLAGS_OFFSET] & FLAG_AA:
             return answer._replace(is_signed=await _has_signed_parent(client, qname))

@@ -1,7 +1,11 @@
 """The chain status, the choice of the parent, and the checks that every rollover step must pass."""
 
+import json
 from unittest.mock import patch
 
+import dns.message
+import dns.rdatatype
+import dns.rrset
 import pytest
 from structlog.testing import capture_logs
 
@@ -10,10 +14,11 @@ from aspen.dns.dnssec.keys import build_ds
 from aspen.dns.dnssec.records import CDS, DNSKEY
 from aspen.dns.dnssec.rollover import PolicyChange, Stage
 from aspen.dns.wire.message import DS
-from aspen.dns.wire.name import name_from_text
+from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.zone import make_rrset
 from aspen.state.level import CHAIN_STATUS_LEVEL, CHAIN_WATCH_LEVEL, CLUSTER_SETTING
 from aspen.state.settings import SettingPut
+from aspen.zones.dnssec.chain_status import CHAINS, setting_key
 from tests.support.dns.signed_world import (
     APEX,
     DAY_S,
@@ -386,6 +391,20 @@ async def test_watch_ends_with_its_zone_but_survives_disabling(unsigned):
     assert (unsigned.problems(), unsigned.parent.asked) == ([], [])
 
 
+@pytest.mark.parametrize("is_signed", [False, True])
+async def test_new_leader_does_not_ask_about_a_disabled_zone(unsigned, is_signed):
+    if is_signed:
+        await unsigned.secure()
+        await unsigned.renew(DAY_S)
+        unsigned.parent.put(own_ds(unsigned))
+    await unsigned.check_parent()
+    unsigned.configure(enabled=False)
+    unsigned.change_leader()
+    unsigned.parent.asked.clear()
+    await unsigned.renew(60, 3)
+    assert not unsigned.parent.asked
+
+
 async def test_unsigned_origin_is_checked_on_request(unsigned):
     unsigned.restart("aspen.test")
     unsigned.parent.delegation = []
@@ -472,6 +491,59 @@ async def test_unsigned_denial_does_not_remove_a_known_ds(unsigned, evidence, en
         world.parent.is_signed = True
     await world.renew(DAY_S, 4)
     assert (world.is_signed(), world.problems()) == (False, [])
+
+
+async def test_unsigned_denial_does_not_remove_a_ds_that_an_older_release_saw(world):
+    stored = json.loads(CHAINS.put("", world.chains().stored(APEX)).value)
+    older = {field: stored[field] for field in ("apex", "zone_id", "status", "had_ds")}
+    world.apply(SettingPut(CHAINS.name(setting_key(APEX)), json.dumps(older).encode()))
+    world.restart()
+    world.parent.put()
+    world.parent.is_signed = False
+    await world.unsecure()
+    assert "but an unsigned one" in await world.next_step(DAY_S, 4)
+    assert world.is_signed()
+
+
+async def test_step_names_the_resolver_that_lacks_the_ds(unsigned):
+    async def behind_a_firewall(*_: object) -> list[ServerAnswer]:
+        return [ServerAnswer("ns.", failure=SILENT), ServerAnswer("the resolver", is_cached=True)]
+
+    unsigned.parent.query_parent_ds = behind_a_firewall
+    await unsigned.secure()
+    await unsigned.renew(DAY_S, 2)
+    [step] = [step for step in (await unsigned.status()).steps if step.state == "now"]
+    assert (step.parent_problem, step.parent_server) == ("no-ds", "the resolver")
+
+
+async def test_internal_copy_is_not_believed_behind_a_firewall(unsigned, monkeypatch):
+    """Only the resolver and the copy of `com.` can be reached. The resolver has the real parent's DS."""
+    resolver, copy = "192.0.2.53", "10.0.0.53"
+    table = {"com. NS": "ns.com.", "ns.com. A": copy, ". NS": "ns.root.", "ns.root. A": "192.0.2.1"}
+    table["com. DS"] = f"4711 13 2 {'ab' * 32}"
+
+    async def query(server: tuple[str, int], name: bytes, rrtype: int, **_: bool) -> bytes:
+        if server[0] not in (resolver, copy):
+            raise TimeoutError
+        owner, kind = name_to_text(name), dns.rdatatype.to_text(rrtype)
+        owner = owner.rstrip(".") + "."
+        reply = dns.message.make_response(dns.message.make_query(owner, kind))
+        if data := table.get(f"{owner} {kind}"):
+            reply.answer.append(dns.rrset.from_text(owner, 60, "IN", kind, data))
+        else:
+            reply.authority.append(dns.rrset.from_text("com.", 60, "IN", "SOA", "ns. h. 1 60 60 600 60"))
+        if (owner, kind) == ("com.", "DS"):
+            signature = "DS 13 1 60 20400101000000 20200101000000 1 . AAAA"
+            reply.answer.append(dns.rrset.from_text(owner, 60, "IN", "RRSIG", signature))
+        return reply.to_wire()
+
+    monkeypatch.setattr("aspen.dns.client._query_server", query)
+    unsigned.use_resolver(resolver)
+    await unsigned.secure()
+    await unsigned.renew(DAY_S)
+    assert (await unsigned.check_parent()).chain.state == "unknown"
+    await unsigned.unsecure()
+    assert "but an unsigned one" in await unsigned.next_step(DAY_S, 3)
 
 
 async def test_resolver_ends_no_key_rollover(unsigned):
