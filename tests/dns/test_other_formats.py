@@ -151,6 +151,18 @@ def test_dnsmasq():
     assert read('address="/lan/127.0.0.1"', "lan").records == ["@ 300 A 127.0.0.1", "* 300 A 127.0.0.1"]
 
 
+def test_a_single_label_may_be_the_zone_itself():
+    result = read("host-record=home,192.0.2.1\ncname=dns.home,Home\ncname=www,nas\n", "home")
+    assert result.records == ["@ 300 A 192.0.2.1", "dns 300 CNAME home.", "www 300 CNAME nas.home."]
+
+
+def test_unused_addresses_in_a_list_of_hosts_are_skipped():
+    result = read("Hostname,IP Address,Status\nnas,192.0.2.1,\n,192.0.2.2,free\n@,192.0.2.3,\n")
+    assert result.records == ["nas 300 A 192.0.2.1", "@ 300 A 192.0.2.3"]
+    assert result.warnings == [(3, "rows without a name were skipped (the apex is @): line 3")]
+    assert read("name,type,value\n,A,192.0.2.2\n").records == ["@ 300 A 192.0.2.2"]
+
+
 def test_dnsmasq_precedence():
     """These are the answers of dnsmasq 2.90."""
     result = read(

@@ -1,6 +1,6 @@
 """Reads hosts files and dnsmasq's options for local names. Pi-hole's local DNS lists use both.
 
-A name with one label is relative to the zone, and any other is a full name.
+A name with one label is relative to the zone, unless it is the zone's own name. Any other is a full name.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ def _host_rows(
         yield from (Notice(number, _BLOCKED, name) for name in names)
     elif not is_reverse(zone):
         for name in names:
-            yield Row(number, _host_name(name), address_type(str(address)), str(address), ttl)
+            yield Row(number, _name_in(zone, name), address_type(str(address)), str(address), ttl)
     else:
         name = next((name for name in names if "." in name), names[0])
         yield reverse_row(Row(number, name, address_type(str(address)), str(address), ttl), zone)
@@ -130,7 +130,7 @@ def _read_option(number: int, option: str, value: str, zone: str) -> Iterator[It
         fields, ttl = _split_fields(value)
         if len(fields) < 2:
             raise InputError("expected cname=NAME[,NAME…],TARGET[,TTL]")
-        target = _host_name(fields.pop())
+        target = _name_in(zone, fields.pop())
         for name in fields:
             yield Row(number, _host_name(name), "CNAME", target, ttl)
     elif option in _OTHER_RECORD_OPTIONS:
@@ -178,6 +178,10 @@ def _parse_address(text: str) -> Address:
     if address is None:
         raise InputError(f"{text!r} is not a valid IP address")
     return address
+
+
+def _name_in(zone: str, name: str) -> str:
+    return zone if absolute(name).lower() == zone.lower() else _host_name(name)
 
 
 def _host_name(name: str) -> str:

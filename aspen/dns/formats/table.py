@@ -180,6 +180,10 @@ class _TableRow:
         rrtype = self._cell("type").upper().removesuffix(" RECORD")
         self._check_other_cells(rrtype)
         needs_ptr = not rrtype and is_reverse(zone)
+        if not (needs_ptr or self._cell("name") or "type" in self._header.columns):
+            # In a list of hosts, this is an unused address.
+            yield Notice(self._line, "rows without a name were skipped (the apex is @)", f"line {self._line}")
+            return
         name = self._host_name() if needs_ptr else self._name(zone, has_full_names)
         ttl = self._ttl()
         is_disabled = self._flag("disabled") is True or self._flag("enabled") is False
