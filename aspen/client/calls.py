@@ -1119,6 +1119,14 @@ class NodeCalls(KvCalls):
         """Revoke an API token. Raises `ClientNotFound` if it doesn't exist."""
         return cast("responses.TokenRevoked", await self.perform(admin.REVOKE_TOKEN, Json, name))
 
+    async def is_revoked(
+        self, kind: Literal["token", "tsig-key"], name: str, secret: str | None = None
+    ) -> bool:
+        """Return True if a secret was revoked or replaced. Without one, ask about the named token or key."""
+        body: requests.RevocationCandidate = {"kind": kind, "name": name, "secret": secret}
+        response = await self.perform(admin.VERIFY_REVOCATION, Json, body=body)
+        return cast("responses.RevocationVerified", response)["revoked"]
+
     async def grants(self) -> list[responses.Grant]:
         """Return the permissions of single sign-on users and groups."""
         return cast("responses.GrantList", await self.perform(grants.GRANTS, Json))["grants"]

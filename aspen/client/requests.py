@@ -245,6 +245,12 @@ class TokenCandidate(TypedDict):
     secret: str
 
 
+class RevocationCandidate(TypedDict):
+    kind: Literal["token", "tsig-key"]
+    name: str
+    secret: NotRequired[str | None]
+
+
 class GrantedAccess(TypedDict):
     read: NotRequired[Sequence[str]]
     write: NotRequired[Sequence[str]]

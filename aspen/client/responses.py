@@ -739,6 +739,10 @@ class TokenRevoked(TypedDict):
     name: str
 
 
+class RevocationVerified(TypedDict):
+    revoked: bool
+
+
 class Hit(TypedDict):
     kind: str
     within: str

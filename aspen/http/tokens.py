@@ -7,6 +7,7 @@ secret, so neither the Raft log nor a backup can be used to authenticate.
 from __future__ import annotations
 
 import asyncio
+import base64
 import hashlib
 import hmac
 import math
@@ -28,6 +29,7 @@ from aspen.http.permissions import (
     require_supported,
     validate_permissions,
 )
+from aspen.http.revoked_secrets import HolderKind, RevokedSecrets
 from aspen.http.server.routing import Call, Caller, Router
 from aspen.limits import TOKEN_CHANGE_ATTEMPTS, TOKEN_MAX_LIFETIME_S, TOKENS
 from aspen.operations import admin as operations
@@ -98,6 +100,20 @@ class TokenVerified(msgspec.Struct, frozen=True):
     matches: bool
 
 
+class RevocationCandidate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    kind: HolderKind
+    name: str
+    secret: str | None = None
+    """In base64 for a TSIG key. If omitted, any earlier secret of the named token or key counts."""
+
+    def __repr__(self) -> str:
+        return "RevocationCandidate(…)"  # Leave out the secret.
+
+
+class RevocationVerified(msgspec.Struct, frozen=True):
+    revoked: bool
+
+
 class UserInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a single sign-on proxy has said about the caller."""
 
@@ -160,6 +176,7 @@ class Tokens:
         self._now_s = now_s
         self._settings = settings
         self._is_admin_token = is_admin_token
+        self._revoked = RevokedSecrets(proposer, settings)
         self._lock = asyncio.Lock()
         """Queues the changes on this node, so that they don't make each other start over."""
 
@@ -195,6 +212,7 @@ class Tokens:
         router.add({operations.VERIFY_TOKEN: self.verify, operations.CHANGE_TOKEN: self.change})
         router.add({operations.TOKENS: self.get_all, operations.CREATE_TOKEN: self.create})
         router.add({operations.REVOKE_TOKEN: self.revoke, operations.OWN_TOKEN: self.get_own})
+        router.add({operations.VERIFY_REVOCATION: self.verify_revocation})
 
     async def get_all(self, call: Call) -> TokenList:
         await self._proposer.barrier(Consistency.CONSISTENT)
@@ -252,9 +270,8 @@ class Tokens:
                 old.rights.only if body.only is None else body.only,
             )
             expires_s = old.expires_s if keeps_expiry else _expiry(body, int(self._now_s()))
-            return _StoredToken(
-                old.hash if secret is None else _hash(secret), rights, old.created_s, expires_s
-            )
+            new_hash = old.hash if secret is None else _hash(secret)
+            return _StoredToken(new_hash, rights, old.created_s, expires_s)
 
         info = _token_info(name, await self._store(name, build))
         log.info("token_changed", access=name, read=info.read, write=info.write, only=info.only)
@@ -265,7 +282,23 @@ class Tokens:
         candidate = _hash(bare_secret(name, body.secret))
         return TokenVerified(hmac.compare_digest(candidate, self._existing(name).hash))
 
+    async def verify_revocation(self, call: Call, body: RevocationCandidate) -> RevocationVerified:
+        if body.secret is None:
+            secret = None
+        elif body.kind == "token":
+            secret = _hash(bare_secret(body.name, body.secret))
+        else:
+            try:
+                secret = base64.b64decode(body.secret, validate=True)
+            except ValueError:
+                raise FieldError("secret", "the secret of a TSIG key must be base64") from None
+        return RevocationVerified(await self._revoked.contains(body.kind, body.name, secret))
+
     async def revoke(self, call: Call, name: str) -> TokenRevoked:
+        if _NAME.fullmatch(name):
+            await self._proposer.barrier(Consistency.CONSISTENT)
+            if (stored := STORED_TOKENS.get(self._settings, name)) is not None:
+                await self._revoked.add("token", name, stored.hash)
         command = STORED_TOKENS.delete(name)
         if not _NAME.fullmatch(name) or not await propose_setting(self._proposer, command):
             raise HttpError(404, "not_found", f"token {name[:63]} not found")
@@ -310,6 +343,9 @@ class Tokens:
                 for other_name, other in STORED_TOKENS.decode_all(stored.items()).items():
                     if other_name != name and other.hash == token.hash:
                         raise _secret_in_use(f"token {other_name}")
+                old = STORED_TOKENS.decode(stored.get(STORED_TOKENS.name(name)))
+                if old is not None and old.hash != token.hash:
+                    await self._revoked.add("token", name, old.hash)
                 if await propose_setting(self._proposer, STORED_TOKENS.swap(stored, {name: token})):
                     return token
         raise HttpError(409, "conflict", "other clients keep changing the tokens: try again")

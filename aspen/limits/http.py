@@ -16,6 +16,8 @@ TOKEN_SECRET_MIN_CHARS: Final = 32
 TOKEN_SECRET_MAX_CHARS: Final = 128
 # A change to a token is tried this many times if other nodes keep changing tokens.
 TOKEN_CHANGE_ATTEMPTS: Final = 16
+# The cluster remembers this many revoked secrets of tokens and TSIG keys, and forgets the oldest.
+REVOKED_SECRETS_KEPT: Final = 2_000
 # The tokens of running requests are revalidated at this interval.
 TOKEN_CHECK_S: Final = 1
 # Denied admin requests are logged once for each sender, which is identified by its local user ID or by a

@@ -7,6 +7,7 @@ from typing import Any, Final
 from aspen.checks.store import CHECK_CONFIGS
 from aspen.cluster.live_config import SHARED_VALUES
 from aspen.http.grants import GRANTS
+from aspen.http.revoked_secrets import REVOKED_SECRETS
 from aspen.http.tokens import HAS_SUPPLIED_SECRETS, STORED_TOKENS
 from aspen.notifications.destinations import DESTINATIONS
 from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
@@ -43,6 +44,7 @@ AUDITED_SETTINGS: Final[tuple[Declaration[Any], ...]] = (
     HAS_SUPPLIED_SECRETS,
     LOST_DS,
     OVERDUE_WORK,
+    REVOKED_SECRETS,
     ROLLOVER_WAITS,
     SHARED_VALUES,
     STORED_ALIASES,

@@ -282,6 +282,16 @@ REVOKE_TOKEN: Final = _token(
     parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.ONE_CHANGE,
 )
+VERIFY_REVOCATION: Final = Operation(
+    "POST /v1/revoked-secrets/verify",
+    "Check whether the secret of a token or TSIG key was revoked or replaced",
+    "The result. Nothing was changed.",
+    answer=_ACCESS_TYPES + "RevocationVerified",
+    tag="tokens",
+    body=Body(_ACCESS_TYPES + "RevocationCandidate", max_bytes=limits.HTTP_CONTROL_BYTES, required=True),
+    repeatable=True,
+    idempotency=Exempt.NO_CHANGE,
+)
 SEARCH: Final = Operation(
     "GET /v1/search",
     "Search all zones, services, keys and packets that the caller may read",

@@ -122,6 +122,8 @@ REPAIR_LEVEL: Final = 10
 CHAIN_WATCH_LEVEL: Final = 10
 """From this level on, unsigned zones keep a chain status, and vanished DS records and stuck rollovers are
 recorded. An older leader would delete the former, and never update the latter."""
+REVOKED_SECRETS_LEVEL: Final = 10
+"""From this level on, the cluster lists revoked secrets. An older member would revoke one without a trace."""
 AUDIT_LEVEL: Final = LEVELS[Audited]
 """From this level on, changes are recorded in the audit log."""
 SIGNING_ALGORITHM_LEVELS: Final = {10: 7, 14: 7}

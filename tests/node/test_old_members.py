@@ -57,6 +57,7 @@ def test_powerdns_zone_is_created_without_the_fields_that_need_the_level(api):
         ("PUT", "/v1/grants/user:reader", {"read": ["queries"]}),
         ("GET", "/v1/notifications", None),
         ("POST", "/v1/notifications", {"url": "unread"}),
+        ("POST", "/v1/revoked-secrets/verify", {"kind": "token", "name": "reader"}),
         ("PATCH", "/v1/config", {"set": {"rrl_rate": 5}}),
         ("PUT", "/v1/views/lan", {}),
         ("POST", "/v1/forwards", {"suffix": "ad", "servers": ["192.0.2.1"]}),

@@ -12,6 +12,7 @@ from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.tsig import TsigKey
 from aspen.dns.zones.tsig_keys import find_algorithm, make_key
 from aspen.errors import HttpError, InputError
+from aspen.http.revoked_secrets import RevokedSecrets
 from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
 from aspen.state.idempotency.attempt import has_taken_effect, require_same_setting
@@ -27,6 +28,7 @@ class TsigRoutes:
     def __init__(self, proposer: Proposer, keys: TsigKeys) -> None:
         self._proposer = proposer
         self._keys = keys
+        self._revoked = RevokedSecrets(proposer, keys.settings)
 
     def handlers(self) -> dict[Operation, Handler]:
         handlers: dict[Operation, Handler] = {
@@ -75,6 +77,7 @@ class TsigRoutes:
         is_renamed = key.name != old.name
         if is_renamed:
             await require_key_unused(self._proposer, self._keys, name_to_text(old.name))
+        await self._revoked.add_tsig_key(name_to_text(old.name), key.secret)
         await self._store(key, is_new=is_renamed)
         if is_renamed:
             await self._remove(old)
@@ -83,6 +86,7 @@ class TsigRoutes:
     async def delete(self, key_id: str) -> None:
         key = self._existing(key_id)
         await require_key_unused(self._proposer, self._keys, name_to_text(key.name))
+        await self._revoked.add_tsig_key(name_to_text(key.name))
         await self._remove(key)
 
     def _existing(self, key_id: str) -> TsigKey:

@@ -15,6 +15,7 @@ from aspen.base.aliases import schema_name
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.tsig_keys import SHORT_SECRET_WARNING, find_algorithm, make_key
 from aspen.errors import HttpError
+from aspen.http.revoked_secrets import RevokedSecrets
 from aspen.http.server.request import unquote
 from aspen.http.server.routing import Call, Router
 from aspen.limits import TSIG_SECRET_MIN_BYTES
@@ -73,6 +74,8 @@ class KeyAdded(msgspec.Struct, omit_defaults=True):
 
 
 def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
+    revoked = RevokedSecrets(proposer, keys.settings)
+
     async def get_all(_call: Call) -> TsigKeyList:
         await proposer.barrier(Consistency.CONSISTENT)
         return TsigKeyList(
@@ -94,6 +97,8 @@ def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
                 raise already_applied()
             require_same_setting(put_key(stored))
             return KeyAdded(name, stored.algorithm.text, stored.secret)
+        if call.query["replace"]:
+            await revoked.add_tsig_key(name, key.secret)
         command = put_key(key, only_if_absent=not call.query["replace"])
         if not await propose_setting(proposer, command):
             raise HttpError(409, "key_exists", "a key with this name already exists")
@@ -110,6 +115,7 @@ def add_tsig_keys(router: Router, proposer: Proposer, keys: TsigKeys) -> None:
 
     async def delete(_call: Call, name: str) -> KeyRemoved:
         await require_key_unused(proposer, keys, name)
+        await revoked.add_tsig_key(name)
         if not await propose_setting(proposer, delete_key(name)):
             raise HttpError(404, "not_found", "there is no such key")
         return KeyRemoved(name)

@@ -140,6 +140,7 @@ ACCESS = [
     Case("GET /v1/tokens/self", given=A_TOKEN, headers=WITH_TOKEN),
     Case("PATCH /v1/tokens/$name", {"read": ["keys:b"]}, A_TOKEN, ["GET /v1/tokens"]),
     Case("POST /v1/tokens/$name/verify", {"secret": SECRET}, A_TOKEN),
+    Case("POST /v1/revoked-secrets/verify", {"kind": "token", "name": "unused"}, varied=False),
     Case("GET /v1/fingerprint?kind=view&name=absent"),
     Case("DELETE /v1/tokens/$name", None, A_TOKEN, ["GET /v1/tokens"]),
     Case("GET /v1/kv/b", given=A_TOKEN, headers=WITH_TOKEN, status=403),
