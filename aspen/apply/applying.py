@@ -90,7 +90,7 @@ async def apply(
     report.skipped = skipped
     if on_plan is not None:
         on_plan(report)
-    if not force and (deletions := list(large_deletions(goal))):
+    if not force and (deletions := [*secrets.revivals, *large_deletions(goal)]):
         reason = f"nothing was changed, because the plan {', and '.join(deletions)}: add --force to proceed"
         raise ClientError(0, "needs_force", reason)
     if steps and not dry_run:

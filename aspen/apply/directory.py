@@ -25,7 +25,6 @@ from aspen.apply.core.description import (
     Zone,
     ZoneConfig,
     fields_of,
-    is_ignored,
     layer_name,
 )
 from aspen.apply.core.review import Problem
@@ -36,13 +35,15 @@ from aspen.base.files import decode_text, describe_os_error, read_bounded
 from aspen.dns.client import parse_server
 from aspen.dns.dnssec.records import NSEC3PARAM
 from aspen.dns.dnssec.rollover import KeyPolicy, PolicyChange
+from aspen.dns.formats.detection import recognize
 from aspen.dns.includes import IncludeExpander
+from aspen.dns.text import lenient
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import ROOT, name_from_text, name_to_text, relative_to
 from aspen.dns.zones.record_input import apex_from_text, validate_zone_settings
 from aspen.dns.zones.source import RRsetKey
 from aspen.dns.zones.update_rules import normalize_rule
-from aspen.dns.zones.variant_name import ZoneName, check_view_name
+from aspen.dns.zones.variant_name import ZoneName, check_view_name, split_view
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import AspenError, ConfigError, InputError
 from aspen.state.zones.commands import ZoneConfigure, ZoneSetPrimaries
@@ -56,6 +57,11 @@ _INVISIBLE: Final = re.compile(r"[^\S \t]|[\0\u200b\ufeff]")
 _VARIABLE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _HEX_SECRET: Final = re.compile(r"[0-9A-Fa-f]{32,}")
 _CATALOG_QUERY_ACL: Final = ("127.0.0.0/8", "::1/128")
+_HANDWRITTEN: Final = {
+    "$INCLUDE lines": re.compile(rb"^\$INCLUDE", re.IGNORECASE | re.MULTILINE),
+    "$GENERATE lines": re.compile(rb"^\$GENERATE", re.IGNORECASE | re.MULTILINE),
+    "comment lines": re.compile(rb"^;(?!aspen)", re.MULTILINE),
+}
 
 T = TypeVar("T", bound=msgspec.Struct)
 R = TypeVar("R")
@@ -84,6 +90,8 @@ class ZoneFile(NamedTuple):
     includes: IncludeExpander
     lines: Mapping[RRsetKey, int]
     markers: list[tuple[int, str]]
+    handwritten: list[str]
+    """The kinds of line that the file has, and that an export can't write."""
 
     def place(self, line: int) -> str:
         return "{}, line {}".format(*self.includes.locate(line)) if line else str(self.path)
@@ -108,7 +116,7 @@ class Directory:
         self.warnings: list[str] = []
         self._tables: dict[tuple[Kind, str], KeyPath] = {}
         self.exists = not may_be_missing or (path / FILE_NAME).exists()
-        self._text, document = _read_toml(path) if self.exists else ("", {})
+        self.text, document = _read_toml(path) if self.exists else ("", {})
         readers: dict[str, Callable[[KeyPath, Any], None]] = {ZONES: self._read_zone}
         readers |= {each.section: partial(self._read_object, kind) for kind, each in KINDS.items()}
         for section, tables in document.items():
@@ -142,7 +150,7 @@ class Directory:
 
     @cached_property
     def _lines(self) -> dict[KeyPath, int]:
-        return key_lines(self._text)
+        return key_lines(self.text)
 
     def _note(self, path: KeyPath, reason: str) -> None:
         line = next(self._lines[path[:end]] for end in range(len(path), 0, -1) if path[:end] in self._lines)
@@ -210,7 +218,11 @@ class Directory:
         handler = KINDS[kind]
         others = [SecretPlace] if isinstance(handler, KindWithSecret) else []
         value, *places = self._convert(path, table, type(handler.example), *others)
-        name, value = self._validate(path, value, partial(handler.normalize, path[-1]), handler.example)
+        name = path[-1]
+        if kind == "forward":
+            suffix, view = split_view(name)
+            name = layer_name(read_domain(suffix), view) if view else read_domain(name)
+        name, value = self._validate(path, value, partial(handler.normalize, name), handler.example)
         self._claim(kind, name, path)
         for place in places:
             if bool(place.secret_env) == bool(place.secret_file):
@@ -221,7 +233,7 @@ class Directory:
         self.description.objects[kind][name] = value
 
     def _read_zone(self, path: KeyPath, table: Mapping[str, Any]) -> None:
-        apex = apex_from_text(path[-1])
+        apex = apex_from_text(read_domain(path[-1]))
         name = name_to_text(apex)
         config, options = self._convert(path, table, ZoneConfig, ZoneOptions)
         self._claim("zone", name, path)
@@ -268,19 +280,34 @@ class Directory:
                 if len(data) > limits.ZONE_IMPORT_BYTES:
                     raise InputError(f"{path} is longer than {limits.ZONE_IMPORT_BYTES} bytes")
         parsed = ParsedZoneFile(ZoneName(name_from_text(name), view), bytes(data), zone.config.default_ttl_s)
-        file = ZoneFile(path, includes, parsed.lines, parsed.markers)
-        mistakes = parsed.mistakes + [
-            (parsed.lines[key], f"{' '.join(key)} is left to others by `ignore`: remove it from the file")
-            for key, rrset in parsed.rrsets.items()
-            if is_ignored(rrset, zone.ignore)
-        ]
+        handwritten = [kind for kind, pattern in _HANDWRITTEN.items() if pattern.search(data)]
+        file = ZoneFile(path, includes, parsed.lines, parsed.markers, handwritten)
+        self.zone_files[layer_name(name, view)] = file
+        mistakes = parsed.mistakes
+        if mistakes and (other_format := recognize(bytes(data))):
+            reason = f"this looks like {other_format.name}, but only a zone file can be applied"
+            # If some lines are valid records, it may be a zone file after all.
+            mistakes = [(0, reason), *(mistakes if parsed.lines else ())]
         for line, reason in sorted(mistakes):
             reason = includes.include_errors.get(line, reason)
             self.mistakes.append(f"{file.place(line)}: {reason}")
         self.warnings += [f"{file.place(line)}: {reason}" for line, reason in parsed.warnings]
         if not mistakes:
             zone.layers[view] = Layer(parsed.rrsets)
-            self.zone_files[layer_name(name, view)] = file
+
+
+def read_domain(text: str) -> str:
+    """Read a table's name as the command line does, where a network stands for its reverse zone."""
+    try:
+        return lenient.zone_name(text, _ignore_note)
+    except InputError:
+        if lenient.is_network(text) or not text.isascii():
+            raise
+        return text  # The command line needs a final dot for an unusual name, which earlier exports omit.
+
+
+def _ignore_note(_text: str) -> None:
+    """The plan shows the converted name."""
 
 
 def real_path(path: Path) -> Path:
@@ -375,7 +402,10 @@ def _normalize_options(apex: bytes, config: ZoneConfig, options: ZoneOptions) ->
     variants = {check_view_name(view): file for view, file in options.variants.items()}
     if len(variants) < len(options.variants):
         raise InputError("a view is listed twice")
-    rules = tuple(map(normalize_rule, options.ignore))
+    parts = (rule.strip().partition(" ") for rule in options.ignore)
+    rules = tuple(
+        normalize_rule(lenient.ascii_name(name, _ignore_note) + space + types) for name, space, types in parts
+    )
     for name in (rule.partition(" ")[0] for rule in rules):
         if not name.endswith("*") and relative_to(name_from_text(name), apex) is None:
             raise InputError(f"{name} is not in the zone: write the full name, {name}.{name_to_text(apex)}")

@@ -33,6 +33,7 @@ from aspen.apply.directory import (
     SecretPlace,
     ZoneOptions,
     path_within,
+    read_domain,
     real_path,
 )
 from aspen.apply.kinds import KINDS, KindWithSecret
@@ -40,11 +41,12 @@ from aspen.client import NodeClient
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.export_marker import export_marker
 from aspen.dns.zones.source import RRsets
-from aspen.errors import ClientError
+from aspen.errors import ClientError, InputError
 from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Caller
 
 _HEADER: Final = "# `aspen apply` makes a cluster match this file.\n"
+_COMMENT: Final = re.compile(r"(?:^|\s)#")
 _STEM_CHARS: Final = 200
 _DIGEST_CHARS: Final = 12
 
@@ -73,16 +75,18 @@ async def export(
     cluster = await Cluster.connect(client)
     current = await cluster.describe(previous.description, progress, everything=True)
     files = _Files(current, previous, cluster.caller)
-    _write(directory, files.texts, force=force)
-    return ExportReport(len(files.zones), list(files.texts), list(files.warnings()))
+    _write(directory, files.texts, files.side_effects, force=force)
+    return ExportReport(len(files.zones), list(files.texts), [*files.side_effects, *files.warnings()])
 
 
-def _write(directory: Path, texts: dict[str, str], *, force: bool) -> None:
+def _write(directory: Path, texts: dict[str, str], side_effects: list[str], *, force: bool) -> None:
     contents = {path_within(directory, file): text.encode() for file, text in texts.items()}
     replaced = [str(path) for path, data in contents.items() if path.exists() and path.read_bytes() != data]
     if replaced and not force:
         others = f" and {len(replaced) - 1} more" if len(replaced) > 1 else ""
         reason = f"nothing was written, because the export would overwrite {replaced[0]}{others}"
+        if side_effects:
+            reason += f" ({side_effects[0]})"
         raise ClientError(0, "needs_force", f"{reason}: commit your changes, and add --force")
     for path, data in contents.items():
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -107,9 +111,20 @@ class _Files:
         self._variables = {place.secret_env for place in previous.secret_places.values()}
         self.zones = {name: zone for name, zone in current.zones.items() if not zone.member_of}
         self.texts: dict[str, str] = {}
+        self.side_effects: list[str] = []
+        """What the new files change in a directory that somebody has written by hand."""
         self._files = {name: self._zone_files(name, zone) for name, zone in self.zones.items()}
         if not self._is_toml_current():
             self.texts[FILE_NAME] = "\n".join([_HEADER, *self._tables()])
+            self.side_effects += self._toml_side_effects()
+
+    def _toml_side_effects(self) -> Iterator[str]:
+        previous = self._previous
+        if _COMMENT.search(previous.text.replace(_HEADER.strip(), "")):
+            yield f"{FILE_NAME} loses its comments"
+        if previous.exists and (added := [name for name in self.zones if name not in previous.options]):
+            others = f" and {len(added) - 1} more" if len(added) > 1 else ""
+            yield f"{FILE_NAME} gains the zone {added[0]}{others}"
 
     def _is_toml_current(self) -> bool:
         previous = self._previous
@@ -125,9 +140,9 @@ class _Files:
         files = {}
         for view, layer in sorted(zone.layers.items()) if zone.config.has_source else ():
             file = options.files.get(view, "")
-            rrsets = without_ignored(
-                layer.rrsets if view else self._with_ds(name, layer.rrsets), options.ignore
-            )
+            old = self._previous.zone_files.get(layer_name(name, view))
+            stored = layer.rrsets if view else self._with_ds(name, layer.rrsets)
+            rrsets = without_ignored(stored, options.ignore, old.lines if old else ())
             if not file and (layer.is_automatic or (view and layer.rrsets and not rrsets)):
                 continue
             marker = export_marker(zone.config, view)
@@ -135,7 +150,12 @@ class _Files:
                 # Other zones still need a shared file. One without uses holds a secret.
                 if not file or self._uses(file) != 1:
                     file = self._new_file(layer_name(name, view))
-                self.texts[file] = "".join(zone_file_lines(name_from_text(name), rrsets, marker))
+                # Without $TTL, an appended line would get the TTL of the line above it.
+                lines = zone_file_lines(name_from_text(name), rrsets, marker)
+                self.texts[file] = "".join([f"$TTL {zone.config.default_ttl_s}\n", *lines])
+                if old and old.handwritten:
+                    lost = " and ".join(old.handwritten)
+                    self.side_effects.append(f"{layer_name(name, view)} loses the {lost} of {old.path}")
             files[view] = file
         for view, file in options.variants.items() if zone.config.has_source else ():
             if not self._caller.may_read(zone_resource(name_from_text(name), view)):
@@ -157,6 +177,8 @@ class _Files:
         if file is None or any(text.strip() != marker.strip() for _, text in file.markers):
             return False
         wanted = self._previous.description.zones[name]
+        if view not in wanted.layers:
+            return False  # The file has mistakes.
         zone = self.zones[name]
         if (
             wanted.config.default_ttl_s != zone.config.default_ttl_s
@@ -184,9 +206,10 @@ class _Files:
                 table = non_defaults(value)
                 if isinstance(handler, KindWithSecret):
                     table |= non_defaults(self._secret_place(kind, name, handler.variable_prefix))
-                yield format_table((handler.section, name if kind == "grant" else _without_dot(name)), table)
+                key = _domain_key(name) if kind == "forward" else _without_dot(name)
+                yield format_table((handler.section, name if kind == "grant" else key), table)
         for name in sorted(self.zones, key=name_order):
-            yield format_table((ZONES, _without_dot(name)), self._zone_table(name))
+            yield format_table((ZONES, _domain_key(name)), self._zone_table(name))
 
     def _zone_table(self, name: str) -> dict[str, Any]:
         zone = self.zones[name]
@@ -199,8 +222,6 @@ class _Files:
         if zone.signing is not None:
             policy = non_defaults(zone.signing)
             table["dnssec"] = {key: value for key, value in policy.items() if value or value is False}
-        elif config.has_source:
-            table["dnssec"] = False
         return table
 
     def _secret_place(self, kind: Kind, name: str, prefix: str) -> SecretPlace:
@@ -226,6 +247,15 @@ class _Files:
                 yield f"another server signs {name}, so only its settings were exported"
             if zone.member_of and zone.config.views:
                 yield f"the views of {name} weren't exported, because the catalog {zone.member_of} manages it"
+
+
+def _domain_key(name: str) -> str:
+    """A name that looks like a network or a URL keeps its final dot."""
+    key = _without_dot(name)
+    try:
+        return key if read_domain(key) == key else name
+    except InputError:
+        return name
 
 
 def _without_dot(name: str) -> str:

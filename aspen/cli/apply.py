@@ -57,7 +57,8 @@ def apply(
         bool, option("--prune", "Delete the zones and other objects that DIR doesn't name.")
     ] = False,
     force: Annotated[
-        bool, option("--force", "Allow deleting a zone, a variant, or over a third of a zone's records.")
+        bool,
+        option("--force", "Allow a revoked secret, or deleting a zone, a variant or over a third of a zone."),
     ] = False,
     publish: Annotated[
         bool, option("--publish", "Allow showing private records to a wider audience.")

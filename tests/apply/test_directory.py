@@ -58,6 +58,7 @@ def steps(old: Directory, new: Directory) -> list[str]:
         ('[tsig_keys.k]\nsecret_env = "c2VjcmV0cw=="', "2: [^=]* not its value$"),
         (f'[tsig_keys.k]\nsecret_env = "{"f7" * 32}"', "2: [^7]* not its value$"),
         ("[zones.a.test]", r'1: .* write \[zones."a.test"\]'),
+        (ZONE.replace("a.test", "192.0.2.0/23"), "1: .* spans 2 reverse zones"),
         ("[[zones]]", "1: .* expected a table"),
         ("\n[view.x]", "2: .* did you mean views"),
         ('[views.x]\nkeys = ["k"]\nnetworks = ["10.0.0.1/8"]', "3: .* host bits"),
@@ -82,7 +83,6 @@ def test_a_mistake_in_the_toml_file_has_its_line(tmp_path: Path, toml: str, mist
         ("x ALIAS y\nx ALIAS z", "line 5: .* another ALIAS"),
         ("x.example. ALIAS y", "line 4: .* not in the zone"),
         ("y.x A 192.0.2.1\nx DNAME z", "line 4: .* below the DNAME"),
-        ("pc.dhcp A 192.0.2.1", "line 4: .* left to others"),
         ("$INCLUDE .env", "line 4: .* is hidden"),
         ("$INCLUDE v.zone", "v.zone, line 2"),
         ("$INCLUDE ../beside.zone", "line 4: .* outside"),
@@ -90,7 +90,45 @@ def test_a_mistake_in_the_toml_file_has_its_line(tmp_path: Path, toml: str, mist
 )
 def test_a_mistake_in_a_zone_file_has_its_line(tmp_path: Path, records: str, mistake: str) -> None:
     with pytest.raises(ConfigError, match=mistake):
-        read(tmp_path, ZONE + 'ignore = ["*.dhcp.a.test"]', records, "\nx A bad")
+        read(tmp_path, ZONE, records, "\nx A bad")
+
+
+@pytest.mark.parametrize(
+    ("text", "name"),
+    [
+        ("192.0.2.1 nas\n192.0.2.2 tv\n", "a hosts file"),
+        ("host-record=nas,192.0.2.1\n", "a dnsmasq configuration"),
+        ("name,address\nnas,192.0.2.1\n", "CSV"),
+    ],
+)
+def test_a_file_in_another_format_is_named(tmp_path: Path, text: str, name: str) -> None:
+    with pytest.raises(ConfigError, match=f"v.zone: this looks like {name}, but only a zone file [a-z ]*$"):
+        read(tmp_path, ZONE.replace("a.zone", "v.zone"), variant=text)
+
+
+@pytest.mark.parametrize(
+    ("key", "name"),
+    [
+        ("192.0.2.0/24", "2.0.192.in-addr.arpa."),
+        ("2001:db8::/32", "8.b.d.0.1.0.0.2.ip6.arpa."),
+        ("Bücher.example", "xn--bcher-kva.example."),
+        ("bücher.example.", "xn--bcher-kva.example."),
+        ("64/26.2.0.192.in-addr.arpa", "64/26.2.0.192.in-addr.arpa."),
+        ("a/b.test", "a/b.test."),
+    ],
+)
+def test_names_are_read_as_on_the_command_line(tmp_path: Path, key: str, name: str) -> None:
+    forwards = (
+        f'[forwards."{each}"]\nservers = ["192.0.2.1"]\n' for each in (key, f"{key.rstrip('.')}..lan")
+    )
+    description = read(tmp_path, "".join(forwards) + ZONE.replace("a.test", key)).description
+    assert list(description.zones) == [name]
+    assert list(description.of("forward")) == [name, f"{name}.lan"]
+
+
+def test_an_ignore_rule_may_have_an_international_name(tmp_path: Path) -> None:
+    directory = read(tmp_path, ZONE.replace("a.test", "bücher.test") + 'ignore = ["*.bücher.test A"]')
+    assert directory.description.zones["xn--bcher-kva.test."].ignore == ("*.xn--bcher-kva.test A",)
 
 
 @pytest.mark.parametrize("target", ["../other", ".env"])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import cache
@@ -14,7 +14,7 @@ import msgspec
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.wire.message import ALIAS, A
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
-from aspen.dns.zones.source import RRsets, SourceRRset, to_node
+from aspen.dns.zones.source import RRsetKey, RRsets, SourceRRset, to_node
 from aspen.dns.zones.update_rules import permits
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import ABSENT, hidden_types
@@ -94,6 +94,10 @@ class Zone:
     variants: tuple[str, ...] = ()
     """In a cluster, the views that have a variant, even if `layers` hasn't been read."""
 
+    def managed(self, view: str, rrsets: RRsets) -> RRsets:
+        """Return those of a cluster's RRsets that this zone of a directory is responsible for."""
+        return without_ignored(rrsets, self.ignore, self.layers.get(view, Layer({})).rrsets)
+
 
 @dataclass
 class Description:
@@ -149,8 +153,9 @@ def is_ignored(rrset: SourceRRset, rules: Sequence[str]) -> bool:
     return all(permits(rules, owner, A if rrtype == ALIAS else rrtype) for rrtype in rrtypes)
 
 
-def without_ignored(rrsets: RRsets, rules: Sequence[str]) -> RRsets:
-    return {key: rrset for key, rrset in rrsets.items() if not is_ignored(rrset, rules)}
+def without_ignored(rrsets: RRsets, rules: Sequence[str], listed: Container[RRsetKey]) -> RRsets:
+    """The rules don't apply to the RRsets that are `listed` in the zone file."""
+    return {key: rrset for key, rrset in rrsets.items() if key in listed or not is_ignored(rrset, rules)}
 
 
 fields_of: Callable[[type[msgspec.Struct]], Sequence[msgspec.structs.FieldInfo]] = cache(

@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from aspen import limits
-from aspen.apply.core.description import Description, Layer, Step, Zone, without_ignored
+from aspen.apply.core.description import Description, Layer, Step, Zone
 from aspen.apply.core.zone_text import by_name, name_order
 from aspen.dns.dnssec.signer import with_safe_expire
 from aspen.dns.wire.message import ALIAS, CNAME, SOA
@@ -63,7 +63,7 @@ def unmarked_aliases(old: RRsets, new: RRsets) -> list[SourceRRset]:
 
 def current_and_wanted(name: str, view: str, current: Layer, wanted: Zone) -> tuple[RRsets, RRsets]:
     """Return the records of a layer that the directory is responsible for, as they are and should be."""
-    old = without_ignored(current.rrsets, wanted.ignore)
+    old = wanted.managed(view, current.rrsets)
     new = without_records(wanted.layers.get(view, Layer({})).rrsets, current.maintained)
     soa = new.get((name, "SOA"))
     if wanted.signing and soa and soa.data and not is_same(old.get(soa.key), soa):
@@ -86,7 +86,7 @@ def operators_ds(current: Description, name: str) -> RRsets:
 
 
 def unlisted_ds(current: Description, name: str, wanted: Zone) -> RRsets:
-    stored = without_ignored(operators_ds(current, name), wanted.ignore)
+    stored = wanted.managed("", operators_ds(current, name))
     return without_records(stored, wanted.layers.get("", Layer({})).rrsets)
 
 

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from aspen import limits
 from aspen.apply.core import narrowing, records
-from aspen.apply.core.description import Kind, Layer, Zone, ZoneConfig, layer_name, without_ignored
+from aspen.apply.core.description import Kind, Layer, Zone, ZoneConfig, layer_name
 from aspen.apply.core.plan import Goal, senders_that_move
 from aspen.checks.core.config import ServiceCheck, validate_load
 from aspen.dns.zones.audience import audience
@@ -231,7 +231,7 @@ def outdated_aliases(goal: Goal, name: str, view: str, layers: Mapping[str, Laye
     rrsets = layers.get(view, Layer({})).rrsets
     managed: RRsets = {}
     if wanted and (goal.prune or view in ("", *wanted.layers)):
-        managed = without_ignored(rrsets, wanted.ignore)
+        managed = wanted.managed(view, rrsets)
     for key, alias in rrsets.items():
         is_left = alias.type == "ALIAS" and alias.data and key not in managed
         if is_left and goal.targets.may_lose_addresses(alias, name, layers):
