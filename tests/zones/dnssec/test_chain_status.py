@@ -18,7 +18,6 @@ from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.zone import make_rrset
 from aspen.state.level import CHAIN_STATUS_LEVEL, CHAIN_WATCH_LEVEL, CLUSTER_SETTING
 from aspen.state.settings import SettingPut
-from aspen.zones.dnssec.chain_status import CHAINS, setting_key
 from tests.support.dns.signed_world import (
     APEX,
     DAY_S,
@@ -494,9 +493,10 @@ async def test_unsigned_denial_does_not_remove_a_known_ds(unsigned, evidence, en
 
 
 async def test_unsigned_denial_does_not_remove_a_ds_that_an_older_release_saw(world):
-    stored = json.loads(CHAINS.put("", world.chains().stored(APEX)).value)
+    [put] = world.chains().updates(world.chains().stored(APEX))
+    stored = json.loads(put.value)
     older = {field: stored[field] for field in ("apex", "zone_id", "status", "had_ds")}
-    world.apply(SettingPut(CHAINS.name(setting_key(APEX)), json.dumps(older).encode()))
+    world.apply(SettingPut(put.name, json.dumps(older).encode()))
     world.restart()
     world.parent.put()
     world.parent.is_signed = False
