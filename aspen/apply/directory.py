@@ -152,9 +152,12 @@ class Directory:
     def _lines(self) -> dict[KeyPath, int]:
         return key_lines(self.text)
 
-    def _note(self, path: KeyPath, reason: str) -> None:
+    def _place(self, path: KeyPath) -> str:
         line = next(self._lines[path[:end]] for end in range(len(path), 0, -1) if path[:end] in self._lines)
-        self.mistakes.append(f"{self.path / FILE_NAME}, line {line}: {format_key(*path)}: {reason}")
+        return f"{self.path / FILE_NAME}, line {line}: {format_key(*path)}"
+
+    def _note(self, path: KeyPath, reason: str) -> None:
+        self.mistakes.append(f"{self._place(path)}: {reason}")
 
     @contextmanager
     def _at(self, path: KeyPath) -> Iterator[None]:
@@ -214,6 +217,14 @@ class Directory:
         if (first := self._tables.setdefault((kind, name), path)) != path:
             raise InputError(f"{name} is already defined on line {self._lines[first]}")
 
+    def _read_domain(self, path: KeyPath, text: str) -> str:
+        """Read a name as the command line does, where a network stands for its reverse zone."""
+        try:
+            return lenient.zone_name(text, _ignore_note)
+        except InputError as error:  # Earlier exports omit the final dot that an unusual name needs.
+            self.warnings.append(f"{self._place(path)}: the name is taken literally, although {error}")
+            return text
+
     def _read_object(self, kind: Kind, path: KeyPath, table: Mapping[str, Any]) -> None:
         handler = KINDS[kind]
         others = [SecretPlace] if isinstance(handler, KindWithSecret) else []
@@ -221,7 +232,8 @@ class Directory:
         name = path[-1]
         if kind == "forward":
             suffix, view = split_view(name)
-            name = layer_name(read_domain(suffix), view) if view else read_domain(name)
+            suffix = self._read_domain(path, suffix)
+            name = layer_name(suffix, view) if view else suffix
         name, value = self._validate(path, value, partial(handler.normalize, name), handler.example)
         self._claim(kind, name, path)
         for place in places:
@@ -233,7 +245,7 @@ class Directory:
         self.description.objects[kind][name] = value
 
     def _read_zone(self, path: KeyPath, table: Mapping[str, Any]) -> None:
-        apex = apex_from_text(read_domain(path[-1]))
+        apex = apex_from_text(self._read_domain(path, path[-1]))
         name = name_to_text(apex)
         config, options = self._convert(path, table, ZoneConfig, ZoneOptions)
         self._claim("zone", name, path)
@@ -294,16 +306,6 @@ class Directory:
         self.warnings += [f"{file.place(line)}: {reason}" for line, reason in parsed.warnings]
         if not mistakes:
             zone.layers[view] = Layer(parsed.rrsets)
-
-
-def read_domain(text: str) -> str:
-    """Read a table's name as the command line does, where a network stands for its reverse zone."""
-    try:
-        return lenient.zone_name(text, _ignore_note)
-    except InputError:
-        if lenient.is_network(text) or not text.isascii():
-            raise
-        return text  # The command line needs a final dot for an unusual name, which earlier exports omit.
 
 
 def _ignore_note(_text: str) -> None:

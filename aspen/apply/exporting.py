@@ -33,11 +33,11 @@ from aspen.apply.directory import (
     SecretPlace,
     ZoneOptions,
     path_within,
-    read_domain,
     real_path,
 )
 from aspen.apply.kinds import KINDS, KindWithSecret
 from aspen.client import NodeClient
+from aspen.dns.text import lenient
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.export_marker import export_marker
 from aspen.dns.zones.source import RRsets
@@ -250,10 +250,10 @@ class _Files:
 
 
 def _domain_key(name: str) -> str:
-    """A name that looks like a network or a URL keeps its final dot."""
+    """A name keeps its final dot if it would be misread without one, for example as a network."""
     key = _without_dot(name)
     try:
-        return key if read_domain(key) == key else name
+        return key if lenient.zone_name(key, lambda _: None) == key else name
     except InputError:
         return name
 

@@ -58,7 +58,6 @@ def steps(old: Directory, new: Directory) -> list[str]:
         ('[tsig_keys.k]\nsecret_env = "c2VjcmV0cw=="', "2: [^=]* not its value$"),
         (f'[tsig_keys.k]\nsecret_env = "{"f7" * 32}"', "2: [^7]* not its value$"),
         ("[zones.a.test]", r'1: .* write \[zones."a.test"\]'),
-        (ZONE.replace("a.test", "192.0.2.0/23"), "1: .* spans 2 reverse zones"),
         ("[[zones]]", "1: .* expected a table"),
         ("\n[view.x]", "2: .* did you mean views"),
         ('[views.x]\nkeys = ["k"]\nnetworks = ["10.0.0.1/8"]', "3: .* host bits"),
@@ -124,6 +123,12 @@ def test_names_are_read_as_on_the_command_line(tmp_path: Path, key: str, name: s
     description = read(tmp_path, "".join(forwards) + ZONE.replace("a.test", key)).description
     assert list(description.zones) == [name]
     assert list(description.of("forward")) == [name, f"{name}.lan"]
+
+
+def test_a_network_with_several_reverse_zones_gets_a_warning(tmp_path: Path) -> None:
+    (warning,) = read(tmp_path, ZONE.replace("a.test", "192.0.2.0/23")).warnings
+    assert "line 1: " in warning
+    assert "taken literally, although 192.0.2.0/23 spans 2 reverse zones" in warning
 
 
 def test_an_ignore_rule_may_have_an_international_name(tmp_path: Path) -> None:
