@@ -5,11 +5,11 @@
         report = await apply(client, Path("dns"), dry_run=True)
 
 `directory` and `cluster` each read a description, `core.plan` derives the steps between two of them,
-`rehearsal` tries them in memory, and `steps` makes one step.
+`rehearsal` tries them in memory, `findings` collects their warnings, and `steps` makes one step.
 """
 
-from aspen.apply.applying import apply
+from aspen.apply.applying import apply, validate
 from aspen.apply.core.report import ApplyReport, StepReport
 from aspen.apply.exporting import ExportReport, export
 
-__all__ = ["ApplyReport", "ExportReport", "StepReport", "apply", "export"]
+__all__ = ["ApplyReport", "ExportReport", "StepReport", "apply", "export", "validate"]

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
+from typing import Final, NamedTuple
 
 from aspen.apply.cluster import Cluster
-from aspen.apply.core.description import Layer, Progress, Step, layer_name
+from aspen.apply.core.description import Description, Layer, Progress, Step, layer_name
 from aspen.apply.core.dormant_aliases import DormantAliases
 from aspen.apply.core.hidden_records import HiddenRecords
 from aspen.apply.core.plan import Goal, plan, unprotected_zones
-from aspen.apply.core.report import ApplyReport, describe_step
+from aspen.apply.core.report import ApplyReport, StepReport, count_changes, describe_step, net_changes
 from aspen.apply.core.review import (
     Problem,
     find_problems,
@@ -20,11 +21,14 @@ from aspen.apply.core.review import (
     large_deletions,
     lifted_restrictions,
     outdated_aliases,
+    standing_warnings,
 )
 from aspen.apply.core.toml_text import format_value
 from aspen.apply.directory import Directory
+from aspen.apply.findings import Finding, new_warnings
 from aspen.apply.kinds import KINDS
 from aspen.apply.rehearsal import Rehearsal
+from aspen.apply.restoring import find_restorable, restore
 from aspen.apply.secret_values import Secrets
 from aspen.apply.steps import make_step, require_permission
 from aspen.client import NodeClient
@@ -32,8 +36,38 @@ from aspen.client.services import Services
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.export_marker import Destination
 from aspen.dns.zones.variant_name import ZoneName, split_view
-from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown, HttpError, ZoneRuleError
+from aspen.errors import (
+    ClientError,
+    ClientNotFound,
+    ClientOutcomeUnknown,
+    ConfigError,
+    HttpError,
+    ZoneRuleError,
+)
 from aspen.http.permissions import ALL_ZONES, zone_resource
+from aspen.zones.routes.source import DeletedZone
+
+_RESTORED: Final = "from the history, with its keys and serial"
+
+
+class _Options(NamedTuple):
+    dry_run: bool
+    prune: bool
+    publish: bool
+    strict: bool
+    drift_only: bool
+    environment: Mapping[str, str]
+    refused: Collection[str] | None = None
+    """In a run's second plan, the deleted zones that the cluster has refused to restore."""
+
+
+class _Plan(NamedTuple):
+    cluster: Cluster
+    goal: Goal
+    steps: list[Step]
+    secrets: Secrets
+    restorable: dict[str, DeletedZone]
+    report: ApplyReport
 
 
 async def apply(
@@ -44,6 +78,7 @@ async def apply(
     prune: bool = False,
     force: bool = False,
     publish: bool = False,
+    strict: bool = False,
     drift_only: bool = False,
     environment: Mapping[str, str] | None = None,
     on_plan: Callable[[ApplyReport], None] | None = None,
@@ -55,52 +90,153 @@ async def apply(
     `drift_only` is a dry run in which a difference that would need confirmation is a step like any other.
 
     Raises `ConfigError` for mistakes in the files. Raises `ClientError` if a request fails, with the code
-    `needs_force` for a large deletion, or `changed_since` if a step would overwrite a later change.
+    `needs_force` for a large deletion, `new_warnings` for `strict`, or `changed_since` if a step would
+    overwrite a later change.
     """
     progress = progress or (lambda *_: None)
     if drift_only:
         dry_run = force = publish = True
+    options = _Options(
+        dry_run, prune, publish, strict, drift_only, os.environ if environment is None else environment
+    )
+    planned = await _plan(client, directory, options, progress)
+    report = planned.report
+    if on_plan is not None:
+        on_plan(report)
+    _check_confirmed(planned, force=force, strict=strict)
+    if dry_run or not planned.steps:
+        return report
+    await _check_may_run(planned)
+    if planned.restorable:
+        planned = await _restore_and_plan(planned, directory, options, progress)
+    await _run(planned, report, progress)
+    return report
+
+
+async def validate(directory: Path, *, strict: bool = False, progress: Progress | None = None) -> ApplyReport:
+    """Check a directory without a cluster, as `aspen apply --offline` does. The report has only warnings.
+
+    Raises `ConfigError` for mistakes, and with `strict`, `ClientError` for any warning.
+    """
+    progress = progress or (lambda *_: None)
+    files = _read(directory, progress)
+    wanted = files.description
+    # Only the cluster has the records of presigned zones, and it may have views that the file doesn't define.
+    wanted.zones = {name: zone for name, zone in wanted.zones.items() if not zone.config.presigned}
+    used = {view for zone in wanted.zones.values() for view in (*zone.config.views, *zone.layers)}
+    used |= {split_view(name)[1] for name in wanted.of("forward")}
+    empty = Description(objects={"view": {}, "forward": {}} if used <= {"", *wanted.views} else {})
+    goal = Goal(empty, wanted, prune=False)
+    for problem in find_problems(goal):
+        files.report(problem)
+    files.raise_mistakes()
+    findings = await _rehearse(files, Rehearsal(None, goal, plan(goal, (), ())), progress)
+    files.raise_mistakes()
+    warnings = list(dict.fromkeys((*files.warnings, *new_warnings(files, goal, findings))))
+    if strict:
+        _refuse_warnings(warnings, "--strict allows no warning")
+    return ApplyReport([], warnings, dry_run=True)
+
+
+def _read(directory: Path, progress: Progress) -> Directory:
     files = Directory(directory)
     files.read_zone_files(progress)
     files.raise_mistakes()
+    return files
+
+
+async def _plan(client: NodeClient, directory: Path, options: _Options, progress: Progress) -> _Plan:
+    files = _read(directory, progress)
     cluster = await Cluster.connect(client)
-    current = await cluster.describe(files.description, progress, everything=prune)
-    secrets = Secrets(files, os.environ if environment is None else environment)
+    current = await cluster.describe(files.description, progress, everything=options.prune)
+    secrets = Secrets(files, options.environment)
     await secrets.compare(client, current)
-    goal = Goal(current, files.description, prune=prune, publish=publish)
-    skipped = _check_unreadable(files, goal, dry_run=dry_run)
-    if not drift_only:
+    goal = Goal(current, files.description, prune=options.prune, publish=options.publish)
+    skipped = _check_unreadable(files, goal, dry_run=options.dry_run)
+    if not options.drift_only:
         _check_signing(files, goal)
-    if not publish:
+    if not options.publish:
         _check_markers(files, goal)
-        _check_publishing(files, goal)
-    await _check_forwards(files, cluster, goal)
+        if options.refused is None:  # A restored zone may have the ACL that it got while it was pruned.
+            _check_publishing(files, goal)
+    new = await _check_forwards(files, cluster, goal)
     for problem in (*find_problems(goal), *await _ask_node(cluster, goal)):
         files.report(problem)
     files.raise_mistakes()
 
     steps = plan(goal, secrets.changed, cluster.own_grants)
-    await _rehearse(files, Rehearsal(cluster, goal, steps), progress)
+    if steps:
+        await cluster.read_context()
+    findings = await _rehearse(files, Rehearsal(cluster, goal, steps), progress)
     _check_unnamed_zones(files, goal)
     await _check_dormant_aliases(files, cluster, goal, steps)
-    await _check_outdated_aliases(files, cluster, goal)
-    await _check_hidden_records(files, cluster, goal, steps, publish=publish)
+    new += await _check_outdated_aliases(files, cluster, goal)
+    new += await _check_hidden_records(files, cluster, goal, steps)
     files.raise_mistakes()
-    report = ApplyReport(list(map(describe_step, steps)), [*files.warnings, *find_warnings(goal)], dry_run)
-    report.skipped = skipped
-    if on_plan is not None:
-        on_plan(report)
-    if not force and (deletions := [*secrets.revivals, *large_deletions(goal)]):
+
+    restorable, unrestored = find_restorable(cluster, goal, options.refused or ())
+    new = list(dict.fromkeys((*new_warnings(files, goal, findings), *new, *find_warnings(goal), *unrestored)))
+    changes = [
+        each._replace(note=_RESTORED) if each.kind == "zone" and each.name in restorable else each
+        for each in net_changes(steps)
+    ]
+    report = ApplyReport(
+        list(map(describe_step, steps)),
+        list(dict.fromkeys((*files.warnings, *standing_warnings(goal), *new))),
+        options.dry_run,
+        skipped,
+        cluster=await cluster.name(),
+        changes=list(map(describe_step, changes)),
+        totals=count_changes(changes),
+        unlisted=list(goal.unlisted()),
+        new_warnings=new,
+        missing_secrets=secrets.missing,
+    )
+    return _Plan(cluster, goal, steps, secrets, restorable, report)
+
+
+async def _restore_and_plan(first: _Plan, directory: Path, options: _Options, progress: Progress) -> _Plan:
+    """Return the plan for the rest of the run, and put its steps into the report of the first."""
+    report = first.report
+    done = next(
+        number
+        for number, step in enumerate(first.steps)
+        if step.kind == "zone" and step.name in first.restorable
+    )
+    await _run(first, report, progress, stop=done)
+    refused = await restore(first.cluster, first.restorable)
+    try:
+        planned = await _plan(first.cluster.client, directory, options._replace(refused=refused), progress)
+        if refused:  # Otherwise, the run ends as the first plan has shown.
+            unforeseen = [text for text in planned.report.new_warnings if text not in report.warnings]
+            _refuse_warnings(unforeseen if options.strict else [], "--strict allows no new warning")
+            report.warnings += unforeseen
+    except (ConfigError, ClientError) as error:
+        raise ClientError(0, "stopped", f"stopped at the zones that the history has: {error}") from error
+    restored = [
+        StepReport("create", "zone", name, [], _RESTORED) for name in first.restorable if name not in refused
+    ]
+    report.steps = [*report.steps[:done], *restored, *planned.report.steps]
+    return planned
+
+
+def _check_confirmed(planned: _Plan, *, force: bool, strict: bool) -> None:
+    if strict:
+        _refuse_warnings(
+            planned.report.new_warnings, "nothing was changed, because --strict allows no new warning"
+        )
+    if not force and (deletions := [*planned.secrets.revivals, *large_deletions(planned.goal)]):
         reason = f"nothing was changed, because the plan {', and '.join(deletions)}: add --force to proceed"
         raise ClientError(0, "needs_force", reason)
-    if steps and not dry_run:
-        await _run(cluster, steps, secrets, report, progress)
-    return report
 
 
-async def _run(
-    cluster: Cluster, steps: list[Step], secrets: Secrets, report: ApplyReport, progress: Progress
-) -> None:
+def _refuse_warnings(warnings: list[str], reason: str) -> None:
+    if warnings:
+        raise ClientError(0, "new_warnings", "\n  ".join((f"{reason}:", *warnings)))
+
+
+async def _check_may_run(planned: _Plan) -> None:
+    cluster, steps = planned.cluster, planned.steps
     try:
         for step in steps:
             require_permission(cluster.caller, step)
@@ -108,17 +244,27 @@ async def _run(
         raise ClientError(error.status, error.code, f"nothing was changed, because {error}") from None
     # A cluster that can't check conditions yet says so now, and not halfway.
     await cluster.client.fingerprint(steps[0].kind, steps[0].name)
-    for done, step in enumerate(steps):
+
+
+async def _run(planned: _Plan, report: ApplyReport, progress: Progress, stop: int | None = None) -> None:
+    """Make the steps, and add the warnings to `report` that the plan hasn't foreseen."""
+    cluster, steps, secrets = planned.cluster, planned.steps, planned.secrets
+    foreseen = list(report.warnings)
+    for done, step in enumerate(steps[:stop]):
         progress("making changes", done, len(steps))
         try:
             warnings = await make_step(cluster, step, secrets)
         except ClientError as error:
-            error.args = (f"stopped at step {done + 1} of {len(steps)}, `{report.steps[done]}`: {error}",)
+            error.args = (
+                f"stopped at step {done + 1} of {len(steps)}, `{planned.report.steps[done]}`: {error}",
+            )
             if isinstance(error, ClientOutcomeUnknown):
                 error.is_resumable = True
             raise
-        report.warnings += [text if step.name in text else f"{step.name}: {text}" for text in warnings]
-    progress("making changes", len(steps), len(steps))
+        for text in warnings:
+            if not any(all(part in known for part in text.split(": ")) for known in foreseen):
+                report.warnings.append(text if step.name in text else f"{step.name}: {text}")
+    progress("making changes", len(steps[:stop]), len(steps))
 
 
 def _check_unreadable(files: Directory, goal: Goal, *, dry_run: bool) -> list[str]:
@@ -173,22 +319,29 @@ def _check_markers(files: Directory, goal: Goal) -> None:
                     files.mistakes.append(f"{file.place(line)}: {error.message.summary}, or add --publish")
 
 
-async def _check_forwards(files: Directory, cluster: Cluster, goal: Goal) -> None:
-    """Only a node knows the cluster's own addresses, to which no rule may point."""
-    for name, _, rule in goal.changes("forward"):
+async def _check_forwards(files: Directory, cluster: Cluster, goal: Goal) -> list[str]:
+    """Only a node knows the cluster's own addresses, to which no rule may point, and whom it forwards for."""
+    warnings = []
+    for name, old, rule in goal.changes("forward"):
         if rule is None:
             continue
         suffix, view = split_view(name)
         try:
             cluster.caller.require_access(ALL_ZONES, write=True)
-            await cluster.zones.set_forward(suffix, rule.servers, view=view, dry_run=True)
+            details = await cluster.zones.set_forward(suffix, rule.servers, view=view, dry_run=True)
         except HttpError:
             files.warnings.append("this token may not check whether forwarding rules point at the cluster")
-            return
+            break
         except ClientError as error:
             if error.status != 400:
                 raise
             files.report(Problem("forward", name, ("servers",), str(error)))
+        else:
+            # The node can't know what the run does to the rule's view, or to a zone of the same name.
+            is_settled = goal.views.get(view) == goal.current.views.get(view)
+            if old is None and is_settled and layer_name(suffix, "") not in goal.deleted_zones:
+                warnings += [f"{name}: {text}" for text in details["warnings"]]
+    return warnings
 
 
 def _check_unnamed_zones(files: Directory, goal: Goal) -> None:
@@ -214,7 +367,8 @@ async def _check_dormant_aliases(files: Directory, cluster: Cluster, goal: Goal,
                 files.warnings.append(f"{problem.name}: {problem.reason}")
 
 
-async def _check_outdated_aliases(files: Directory, cluster: Cluster, goal: Goal) -> None:
+async def _check_outdated_aliases(files: Directory, cluster: Cluster, goal: Goal) -> list[str]:
+    problems: list[Problem] = []
     for name, zone in goal.current.zones.items():
         widened = [view for view in ("", *zone.variants) if goal.may_gain_clients(name, view)]
         is_affected = name in goal.wanted.zones or goal.targets.outdates_any
@@ -222,32 +376,37 @@ async def _check_outdated_aliases(files: Directory, cluster: Cluster, goal: Goal
             continue
         layers = await _stored_layers(cluster, goal, name)
         for view in widened:
-            for problem in outdated_aliases(goal, name, view, layers):
-                if goal.publish:
-                    files.warnings.append(f"{problem.name}: {problem.reason}")
-                else:
-                    advice = "list it in a zone file, add the clients in a later run, or add --publish"
-                    files.report(problem._replace(reason=f"{problem.reason}: {advice}"))
+            problems += outdated_aliases(goal, name, view, layers)
+    return _need_publish(files, goal, problems, "list it in a zone file, add the clients in a later run")
 
 
 async def _check_hidden_records(
-    files: Directory, cluster: Cluster, goal: Goal, steps: list[Step], *, publish: bool
-) -> None:
+    files: Directory, cluster: Cluster, goal: Goal, steps: list[Step]
+) -> list[str]:
     hidden = HiddenRecords(goal.current, steps)
+    problems: list[Problem] = []
     for name in hidden.parents():
-        for problem in dict.fromkeys(hidden.find_revealed(name, await _stored_layers(cluster, goal, name))):
-            if publish:
-                files.warnings.append(f"{problem.name}: {problem.reason}")
-            else:
-                advice = "delete the record in an earlier run, create it in a later one, or add --publish"
-                files.report(problem._replace(reason=f"{problem.reason}: {advice}"))
+        problems += dict.fromkeys(hidden.find_revealed(name, await _stored_layers(cluster, goal, name)))
+    return _need_publish(
+        files, goal, problems, "delete the record in an earlier run, create it in a later one"
+    )
 
 
-async def _rehearse(files: Directory, rehearsal: Rehearsal, progress: Progress) -> None:
+def _need_publish(files: Directory, goal: Goal, problems: list[Problem], advice: str) -> list[str]:
+    """Report the problems as mistakes or, if the run may publish, return them as warnings."""
+    if goal.publish:
+        return [f"{problem.name}: {problem.reason}" for problem in problems]
+    for problem in problems:
+        files.report(problem._replace(reason=f"{problem.reason}: {advice}, or add --publish"))
+    return []
+
+
+async def _rehearse(files: Directory, rehearsal: Rehearsal, progress: Progress) -> list[Finding]:
     await rehearsal.run(progress)
     files.warnings += rehearsal.warnings
     for problem in rehearsal.problems:
         files.report(problem)
+    return rehearsal.findings
 
 
 async def _ask_node(cluster: Cluster, goal: Goal) -> list[Problem]:

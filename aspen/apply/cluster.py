@@ -23,8 +23,8 @@ from aspen.http.permissions import ALL_ZONES, ScopedCaller, granted_zones, valid
 from aspen.http.server.routing import Caller
 from aspen.http.tokens import TokenInfo
 from aspen.operations.admin import OWN_TOKEN
-from aspen.operations.source import SOURCE
-from aspen.zones.routes.source import ZoneSource
+from aspen.operations.source import APPLY_CONTEXT, SOURCE
+from aspen.zones.routes.source import ApplyContext, ZoneSource
 
 if TYPE_CHECKING:
     from aspen.client import responses
@@ -39,6 +39,8 @@ class Cluster:
         if not identity.admin:
             rights = validate_permissions(identity.read, identity.write, identity.only)
             self.caller = ScopedCaller(identity.name, rights, lambda: True)
+        self.context: ApplyContext | None = None
+        """It is None until `read_context`, and for a node up to 0.4.0."""
         self.own_grants: list[str] = []
         if identity.user is not None:
             self.own_grants = [f"user:{identity.name}", *(f"group:{group}" for group in identity.user.groups)]
@@ -48,6 +50,20 @@ class Cluster:
         identity = await client.perform(OWN_TOKEN, TokenInfo, "self")
         await require_route(client, SOURCE, "`aspen export` and `aspen apply`", "no_source")
         return cls(client, identity)
+
+    async def read_context(self) -> None:
+        try:
+            self.context = await self.client.perform(APPLY_CONTEXT, ApplyContext)
+        except ClientError as error:
+            if error.status != 404 and error.code != "no_right":
+                raise
+
+    async def name(self) -> str:
+        """Return the address, and the cluster's ID if the caller may read that."""
+        address = str(self.client.base)
+        if not self.caller.may_read("cluster"):
+            return address
+        return f"{address} (ID {(await self.client.status())['cluster_id']})"
 
     async def describe(self, wanted: Description, progress: Progress, *, everything: bool) -> Description:
         """Without `everything`, only the zones in `wanted` have their records."""

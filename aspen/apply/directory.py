@@ -29,7 +29,7 @@ from aspen.apply.core.description import (
 )
 from aspen.apply.core.review import Problem
 from aspen.apply.core.toml_text import KeyPath, format_key, key_lines
-from aspen.apply.core.zone_text import ParsedZoneFile
+from aspen.apply.core.zone_text import FileWarning, ParsedZoneFile
 from aspen.apply.kinds import KINDS, KindWithSecret
 from aspen.base.files import decode_text, describe_os_error, read_bounded
 from aspen.dns.client import parse_server
@@ -89,6 +89,7 @@ class ZoneFile(NamedTuple):
     path: Path
     includes: IncludeExpander
     lines: Mapping[RRsetKey, int]
+    warnings: list[FileWarning]
     markers: list[tuple[int, str]]
     handwritten: list[str]
     """The kinds of line that the file has, and that an export can't write."""
@@ -144,8 +145,9 @@ class Directory:
 
     def raise_mistakes(self) -> None:
         if self.mistakes:
-            shown = self.mistakes[: limits.ZONE_FILE_ERRORS]
-            omitted = len(self.mistakes) - len(shown)
+            distinct = list(dict.fromkeys(self.mistakes))  # Zones may share a file.
+            shown = distinct[: limits.ZONE_FILE_ERRORS]
+            omitted = len(distinct) - len(shown)
             raise ConfigError(*shown, *([f"and {omitted} more"] if omitted else []))
 
     @cached_property
@@ -293,7 +295,7 @@ class Directory:
                     raise InputError(f"{path} is longer than {limits.ZONE_IMPORT_BYTES} bytes")
         parsed = ParsedZoneFile(ZoneName(name_from_text(name), view), bytes(data), zone.config.default_ttl_s)
         handwritten = [kind for kind, pattern in _HANDWRITTEN.items() if pattern.search(data)]
-        file = ZoneFile(path, includes, parsed.lines, parsed.markers, handwritten)
+        file = ZoneFile(path, includes, parsed.lines, parsed.warnings, parsed.markers, handwritten)
         self.zone_files[layer_name(name, view)] = file
         mistakes = parsed.mistakes
         if mistakes and (other_format := recognize(bytes(data))):
@@ -303,7 +305,7 @@ class Directory:
         for line, reason in sorted(mistakes):
             reason = includes.include_errors.get(line, reason)
             self.mistakes.append(f"{file.place(line)}: {reason}")
-        self.warnings += [f"{file.place(line)}: {reason}" for line, reason in parsed.warnings]
+        self.warnings += [f"{file.place(each.line)}: {each.reason}" for each in parsed.warnings]
         if not mistakes:
             zone.layers[view] = Layer(parsed.rrsets)
 

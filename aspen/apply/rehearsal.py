@@ -9,16 +9,20 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from aspen import limits
 from aspen.apply.cluster import Cluster
+from aspen.apply.core.alias_targets import redirections
 from aspen.apply.core.description import Progress, Step, Zone, layer_name, lineage
 from aspen.apply.core.plan import Goal
 from aspen.apply.core.records import kept_aliases, new_aliases
 from aspen.apply.core.review import Problem, known_views
+from aspen.apply.findings import Finding, ScratchReview
 from aspen.apply.scratch import ScratchCluster, aliases_of
+from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.dormant_marks import DORMANT_MARKER
 from aspen.dns.zones.placeholder import ADDRESS_TYPES
 from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.dns.zones.source import RRsetKey, RRsets, SourceRRset, by_key
+from aspen.dns.zones.variant_name import split_view
 from aspen.dns.zones.variants import ABSENT
 from aspen.dns.zones.views import ViewDefinition
 from aspen.errors import AspenError
@@ -27,7 +31,8 @@ from aspen.zones.review.aliases import private_source
 
 
 class Rehearsal:
-    def __init__(self, cluster: Cluster, goal: Goal, steps: Sequence[Step]) -> None:
+    def __init__(self, cluster: Cluster | None, goal: Goal, steps: Sequence[Step]) -> None:
+        """Without a cluster, the goal must start from an empty one."""
         self._cluster = cluster
         self._goal = goal
         self._steps = steps
@@ -37,9 +42,11 @@ class Rehearsal:
         """The names of the zones to which a new ALIAS could lead. Any of their records may matter."""
         self.problems: list[Problem] = []
         self.warnings: list[str] = []
+        self.findings: list[Finding] = []
+        """What the checks of a node find only after the steps."""
 
     async def run(self, progress: Progress) -> None:
-        if not any(map(_zone_of, self._steps)):
+        if not any(_zone_of(step) or step.kind in ("view", "forward") for step in self._steps):
             return
         await self._read_changed_zones()
         await self._read_alias_targets()
@@ -51,6 +58,21 @@ class Rehearsal:
                 f"because the cluster's zones can't be copied: {error}"
             )
             return
+        zones = sorted({*self._copied, *filter(None, map(_zone_of, self._steps))})
+        review = ScratchReview(
+            self._scratch, self._goal, zones, self._cluster.context if self._cluster else None
+        )
+        async with review.of_steps() as findings:
+            await self._make_steps(progress)
+        published = list(self._private_targets())
+        described = {(layer, each.name, each.rule) for layer, each in published}
+        self.findings = published + [
+            each for each in findings if (each.layer, each.details.name, each.details.rule) not in described
+        ]
+        if not self._goal.publish:
+            self.problems += self._unrequested_approvals()
+
+    async def _make_steps(self, progress: Progress) -> None:
         failed: set[str] = set()
         for done, step in enumerate(self._steps):
             progress("checking the plan", done, len(self._steps))
@@ -64,9 +86,6 @@ class Rehearsal:
                 self.problems.append(_problem_in_table(step, error))
             if zone and len(self.problems) > known:
                 failed.add(zone)
-        self.warnings += self._private_targets()
-        if not self._goal.publish:
-            self.problems += self._unrequested_approvals()
 
     def _gained_approvals(self, zone: str, view: str) -> Iterator[tuple[SourceRRset, set[str]]]:
         """Yield each ALIAS that gains approvals because the run deletes and restores it, with their zones."""
@@ -94,7 +113,7 @@ class Rehearsal:
                     )
                     yield Problem("records", layer_name(zone, view), rrset.key, reason)
 
-    def _private_targets(self) -> Iterator[str]:
+    def _private_targets(self) -> Iterator[Finding]:
         """Describe each ALIAS that the run allows to publish."""
         clients = Clients(self._scratch.zones)
         for zone, layers in self._goal.layers.items():
@@ -106,16 +125,19 @@ class Rehearsal:
                 for rrset, alias in zip(added, aliases_of(layer, by_key(added)), strict=True):
                     found = private_source(clients.lookup_for(alias), alias.canonical_target)
                     if found and (source := name_to_text(found[1].apex)) not in rrset.dormant:
-                        yield (
-                            f"{layer}: the ALIAS at {rrset.name} will publish addresses "
-                            f"from {source}, which fewer clients may see"
+                        reason = (
+                            f"the ALIAS at {rrset.name} will publish addresses from {source}, "
+                            "which fewer clients may see"
+                        )
+                        yield Finding(
+                            layer, ZoneFinding("warning", rrset.name, "ALIAS", "alias-publishes", reason)
                         )
 
     # --- the zones that matter ----------------------------------------------------------------
 
     async def _read(self, name: str) -> None:
         zone = self._goal.current.zones.get(name)
-        if zone is None or name in self._copied:
+        if zone is None or name in self._copied or self._cluster is None:
             return
         if complete := zone if zone.layers else await self._cluster.zone(name, records=True):
             self._copied[name] = complete
@@ -131,8 +153,25 @@ class Rehearsal:
         for step in self._steps:
             if step.kind == "zone" and not delegating.isdisjoint(lineage(step.name)):
                 names.update(lineage(step.name))
-        for name in sorted(names):
+        for name in sorted(names | self._reviewed_with(changed)):
             await self._read(name)
+
+    def _reviewed_with(self, changed: set[str]) -> set[str]:
+        """Return the other zones that the warnings about the steps depend on."""
+        current = self._goal.current.zones
+        with_variants = {name for name, zone in self._goal.wanted.zones.items() if len(zone.layers) > 1}
+        with_variants |= {name for name, zone in current.items() if zone.variants}
+        parents = with_variants & changed
+        names = {name for name in current if not parents.isdisjoint(lineage(name))}
+        for step in self._steps:
+            if step.kind == "forward":
+                names.add(lineage(split_view(step.name)[0])[0])
+            elif step.kind == "view":
+                names |= with_variants | {name for name, zone in current.items() if _depends_on_views(zone)}
+            elif step.kind == "zone" and step.after is not None:
+                is_private = step.after.views or step.after.query_acl
+                names.update(each for each in lineage(step.name) if is_private or each in with_variants)
+        return names
 
     async def _read_alias_targets(self) -> None:
         """Read every zone to which a new ALIAS could lead. Only the lookup knows where it does lead."""
@@ -158,13 +197,18 @@ class Rehearsal:
         views = {view: ViewDefinition() for zone in self._copied.values() for view in zone.layers if view}
         for name, definition in (views | current.objects.get("view", known_views(self._goal))).items():
             await scratch.set_view(name, definition)
+        for name, key in (current.of("tsig-key") | self._goal.wanted.of("tsig-key")).items():
+            scratch.set_key(name, key.only)
         for name, forward in current.of("forward").items():
             await scratch.set_forward(name, forward)
         reach = _Reach(self._goal, self._steps)
         later: dict[str, RRsets] = {}
         for name, zone in self._copied.items():
+            # The review compares each edited variant with its whole zone.
+            edits = self._goal.layers.get(name, {})
+            is_whole = name in self._looked_up or (edits and len({"", *zone.layers, *edits}) > 1)
             for view, layer in zone.layers.items():
-                rrsets = layer.rrsets if view or name in self._looked_up else reach.select(name, layer.rrsets)
+                rrsets = layer.rrsets if view or is_whole else reach.select(name, layer.rrsets)
                 hidden = later[layer_name(name, view)] = self._after_delegations(zone, view, rrsets)
                 if not layer.is_automatic:
                     first = {key: rrsets[key] for key in rrsets if key not in hidden}
@@ -287,6 +331,10 @@ class _Reach:
         written = {key for step in steps for key in _written(step)}
         removed = {key for step in steps if step.kind == "records" for key in step.before or ()}
         self._names = {owner for owner, _ in written | removed} | _targets(map(_written, steps), ("NS",))
+        for description in (goal.current, goal.wanted):  # An edit may take the addresses from an ALIAS.
+            layers = (layer.rrsets for zone in description.zones.values() for layer in zone.layers.values())
+            for target in _targets(layers, ("ALIAS",)):
+                self._names |= {target, *redirections(description, target)}
         self._dnames = {owner for owner, rrtype in written if rrtype == "DNAME"}
         rules = (*goal.current.of("forward"), *goal.wanted.of("forward"))
         suffixes = (name_to_text(zone_name_from_text(rule).apex) for rule in rules)
@@ -294,7 +342,7 @@ class _Reach:
 
     def select(self, zone: str, rrsets: RRsets) -> RRsets:
         names = {owner for owner, rrtype in rrsets if rrtype in ("NS", "DNAME", "ALIAS")}
-        names |= _targets([rrsets], ("NS",))
+        names |= _targets([rrsets], ("NS",)) | {owner for owner, _ in rrsets if owner.startswith("*.")}
         # Comparing text may select a few more names, which does no harm.
         subtrees = (*self._dnames, *(cut for cut in self._cuts if cut != zone and cut.endswith(zone)))
         return by_key(
@@ -332,6 +380,10 @@ def _targets(layers: Iterable[RRsets], types: Sequence[str]) -> set[str]:
 
 def _enclosing_names(layers: Iterable[RRsets], types: Sequence[str]) -> set[str]:
     return {name for target in _targets(layers, types) for name in lineage(target)}
+
+
+def _depends_on_views(zone: Zone) -> bool:
+    return bool(zone.config.views or zone.config.update_acl or zone.config.update_keys)
 
 
 def _is_signed_here(zone: Zone) -> bool:

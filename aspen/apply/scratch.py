@@ -7,12 +7,14 @@ ones here.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from aspen import limits
-from aspen.apply.core.description import Forward, ZoneConfig
+from aspen.apply.core.description import Forward, ZoneConfig, layer_name
 from aspen.apply.core.zone_text import by_name
+from aspen.config.sections import DnsServerConfig
+from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import name_from_text
@@ -21,6 +23,7 @@ from aspen.dns.zones.placeholder import ADDRESS_TYPES, HINFO, PLACEHOLDER, needs
 from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.source import RRsets, SourceRRset, by_key, to_node
+from aspen.dns.zones.tsig_keys import make_key
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.views import ViewDefinition
 from aspen.dns.zones.zone import Node, ZoneSettings
@@ -43,14 +46,18 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.forward_rules import FORWARD_RULES, ForwardRule, rule_key
 from aspen.state.zones.reader import LmdbZones
+from aspen.state.zones.tsig_keys import put_key
 from aspen.state.zones.variant_reader import in_view
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
+from aspen.zones.aliases.reader import Aliases
 from aspen.zones.dnssec.signers import OfflineSigner, Signers
 from aspen.zones.draft.draft import VariantPlan, ZoneDraft
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.delegation_notes import make_note, read_note, write_notes
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.source import read_source, source_edit
+from aspen.zones.forwarding.admin import ForwardAdmin
+from aspen.zones.lookup.audiences import Clients
 
 _AUTHOR: Final = Author("rehearsal", ChangeChannel.PYTHON)
 
@@ -107,6 +114,27 @@ class ScratchCluster:
         self._editor = ZoneEditor(self._changes, _AUTHOR)
         self._delegations = self._changes.delegations
         self._delegations.logs_rejections = False
+
+    def set_key(self, name: str, update_rules: Sequence[str]) -> None:
+        self._proposer.apply(put_key(make_key(name, "hmac-sha256", bytes(32), update_rules)))
+
+    def forward_warnings(self) -> Iterator[tuple[str, str]]:
+        """Yield each rule's name with its warnings, as a node gives them that forwards for all clients."""
+        config = DnsServerConfig(forward_for=["0.0.0.0/0", "::/0"])
+        for rule in ForwardAdmin(self._changes, config, is_member=lambda _: False).all():
+            yield from ((layer_name(rule.suffix, rule.view), text) for text in rule.warnings)
+
+    async def alias_findings(self, name: str) -> list[tuple[str, ZoneFinding]]:
+        """Return the findings about the ALIAS records of a zone and its variants, each with its layer."""
+        aliases = Aliases(LmdbSettings(self.zones.store), self._proposer, lambda: Clients(self.zones).context)
+        found: dict[ZoneFinding, str] = {}
+        with self.zones.reading(name_from_text(name)) as zone:
+            if zone is None or not aliases.exist():
+                return []
+            for view in ("", *(variant.view for variant in zone.variants)):
+                for finding in await aliases.findings(in_view(zone, view), None):
+                    found.setdefault(finding, layer_name(name, view))
+        return [(layer, finding) for finding, layer in found.items()]
 
     async def set_view(self, name: str, definition: ViewDefinition) -> None:
         views = VIEW_DEFINITIONS.all(LmdbSettings(self.zones.store))

@@ -24,7 +24,8 @@ class Secrets:
     def __init__(self, directory: Directory, environment: Mapping[str, str]) -> None:
         self._directory = directory
         self._environment = environment
-        self._missing: list[str] = []
+        self.missing: list[str] = []
+        """The variables and files without a secret, whose objects keep the cluster's."""
         self.values: dict[tuple[Kind, str], str] = {}
         self.changed: set[tuple[Kind, str]] = set()
         self.revivals: list[str] = []
@@ -49,9 +50,6 @@ class Secrets:
                         else "secret_file"
                     )
                     self._directory.report(Problem(kind, name, (key,), str(error)))
-        if self._missing:
-            warning = f"these secrets are missing, so the cluster keeps its own: {', '.join(self._missing)}"
-            self._directory.warnings.append(warning)
 
     async def _compare_one(
         self, client: NodeClient, kind: Kind, handler: KindWithSecret[Any], name: str, old: object
@@ -65,7 +63,7 @@ class Secrets:
                 raise InputError(f"it was revoked: remove it from the file, or put a new secret in {source}")
             if old is None or (is_changed and handler.needs_secret_to_change):
                 raise InputError(f"the secret is needed, but {source} is missing or empty")
-            self._missing.append(place.secret_env or place.secret_file)
+            self.missing.append(place.secret_env or place.secret_file)
             return
         secret = handler.parse_secret(name, text)
         if kind == "token" and secret in self.values.values():

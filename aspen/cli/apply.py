@@ -63,6 +63,8 @@ def apply(
     publish: Annotated[
         bool, option("--publish", "Allow showing private records to a wider audience.")
     ] = False,
+    strict: Annotated[bool, option("--strict", "Fail if the change introduces a warning.")] = False,
+    offline: Annotated[bool, option("--offline", "Only check the files, without a cluster.")] = False,
 ) -> None:
     """Make the cluster match a directory that `aspen export` or you have written.
 
@@ -73,6 +75,13 @@ def apply(
 
     import aspen.apply
 
+    if offline:
+        if exit_code or prune or force or publish:
+            raise InputError(
+                "--exit-code, --prune, --force and --publish need a cluster: leave out --offline"
+            )
+        _validate(nodes, directory, strict=strict)
+        return
     if exit_code and not dry_run:
         raise InputError("--exit-code applies only together with --dry-run")
     shown_warnings = 0
@@ -80,8 +89,9 @@ def apply(
     def show_plan(plan: ApplyReport) -> None:
         nonlocal shown_warnings
         if not nodes.as_json:
-            _print_plan(plan)
-        _warn(nodes, plan.warnings)
+            _print_plan(nodes, plan)
+        # With --strict, the error lists the new ones.
+        _warn(nodes, [text for text in plan.warnings if not (strict and text in plan.new_warnings)])
         shown_warnings = len(plan.warnings)
 
     report = nodes.call_async(
@@ -92,6 +102,7 @@ def apply(
             prune=prune,
             force=force,
             publish=publish,
+            strict=strict,
             drift_only=exit_code,
             on_plan=show_plan,
             progress=_Progress(nodes),
@@ -109,16 +120,44 @@ def apply(
         raise SystemExit(Exit.COMPARE_FAILED)
 
 
-def _print_plan(plan: ApplyReport) -> None:
-    """The signs are in the first column, so that a pull request can highlight the plan as a diff."""
-    for step in plan.steps:
-        typer.secho(printable(str(step)), bold=True)
-        shown = step.diff[:APPLY_SHOWN_LINES] if sys.stdout.isatty() else step.diff
+def _validate(nodes: Nodes, directory: Path, *, strict: bool) -> None:
+    import asyncio
+
+    import msgspec
+
+    import aspen.apply
+
+    report = asyncio.run(aspen.apply.validate(directory, strict=strict, progress=_Progress(nodes)))
+    _warn(nodes, report.warnings)
+    nodes.show(
+        msgspec.to_builtins(report), f"The files are valid, with {_count(len(report.warnings), 'warning')}."
+    )
+
+
+def _print_plan(nodes: Nodes, plan: ApplyReport) -> None:
+    """The signs are in the first column, so that a pull request can highlight the plan as a diff.
+
+    Programs read standard output, so that has only the changes and the outcome.
+    """
+    nodes.note(f"Cluster: {plan.cluster}\n")
+    for change in plan.changes:
+        typer.secho(printable(str(change)), bold=True)
+        shown = change.diff[:APPLY_SHOWN_LINES] if sys.stdout.isatty() else change.diff
         for line in shown:
             typer.secho(printable(line), fg=_COLORS[line[0]])
-        if len(shown) < len(step.diff):
-            print(f"… and {len(step.diff) - len(shown)} more; in a pipe, all lines are shown")
+        if len(shown) < len(change.diff):
+            print(f"… and {len(change.diff) - len(shown)} more; in a pipe, all lines are shown")
         print(flush=True)
+    if plan.changes:
+        nodes.note(f"Records: {plan.totals.records}. Other objects: {plan.totals.objects}.")
+    if plan.unlisted:
+        listed = plan.unlisted[:APPLY_SHOWN_LINES]
+        more = f", and {len(plan.unlisted) - len(listed)} more" if len(listed) < len(plan.unlisted) else ""
+        nodes.note(printable(f"Not in dns.toml, and kept without --prune: {', '.join(listed)}{more}"))
+    if plan.missing_secrets:
+        first, *others = plan.missing_secrets
+        more = f" and {len(others)} more" if others else ""
+        nodes.note(printable(f"Secrets that aren't set, so the cluster keeps its own: {first}{more}"))
 
 
 def _warn(nodes: Nodes, warnings: list[str]) -> None:

@@ -23,6 +23,15 @@ SOURCE: Final = _source(
     right=Permission.ZONE,
     response_bytes=limits.RESPONSE_CHUNK_BYTES,
 )
+APPLY_CONTEXT: Final = Operation(
+    "GET /v1/apply-context",
+    "Get what a plan of `aspen apply` needs to know besides the zones",
+    "Where this node finds the targets of ALIAS records, and the deleted zones that can be restored.",
+    answer=_TYPES + "ApplyContext",
+    parameters=(CONSISTENCY,),
+    right=Permission.ANY_ZONE,
+    tag="zones",
+)
 EDIT_SOURCE: Final = _source(
     "PATCH /v1/zones/{zone}/source",
     "Replace RRsets in the source of a zone or variant atomically",

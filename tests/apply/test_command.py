@@ -42,3 +42,31 @@ def test_a_plan_says_what_it_has_not_compared(toml: Path) -> None:
     toml.write_text('[grants."user:x"]\nadmin = true')
     token = sh("token create plan --read 'zone:*'").split()[0]
     assert "Not compared, for lack of permission: grants." in sh(f"apply . --dry-run --token {token}")
+
+
+def test_only_the_changes_and_the_outcome_go_to_standard_output(toml: Path) -> None:
+    toml.write_text(ZONE)
+    sh("view set lab --network 10.0.0.0/8")
+    sh("apply . --dry-run", says="Records: 2 to create, 0 to change, 0 to delete. Other objects: 1 to create")
+    output = sh("apply .", says="Cluster: http://")
+    assert [line[:11] for line in output.splitlines()] == [
+        "create zone",
+        *["+ a.test. 3"] * 2,
+        "",
+        "Applied 1 s",
+    ]
+    assert (
+        sh("apply . --dry-run --exit-code", says="kept without --prune: view lab") == "Nothing to change.\n"
+    )
+    Path("a.zone").write_text(HEAD + "www. A 192.0.2.1")
+    sh("apply . --dry-run --strict", 1, "outside the zone")
+
+
+def test_files_are_checked_offline(tmp_path: Path, monkeypatch: Any) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("ASPEN_ADDR", "http://127.0.0.1:1")
+    Path("dns.toml").write_text(ZONE)
+    Path("a.zone").write_text(HEAD + "blog CNAME pages.example.net")
+    assert sh("apply . --offline", says="trailing dot") == "The files are valid, with 1 warning.\n"
+    sh("apply . --offline --strict", 1, "trailing dot")
+    sh("apply . --offline --prune", 2, "need a cluster")

@@ -79,7 +79,8 @@ async def test_an_export_marks_a_dormant_alias(operator, site):
         assert (await export(client, operator.path, force=True)).written == ["shop.zone"]
         assert f"{MARK};aspen www" in (operator.path / "shop.zone").read_text()
         assert (await export(client, operator.path)).written == []
-    assert await operator.apply() == ApplyReport([], [], dry_run=False)
+    report = await operator.apply()
+    assert (report.steps, report.warnings, report.skipped) == ([], [], [])
     token = await site.require(Request("PUT", "/v1/tokens/shop", {"read": ["zone:shop.example"]}))
     request = Request("GET", "/v1/zones/shop.example/source", None)
     assert b"dormant" not in (await site.require(request, Authorization=f"Bearer {token.json['token']}")).body

@@ -41,8 +41,14 @@ def test_guide(request, tmp_path, monkeypatch):
         (step,) = json.loads(shell(f"{check.strip()} --json", token, status=6))["steps"]
         shell(jobs["plan"], token)
         assert step["diff"][0] in Path("summary").read_text()
-        shell(jobs["apply"])
-        assert shell(check, token) == "Nothing to change.\n"
+        shell(f"OPTION=--strict\n{jobs['apply']}")
+        assert shell(check, token).startswith("Nothing to change.")
+        with Path("dns/zones/example.com.zone").open("a") as file:
+            file.write("blog 300 CNAME pages.example.net\n")
+        shell(jobs["plan"], token, status=1)
+        assert "is a trailing dot missing?" in Path("summary").read_text()
+        shell(f"OPTION=--force\n{jobs['apply']}")
+        shell(jobs["plan"], token)
 
 
 def test_example_of_the_reference(request, tmp_path):

@@ -199,6 +199,22 @@ class Goal:
                 changes[view] = (old, new)
         return changes
 
+    def unlisted(self) -> Iterator[str]:
+        """Describe what the directory doesn't name, and what stays only because nothing is pruned."""
+        if self.prune:
+            return
+        for kind, objects in self.current.objects.items():
+            yield from (f"{kind} {name}" for name in objects if name not in self.wanted.of(kind))
+        for name, zone in self.current.zones.items():
+            wanted = self.wanted.zones.get(name)
+            if wanted is not None:
+                for view in sorted(zone.layers.keys() - {"", *wanted.layers}):
+                    managed, _ = records.current_and_wanted(name, view, zone.layers[view], wanted)
+                    if managed:
+                        yield f"variant {layer_name(name, view)}"
+            elif not self.stays_member(zone):
+                yield f"zone {name}"
+
     def changes(self, kind: Kind) -> list[tuple[str, Any, Any]]:
         old = self.current.of(kind)
         new = self.objects.get(kind, {})
@@ -609,7 +625,7 @@ class _Planner:
         old, new = (rrsets or {} for rrsets in self._goal.layers[name][view])
         keys = ((owner, "ALIAS") for owner in self._waking_aliases(name, view))
         replaced = (old[key] for key in keys if key in old)
-        obsolete = self._publishing(name, old) - self._publishing(name, new)
+        obsolete = self._exposing(name, old) - self._publishing(name, new)
         return obsolete | {(each.name, target.lower()) for each in replaced for target in each.data}
 
     def _delete_aliases_first(self, name: str, view: str) -> RRsets:
@@ -639,8 +655,13 @@ class _Planner:
     def _before_aliases(self, name: str, view: str, *, keeps_old: bool) -> RRsets:
         """Plan a later step for each ALIAS whose target isn't ready, and return the records until then."""
         old, new = (rrsets or {} for rrsets in self._goal.layers[name][view])
-        published = self._publishing(name, old)
-        waiting = {owner for owner, _ in self._publishing(name, new) - published}
+        owners = {owner for owner, _ in old}
+        unready = self._publishing(name, new) - self._publishing(name, old)
+        if not keeps_old:  # Waiting would leave the name without addresses, which only privacy justifies.
+            unready = {each for each in unready if each[0] not in owners} | unready & self._exposing(
+                name, new
+            )
+        waiting = {owner for owner, _ in unready}
         added = records.new_aliases(old, new)
         fresh = self._goal.fresh_aliases[name, view]
         waiting |= fresh | {each.name for each in added if self._leaves_by_redirection(name, each.data[0])}
@@ -648,8 +669,8 @@ class _Planner:
             return new
         early = records.without_aliases(new, waiting, is_variant=bool(view))
         if keeps_old:  # The name has an answer in the meantime.
-            answered = (waiting - fresh) & {owner for owner, _ in old}
-            early = records.with_names_from(early, old, answered - {owner for owner, _ in published})
+            exposing = {owner for owner, _ in self._exposing(name, old)}
+            early = records.with_names_from(early, old, (waiting - fresh - exposing) & owners)
         layer = layer_name(name, view)
         active = records.with_names_from(new, early, fresh)
         self._phases[_Phase.SET_ALIASES] += records.edit_steps(layer, early, active)
@@ -662,6 +683,28 @@ class _Planner:
             (each.name, target) for each in rrsets.values() if each.type == "ALIAS" for target in each.data
         )
         return {(owner, target.lower()) for owner, target in aliases if self._is_changing(target, zone)}
+
+    def _exposing(self, zone: str, rrsets: RRsets) -> set[tuple[str, str]]:
+        """Like `_publishing`, without the public targets, which an ALIAS may follow throughout the run."""
+        return {each for each in self._publishing(zone, rrsets) if not self._is_public(each[1], zone)}
+
+    def _is_public(self, target: str, alias_zone: str) -> bool:
+        old, new = (redirections(each, target, ("CNAME", "ALIAS")) for each in (self._current, self._wanted))
+        if any(alias_zone in lineage(name) for name in new - old):  # Keeping the ALIAS could close a loop.
+            return False
+
+        def versions(name: str) -> list[Zone]:
+            return [each.zones[name] for each in (self._current, self._wanted) if name in each.zones]
+
+        # Otherwise, the ALIAS copies only from the variants that its own clients see.
+        variants_matter = self._changed_views or any(zone.config.views for zone in versions(alias_zone))
+        zones = (zone for name in {target, *old, *new} for apex in lineage(name) for zone in versions(apex))
+        return not any(
+            zone.config.views
+            or zone.config.query_acl
+            or (variants_matter and (zone.variants or len(zone.layers) > 1))
+            for zone in zones
+        )
 
     def _is_changing(self, target: str, alias_zone: str) -> bool:
         names = {target.lower(), *redirections(self._current, target), *redirections(self._wanted, target)}

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal
 
 import msgspec
 from msgspec.structs import replace
 
-from aspen.apply.core.description import Kind, Step, changed_fields, layer_name, non_defaults
-from aspen.apply.core.records import count
+from aspen.apply.core.description import Kind, Layer, Step, changed_fields, layer_name, non_defaults
+from aspen.apply.core.records import changed_keys, count
 from aspen.apply.core.toml_text import format_value
 from aspen.apply.core.zone_text import name_order
 from aspen.dns.text.presentation import type_name
@@ -19,7 +19,7 @@ from aspen.dns.zones.variants import ABSENT, WHOLE_NAME, hidden_types
 
 
 class StepReport(msgspec.Struct):
-    """One write of a plan."""
+    """One write of a plan, or the net change of one object."""
 
     action: Literal["create", "change", "delete"]
     kind: Kind
@@ -38,6 +38,21 @@ class StepReport(msgspec.Struct):
         return f"{words} {self.name}" + (f" ({self.note})" if self.note else "")
 
 
+class Counts(msgspec.Struct):
+    create: int = 0
+    change: int = 0
+    delete: int = 0
+
+    def __str__(self) -> str:
+        return f"{self.create} to create, {self.change} to change, {self.delete} to delete"
+
+
+class Totals(msgspec.Struct):
+    records: Counts = msgspec.field(default_factory=Counts)
+    objects: Counts = msgspec.field(default_factory=Counts)
+    """Zones, variants, views and everything else that `dns.toml` names."""
+
+
 class ApplyReport(msgspec.Struct):
     """A plan. It has no steps if the cluster matches the directory."""
 
@@ -46,6 +61,93 @@ class ApplyReport(msgspec.Struct):
     dry_run: bool
     skipped: list[str] = []
     """The sections of `dns.toml` that weren't compared, because the token may not read them."""
+    cluster: str = ""
+    """The node's address and, if the token may read it, the cluster's ID."""
+    changes: list[StepReport] = []
+    """What differs after all steps, once for each object."""
+    totals: Totals = msgspec.field(default_factory=Totals)
+    unlisted: list[str] = []
+    """What the cluster has and keeps, although the directory doesn't name it."""
+    new_warnings: list[str] = []
+    """Those of the warnings that the change introduces."""
+    missing_secrets: list[str] = []
+    """The variables and files that are missing, so that the cluster's secrets weren't compared."""
+
+
+def net_changes(steps: Iterable[Step]) -> list[Step]:
+    """Combine the steps of each object. The edits of a new zone become part of its creation."""
+    combined: dict[tuple[Kind, str], Step] = {}
+    for step in steps:
+        first = combined.get((step.kind, step.name))
+        zone = combined.get(("zone", step.name))
+        if step.kind == "records" and zone is not None and zone.before is None and zone.layers:
+            created = _combine_edits(step._replace(before=None, after=zone.layers[""].rrsets), step).after
+            combined["zone", step.name] = zone._replace(layers={"": Layer(created)})
+        elif first is None:
+            combined[step.kind, step.name] = step
+        elif step.kind == "records":
+            combined[step.kind, step.name] = _combine_edits(first, step)
+        else:
+            combined[step.kind, step.name] = step._replace(
+                before=first.before,
+                layers=first.layers or step.layers,
+                sets_secret=first.sets_secret or step.sets_secret,
+            )
+    return [
+        each._replace(note="only while the run lasts" if _has_no_effect(each) else "")
+        if each.before is not None or each.after is not None
+        else each
+        for each in combined.values()
+    ]
+
+
+def _combine_edits(first: Step, second: Step) -> Step:
+    written, replaced = first.after or {}, second.before or {}
+    before = {key: rrset for key, rrset in replaced.items() if key not in written}
+    after = {key: rrset for key, rrset in written.items() if key not in replaced}
+    return second._replace(
+        before=None if first.before is None else {**before, **first.before},
+        after=None if second.after is None else {**after, **second.after},
+    )
+
+
+def _has_no_effect(change: Step) -> bool:
+    return change.before is not None and change.after is not None and not describe_step(change).diff
+
+
+def count_changes(changes: Sequence[Step]) -> Totals:
+    totals = Totals()
+    for change in changes:
+        if _has_no_effect(change) or (change.before is None and change.after is None):
+            continue
+        if change.kind == "records":
+            _count_records(totals.records, change.before or {}, change.after or {})
+        for layer in (change.layers or {}).values():
+            if change.before is None:
+                totals.records.create += count(layer.rrsets)
+            else:
+                totals.records.delete += count(layer.rrsets)
+        if change.before is None:
+            totals.objects.create += 1
+        elif change.after is None:
+            totals.objects.delete += 1
+        elif change.kind != "records":
+            totals.objects.change += 1
+    return totals
+
+
+def _count_records(counts: Counts, before: RRsets, after: RRsets) -> None:
+    """A record that takes the place of another in its RRset counts as a change, and so does a comment."""
+    for key in changed_keys(before, after):
+        old, new = (
+            {(each[key].ttl, data) for data in each[key].data} if key in each else set()
+            for each in (before, after)
+        )
+        removed, added = len(old - new), len(new - old)
+        replaced = min(removed, added)
+        counts.create += added - replaced
+        counts.delete += removed - replaced
+        counts.change += replaced if removed or added else 1
 
 
 def describe_step(step: Step) -> StepReport:

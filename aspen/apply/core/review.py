@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from aspen import limits
@@ -52,7 +52,9 @@ def find_problems(goal: Goal) -> Iterator[Problem]:
         if reason := _role_problem(goal, name, zone):
             yield Problem("zone", name, (), reason)
         if name not in goal.current.zones or not goal.current.zones[name].config.primaries:
-            for key in _undefined_keys(goal, (text.partition("#")[2] for text in zone.config.primaries)):
+            for key in _undefined_keys(
+                goal.objects, (text.partition("#")[2] for text in zone.config.primaries)
+            ):
                 yield Problem("zone", name, ("primaries",), f"the TSIG key {key} is not defined")
 
 
@@ -101,9 +103,9 @@ def _total_problems(goal: Goal) -> Iterator[Problem]:
         )
 
 
-def _undefined_keys(goal: Goal, names: Iterable[str]) -> list[str]:
+def _undefined_keys(objects: Mapping[Kind, Collection[str]], names: Iterable[str]) -> list[str]:
     absolute = {f"{name.lower().removesuffix('.')}." for name in names if name}
-    return sorted(absolute.difference(goal.objects.get("tsig-key", absolute)))
+    return sorted(absolute.difference(objects.get("tsig-key", absolute)))
 
 
 def final_zones(goal: Goal) -> dict[str, Zone]:
@@ -130,7 +132,7 @@ def _view_problems(goal: Goal) -> Iterator[Problem]:
             check_totals(goal.views)
         except AspenError as error:
             yield Problem("view", name, (), str(error))
-        for key in _undefined_keys(goal, definition.keys):
+        for key in _undefined_keys(goal.objects, definition.keys):
             yield Problem("view", name, ("keys",), f"the TSIG key {key} is not defined")
     for name in goal.wanted.of("forward"):
         yield from require(split_view(name)[1], "forward", name)
@@ -180,7 +182,7 @@ def _is_unfinished_catalog(name: str, zone: Zone) -> bool:
 
 
 def large_deletions(goal: Goal) -> Iterator[str]:
-    """Describe each zone or view that would lose more than a third of its records, as an import does."""
+    """Describe each zone or view that would lose over a third of its records, and each emptied variant."""
     if goal.deleted_zones and not (goal.wanted.zones or any(goal.wanted.objects.values())):
         yield "deletes everything, as the file is empty"
     elif goal.deleted_zones:
@@ -199,7 +201,9 @@ def large_deletions(goal: Goal) -> Iterator[str]:
                 continue
             lost = records.count_lost(old, new)
             total = records.count(old) + (records.count(current.layers[""].rrsets) if view else 0)
-            if 3 * lost > total:
+            if view and lost and not records.count(new):
+                yield f"deletes all {lost} records of {layer_name(name, view)}"
+            elif 3 * lost > total:
                 yield f"deletes {lost} of the {total} records of {layer_name(name, view)}"
 
 
@@ -239,16 +243,33 @@ def outdated_aliases(goal: Goal, name: str, view: str, layers: Mapping[str, Laye
             yield Problem("records", layer_name(name, view), key, reason)
 
 
-def find_warnings(goal: Goal) -> Iterator[str]:
-    """Describe the missing keys, the DS records that stay, and the zones that more clients will see."""
+def standing_warnings(goal: Goal) -> Iterator[str]:
+    """Describe the missing keys and the DS records that stay, whether or not the run causes them."""
     for name, zone in goal.wanted.zones.items():
-        of_primaries = (text.partition("#")[2] for text in zone.config.primaries)
-        for key in _undefined_keys(goal, (*keys_named_by(zone.config), *of_primaries)):
-            yield f"{name} refers to an undefined TSIG key, {key}"
+        yield from _missing_keys(name, zone.config, goal.objects)
         for rrset in records.unlisted_ds(goal.current, name, zone).values():
             for data in () if rrset.name in goal.deleted_zones else rrset.data:
                 command = f"aspen record delete --zone {name} {rrset.name} DS '{data}'"
                 yield f"a DS record stays with its delegation: add it to the file, or run `{command}`"
+
+
+def _missing_keys(name: str, config: ZoneConfig, objects: Mapping[Kind, Collection[str]]) -> list[str]:
+    of_primaries = (text.partition("#")[2] for text in config.primaries)
+    keys = _undefined_keys(objects, (*keys_named_by(config), *of_primaries))
+    return [f"{name} refers to an undefined TSIG key, {key}" for key in keys]
+
+
+def find_warnings(goal: Goal) -> Iterator[str]:
+    """Describe the keys that go missing, the zones that stop being signed, and those that gain clients."""
+    for name, zone in goal.wanted.zones.items():
+        current = goal.current.zones.get(name, Zone(ZoneConfig()))
+        known = _missing_keys(name, current.config, goal.current.objects)
+        yield from (text for text in _missing_keys(name, zone.config, goal.objects) if text not in known)
+        if current.signing is not None and zone.signing is None:
+            yield (
+                f"{name} will stop being signed, and will ask its parent to remove the DS record: "
+                "to keep DNSSEC, write dnssec = true"
+            )
     for name, zone in goal.deleted_zones.items():
         if zone.config.include_generated and not audience({}, zone.config).is_public:
             yield f"without the zone {name}, everybody will see the names that Aspen generates there"

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -18,6 +19,7 @@ from aspen.dns.zones.dormant_marks import DORMANT_MARKER, DormantMark
 from aspen.dns.zones.entry_checks import check_placement
 from aspen.dns.zones.export_marker import MARKER_PREFIX
 from aspen.dns.zones.import_checks import ImportValidator
+from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.record_input import RecordChange, owner_from_text, read_alias
 from aspen.dns.zones.rules import ZoneRecord, below_dname_error, check_record
 from aspen.dns.zones.source import (
@@ -27,6 +29,7 @@ from aspen.dns.zones.source import (
     by_key,
     check_source_node,
     from_node,
+    is_same,
     to_node,
     without_alias_effects,
 )
@@ -43,6 +46,41 @@ from aspen.dns.zones.zone_file import (
 from aspen.errors import InputError, MasterFileError, ZoneError
 
 
+class FileWarning(NamedTuple):
+    remark: ImportRemark
+    records: Sequence[ZoneRecord]
+    """The records of its line, unless they were skipped."""
+
+    @property
+    def line(self) -> int:
+        return self.remark.line
+
+    @property
+    def reason(self) -> str:
+        return self.remark.summary
+
+    @property
+    def key(self) -> RRsetKey | None:
+        return _key_of(self.records[0]) if self.records else None
+
+    def is_introduced(self, old: RRsets, new: RRsets) -> bool:
+        """Return True unless the cluster has the line already. It never has one that is skipped."""
+        if not self.records:
+            return bool(self.remark.record)
+        for record in self.records:
+            before, after = (rrsets.get(_key_of(record)) for rrsets in (old, new))
+            if is_same(before, after):
+                continue
+            stored = to_node([before] if before else []).get(record.rrtype)
+            if stored is None or record.rdata not in stored.rdatas or self.remark.rule == "rrset-ttl":
+                return True
+        return False
+
+
+def _key_of(record: ZoneRecord) -> RRsetKey:
+    return name_to_text(record.owner), type_name(record.rrtype)
+
+
 class ParsedZoneFile:
     """A file's RRsets, and its mistakes and warnings, each with its line. Line 0 is the whole file."""
 
@@ -56,6 +94,7 @@ class ParsedZoneFile:
         self._dormant: dict[bytes, DormantMark] = {}
         self._served: dict[tuple[bytes, int], list[ZoneRecord]] = {}
         self._annotations: dict[tuple[bytes, int], Annotation] = {}
+        self._by_line: dict[int, list[ZoneRecord]] = {}
         self._last_lines: dict[bytes, int] = {}
         self._validator = ImportValidator(name.apex)
         self._validator.is_variant = bool(name.view)
@@ -69,7 +108,9 @@ class ParsedZoneFile:
         else:
             self._assemble()
             self._mark_dormant()
-        self.warnings = [(remark.line, remark.summary) for remark in self._validator.warnings()]
+        self.warnings = [
+            FileWarning(each, self._by_line.get(each.line, ())) for each in self._validator.warnings()
+        ]
 
     def _read(self, data: bytes, default_ttl_s: int) -> None:
         aliases: list[RecordChange] = []
@@ -121,6 +162,7 @@ class ParsedZoneFile:
         if records and records[0].ttl != record.ttl:
             self._validator.warn_ttl_mismatch(line)
         records.append(record)
+        self._by_line.setdefault(line, []).append(record)
         self._note_line(line, record)
 
     def _add_annotation(self, entry: ZoneFileAnnotation) -> None:
@@ -142,7 +184,7 @@ class ParsedZoneFile:
         self._note_line(entry.line, entry.record)
 
     def _note_line(self, line: int, record: ZoneRecord) -> None:
-        self.lines.setdefault((name_to_text(record.owner), type_name(record.rrtype)), line)
+        self.lines.setdefault(_key_of(record), line)
         self._last_lines[record.owner] = line
 
     def _assemble(self) -> None:

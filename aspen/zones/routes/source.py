@@ -15,13 +15,15 @@ from aspen.dns.dnssec.keys import Role
 from aspen.dns.dnssec.records import NSEC3PARAM
 from aspen.dns.dnssec.rollover import PolicyChange, Stage
 from aspen.dns.text.presentation import format_rdata
+from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.source import SourceRRset, by_key, from_node
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import InputError, ZoneError, ZoneRuleError
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Call, Router
-from aspen.operations.source import EDIT_SOURCE, SOURCE
+from aspen.operations.source import APPLY_CONTEXT, EDIT_SOURCE, SOURCE
+from aspen.state.zones.history import HistoryTable
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import in_view
 from aspen.zones.aliases.reader import Aliases
@@ -29,7 +31,7 @@ from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.edit.source import read_source, source_edit
 from aspen.zones.lookup.audiences import Clients
 from aspen.zones.review.change import Review
-from aspen.zones.routes.callers import user_for
+from aspen.zones.routes.callers import reader_for, user_for
 from aspen.zones.routes.routes import send_zone
 from aspen.zones.secondary.catalog_state import ConsumedCatalogs
 from aspen.zones.signing.placement import Placement
@@ -65,6 +67,24 @@ class SourceChanged(msgspec.Struct, frozen=True):
     """How the change may publish private data or break a view."""
 
 
+class DeletedZone(msgspec.Struct, frozen=True):
+    number: int
+    """The deletion's number in the zone's history. Undoing it restores the zone."""
+    signed: bool
+    views: tuple[str, ...]
+    query_acl: tuple[str, ...]
+    variants: tuple[str, ...]
+
+
+class ApplyContext(msgspec.Struct, frozen=True):
+    alias_outside: bool
+    """True if this node follows ALIAS targets that the cluster doesn't serve."""
+    origins: tuple[str, ...]
+    """This node's pkarr origins, below which it generates names."""
+    deleted_zones: dict[str, DeletedZone]
+    """By name, the deleted primary zones that the history still has, and that the caller may read."""
+
+
 class SourceRoutes:
     def __init__(self, dnssec: DnssecAdmin, aliases: Aliases) -> None:
         self._dnssec = dnssec
@@ -73,7 +93,24 @@ class SourceRoutes:
         self._zones = dnssec.changes.zones
 
     def add_routes(self, router: Router) -> None:
-        router.add({SOURCE: self.get, EDIT_SOURCE: self.edit})
+        router.add({SOURCE: self.get, EDIT_SOURCE: self.edit, APPLY_CONTEXT: self.context})
+
+    async def context(self, call: Call) -> ApplyContext:
+        await call.wait_for_consistency(self._changes.proposer)
+        may_read = reader_for(call.caller).may_read
+        deleted = {}
+        with self._zones.store.read() as txn:
+            copies = HistoryTable(self._zones.store, txn).retained_copies()
+            latest = {apex: (number, copy.info) for apex, number, copy in copies if copy.deleted}
+        for apex, (number, info) in latest.items():
+            is_ordinary = not info.primaries and info.presigned is None
+            if is_ordinary and may_read(ZoneName(apex)) and not self._zones.has(apex):
+                variants = tuple(each.view for each in info.variants if may_read(ZoneName(apex, each.view)))
+                deleted[name_to_text(apex)] = DeletedZone(
+                    number, bool(info.signatures_id), info.settings.views, info.settings.query_acl, variants
+                )
+        origins = tuple(map(name_to_text, self._changes.origins))
+        return ApplyContext(self._aliases.resolver is not None, origins, deleted)
 
     async def get(self, call: Call, name: ZoneName) -> web.StreamResponse:
         await call.wait_for_consistency(self._changes.proposer)

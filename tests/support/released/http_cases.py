@@ -164,6 +164,7 @@ ZONES = [
     Case(f"GET {ZONE}/records?name=www&type=A", given=A_ZONE),
     Case(f"GET {ZONE}/export", given=A_ZONE),
     Case(f"GET {ZONE}/source", given=A_ZONE),
+    Case("GET /v1/apply-context", varied=False),
     Case(
         f"PATCH {ZONE}/source",
         {"before": [], "after": [{"name": "ftp.$zone.", "type": "A", "ttl": 60, "data": ["192.0.2.3"]}]},

@@ -1,0 +1,213 @@
+"""What a plan tells its reviewer: the warnings, the net changes, and what the directory lacks."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+from unittest.mock import AsyncMock
+
+import pytest
+
+from aspen.apply import apply, applying, validate
+from aspen.client import NodeClient
+from aspen.errors import ClientError, ConfigError
+from tests.apply.test_apply import HEAD, VARIANT, VIEW, ZONE, Site, site
+from tests.support.real_node import url_of
+from tests.support.waiting import eventually
+
+__all__ = ["site"]
+
+SIGNED = 'dnssec.parents = ["127.0.0.1:5399"]\n'
+SECOND = '[zones."b.test"]\nfile = "b.zone"\n'
+RULE = '[forwards."{}"]\nservers = ["127.0.0.1:5399"]\n'
+RECORDS = """@ NS ns1
+ns1 A 192.0.2.53
+@ MX 10 mail
+mail A 192.0.2.25
+@ TXT "v=spf1 mx -all"
+www A 192.0.2.80
+shop ALIAS lb
+lb A 192.0.2.81
+old CNAME gone
+lax TXT "v=spf1 +all"
+"""
+"""The last two records have warnings of their own."""
+
+
+async def test_a_plan_has_the_warnings_that_its_change_introduces(site: Site) -> None:
+    toml = VIEW + ZONE + VARIANT + SIGNED
+    site.write(toml, a=HEAD + RECORDS, inside="db 60 CNAME www", b=HEAD)
+    await site.apply()
+    token = (await site.client.token_put("plan", {"read": ["zone:*"]}))["token"]
+
+    async def warnings(toml: str = toml, old: str = "", new: str = "", inside: str = "") -> list[str]:
+        records = RECORDS.replace(old, new) if old else RECORDS + new
+        site.write(toml, a=HEAD + records, inside=inside or "db 60 CNAME www")
+        report = await apply(client, site.path, dry_run=True, force=True)
+        assert set(report.new_warnings) < set(report.warnings)
+        return [text.removeprefix(f"{site.path}/") for text in report.new_warnings]
+
+    mistakes: list[tuple[dict[str, str], str, str]] = [
+        ({"new": "blog CNAME pages.example.net"}, "a.zone, line 14", "trailing dot"),
+        ({"old": "ns1 A 192.0.2.53\n"}, "a.zone, line 3", "no A or AAAA"),
+        ({"old": "mail A 192.0.2.25\n"}, "a.zone, line 6", "no A or AAAA"),
+        ({"new": '@ TXT "v=spf1 a -all"'}, "a.zone, line 8", "only one"),
+        ({"new": 'x TXT "v=spf1 +all"'}, "a.zone, line 14", "+all"),
+        ({"new": "@ ALIAS cdn.example.net."}, "a.zone, line 14", "alias_outside"),
+        ({"old": "lb A 192.0.2.81\n"}, "a.zone, line 10", "has no addresses"),
+        ({"new": "new. A 192.0.2.1"}, "a.zone, line 14", "outside the zone"),
+        ({"new": "www 60 A 192.0.2.82"}, "a.zone, line 14", "TTL differs"),
+        ({"old": "www A 192.0.2.80\n"}, "inside.zone, line 1", "no such name"),
+        ({"inside": "db 60 CNAME db.example.net"}, "inside.zone, line 1", "trailing dot"),
+        ({"toml": toml + 'update_acl = ["10.0.0.1"]\nviews = ["inside"]'}, "a.test.", "NOTAUTH"),
+        ({"toml": toml + 'transfer_acl = ["!10.0.0.1"]'}, "a.test.", "everybody else"),
+        ({"toml": toml + 'transfer_keys = ["k"]\n' + RULE.format("a.test")}, "a.test.", "no effect"),
+        ({"toml": VIEW + ZONE + VARIANT + "dnssec = false"}, "a.test.", "stop being signed"),
+    ]
+    harmless: list[dict[str, str]] = [
+        {"new": "lax TXT verification"},
+        {"new": "@ MX 20 shop\nx ALIAS shop\ny ALIAS www"},
+        {"new": "x ALIAS web.service.aspen.test."},
+        {"toml": toml + SECOND, "new": "x CNAME b.test."},
+        {"toml": toml + SECOND.replace("b.test", "sub.a.test"), "new": "x CNAME www.sub"},
+    ]
+    async with NodeClient(url_of(site.node), token=token) as client:
+        for edit, place, reason in mistakes:
+            found = await warnings(**edit)
+            assert [text.startswith(place) for text in found if reason in text] == [True], (edit, found)
+        for edit in harmless:
+            assert await warnings(**edit) == [], edit
+
+
+async def test_strict_refuses_only_new_warnings(site: Site) -> None:
+    site.write(ZONE, a=HEAD + RECORDS)
+    with pytest.raises(ClientError, match=r"(?s)nothing was changed.*\+all.*gone") as raised:
+        await site.apply(strict=True)
+    assert raised.value.code == "new_warnings"
+    assert await site.zones.list_all() == []
+    await site.apply()
+    site.write(a=HEAD + RECORDS + "new A 192.0.2.1")
+    assert await site.converge(strict=True) == ["change records a.test."]
+    site.write(a=HEAD + RECORDS + "new. A 192.0.2.1")
+    with pytest.raises(ClientError, match="outside the zone"):
+        await site.apply(strict=True, force=True)
+    assert await site.data("new") == ["192.0.2.1"]
+
+
+async def test_files_are_checked_without_a_cluster(tmp_path: Path) -> None:
+    def write(records: str) -> None:
+        (tmp_path / "a.zone").write_text(HEAD + records)
+
+    presigned = '[zones."c.test"]\npresigned = true\n'
+    shared = '[zones."b.test"]\nfile = "a.zone"\nviews = ["defined-elsewhere"]\n'
+    (tmp_path / "dns.toml").write_text(ZONE + shared + presigned + '[tsig_keys.k]\nsecret_env = "UNSET"')
+    write("@ ALIAS cdn.example.net.")
+    assert (await validate(tmp_path, strict=True)).warnings == []
+    write("blog CNAME pages.example.net")
+    (warning,) = (await validate(tmp_path)).warnings
+    assert "a.zone, line 4: blog.a.test. CNAME" in warning
+    assert warning.endswith("(and 1 more like it)")
+    with pytest.raises(ClientError, match="trailing dot"):
+        await validate(tmp_path, strict=True)
+    for records in ("x A 192.0.2", "x ALIAS x"):
+        write(records)
+        with pytest.raises(ConfigError, match="line 4") as raised:
+            await validate(tmp_path)
+        assert len(set(raised.value.problems)) == len(raised.value.problems)
+
+
+async def test_a_plan_shows_net_changes_and_what_stays(site: Site) -> None:
+    token = '[tokens.ci]\nread = ["zone:*"]\nsecret_env = "TOKEN_CI"\n'
+    toml = VIEW + token + SECOND + ZONE + VARIANT + 'update_keys = ["k"]\n'
+    site.write(toml, a=HEAD + "x ALIAS y.b.test.\nw A 192.0.2.1", b=HEAD + "y A 192.0.2.2", inside="v TXT v")
+    report = await site.apply()
+    (created,) = (each for each in report.changes if each.name == "a.test.")
+    assert (str(created), created.diff[0]) == ("create zone a.test.", '+ update_keys = ["k."]')
+    assert created.diff[-1].endswith("ALIAS y.b.test.")
+    assert sum(step.name == "a.test." for step in report.steps) == 3
+    assert (report.totals.records.create, report.totals.objects.create) == (8, 5)
+    assert report.cluster == f"{url_of(site.node)} (ID {(await site.client.status())['cluster_id']})"
+
+    report = await site.apply(environment={})
+    assert (report.missing_secrets, report.new_warnings, report.unlisted) == (["TOKEN_CI"], [], [])
+    site.write(ZONE + 'update_keys = ["k"]', a=HEAD + "w A 192.0.2.3\nw A 192.0.2.4\nz TXT z")
+    report = await site.apply()
+    assert str(report.totals.records) == "2 to create, 1 to change, 1 to delete"
+    assert report.unlisted == ["view inside", "token ci", "variant a.test..inside", "zone b.test."]
+    assert (await site.apply(prune=True, drift_only=True)).unlisted == []
+
+
+async def test_renaming_a_view_shows_no_temporary_setting(site: Site) -> None:
+    toml = VIEW + ZONE + VARIANT
+    site.write(toml, a=HEAD, inside="x A 10.0.0.1")
+    await site.apply()
+    site.write(toml.replace("s.inside", "s.office"))
+    report = await site.apply(prune=True, force=True)
+    assert len(report.changes) < len(report.steps)
+    assert not any("query_acl" in line for change in report.changes for line in change.diff)
+
+
+@pytest.mark.parametrize("setting", ["", 'transfer_acl = ["192.0.2.9"]'])
+async def test_an_alias_moves_between_public_targets_in_one_step(site: Site, setting: str) -> None:
+    site.write(SECOND + ZONE, a=HEAD + "@ ALIAS lb1.b.test.", b=HEAD + "lb1 A 192.0.2.1")
+    await site.apply()
+    await eventually(lambda: site.data("@"), "the ALIAS to get its addresses")
+    site.write(SECOND + ZONE + setting, a=HEAD + "@ ALIAS lb2.b.test.", b=HEAD + "lb2 A 192.0.2.2")
+    edits = [step for step in (await site.apply(force=True)).steps if step.kind == "records"]
+    assert sorted((step.name, len(step.diff)) for step in edits) == [("a.test.", 2), ("b.test.", 2)]
+    assert setting or edits[0].name == "b.test."
+    assert await site.data("@")
+
+
+async def test_an_emptied_variant_needs_force(site: Site) -> None:
+    hosts = "$GENERATE 1-{} h$ 60 A 10.0.0.$\n"
+    site.write(VIEW + ZONE + VARIANT, a=HEAD + "$GENERATE 1-30 p$ A 192.0.2.$", inside=hosts.format(4))
+    await site.apply()
+    site.write(inside=hosts.format(2))
+    await site.apply()
+    site.write(inside="")
+    with pytest.raises(ClientError, match=r"deletes all 2 records of a\.test\.\.inside: add --force"):
+        await site.apply()
+    assert await site.converge(force=True) == ["change records a.test..inside"]
+
+
+async def remove_signed_zone(site: Site, toml: str) -> tuple[list[int], int]:
+    """Return the tags of its keys, and its last serial."""
+    for address in ("192.0.2.1", "192.0.2.2"):
+        site.write(toml, a=f"{HEAD}www A {address}\nftp CNAME www\nmx CNAME www", inside="x A 10.0.0.1")
+        await site.apply()
+    identity = await keys_and_serial(site)
+    site.write("")
+    await site.apply(prune=True, force=True)
+    return identity
+
+
+async def keys_and_serial(site: Site) -> tuple[list[int], int]:
+    tags = [key["tag"] for key in (await site.zones.dnssec("a.test"))["keys"]]
+    return tags, (await site.zones.show("a.test"))["serial"]
+
+
+async def test_reverting_a_removal_restores_the_keys_and_the_serial(site: Site) -> None:
+    toml = VIEW + ZONE + VARIANT + 'views = ["inside"]\n' + SIGNED
+    tags, serial = await remove_signed_zone(site, toml)
+    site.write(toml, a=HEAD + "www A 192.0.2.3")
+    report = await site.apply(dry_run=True)
+    assert "create zone a.test. (from the history, with its keys and serial)" in map(str, report.changes)
+    assert await site.zones.list_all() == []
+    await site.converge(strict=True)
+    assert await keys_and_serial(site) == (tags, serial + 1)
+    assert (await site.data("www"), await site.data("ftp", "CNAME")) == (["192.0.2.3"], [])
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+async def test_a_zone_that_gets_new_keys_has_a_warning(
+    site: Site, monkeypatch: Any, is_refused: bool
+) -> None:
+    await remove_signed_zone(site, ZONE + SIGNED)
+    if is_refused:
+        monkeypatch.setattr(applying, "restore", AsyncMock(return_value=["a.test."]))
+    site.write(ZONE + SIGNED + ("" if is_refused else 'query_acl = ["10.0.0.0/8"]'))
+    with pytest.raises(ClientError, match="aspen zone undo"):
+        await site.apply(strict=True)
+    assert any("aspen zone undo" in text for text in (await site.apply()).warnings)
+    assert "restored" not in [each["kind"] for each in (await site.zones.history("a.test"))["changes"]]
