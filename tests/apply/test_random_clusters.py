@@ -161,6 +161,15 @@ def still_followed(before: set[Sight], allowed: set[Sight]) -> set[Sight]:
     return followed
 
 
+def allow_unsigning(file: Path) -> None:
+    """An export omits `dnssec` for an unsigned zone, which stops a run against a cluster that signs it."""
+    tables = file.read_text().split("\n\n")
+    for number, table in enumerate(tables):
+        if "[zones." in table and "dnssec" not in table:
+            tables[number] = f"{table.rstrip()}\ndnssec = false"
+    file.write_text("\n\n".join(tables))
+
+
 async def is_disabled_but_delegated(site: Site, child: str) -> bool:
     zones = {zone["name"]: zone for zone in (await site.handle.get_json("/v1/zones"))["zones"]}
     parent = child.partition(".")[2]
@@ -211,6 +220,7 @@ async def test_interruptions_within_steps(exported, site, seed):
 @pytest.mark.parametrize("seed", scaled(INTRICATE_SEEDS, nightly=seeds(40, first=300)))
 async def test_no_step_reveals_a_record(exported, site, seed):
     await Builder(site, seed + 1_000_000).build()
+    allow_unsigning(exported.directory / "dns.toml")
     await settle(site)
     async with NodeClient(site.handle.url) as client:  # This helps to explain a failure.
         await export(client, exported.directory.with_name("before"))
