@@ -212,7 +212,9 @@ async def _restore_and_plan(first: _Plan, directory: Path, options: _Options, pr
             _refuse_warnings(unforeseen if options.strict else [], "--strict allows no new warning")
             report.warnings += unforeseen
     except (ConfigError, ClientError) as error:
-        raise ClientError(0, "stopped", f"stopped at the zones that the history has: {error}") from error
+        names = ", ".join(name for name in first.restorable if name not in refused) or "no zone"
+        reason = f"stopped after restoring {names} with the old records: {error}"
+        raise ClientError(0, "stopped", reason) from error
     restored = [
         StepReport("create", "zone", name, [], _RESTORED) for name in first.restorable if name not in refused
     ]

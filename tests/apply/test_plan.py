@@ -211,3 +211,37 @@ async def test_a_zone_that_gets_new_keys_has_a_warning(
         await site.apply(strict=True)
     assert any("aspen zone undo" in text for text in (await site.apply()).warnings)
     assert "restored" not in [each["kind"] for each in (await site.zones.history("a.test"))["changes"]]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_restored"),
+    [
+        ('transfer_acl = ["0.0.0.0/0"]\n', 'transfer_acl = ["192.0.2.9"]\n', False),
+        ('update_acl = ["127.0.0.1"]\n', "", False),
+        ("", "enabled = false\n", False),
+        ("enabled = false\n", 'ignore = ["*.a.test"]\n', False),
+        ('notify = ["127.0.0.1:5398"]\n', 'notify = ["127.0.0.1:5397", "127.0.0.1:5398"]\n', True),
+    ],
+)
+async def test_a_restored_zone_admits_nobody_whom_the_file_excludes(
+    site: Site, old: str, new: str, is_restored: bool
+) -> None:
+    await remove_signed_zone(site, ZONE + SIGNED + old)
+    site.write(ZONE + SIGNED + new)
+    report = await site.apply(dry_run=True)
+    assert bool(report.changes[0].note) == is_restored
+    assert any("aspen zone undo" in text for text in report.new_warnings) != is_restored
+
+
+@pytest.mark.parametrize("is_dormant", [False, True])
+async def test_restoring_a_zone_wakes_no_dormant_alias(site: Site, is_dormant: bool) -> None:
+    private = VIEW + SECOND + 'views = ["inside"]\n'
+    mark = ";aspen-dormant b.test.\n" if is_dormant else ""
+    site.write(private + ZONE, a=f"{HEAD}{mark}@ ALIAS db.b.test.\n", b=HEAD + "db A 10.0.0.1")
+    await site.apply()
+    site.write(private)
+    await site.apply(prune=True, force=True)
+    site.write(private + ZONE)
+    await site.converge()
+    changes = (await site.zones.history("a.test"))["changes"]
+    assert ("restored" in [each["kind"] for each in changes]) != is_dormant

@@ -19,10 +19,12 @@ from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.source import SourceRRset, by_key, from_node
 from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import InputError, ZoneError, ZoneRuleError
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.routing import Call, Router
 from aspen.operations.source import APPLY_CONTEXT, EDIT_SOURCE, SOURCE
+from aspen.state.zones.aliases import read_aliases
 from aspen.state.zones.history import HistoryTable
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import in_view
@@ -71,9 +73,10 @@ class DeletedZone(msgspec.Struct, frozen=True):
     number: int
     """The deletion's number in the zone's history. Undoing it restores the zone."""
     signed: bool
-    views: tuple[str, ...]
-    query_acl: tuple[str, ...]
+    settings: ZoneSettings
     variants: tuple[str, ...]
+    aliases: dict[str, str]
+    """By name, the targets of its ALIAS records, which restoring the zone sets anew."""
 
 
 class ApplyContext(msgspec.Struct, frozen=True):
@@ -100,14 +103,20 @@ class SourceRoutes:
         may_read = reader_for(call.caller).may_read
         deleted = {}
         with self._zones.store.read() as txn:
-            copies = HistoryTable(self._zones.store, txn).retained_copies()
-            latest = {apex: (number, copy.info) for apex, number, copy in copies if copy.deleted}
-        for apex, (number, info) in latest.items():
+            history = HistoryTable(self._zones.store, txn)
+            latest = {
+                apex: (history.entry(apex, number), copy.info)
+                for apex, number, copy in list(history.retained_copies())
+                if copy.deleted
+            }
+        for apex, (entry, info) in latest.items():
             is_ordinary = not info.primaries and info.presigned is None
             if is_ordinary and may_read(ZoneName(apex)) and not self._zones.has(apex):
                 variants = tuple(each.view for each in info.variants if may_read(ZoneName(apex, each.view)))
+                aliases = read_aliases((name, value) for name, value, _ in entry.aliases if value)
+                targets = {name_to_text(each.owner): each.target for each in aliases if not each.view}
                 deleted[name_to_text(apex)] = DeletedZone(
-                    number, bool(info.signatures_id), info.settings.views, info.settings.query_acl, variants
+                    entry.number, bool(info.signatures_id), info.settings, variants, targets
                 )
         origins = tuple(map(name_to_text, self._changes.origins))
         return ApplyContext(self._aliases.resolver is not None, origins, deleted)
