@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from aspen.apply.cluster import Cluster
+from aspen.apply.cluster import Cluster, open_directory
 from aspen.apply.core.description import Description, Layer, Progress, Step, layer_name
 from aspen.apply.core.dormant_aliases import DormantAliases
 from aspen.apply.core.hidden_records import HiddenRecords
@@ -119,7 +119,7 @@ async def validate(directory: Path, *, strict: bool = False, progress: Progress 
     Raises `ConfigError` for mistakes, and with `strict`, `ClientError` for any warning.
     """
     progress = progress or (lambda *_: None)
-    files = _read(directory, progress)
+    files = _read(Directory(directory), progress)
     wanted = files.description
     # Only the cluster has the records of presigned zones, and it may have views that the file doesn't define.
     wanted.zones = {name: zone for name, zone in wanted.zones.items() if not zone.config.presigned}
@@ -138,15 +138,14 @@ async def validate(directory: Path, *, strict: bool = False, progress: Progress 
     return ApplyReport([], warnings, dry_run=True)
 
 
-def _read(directory: Path, progress: Progress) -> Directory:
-    files = Directory(directory)
+def _read(files: Directory, progress: Progress) -> Directory:
     files.read_zone_files(progress)
     files.raise_mistakes()
     return files
 
 
 async def _plan(client: NodeClient, directory: Path, options: _Options, progress: Progress) -> _Plan:
-    files = _read(directory, progress)
+    files = _read(await open_directory(client, directory), progress)
     cluster = await Cluster.connect(client)
     current = await cluster.describe(files.description, progress, everything=options.prune)
     secrets = Secrets(files, options.environment)

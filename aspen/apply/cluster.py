@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -12,6 +13,7 @@ from msgspec.structs import replace
 
 from aspen import limits
 from aspen.apply.core.description import Description, Layer, Progress, Zone, ZoneConfig, layer_name
+from aspen.apply.directory import Directory
 from aspen.apply.kinds import KINDS
 from aspen.client import NodeClient
 from aspen.client.calls import build_path, build_query, require_route
@@ -127,6 +129,21 @@ class Cluster:
     async def source(self, name: str, *, records: bool = True) -> ZoneSource:
         chunks = self.client.parts(build_path(SOURCE, name), build_query(SOURCE, records=records))
         return msgspec.json.decode(b"".join([chunk async for chunk in chunks]), type=ZoneSource)
+
+
+async def open_directory(client: NodeClient, path: Path, *, may_be_missing: bool = False) -> Directory:
+    """Up to 0.4.0, a table such as `[zones."192.0.2.0/24"]` created a zone of that name, which it keeps."""
+    files = Directory(path, may_be_missing=may_be_missing)
+    existing = []
+    for name in files.converted:
+        try:
+            await NodeZones(client).show(name)
+        except ClientError as error:
+            if not isinstance(error, ClientNotFound) and error.code != "no_right":
+                raise
+        else:
+            existing.append(name)
+    return Directory(path, literal=existing) if existing else files
 
 
 def to_layer(source: ZoneSource) -> Layer:

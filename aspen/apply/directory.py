@@ -105,8 +105,11 @@ class _Invalid(Exception):
 class Directory:
     """Creating one reads the TOML file. It raises `ConfigError` only if that can't be parsed at all."""
 
-    def __init__(self, path: Path, *, may_be_missing: bool = False) -> None:
+    def __init__(self, path: Path, *, may_be_missing: bool = False, literal: Collection[str] = ()) -> None:
         self.path = path
+        self.converted: list[str] = []
+        """The literal names of the zones that got another. Those that are in `literal` aren't converted."""
+        self._literal = literal
         self.description = Description(objects={kind: {} for kind in KINDS})
         self.options: dict[str, ZoneOptions] = {}
         self.secret_places: dict[tuple[Kind, str], SecretPlace] = {}
@@ -227,6 +230,21 @@ class Directory:
             self.warnings.append(f"{self._place(path)}: the name is taken literally, although {error}")
             return text
 
+    def _read_apex(self, path: KeyPath) -> bytes:
+        apex = apex_from_text(self._read_domain(path, path[-1]))
+        try:
+            literal = apex_from_text(path[-1])
+        except AspenError:
+            return apex
+        if literal == apex:
+            return apex
+        if name_to_text(literal) in self._literal:
+            reason = f"the cluster has such a zone, although clients ask for {name_to_text(apex)}"
+            self.warnings.append(f"{self._place(path)}: the name is taken literally because {reason}")
+            return literal
+        self.converted.append(name_to_text(literal))
+        return apex
+
     def _read_object(self, kind: Kind, path: KeyPath, table: Mapping[str, Any]) -> None:
         handler = KINDS[kind]
         others = [SecretPlace] if isinstance(handler, KindWithSecret) else []
@@ -247,7 +265,7 @@ class Directory:
         self.description.objects[kind][name] = value
 
     def _read_zone(self, path: KeyPath, table: Mapping[str, Any]) -> None:
-        apex = apex_from_text(self._read_domain(path, path[-1]))
+        apex = self._read_apex(path)
         name = name_to_text(apex)
         config, options = self._convert(path, table, ZoneConfig, ZoneOptions)
         self._claim("zone", name, path)

@@ -12,7 +12,7 @@ from urllib.parse import quote
 import msgspec
 from msgspec.structs import replace
 
-from aspen.apply.cluster import Cluster
+from aspen.apply.cluster import Cluster, open_directory
 from aspen.apply.core import records
 from aspen.apply.core.description import (
     Description,
@@ -69,7 +69,7 @@ async def export(
     directory's TOML file has mistakes.
     """
     progress = progress or (lambda *_: None)
-    previous = Directory(directory, may_be_missing=True)
+    previous = await open_directory(client, directory, may_be_missing=True)
     previous.raise_mistakes()
     previous.read_zone_files(progress)  # A file with mistakes counts as different.
     cluster = await Cluster.connect(client)

@@ -146,3 +146,16 @@ async def test_a_revoked_secret_returns_only_with_force(
     assert (await apply(client, tmp_path, environment=first)).steps == []
     with pytest.raises(ClientError, match="revoked secret"):  # The forced run has replaced it.
         await apply(client, tmp_path, environment=second, dry_run=True)
+
+
+@pytest.mark.parametrize("name", ["192.0.2.0/24", "bücher.test"])
+async def test_a_zone_that_has_a_literal_name_keeps_it(client: NodeClient, tmp_path: Path, name: str) -> None:
+    """Up to 0.4.0, a table's name wasn't converted, and an export wrote it without the final dot."""
+    literal = "".join(chr(byte) if byte < 128 else f"\\\\{byte}" for byte in name.encode())
+    write(tmp_path, ZONE.replace("a.test", f"{literal}."))
+    await apply(client, tmp_path)
+    write(tmp_path, ZONE.replace("a.test", name))
+    report = await apply(client, tmp_path, prune=True, strict=True)
+    assert report.steps == []
+    assert any("the name is taken literally" in text for text in report.warnings)
+    assert (await export(client, tmp_path)).written == []
