@@ -15,6 +15,7 @@ from aspen.apply.core.description import Zone, ZoneConfig
 from aspen.apply.core.narrowing import narrow_zone
 from aspen.apply.core.plan import Goal
 from aspen.apply.core.zone_text import name_order
+from aspen.dns.answer.transfer import may_be_newer
 from aspen.dns.zones.audience import audience
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ClientError
@@ -40,6 +41,8 @@ def find_restorable(
         zone = goal.wanted.zones.get(name)
         if zone is None or name in goal.current.zones or not zone.config.has_source:
             continue
+        if not deleted.signed and _has_newer_serial(name, zone, deleted):
+            continue  # The history has nothing to add, and secondaries may need the file's serial.
         obstacle = _difference(goal, deleted, zone)
         if name in refused:
             obstacle = "the cluster has refused to restore it"
@@ -53,6 +56,11 @@ def find_restorable(
                 f"to restore it as it was, first run `aspen zone undo {name}`"
             )
     return restorable, warnings
+
+
+def _has_newer_serial(name: str, zone: Zone, deleted: DeletedZone) -> bool:
+    serials = (int(text.split()[2]) for text in zone.layers[""].rrsets[name, "SOA"].data)
+    return any(may_be_newer(serial, deleted.serial) for serial in serials)
 
 
 def _difference(goal: Goal, deleted: DeletedZone, zone: Zone) -> str:

@@ -245,3 +245,15 @@ async def test_restoring_a_zone_wakes_no_dormant_alias(site: Site, is_dormant: b
     await site.converge()
     changes = (await site.zones.history("a.test"))["changes"]
     assert ("restored" in [each["kind"] for each in changes]) != is_dormant
+
+
+@pytest.mark.parametrize(("in_file", "served"), [(7, 9), (8, 9), (2027010301, 2027010301)])
+async def test_a_zone_that_returns_has_the_newer_serial(site: Site, in_file: int, served: int) -> None:
+    for address in ("192.0.2.1", "192.0.2.2"):
+        site.write(ZONE, a=f"{HEAD}www A {address}")
+        await site.apply()
+    site.write("")
+    await site.apply(prune=True, force=True)
+    site.write(ZONE, a=HEAD.replace(" 7 ", f" {in_file} ") + "www A 192.0.2.3")
+    await site.converge(strict=True)
+    assert (await site.zones.show("a.test"))["serial"] == served

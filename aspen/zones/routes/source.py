@@ -72,6 +72,7 @@ class SourceChanged(msgspec.Struct, frozen=True):
 class DeletedZone(msgspec.Struct, frozen=True):
     number: int
     """The deletion's number in the zone's history. Undoing it restores the zone."""
+    serial: int
     signed: bool
     settings: ZoneSettings
     variants: tuple[str, ...]
@@ -105,18 +106,18 @@ class SourceRoutes:
         with self._zones.store.read() as txn:
             history = HistoryTable(self._zones.store, txn)
             latest = {
-                apex: (history.entry(apex, number), copy.info)
+                apex: (history.entry(apex, number), copy.serial, copy.info)
                 for apex, number, copy in list(history.retained_copies())
                 if copy.deleted
             }
-        for apex, (entry, info) in latest.items():
+        for apex, (entry, serial, info) in latest.items():
             is_ordinary = not info.primaries and info.presigned is None
             if is_ordinary and may_read(ZoneName(apex)) and not self._zones.has(apex):
                 variants = tuple(each.view for each in info.variants if may_read(ZoneName(apex, each.view)))
                 aliases = read_aliases((name, value) for name, value, _ in entry.aliases if value)
                 targets = {name_to_text(each.owner): each.target for each in aliases if not each.view}
                 deleted[name_to_text(apex)] = DeletedZone(
-                    entry.number, bool(info.signatures_id), info.settings, variants, targets
+                    entry.number, serial, bool(info.signatures_id), info.settings, variants, targets
                 )
         origins = tuple(map(name_to_text, self._changes.origins))
         return ApplyContext(self._aliases.resolver is not None, origins, deleted)
