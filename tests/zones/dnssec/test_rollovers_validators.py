@@ -16,7 +16,7 @@ from structlog.testing import capture_logs
 
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS
-from aspen.state.settings import SettingPut
+from aspen.state.settings import SettingCommand
 from tests.support.dns.rollover_model import ROLLOVERS
 from tests.support.dns.rollover_model import leader as leader
 from tests.support.dns.signed_world import ZONE
@@ -73,7 +73,7 @@ async def test_secondary_receives_each_version_by_ixfr(server, kind, leader, tmp
     async def propose_and_notify(command):
         nonlocal versions
         result = await propose(command)
-        if isinstance(command, SettingPut):  # The chain status is no part of the zone.
+        if isinstance(command, SettingCommand):  # The chain status and waits are no part of the zone.
             return result
         await dns.asyncquery.udp(notify, HOST, port=secondary.port, timeout=30)
         await asyncio.to_thread(secondary.wait_serial, leader.serial())
