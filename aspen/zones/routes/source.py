@@ -84,7 +84,7 @@ class ApplyContext(msgspec.Struct, frozen=True):
     alias_outside: bool
     """True if this node follows ALIAS targets that the cluster doesn't serve."""
     origins: tuple[str, ...]
-    """This node's pkarr origins, below which it generates names."""
+    """This node's pkarr origins that the caller may read. It generates names below them."""
     deleted_zones: dict[str, DeletedZone]
     """By name, the deleted primary zones that the history still has, and that the caller may read."""
 
@@ -119,7 +119,7 @@ class SourceRoutes:
                 deleted[name_to_text(apex)] = DeletedZone(
                     entry.number, serial, bool(info.signatures_id), info.settings, variants, targets
                 )
-        origins = tuple(map(name_to_text, self._changes.origins))
+        origins = tuple(name_to_text(each) for each in self._changes.origins if may_read(ZoneName(each)))
         return ApplyContext(self._aliases.resolver is not None, origins, deleted)
 
     async def get(self, call: Call, name: ZoneName) -> web.StreamResponse:
