@@ -171,6 +171,8 @@ def test_every_error_can_be_pickled_and_copied():
         pkgutil.resolve_name(module)
     samples = {"int": 7, "OSError": OSError(1, "x"), "str | Message": errors.Message("long", "short")}
     for kind in set(all_errors()):
+        if not inspect.getfile(kind).endswith(".py"):
+            continue  # Compiled errors have no signature. Only the Raft core has some, and it handles them.
         parameters = list(inspect.signature(kind.__init__).parameters.values())[1:]
         positional = [each for each in parameters if each.kind is not each.KEYWORD_ONLY]
         error = kind(
