@@ -2,10 +2,10 @@
 
 The document describes each route in full, but the page says shared things once:
 
-- A parameter of many routes is described at the top of the page, or of the only section that uses it.
+- A parameter of several routes is described at the top of the page, or of the only section that uses it.
 - An error of every route in a section is described at the top of that section.
 - The fields of a request body are listed with the first route that takes it.
-- A dry run refers to the route that it previews for the parameters and errors that both have.
+- A route that varies another, as a dry run does, lists only how it differs from that model.
 """
 
 from __future__ import annotations
@@ -20,13 +20,14 @@ from page_format import code_list, link, table
 from aspen.http.server.openapi import GENERIC_ERRORS, KEY_CONFLICTS
 
 INTRO: Final = """\
-This page lists the HTTP routes of a node. A body such as "JSON (`ZoneView`)" has the media type
-`application/json`, and its full schema has that name in the node's OpenAPI 3.1 document, `GET /openapi.json`.
+This page lists the HTTP routes of a node. Bodies are JSON unless a media type is given. A name such as
+`ZoneView` refers to the full schema in the node's OpenAPI 3.1 document, `GET /openapi.json`. A route that
+"works like" another has the same parameters, body and responses, except for those that are listed with it.
 
-Routes that are marked as **admin routes** require [authentication](../how-to/access-control.md). Either
-connect over loopback as a local administrator, or send a token in the header `Authorization: Bearer <token>`.
-If a proxy needs that header for itself, send `Aspen-Token: <token>` instead, which fails with 403, not 401.
-The other routes are public, unless their description says otherwise.
+A route that is marked as *public* needs no credentials, unless its description says otherwise. All others
+are **admin routes**, and require [authentication](../how-to/access-control.md). Either connect over loopback
+as a local administrator, or send a token in the header `Authorization: Bearer <token>`. If a proxy needs that
+header for itself, send `Aspen-Token: <token>` instead, which fails with 403, not 401.
 
 Every GET route also supports HEAD. This page omits `/relay`, the WebSocket endpoint of the
 [NAT relay](../how-to/nat-relays.md), which only other nodes use.
@@ -53,6 +54,9 @@ ROUTING_ERRORS: Final = {
 SECTIONS: Final = {
     "zones": "Zones",
     "dry-run": "Dry runs",
+    "views": "Views",
+    "forwards": "Forwarding",
+    "tsig-keys": "TSIG keys",
     "dyndns": "Dynamic DNS",
     "dns": "DNS over HTTPS",
     "powerdns": "PowerDNS API",
@@ -61,6 +65,8 @@ SECTIONS: Final = {
     "services": "Services",
     "kv": "Keys, leases and transactions",
     "search": "Search",
+    "queries": "Queries",
+    "audit": "Audit",
     "cluster": "Cluster",
     "tokens": "Tokens",
     "grants": "Users and groups",
@@ -71,17 +77,44 @@ SECTIONS: Final = {
 }
 """Maps OpenAPI tags to section titles, in page order. Sections for other tags follow at the end."""
 
-DRY_RUN_PREFIX: Final = "/v1/dry-run/"
-TAG_OVERRIDES: Final = {DRY_RUN_PREFIX: "dry-run", "/nic/": "dyndns"}
-"""Paths with these prefixes get a separate section, so that the main zone operations come first."""
+TAG_OVERRIDES: Final = {
+    "/v1/dry-run/": "dry-run",
+    "/v1/views": "views",
+    "/v1/forwards": "forwards",
+    "/v1/tsig-keys": "tsig-keys",
+    "/nic/": "dyndns",
+}
+"""Paths with these prefixes get a separate section."""
+
+MAIN_PATHS: Final = ("/v1/zones", "/v1/kv", "/v1/services")
+"""Paths with these prefixes come first in their section."""
+
+MODELS: Final = {
+    "/v1/dry-run/": "/v1/",
+    "/localhost..{view}": "/localhost",
+    "POST /nic/": "GET /nic/",
+    " /resolve": " /dns-query",
+    " /{key}": " /pkarr/{key}",
+    "/packets/watch/all": "/packets/watch",
+    "/healthcheck": "/healthz",
+}
+"""Replacements that turn the heading of a route into that of its model."""
 
 METHODS: Final = ("get", "put", "post", "delete", "patch")
 MAX_ENUM_VALUES: Final = 12
 """A longer enumeration, such as the dashboard's file names, is shown as a plain type."""
 
 COMMON_PARAMETERS: Final = "Common parameters"
-MIN_COMMON_USES: Final = 15
+MIN_COMMON_USES: Final = 4
 """A parameter or error of fewer routes stays with each of them, where it is easier to find."""
+MIN_COMMON_PATH_USES: Final = 2
+"""The same for a path parameter, which the heading of each route shows anyway."""
+
+IGNORED: Final = "Ignored."
+"""The description of a parameter that is accepted only for compatibility."""
+
+KEY_REUSED: Final = "`request_reused`: the idempotency key was already used for a different request."
+"""The key-value routes word one of the `KEY_CONFLICTS` like this."""
 
 
 class Parameter(NamedTuple):
@@ -91,9 +124,9 @@ class Parameter(NamedTuple):
     description: str
 
     def extends(self, other: Parameter) -> bool:
-        """Return whether this is `other` with more sentences in its description."""
+        """Return whether this is `other`, possibly with more sentences in its description."""
         is_same_otherwise = self._replace(description=other.description) == other
-        return is_same_otherwise and self.description.startswith(f"{other.description} ")
+        return is_same_otherwise and self.description.startswith(other.description)
 
 
 class Response(NamedTuple):
@@ -108,6 +141,11 @@ class Route(NamedTuple):
     parameters: list[Parameter]
     responses: list[Response]
 
+    @property
+    def model(self) -> str:
+        """The heading of the route that this one varies, or "" if there is none."""
+        return next((self.heading.replace(*pair) for pair in MODELS.items() if pair[0] in self.heading), "")
+
 
 def render(document: dict[str, Any]) -> str:
     return "\n\n".join(_Page(document).blocks()) + "\n"
@@ -116,8 +154,8 @@ def render(document: dict[str, Any]) -> str:
 class _Page:
     def __init__(self, document: dict[str, Any]) -> None:
         self.schemas = document["components"]["schemas"]
-        self.routes = {route.heading: route for route in _routes(document)}
-        self.common = _common_parameters(self.routes.values())
+        self.routes = {route.heading: route for route in sorted(_routes(document), key=_rank)}
+        self.common = _common_parameters(route for route in self.routes.values() if not route.model)
         self.listed_bodies: dict[str, str] = {}
         """Maps the name of a schema to the heading under which its fields have been listed."""
 
@@ -153,53 +191,39 @@ class _Page:
         summary = route.operation["summary"]
         if not summary.endswith((".", "?")):
             summary += "."
-        if route.operation.get("security"):
-            summary += " *Admin route.*"
+        model = self.routes[route.model] if route.model else None
+        if model:
+            summary += f" {_comparison(route, model)}"
+        if not route.operation.get("security"):
+            summary += " *Public.*"
         yield summary
+
+        if model:
+            route = _differences(route, model)
         if "description" in route.operation:
             yield route.operation["description"]
-
-        yield from self._parameter_blocks(route)
+        yield from self._parameter_blocks(route.parameters)
         if body := route.operation.get("requestBody"):
             yield from self._body_blocks(route, body)
+        if responses := [response for response in route.responses if response not in section_errors]:
+            yield _response_list(responses)
 
-        responses = [response for response in route.responses if response not in section_errors]
-        if (previewed := self._previewed(route)) and (shared := _errors_of_all([route, previewed])):
-            responses = [response for response in responses if response not in shared]
-            statuses = ", ".join(error.status for error in shared)
-            responses.append(Response(statuses, f"As for {link(previewed.heading)}."))
-        yield "Responses:"
-        yield _response_list(responses)
-
-    def _previewed(self, route: Route) -> Route | None:
-        """Return the route of which this one is the dry run."""
-        if DRY_RUN_PREFIX not in route.heading:
-            return None
-        return self.routes[route.heading.replace(DRY_RUN_PREFIX, "/v1/")]
-
-    def _parameter_blocks(self, route: Route) -> Iterator[str]:
-        previewed = self._previewed(route)
-        own, borrowed, common = [], [], []
-        for parameter in route.parameters:
-            if parameter in self.common:
-                common.append(link(self.common[parameter], f"`{parameter.name}`"))
-            elif previewed and parameter in previewed.parameters:
-                borrowed.append(parameter.name)
+    def _parameter_blocks(self, parameters: list[Parameter]) -> Iterator[str]:
+        own, ignored, links, additions = [], [], [], ""
+        for parameter in parameters:
+            if common := next(filter(parameter.extends, self.common), None):
+                links.append(link(self.common[common], f"`{parameter.name}`"))
+                additions += parameter.description.removeprefix(common.description)
+            elif parameter.description == IGNORED:
+                ignored.append(parameter.name)
             else:
-                own.append(self._without_common_text(parameter))
+                own.append(parameter)
         if own:
             yield _parameter_table(own)
-        if previewed and borrowed:
-            yield f"Parameters as for {link(previewed.heading)}: {code_list(borrowed)}."
-        if common:
-            yield f"{COMMON_PARAMETERS}: {', '.join(common)}."
-
-    def _without_common_text(self, parameter: Parameter) -> Parameter:
-        for common, heading in self.common.items():
-            if parameter.extends(common):
-                addition = parameter.description.removeprefix(common.description)
-                return parameter._replace(description=f"A {link(heading, 'common parameter')}.{addition}")
-        return parameter
+        if links:
+            yield f"{COMMON_PARAMETERS}: {', '.join(links)}.{additions}"
+        if ignored:
+            yield f"Ignored parameters: {code_list(ignored)}."
 
     def _body_blocks(self, route: Route, body: dict[str, Any]) -> Iterator[str]:
         label = "Request body" if body.get("required") else "Optional request body"
@@ -208,7 +232,7 @@ class _Page:
         for content in body["content"].values():
             name = _reference_name(content.get("schema"))
             if name in self.listed_bodies:
-                text += f" Its fields are listed under {link(self.listed_bodies[name])}."
+                text = text.replace(f"`{name}`", link(self.listed_bodies[name], f"`{name}`"))
             elif rows := list(_field_rows(self.schemas.get(name, {}), self.schemas)):
                 self.listed_bodies[name] = route.heading
                 tables.append(table(("Field", "Type", "Default"), rows))
@@ -238,19 +262,48 @@ def _section_tag(path: str, operation: dict[str, Any]) -> str:
     return operation["tags"][0]
 
 
+def _rank(route: Route) -> tuple[bool, bool]:
+    """Order the main routes of a section first, and those that have a model last."""
+    return bool(route.model), not route.heading.split()[1].startswith(MAIN_PATHS)
+
+
+def _comparison(route: Route, model: Route) -> str:
+    """Return the sentence that refers to a route's model, and names what only the model has."""
+    is_named = model.heading in route.operation["summary"]
+    text = f"It works like {link(model.heading, 'that route' if is_named else '')}"
+    names = {parameter.name for parameter in route.parameters}
+    missing = [f"`{parameter.name}`" for parameter in model.parameters if parameter.name not in names]
+    errors = model.operation["responses"].keys() - route.operation["responses"].keys()
+    missing += [f"the error {status}" for status, _ in _errors_of_all([model]) if status in errors]
+    if missing:
+        text += f", but without {' and '.join(missing)}"
+    return f"{text}."
+
+
+def _differences(route: Route, model: Route) -> Route:
+    """Return a route without what its model has too."""
+    return route._replace(
+        operation={key: value for key, value in route.operation.items() if value != model.operation.get(key)},
+        parameters=[parameter for parameter in route.parameters if parameter not in model.parameters],
+        responses=[response for response in route.responses if response not in model.responses],
+    )
+
+
 def _common_parameters(routes: Iterable[Route]) -> dict[Parameter, str]:
-    """Map each parameter that many routes take to the heading under which it is described."""
+    """Map each parameter that several routes take to the heading under which it is described."""
     uses = defaultdict(list)
     for route in routes:
         for parameter in route.parameters:
             uses[parameter].append(route.section)
     frequent = {
-        parameter: sections for parameter, sections in uses.items() if len(sections) >= MIN_COMMON_USES
+        parameter: sections
+        for parameter, sections in uses.items()
+        if len(sections) >= (MIN_COMMON_PATH_USES if parameter.location == "path" else MIN_COMMON_USES)
     }
     return {
         parameter: sections[0] if len(set(sections)) == 1 else COMMON_PARAMETERS
         for parameter, sections in sorted(frequent.items())
-        if not any(map(parameter.extends, frequent))
+        if not any(map(parameter.extends, frequent.keys() - {parameter}))
     }
 
 
@@ -284,8 +337,8 @@ def _parameter(parameter: dict[str, Any]) -> Parameter:
 def _specific_responses(operation: dict[str, Any]) -> Iterator[Response]:
     """Yield the responses of an operation, without the errors that the top of the page lists."""
     for status, response in sorted(operation["responses"].items()):
-        description = response["description"].removesuffix(KEY_CONFLICTS).strip()
-        if status.startswith("2") and "content" in response:
+        description = response["description"].replace(KEY_REUSED, "").removesuffix(KEY_CONFLICTS).strip()
+        if status.startswith("2") and "content" in response and _media_types(response) != "JSON":
             description += f" Body: {_media_types(response)}."
         if description and description != GENERIC_ERRORS.get(int(status)):
             yield Response(status, description)
@@ -342,6 +395,8 @@ def _media_types(body: dict[str, Any]) -> str:
     items = []
     for media_type, content in body["content"].items():
         name = _reference_name(content.get("schema"))
-        label = "JSON" if media_type == "application/json" else f"`{media_type}`"
-        items.append(f"{label} (`{name}`)" if name else label)
+        if media_type == "application/json":
+            items.append(f"`{name}`" if name else "JSON")
+        else:
+            items.append(f"`{media_type}` (`{name}`)" if name else f"`{media_type}`")
     return " or ".join(items)

@@ -13,7 +13,7 @@ import os
 import re
 import sys
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -49,14 +49,19 @@ PREFORMATTED: Final = "\b\n"
 """Marks a paragraph of a help text that must not be wrapped."""
 
 COMMON_OPTIONS: Final = "Common options"
+USUAL_OPTIONS: Final = ("--addr", "--json", "--token")
 COMMON_OPTIONS_INTRO: Final = (
-    "Every command takes `--help`. Each command below lists which of the others it takes."
+    "Every command takes `--help`. It also takes `--addr`, `--json` and `--token`, unless its description "
+    "says otherwise. Each command lists which of the other common options it takes. An argument that many "
+    "commands of a group share is described with that group, as `ZONE` is with `aspen zone`."
 )
 MIN_COMMON_USES: Final = 10
 """An option that this many commands take is described under `COMMON_OPTIONS`."""
 SETTINGS_COMMAND: Final = "aspen zone configure"
 MIN_GROUP_SIZE: Final = 5
 """Commands that share a group of this many options with `SETTINGS_COMMAND` refer to it for them."""
+MIN_ARGUMENT_USES: Final = 5
+"""An argument that this many commands of a top-level group take is described with that group."""
 
 HelpRecord = tuple[str, str]
 """The syntax and the description of an option or argument, as `--help` prints them."""
@@ -77,7 +82,7 @@ def _context(command: Any, name: str, parent: Any) -> Any:
 
 
 class SharedOptions:
-    """Decides where the options that commands share are described, both here and in the reference page.
+    """Decides where shared options and arguments are described, both here and in the reference page.
 
     Two options are the same only if their whole help is, including the default. An option that only a few
     commands share stays with each of them, because a reference would be no shorter than its description.
@@ -85,10 +90,14 @@ class SharedOptions:
 
     def __init__(self, contexts: list[Any]) -> None:
         users = defaultdict(list)
+        argument_uses: Counter[tuple[str, HelpRecord]] = Counter()
         for context in contexts:
             for parameter, record in _help_records(context).items():
                 if parameter.param_type_name == "option":
                     users[record].append(context.command_path)
+                else:
+                    argument_uses[_group(context), record] += 1
+        self._group_arguments = [key for key, uses in argument_uses.items() if uses >= MIN_ARGUMENT_USES]
 
         self.common: dict[str, str] = {}
         """Maps the syntax of each common option to its description."""
@@ -101,31 +110,57 @@ class SharedOptions:
             elif SETTINGS_COMMAND in commands and list(users.values()).count(commands) >= MIN_GROUP_SIZE:
                 self._headings[record] = SETTINGS_COMMAND
 
-    def own(self, context: Any) -> dict[Any, HelpRecord]:
-        """Return the arguments and options that are described with the command."""
-        return {
-            parameter: record
-            for parameter, record in _help_records(context).items()
+    def own(self, context: Any) -> list[HelpRecord]:
+        """Return the arguments and options that are described with the command or group."""
+        return [record for group, record in self._group_arguments if group == context.command_path] + [
+            record
+            for record in _help_records(context).values()
             if self._headings.get(record) in (None, context.command_path)
-        }
+            and (_group(context), record) not in self._group_arguments
+        ]
 
     def references(self, context: Any) -> dict[str, list[str]]:
         """Return the names of the command's other options by the heading that describes them.
 
-        `--help` is left out, because every command takes it.
+        `--help` and the `USUAL_OPTIONS` are left out.
         """
         names = defaultdict(list)
         for parameter, record in _help_records(context).items():
             heading = self._headings.get(record)
-            if heading not in (None, context.command_path) and "--help" not in parameter.opts:
-                names[heading].append(parameter.opts[0])
+            name = parameter.opts[0]
+            if heading not in (None, context.command_path) and name not in ("--help", "-h", *USUAL_OPTIONS):
+                names[heading].append(name)
         return {heading: sorted(names[heading]) for heading in names}
+
+
+def missing_options_note(context: Any) -> str:
+    """Return a sentence that names the `USUAL_OPTIONS` that a command lacks, or "" if there are none."""
+    names = {name for parameter in _help_records(context) for name in parameter.opts}
+    missing = [f"`{name}`" for name in USUAL_OPTIONS if name not in names]
+    if not missing or hasattr(context.command, "commands"):
+        return ""
+    *others, last = missing
+    listed = f"{', '.join(others)} or {last}" if others else last
+    return f"This command doesn't take {listed}."
+
+
+def _group(context: Any) -> str:
+    """Return the top-level group of a command, such as `aspen zone`."""
+    return " ".join(context.command_path.split()[:2])
 
 
 def _help_records(context: Any) -> dict[Any, HelpRecord]:
     """Return the help of a command's arguments and options. Hidden ones have none."""
-    parameters = context.command.get_params(context)
-    return {parameter: record for parameter in parameters if (record := parameter.get_help_record(context))}
+    records = {}
+    for parameter in context.command.get_params(context):
+        if record := parameter.get_help_record(context):
+            syntax, description = record
+            if parameter.param_type_name == "argument":
+                # Users don't need the Python type, and the usage line shows which arguments are required.
+                syntax = syntax.partition(" <")[0]
+                description = description.removesuffix("[required]").strip()
+            records[parameter] = syntax, description
+    return records
 
 
 def manual_page(doc_dir: str) -> str:
@@ -152,7 +187,7 @@ def manual_page(doc_dir: str) -> str:
         ".SH COMMANDS",
         *(line for context in commands for line in _command(context, options)),
         ".SH EXIT STATUS",
-        *_definitions(_exit_codes()),
+        *_definitions(exit_codes()),
         ".SH ENVIRONMENT",
         *_definitions(ENVIRONMENT),
         ".SH FILES",
@@ -179,13 +214,14 @@ def _usage(context: Any) -> Iterator[str]:
 
 
 def _parameters(context: Any, options: SharedOptions) -> Iterator[str]:
-    yield from _definitions(dict(options.own(context).values()))
+    yield from _definitions(dict(options.own(context)))
     for heading, names in options.references(context).items():
         label = heading if heading == COMMON_OPTIONS else f"Options as for `{heading}`"
         yield from _paragraphs(f"{label}: `{', '.join(names)}`.")
+    yield from _paragraphs(missing_options_note(context))
 
 
-def _exit_codes() -> dict[str, str]:
+def exit_codes() -> dict[str, str]:
     """Split the sentence "Exit codes: 0 success, 1 failed…" into a description of each code."""
     items = re.findall(r"(\d+) (.+?)(?:, (?=\d)|\.$)", EXIT_CODES)
     return {code: f"{meaning.capitalize()}." for code, meaning in items}

@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import ast
 import asyncio
-import copy
 import dataclasses
 import inspect
 import re
@@ -39,11 +38,18 @@ import client_types
 import http_page
 import limits_page
 import msgspec
-from manual_page import COMMON_OPTIONS, COMMON_OPTIONS_INTRO, SharedOptions, documented_commands
+from manual_page import (
+    COMMON_OPTIONS,
+    COMMON_OPTIONS_INTRO,
+    HelpRecord,
+    SharedOptions,
+    documented_commands,
+    exit_codes,
+    missing_options_note,
+)
 from page_format import code_list, link, table
 
 from aspen import api, deterministic, errors
-from aspen.cli.failures import EXIT_CODES
 from aspen.cli.node.run import run
 from aspen.client import Client, NodeClient, Session, exports, sync
 from aspen.client.calls import KvCalls
@@ -117,6 +123,9 @@ class _Verbatim(str):
 
 # --- command line -----------------------------------------------------------------------------
 
+MAX_LINKED_COMMANDS: Final = 9
+"""A group of up to this many commands links to them. A larger one needs the overview from its help."""
+
 
 def cli_page() -> str:
     """Return the command line page with up-to-date exit codes and help texts."""
@@ -125,26 +134,43 @@ def cli_page() -> str:
     formatter = contexts[0].formatter_class(width=COLUMNS)
     with formatter.section("Options"):
         formatter.write_dl(list(options.common.items()))
-    blocks = [EXIT_CODES, f"## {COMMON_OPTIONS}", COMMON_OPTIONS_INTRO, f"```text\n{formatter.getvalue()}```"]
+    blocks = [table(("Code", "Meaning"), exit_codes().items())]
+    blocks += [f"## {COMMON_OPTIONS}", COMMON_OPTIONS_INTRO, f"```text\n{formatter.getvalue()}```"]
     for context in contexts:
         level = min(len(context.command_path.split()) + 1, 4)
         blocks.append(f"{'#' * level} {context.command_path}")
-        blocks.append(f"```text\n{_help_text(context, options.own(context))}\n```")
+        blocks.extend(_help_blocks(context, options.own(context)))
         for heading, names in options.references(context).items():
             label = link(heading) if heading == COMMON_OPTIONS else f"Options as for {link(heading)}"
             blocks.append(f"{label}: {code_list(names)}.")
+        if note := missing_options_note(context):
+            blocks.append(note)
     return _replace_generated(CLI_PAGE.read_text("utf-8"), blocks)
 
 
-def _help_text(context: Any, parameters: Iterable[Any]) -> str:
-    """Return a command's help with only the given parameters, and without the exit codes."""
-    command = copy.copy(context.command)
-    command.params = list(parameters)
-    command.add_help_option = False
+def _help_blocks(context: Any, records: list[HelpRecord]) -> Iterator[str]:
+    """Yield a command's help, with only the given arguments and options, and without the exit codes."""
+    command = context.command
     formatter = context.formatter_class(width=COLUMNS)
-    command.format_help(context, formatter)
+    command.format_usage(context, formatter)
+    command.format_help_text(context, formatter)
+    names = [name for name, child in getattr(command, "commands", {}).items() if not child.hidden]
+    if records and names and context.parent:
+        with formatter.section("Arguments of its commands"):
+            formatter.write_dl(records)
+    elif records:
+        formatter.write_paragraph()
+        with formatter.indentation():
+            formatter.write_dl(records)
+    if len(names) > MAX_LINKED_COMMANDS:
+        command.format_commands(context, formatter)
+    command.format_epilog(context, formatter)
     paragraphs = formatter.getvalue().strip("\n").split("\n\n")
-    return "\n\n".join(text for text in paragraphs if not text.strip().startswith("Exit codes:"))
+    text = "\n\n".join(text for text in paragraphs if not text.strip().startswith("Exit codes:"))
+    yield f"```text\n{text}\n```"
+    if 0 < len(names) <= MAX_LINKED_COMMANDS:
+        links = (link(f"{context.command_path} {name}", f"`{name}`") for name in names)
+        yield f"Commands: {', '.join(links)}."
 
 
 # --- HTTP API ---------------------------------------------------------------------------------
@@ -200,6 +226,14 @@ def settings_page(page: str) -> str:
 
 
 _SHARING: Final = {None: "", Sharing.LIVE: "live", Sharing.AT_START: "restart"}
+_TYPE_NAMES: Final = {
+    "true or false": "boolean",
+    "integer from 0 to 65535": "port",
+    "integer of at least 0": "integer",
+    "integer of at least 1": "positive integer",
+    "number of at least 0": "number",
+}
+"""Short names for the most frequent types. The page says that no number may be negative."""
 
 
 def _setting_rows(section: str, struct: type[msgspec.Struct]) -> Iterator[tuple[str, ...]]:
@@ -214,6 +248,7 @@ def _setting_rows(section: str, struct: type[msgspec.Struct]) -> Iterator[tuple[
         path = prefix + field.name
         if path in types and path not in RENAMED_SETTINGS:
             value_type = re.sub(r"^an? ", "", expected(types[path]))
+            value_type = _TYPE_NAMES.get(value_type, value_type)
             if path in LISTEN_SETTINGS:
                 value_type += " or [list](cluster.md#several-addresses)"
             default = _setting_default(path, field)
@@ -315,6 +350,13 @@ LISTED_METHODS: Final = {
 NEVER_CONSTRUCTED: Final = (Node, deterministic.DeterministicMember, *SYNC_RESULTS)
 """Programs receive objects of these classes, but never construct one."""
 
+CLIENT_RECORDS: Final = {value for value in vars(exports).values() if isinstance(value, msgspec.StructMeta)}
+RESULTS: Final = {*CLIENT_RECORDS, api.ClusterState, api.PtrOffer} - {
+    api.CheckConfig,
+    exports.ServiceInstance,
+}
+"""The records that programs only receive, so that their defaults don't matter."""
+
 PUBLIC_ERRORS: Final = (
     errors.ClientError,
     errors.KeyValueStoreError,
@@ -369,7 +411,7 @@ def _public_objects(module: ModuleType, first: Sequence[str] = ()) -> list[Any]:
 
 
 def _class_blocks(cls: type, described: dict[Any, str], level: int) -> Iterator[str]:
-    """Describe a class. `described` maps the classes and methods seen so far to their headings."""
+    """Describe a class. `described` maps the classes and methods seen so far to the class's heading."""
     heading = f"`{cls.__qualname__}`"
     yield f"{'#' * level} {heading}"
     if cls in described:
@@ -384,7 +426,8 @@ def _class_blocks(cls: type, described: dict[Any, str], level: int) -> Iterator[
     if has_constructor:
         yield _signature_block(cls.__name__, cls.__init__, is_constructor=True)
     yield from _docstring_blocks(vars(cls).get("__doc__"), cls.__name__)
-    if has_constructor:
+    # The constructor of a blocking class has the docstring of the one that it wraps.
+    if has_constructor and not hasattr(cls.__init__, "__wrapped__"):
         yield from _docstring_blocks(cls.__init__.__doc__, cls.__name__)
 
     if issubclass(cls, Enum):
@@ -395,7 +438,7 @@ def _class_blocks(cls: type, described: dict[Any, str], level: int) -> Iterator[
         )
         return
     if is_record:
-        yield table(("Field", "Type", "Default", "Description"), _record_rows(cls))
+        yield _record_block(cls)
         return
 
     methods = _documented_methods(cls)
@@ -404,18 +447,15 @@ def _class_blocks(cls: type, described: dict[Any, str], level: int) -> Iterator[
         if methods:
             yield f"Methods: {code_list(methods)}."
         return
-    if cls is NodeClient:
-        shared = [name for name, method in _documented_methods(Client).items() if methods.get(name) is method]
-        methods = {name: method for name, method in methods.items() if name not in shared}
-        yield f"It shares these methods with [`Client`](#client): {code_list(shared)}."
+    shared = defaultdict(list)
     for name, method in methods.items():
-        title = f"{cls.__name__}.{name}"
-        if method in described:
-            yield f"{'#' * (level + 1)} `{title}`"
-            yield f"See {link(described[method])}."
-        else:
-            described[method] = f"`{title}`"
-            yield from _function_blocks(title, method, level + 1)
+        if described.setdefault(method, heading) != heading:
+            shared[described[method]].append(name)
+    for owner, names in shared.items():
+        yield f"It shares these members with {link(owner)}: {code_list(names)}."
+    for name, method in methods.items():
+        if described[method] == heading:
+            yield from _function_blocks(f"{cls.__name__}.{name}", method, level + 1)
     for name, member in vars(cls).items():
         if inspect.isclass(member) and member.__qualname__ == f"{cls.__name__}.{name}":
             yield from _class_blocks(member, described, level + 1)
@@ -433,6 +473,7 @@ def _documented_methods(cls: type) -> dict[str, Any]:
                 continue
             is_alias = function.__name__ != name
             if not is_alias and name not in HIDDEN_METHODS.get(cls, ()):
+                methods.pop(name, None)  # An overridden method belongs with those of the subclass.
                 methods[name] = member
     return methods
 
@@ -496,6 +537,18 @@ def _format_value(value: Any, function: Any = None) -> str:
     return "..." if callable(value) else f"{type(value).__name__}()"
 
 
+def _record_block(cls: type) -> str:
+    """Describe the fields of a record. A table is needed only if they have descriptions."""
+    rows = list(_record_rows(cls))
+    if any(description for *_, description in rows):
+        return table(("Field", "Type", "Default", "Description"), rows)
+    fields = (
+        f"{name} ({kind}, default {default})" if default else f"{name} ({kind})"
+        for name, kind, default, _ in rows
+    )
+    return f"Fields: {', '.join(fields)}."
+
+
 def _record_rows(cls: type) -> Iterator[tuple[str, ...]]:
     """Yield a table row for each field of a dataclass or a msgspec struct."""
     annotations = {}
@@ -506,7 +559,9 @@ def _record_rows(cls: type) -> Iterator[tuple[str, ...]]:
             docs |= field_docs(base)
     fields = dataclasses.fields(cls) if dataclasses.is_dataclass(cls) else msgspec.structs.fields(cls)
     for field in fields:
-        if callable(field.default_factory):
+        if cls in RESULTS:
+            default = ""
+        elif callable(field.default_factory):
             default = f"`{_format_value(field.default_factory())}`"
         elif field.default is dataclasses.MISSING or field.default is msgspec.NODEFAULT:
             default = ""
@@ -545,10 +600,10 @@ def _error_blocks(error: type[Exception]) -> Iterator[str]:
     for subclass in subclasses:
         short_name = subclass.__name__.rpartition(".")[2]
         description = subclass.__doc__ or attribute_docs.get(short_name, "")
-        if issubclass(subclass, errors.StatusError | errors.HttpError):
-            description += f" Code `{subclass.code}`, HTTP status {subclass.status}."
-        rows.append((f"`{subclass.__name__}`", description))
-    yield table(("Subclass", "Description"), rows)
+        has_code = issubclass(subclass, errors.StatusError | errors.HttpError)
+        code, status = (f"`{subclass.code}`", str(subclass.status)) if has_code else ("", "")
+        rows.append((f"`{subclass.__name__}`", code, status, description))
+    yield table(("Subclass", "Code", "HTTP status", "Description"), rows)
 
 
 def _error_subclasses(error: type[Exception]) -> Iterator[type[Exception]]:

@@ -93,9 +93,9 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True, dict=True):
     """The configuration of a node, as passed to `bootstrap_node`."""
 
     node_id: NodeId = 0
-    """ID of this node: a positive integer that is unique within the cluster. 0 means unset, in which case a
-    node that joins a cluster is assigned an ID. With `auto_cluster`, a new node whose ID is already in use is
-    assigned a free one. The maximum is 2^53 - 1, because JSON parsers may round larger numbers."""
+    """ID of this node, which must be unique in the cluster. With 0, a node that joins is assigned an ID. With
+    `auto_cluster`, so is a new node whose ID is in use. The maximum is 2^53 - 1, because JSON parsers may
+    round larger numbers."""
     node_name: str = ""
     """Name of this node. It appears in status output and logs, and commands accept it in place of the node
     ID. Defaults to the host name."""
@@ -159,8 +159,7 @@ class ClusterBootstrapConfig(msgspec.Struct, kw_only=True, dict=True):
     """Replicate over TCP where possible, which uses less CPU time than QUIC. The node listens for TCP
     connections from members on the same port number as `quic_port`, if that port is free."""
     ractor_port: sections.Port | None = None
-    """Has no effect. This obsolete port setting is accepted so that old configuration files still load. Nodes
-    communicate on `quic_port`."""
+    """Has no effect, and is accepted so that old files still load. Nodes communicate on `quic_port`."""
     peers: list[str] = []
     """The other members, each as `<node id>@<endpoint id>` or `<node id>@<endpoint id>@host:port`."""
     ticket: str | None = None

@@ -20,6 +20,8 @@ from manual_page import documented_commands
 pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
 
 KEY_CONFLICTS = "With a key: `request_reused`, `already_applied` or `possibly_incomplete`."
+KEY_REUSED = "`request_reused`: the idempotency key was already used for a different request."
+USUAL_OPTIONS = {"--addr", "--json", "--token"}
 
 
 class Page:
@@ -41,6 +43,11 @@ class Page:
         text = self.sections[anchor(heading)]
         lines = "\n".join(line for line in text.splitlines() if name in line)
         return text + "".join(self.sections[target] for target in re.findall(r"\(#([\w-]+)\)", lines))
+
+    def with_model(self, heading):
+        """Return the anchors of a route, and of the route that it is said to work like."""
+        own = anchor(heading)
+        return [own, *re.findall(r"It works like \[.*?\]\(#([\w-]+)\)", self.sections[own])]
 
 
 def anchor(heading):
@@ -73,27 +80,57 @@ def test_every_command_leads_to_exactly_its_options():
         names = set()
         for parameter in context.command.params:
             if record := parameter.get_help_record(context):
-                names.add(parameter.opts[0])
-                text = page.about(command, f"`{parameter.opts[0]}`")
+                name = parameter.opts[0]
+                names.add(name)
+                text = page.about(command, f"`{name}`")
+                if name in USUAL_OPTIONS:
+                    text += page.sections["common-options"]
+                if parameter.param_type_name == "argument":
+                    text += page.sections[anchor(" ".join(command.split()[:2]))]
+                    record = record[0].partition(" <")[0], record[1].removesuffix("[required]")
                 assert without_spaces("".join(record)) in without_spaces(text), (command, record)
-        references = page.sections[anchor(command)].rpartition("```")[2]
-        assert set(re.findall("`(.*?)`", references)) <= names, command
+        if not hasattr(context.command, "commands"):
+            notes = page.sections[anchor(command)].rpartition("```")[2]
+            taken, _, not_taken = notes.partition("doesn't take")
+            assert set(re.findall("`(.*?)`", taken)) <= names, command
+            assert set(re.findall("`(.*?)`", not_taken)) == USUAL_OPTIONS - names, command
+
+
+def test_every_group_lists_its_commands():
+    page = Page(pages.CLI_PAGE)
+    for context in documented_commands():
+        if context.parent:
+            text = page.sections[anchor(context.parent.command_path)]
+            assert f"\n  {context.info_name} " in text or f"(#{anchor(context.command_path)})" in text
 
 
 def test_every_route_leads_to_exactly_its_parameters(document):
     page = Page(pages.HTTP_PAGE)
     for route, _, parameters in routes(document):
+        headings = page.with_model(route)
         for parameter in parameters:
             name = f"`{parameter['name']}`"
-            lines = page.about(route, name).replace("\\|", "|").splitlines()
-            rows = "".join(line for line in lines if line.startswith(f"| {name} | {parameter['in']}"))
-            # A dry run refers to another route, which may in turn add to a common parameter.
-            if "(#common-parameters)" in rows:
-                rows += page.sections["common-parameters"]
-            for sentence in parameter["description"].split(". "):
+            lines = (
+                "".join(page.about(heading, name) for heading in headings).replace("\\|", "|").splitlines()
+            )
+            starts = (f"| {name} | {parameter['in']}", "Common parameters:", "Ignored parameters:")
+            rows = "".join(line for line in lines if line.startswith(starts) and name in line)
+            for sentence in parameter["description"].removesuffix(".").split(". "):
                 assert sentence in rows, (route, name)
-        listed = set(re.findall(r"\[`([\w-]+)`\]\(#", page.sections[anchor(route)]))
-        assert listed <= {parameter["name"] for parameter in parameters}, route
+
+        text = "".join(page.sections[heading] for heading in headings)
+        listed = set(re.findall(r"^\| `([\w-]+)` \| (?:path|query|header)", text, re.M))
+        for line in re.findall(r"^(?:Common|Ignored) parameters: [^.]*", text, re.M):
+            listed.update(re.findall("`(.*?)`", line))
+        lacking = re.findall("`(.*?)`", "".join(re.findall(", but without .*", text)))
+        assert listed - set(lacking) == {parameter["name"] for parameter in parameters}, route
+
+
+def test_a_table_has_one_common_parameter_of_each_name():
+    page = Page(pages.HTTP_PAGE)
+    for introduction in set(page.introductions.values()):
+        names = re.findall(r"^\| `([\w-]+)` \|", introduction, re.M)
+        assert len(names) == len(set(names)), names
 
 
 def test_every_route_leads_to_its_request_fields(document):
@@ -101,27 +138,37 @@ def test_every_route_leads_to_its_request_fields(document):
     for route, operation, _ in routes(document):
         for content in operation.get("requestBody", {}).get("content", {}).values():
             if schema := content.get("schema", {}).get("$ref", "").rpartition("/")[2]:
-                text = page.about(route, f"`{schema}`")
+                text = "".join(page.about(heading, f"`{schema}`") for heading in page.with_model(route))
                 for name, field in document["components"]["schemas"][schema]["properties"].items():
                     assert field.get("deprecated") or f"\n| `{name}` |" in text, (route, name)
 
 
-def test_every_route_leads_to_its_responses(document):
+def test_every_route_leads_to_exactly_its_responses(document):
     page = Page(pages.HTTP_PAGE)
     errors = page.sections["errors"]
     assert KEY_CONFLICTS.partition(":")[2] in errors
     for route, operation, _ in routes(document):
+        text = page.introductions[anchor(route)] + "".join(map(page.sections.get, page.with_model(route)))
         for status, response in operation["responses"].items():
-            text = page.introductions[anchor(route)] + page.about(route, status)
-            meaning = response["description"].removesuffix(KEY_CONFLICTS).strip()
+            meaning = response["description"].replace(KEY_REUSED, "").removesuffix(KEY_CONFLICTS).strip()
             assert f"**{status}**: {meaning}" in text or f"| {status} | {meaning}" in errors, (route, status)
+        listed = set(re.findall(r"\*\*([45]\d\d)\*\*", text))
+        lacking = set(re.findall(r"but without .*the error (\d+)", text))
+        assert listed - lacking <= operation["responses"].keys(), route
+
+
+def test_exactly_the_routes_without_authentication_are_marked_as_public(document):
+    text = pages.HTTP_PAGE.read_text("utf-8")
+    marked = re.findall(r"^### `(.*)`\n\n.*\*Public\.\*$", text, re.M)
+    public = [route for route, operation, _ in routes(document) if not operation.get("security")]
+    assert sorted(map(str.lower, marked)) == sorted(public)
 
 
 def test_a_shared_method_leads_to_its_description():
     page = Page(pages.PYTHON_PAGE)
-    summary = inspect.getdoc(client.Semaphore.release).splitlines()[0]
-    assert summary not in page.sections["semaphorerelease"]
-    assert summary in page.about("Semaphore.release", "release")
+    assert "`release`" in page.sections["semaphore"]
+    assert "(#lock)" in page.sections["semaphore"]
+    assert inspect.getdoc(client.Semaphore.release) in page.sections["lockrelease"]
     assert "`fingerprint`" in page.sections["nodeclient"]
 
 
@@ -131,7 +178,9 @@ def test_a_shared_method_leads_to_its_description():
         (pages.CLI_PAGE, "\n  --addr URL "),
         (pages.CLI_PAGE, "\n  --help "),
         (pages.CLI_PAGE, "\n  --transfer-acl NET "),
+        (pages.CLI_PAGE, "NAME..VIEW selects the name in a view."),
         (pages.HTTP_PAGE, "| `Idempotency-Key` |"),
+        (pages.HTTP_PAGE, "| `myipv4` |"),
         (pages.HTTP_PAGE, "Encode a slash as `%2F`."),
         (pages.HTTP_PAGE, "`already_applied` or `possibly_incomplete`"),
         (pages.HTTP_PAGE, "breaks a rule, or exceeds the token's permissions"),

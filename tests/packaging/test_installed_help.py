@@ -66,6 +66,7 @@ def test_manual_page_describes_shared_options_once(manual):
     expected = re.findall(r"\(#(?:common-options|aspen-zone-configure)\): (.*)\.", reference.replace("`", ""))
     assert expected
     assert re.findall(r"(?:Common options|Options as for aspen zone configure): (.*?)\.", text) == expected
+    assert text.count("This command doesn't take") == reference.count("This command doesn't take") > 0
 
 
 def test_manual_page_lists_exit_codes(manual):
