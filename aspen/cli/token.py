@@ -15,7 +15,7 @@ from aspen.limits import HTTP_CONTROL_BYTES
 if TYPE_CHECKING:
     from aspen.client import requests, responses
 
-app = Group("Manage API tokens with limited permissions.\n\nPass them with --token, like the admin token.")
+app = Group("Manage API tokens with limited permissions.\n\nPass one in --token or ASPEN_TOKEN.")
 
 Name = Annotated[str, argument("NAME", "Name of the token. May contain a-z, 0-9, - and _.")]
 _COLUMNS = ("token", "reads", "writes", "until", "only")

@@ -130,7 +130,7 @@ class AutoCluster:
             elif not promised_at_ms:
                 promised_at_ms = now_ms
             if proposer_id is not None and now_ms - promised_at_ms > _STUCK_AFTER_MS:
-                self._publish("the node that proposed the cluster is silent (see this node's log)")
+                self._publish("the node that proposed the cluster doesn't respond (see this node's log)")
                 self._report_if_changed(
                     f"waiting for {encode_key(proposer_id)}, whose proposal this node has accepted. If that "
                     "node is permanently lost and no cluster was created, stop all nodes and delete "

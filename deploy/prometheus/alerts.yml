@@ -223,7 +223,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The resolver {{ $labels.resolver }} is silent or refuses recursion for {{ $labels.instance }}."
+          summary: "The resolver {{ $labels.resolver }} is down or refuses recursion for {{ $labels.instance }}."
           description: The node forwards to its other resolvers, if it has any. Run aspen doctor on the node, and check the resolver.
 
       - alert: AspenAllResolversDown

@@ -16,6 +16,7 @@ NAMES = sorted(str(path.relative_to(FOLDER)) for path in FOLDER.rglob("*.*"))
 async def test_files_are_served_with_security_and_cache_headers(empty_node):
     policy = (await empty_node.get("/ui/")).headers["content-security-policy"]
     types = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
+    types["json"] = "application/json"
     for name in NAMES:
         response = await empty_node.get(f"/ui/{name}")
         assert (response.status, response.body) == (200, (FOLDER / name).read_bytes())

@@ -1,10 +1,12 @@
-"""The table of peers says why an address fails."""
+"""The Metrics tab says why an address fails, and names the checks as the command line does."""
+
+import re
 
 import pytest
 from playwright.sync_api import expect
 
 from aspen.config import IrohConfig
-from tests.support.e2e.browser import opened, rows
+from tests.support.e2e.browser import look, opened, rows
 from tests.support.real_node import COOKIE, node_in_thread, url_of
 
 pytestmark = pytest.mark.slow
@@ -21,3 +23,19 @@ def test_failing_addresses_show_their_outcomes(browser, tmp_path):
             expect(rows(page, "Peers")).to_contain_text(
                 [f"{host}:{port}: has another cluster secret", "IPv6, but this node listens only on IPv4"]
             )
+
+
+def test_checks_and_rejections_are_shown_in_the_usual_terms(browser, tmp_path):
+    with node_in_thread(tmp_path / "node") as running:
+        host, port = running.node.quic_address
+        iroh = IrohConfig(enable_mdns=False, bootstrap_nodes=[f"{host}:{port}"])
+        with (
+            node_in_thread(tmp_path / "stranger", cookie=COOKIE[::-1], iroh=iroh),
+            opened(browser, f"{url_of(running.node)}/ui/#/cluster/load") as page,
+        ):
+            facts = page.locator("dl", has_text="Health checks")
+            for term in ("store size", "DNSSEC chain of trust", "secondary zones", "wrong cluster secret"):
+                expect(facts).to_contain_text(term)
+            expect(facts).not_to_contain_text(re.compile("followed|chains|cookie"))
+            facts.scroll_into_view_if_needed()
+            look(page, "node-checks")

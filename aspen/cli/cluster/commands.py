@@ -31,6 +31,7 @@ from aspen.cli.common import (
 from aspen.cli.durations import duration
 from aspen.cli.failures import Exit
 from aspen.cli.table import print_table
+from aspen.cli.terms import term
 from aspen.errors import (
     AspenError,
     ClientError,
@@ -371,7 +372,6 @@ def _member_row(member: responses.MemberStatus, leader_id: int) -> tuple[str, ..
     role = str(member.get("role", ""))
     if node_id == leader_id and role != "leader":
         role = f"{role}, leader"
-    # Scripts match these values. "heard" means reachable, and "silent" means unreachable.
     if member.get("disk_fault"):
         state = f"disk-{member['disk_fault']}"
     elif not member.get("heard", True):
@@ -382,7 +382,7 @@ def _member_row(member: responses.MemberStatus, leader_id: int) -> tuple[str, ..
         state = "heard"
     name = member.get("name") or "–"
     version = member.get("version") or "–"
-    return (str(node_id), role, str(member.get("endpoint_id", "")), addresses, state, name, version)
+    return (str(node_id), role, str(member.get("endpoint_id", "")), addresses, term(state), name, version)
 
 
 Backup = Annotated[Path, argument("FILE", "The backup file.")]
@@ -558,7 +558,7 @@ def restore(
         hint = " (set ASPEN_CLUSTER_SECRET; only the old secret decrypts the keys of signed zones)"
     output.show(
         document,
-        f"restored {restored.header.pairs_total} pairs (state at index {restored.header.index}) "
+        f"restored {restored.header.pairs_total} {term('pairs')} (state at index {restored.header.index}) "
         f"into {data_dir}\n"
         f"cluster {document['cluster_id']}; its only voter is node {node_id} ({document['endpoint_id']})\n"
         f"start it{hint}:\n  {document['start']}",
@@ -661,15 +661,15 @@ def _show_backup(output: Output, file: str, decoder: Decoder, level: int | None 
     if output.as_json:
         print_json(document)
         return
-    # A "pair" is a key and its value in one of the store's tables.
     ids = ", ".join(str(member["node_id"]) for member in members)
-    print(f"{file}: complete; {decoder.pairs} pairs in {decoder.chunks} chunks, {decoder.offset} bytes")
+    size = f"{decoder.pairs} {term('pairs')} in {decoder.chunks} chunks, {decoder.offset} bytes"
+    print(f"{file}: complete; {size}")
     print(f"cluster {document['cluster_id']} (members {ids}), taken from node {header.node_id}")
     position = f"index {header.index}, term {header.term}, revision {header.revision}"
     version = header.aspen_version if level is None else f"{header.aspen_version} (feature level {level})"
     print(f"at {document['created_at']}: {position}; aspen {version}")
     rows = [(table, str(count)) for table, count in header.pairs.items() if count]
-    print_table(None, ("table", "pairs"), rows)
+    print_table(None, ("table", term("pairs")), rows)
 
 
 def _survivor_summary(survivor: Survivor) -> dict[str, Any]:
@@ -736,7 +736,7 @@ def _backup_progress(verb: str) -> Iterator[Callable[[Decoder], None]]:
         if decoder.header is None:
             return
         if advance is None:
-            advance = stack.enter_context(progress(f"pairs {verb}:", decoder.header.pairs_total))
+            advance = stack.enter_context(progress(f"rows {verb}:", decoder.header.pairs_total))
         increment = decoder.pairs - reported_pairs
         advance(increment, decoder.pairs)
         reported_pairs = decoder.pairs
@@ -826,7 +826,9 @@ def _hash_row(member: responses.MemberCheck, names: dict[int, str]) -> tuple[str
     state = str(member.get("state"))
     if state == "silent" and not member.get("reached", True):
         state = "silent, not reached"
-    return str(member["node_id"]), state, member.get("hash") or "–", names.get(member["node_id"]) or "–"
+    elif state == "silent" and sys.stdout.isatty():  # The member is up, but has not sent a hash.
+        state = "no hash yet"
+    return str(member["node_id"]), term(state), member.get("hash") or "–", names.get(member["node_id"]) or "–"
 
 
 @app.command(example="aspen cluster profile --node 2 --seconds 10 --flame node.svg")
@@ -879,10 +881,10 @@ def _print_profile(result: responses.Profile, title: str, top: int) -> None:
     cpu_usage = [f"{name} {100 * cpu_s / duration_s:.0f} %" for name, cpu_s in result["cpu"].items()]
     print(f"{title}; CPU (of one core): {', '.join(cpu_usage)}")
     component_rows = [(component, share(count)) for component, count in result["parts"].items()]
-    print_table(None, ("part", "share"), component_rows)
+    print_table(None, (term("part"), "share"), component_rows)
     # `own` counts the samples in the function itself, and `total` includes its callees.
     function_rows = [
         (share(function["own"]), share(function["total"]), function["name"], function["place"])
         for function in result["functions"][:top]
     ]
-    print_table(None, ("own", "with callees", "function", "place"), function_rows)
+    print_table(None, (term("own"), "with callees", "function", term("place")), function_rows)

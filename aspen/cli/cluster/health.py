@@ -9,6 +9,7 @@ from aspen.cli.cluster.members import Members
 from aspen.cli.common import Nodes, print_json, print_table
 from aspen.cli.failures import Exit
 from aspen.cli.table import truncate_on_terminal
+from aspen.cli.terms import reword, term
 from aspen.errors import ClientUnavailable, NotReady
 
 if TYPE_CHECKING:
@@ -46,7 +47,10 @@ def joining_reason(report: responses.HealthResponse) -> str:
 
 def _print_health(response: responses.HealthResponse) -> None:
     print(f"{response['status']}, {'ready' if response['ready'] else 'not ready'}")
-    rows = [(check["name"], check["status"], check["reason"] or "–") for check in response["checks"]]
+    rows = [
+        (term(check["name"]), check["status"], reword(check["reason"], check["name"]) or "–")
+        for check in response["checks"]
+    ]
     print_table(None, ("check", "status", "reason"), rows)
 
 

@@ -31,6 +31,7 @@ from aspen.cli.findings import (
 )
 from aspen.cli.installed_token import find_installed_token
 from aspen.cli.problems import omissions
+from aspen.cli.terms import reword, term
 from aspen.errors import AspenError, ClientError, ClientUnavailable, ConfigError, IdentityError
 from aspen.limits import CONFIG_TEXT_CHARS
 from aspen.operations.member_names import add_member_names
@@ -90,11 +91,11 @@ def _blame_lost_address(findings: list[DoctorFinding]) -> list[DoctorFinding]:
 
 
 def _print_findings(findings: list[DoctorFinding]) -> None:
-    rows = [(MARKS[finding.level], finding.topic, _describe(finding)) for finding in findings]
+    rows = [(MARKS[finding.level], term(finding.topic), _describe(finding)) for finding in findings]
     print_table(None, ("", "", "found"), rows)
     for finding in findings:
         if finding.hint:
-            print(f"{MARKS[finding.level]} {finding.topic}: {finding.message}\n  → {finding.hint}")
+            print(f"{MARKS[finding.level]} {term(finding.topic)}: {_describe(finding)}\n  → {finding.hint}")
     counts = Counter(finding.level for finding in findings)
     print(format_counts(counts["problem"], counts["warning"]))
 
@@ -102,7 +103,7 @@ def _print_findings(findings: list[DoctorFinding]) -> None:
 def _describe(finding: DoctorFinding) -> str:
     if finding.message == _HEALTHY and sys.stdout.isatty():
         return PASSED_CHECKS.get(finding.topic, _HEALTHY)  # A newer node may have other checks.
-    return finding.message
+    return reword(finding.message, finding.topic)
 
 
 async def _run_checks(file: Path | None, addrs: list[str], token: str | None) -> list[DoctorFinding]:

@@ -175,7 +175,8 @@ COMMANDS: Final[tuple[Callable[..., None], ...]] = (secure, dnssec, ds, rollover
 def _show_status(nodes: Nodes, status: responses.SigningStatus) -> None:
     def print_text() -> None:
         print(status["next"])
-        chain = [("chain", text)] if sys.stdout.isatty() and (text := _describe_chain(status)) else []
+        text = _describe_chain(status)
+        chain = [("chain of trust", text)] if text and sys.stdout.isatty() else []
         if status["signed"]:
             ds = [("ds", status["ds"])] if status["ds"] else []
             nsec3 = [("nsec3", status["nsec3param"])] if status.get("nsec3param") else []

@@ -19,6 +19,7 @@ from aspen.cli.command import argument, option
 from aspen.cli.common import Consistency, Nodes, printable
 from aspen.cli.dry_run import DryRunNodes, is_comment, print_record_lines, record_lines
 from aspen.cli.table import truncate_on_terminal
+from aspen.cli.terms import term
 from aspen.cli.zone.options import Name
 from aspen.cli.zone.variants import describe_records
 from aspen.errors import AspenError, ClientNotFound, ClientOutcomeUnknown, ConfigError
@@ -78,7 +79,8 @@ def log(
         (str(change["serial"]), _format_time(change), change["by"], change["way"], _summary(change))
         for change in changes
     ]
-    nodes.show_table({**page, "changes": changes}, ("serial", "time (UTC)", "by", "way", "changes"), rows)
+    columns = ("serial", "time (UTC)", "by", term("way"), "changes")
+    nodes.show_table({**page, "changes": changes}, columns, rows)
     if page["more"]:
         nodes.note("There are earlier changes. Raise --limit to see them.")
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 from aspen.cli.command import option
 from aspen.cli.common import WritingNodes
 from aspen.cli.dry_run import DryRunNodes
+from aspen.cli.terms import term
 from aspen.cli.zone.importing import reporting_rejection
 from aspen.cli.zone.options import Name, OnlyInViews
 from aspen.cli.zone.progress import node_progress
@@ -118,7 +119,7 @@ def consume(
 def secondary_rows(status: responses.SecondaryDetails) -> dict[str, str]:
     """Return table rows for a secondary zone: its primaries, its last refresh and any error."""
     age_s = max(0, int(time.time() - status["refreshed_at_ms"] / 1_000))
-    rows = {"follows": ", ".join(status["primaries"]), "refreshed": f"{age_s} s ago"}
+    rows = {term("follows"): ", ".join(status["primaries"]), "refreshed": f"{age_s} s ago"}
     if not status["refreshed_at_ms"]:
         rows["refreshed"] = "never: not served"
     elif status["expired"]:

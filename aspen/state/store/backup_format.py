@@ -261,7 +261,7 @@ class Decoder:
             raise BackupError("the checksum of the whole file does not match", start)
         totals_match = trailer.chunks == self.chunks and trailer.pairs == self.pairs
         if not totals_match or expected_counts != self._table_pairs:
-            raise BackupError("chunks are missing: there are fewer pairs than the header says", start)
+            raise BackupError("chunks are missing: there are fewer rows than the header says", start)
         self.trailer = trailer
 
 
