@@ -4,7 +4,6 @@ import re
 
 import pytest
 
-from aspen.cli.doctor.passed_checks import PASSED_CHECKS
 from tests.support.cli.fake_node import STATUS
 from tests.support.cli.runner import Exit, aspen, on_terminal
 from tests.support.real_node import node_in_thread, url_of
@@ -71,7 +70,8 @@ def test_checks_have_titles(node):
 
 
 def test_doctor_shows_no_identifiers(node):
-    checks = [{"name": name, "status": "healthy", "reason": ""} for name in PASSED_CHECKS]
+    names = ("map", "chains", "followed", "front_end", "internal_errors", "resolvers", "forward_rules")
+    checks = [{"name": name, "status": "healthy", "reason": ""} for name in names]
     node.documents = {
         "/health": {"checks": checks},
         "/v1/cluster/status": {**STATUS, "members": [], "refusals": {"wrong_cookie": 3}},
@@ -84,7 +84,7 @@ def test_doctor_shows_no_identifiers(node):
     assert "(wrong cluster secret, 3 times since startup)" in screen
     assert re.findall(r"\|\w+_\w+\||\b(?:followed|chains|map|silent)\b|cookie", screen) == []
     pipe = piped(*command, code=Exit.FAILED)
-    assert "".join(f"✓|{name}|is healthy\n" for name in PASSED_CHECKS) in pipe
+    assert "".join(f"✓|{name}|is healthy\n" for name in names) in pipe
     assert "(wrong_cookie, 3 times since startup)" in pipe
 
 

@@ -115,6 +115,7 @@ def in_source() -> Found:
             match node:
                 case ast.Call(ast.Name("print_table") | ast.Attribute(_, "show_table"), [_, columns, *_]):
                     for titles in map(ast.unparse, tuples(columns, nodes)):
+                        titles = re.sub(r"\bterm\(('[^']*')\)", r"\1", titles)  # A pipe gets the word itself.
                         ends = [found.start() for found in re.finditer(r"(?<=['\"])(, |,?\))", titles)]
                         yield from ((f"table {titles[1:end]}", ()) for end in ends)
                 case ast.Call(ast.Name("log_internal_error"), [_, ast.Constant(event)]):
