@@ -209,10 +209,12 @@ def check_dashboard(token: str) -> None:
 
 
 def check_troubleshooting(node: Machine, client: Machine, token: str, blocks: list[str]) -> None:
-    doctor, undo, trace, verify = blocks
+    doctor, explain, undo, trace, verify = blocks
     local, remote = fill_placeholders(doctor, token=token).splitlines()
     assert "0 problems" in node.block(local)
     assert ") answers, version" in client.block(remote)
+    node.block("aspen record set '*.example.com' A 192.0.2.9")
+    assert block_with("troubleshoot.md", "matches the wildcard") in node.block(explain)
     look_up = f"dig @{NODES[0]} +short example.com NS"
     node.block("aspen zone delete example.com")
     wait_until(lambda: client.block(look_up) == "", "the zone is gone", 30, 0.2)

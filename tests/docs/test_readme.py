@@ -13,12 +13,11 @@ pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
 def test_getting_started_tutorial(request, tmp_path):
     with running_cluster(tmp_path, ports := allocate_port_ranges()):
         shown = [run(block, tmp_path, ports) for block in blocks_for(request)["tutorials/getting-started.md"]]
-    status, zone, publish, plain_http, kv, kill = shown
+    status, zone, publish, kv, kill = shown
     assert "2 peers" in status
-    assert zone.count("192.0.2.2") == 1
+    assert zone.count("192.0.2.2") == 2  # once from dig and once from curl
     assert "IN SOA ns1.example.com." in zone
     assert publish.count('"relay=https://relay.example./"') == 2  # once from resolve and once from dig
-    assert '"data":"192.0.2.1"' in plain_http
     assert "hello" in kv
     assert "goodbye" in kv
     assert kill.count("addresses") == 2  # the member table, before and after the kill

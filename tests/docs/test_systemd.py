@@ -37,7 +37,7 @@ def fresh_machine(tmp_path_factory):
 
 def test_documented_install(request, fresh_machine):
     machine, environment = fresh_machine
-    install, enable, sockets, verify = blocks_for(request)["how-to/install.md"]
+    install, enable, verify, sockets = blocks_for(request)["how-to/install.md"]
     # The service must start even if the installation ran with a strict umask.
     output = machine.block(f"umask 077\n{install}", **environment)
     assert "Without compiled modules" in output
