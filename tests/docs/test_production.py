@@ -65,7 +65,7 @@ def site(lab, tmp_path) -> Iterator[tuple[list[Machine], Machine, Host]]:
 def test_production_guide(request, site):
     (*nodes, replacement), client, client_host = site
     blocks = blocks_for(request)
-    tokens, collect, trust, monitor, query_up, secrets, settings, start, verify = blocks[
+    verify, tokens, collect, trust, monitor, query_up, secrets, settings, start = blocks[
         "how-to/production.md"
     ]
     first = nodes[0]

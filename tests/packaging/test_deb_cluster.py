@@ -224,8 +224,8 @@ def test_zones_guide(site):
 
 
 def test_dnssec_guide(site):
-    *sign, _import_old_keys, sign_main_zone, check, stop = scripts("dnssec.md")
-    shell(site.first, "".join(sign).replace("aspen.test", ORIGIN) + sign_main_zone)
+    *sign, check, nsec3, sign_origin, _import_old_keys, sign_main_zone, stop = scripts("dnssec.md")
+    shell(site.first, "".join([*sign, nsec3, sign_origin.replace("aspen.test", ORIGIN), sign_main_zone]))
     assert "RRSIG" in shell(site.first, check)
     shell(site.first, stop)
 
@@ -255,7 +255,7 @@ def test_failover_guide(site):
 
 
 def test_forwarding_guide(site):
-    turn_on, rules, look_up = scripts("forwarding.md")
+    turn_on, look_up, rules = scripts("forwarding.md")
     for address in RESOLVERS:
         UnboundPeer(site.router.folder / address, UNBOUND_SETTINGS, host=site.router, address=address).start()
     processes = [node.show("aspen.service", "InvocationID") for node in site.nodes]
