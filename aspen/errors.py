@@ -459,9 +459,9 @@ class NoRoom(ProposalError):
 
 
 class LevelTooLow(ProposalError):
-    """The cluster's feature level is too low for the command (see `aspen.state.level`).
+    """The cluster's feature level is too low for this write.
 
-    At least one member runs a version that can't apply the command. The write was not proposed.
+    At least one member runs a version that can't apply it. The write was not proposed.
     """
 
     code = "level_too_low"

@@ -152,11 +152,9 @@ class Disk:
             self._log[entries[0].index - 1 :] = entries
 
 
+# A member also provides I/O and the clock to its Raft driver, as its `aspen.raft.core.ports.Shell`.
 class DeterministicMember(ClusterMember):
-    """A simulated node. Like a `Node`, it can be passed to `KvClient`, `RaftControlClient` and `ZoneClient`.
-
-    It also provides I/O and the clock to its Raft driver, through the `aspen.raft.core.ports.Shell` protocol.
-    """
+    """A simulated node. Like a `Node`, it works with `KvClient`, `RaftControlClient` and `ZoneClient`."""
 
     log = NO_LOG
 

@@ -77,8 +77,7 @@ async def bootstrap_node(
     """Start a node. Use the result as an async context manager to stop it again.
 
     If the configuration has a ticket, the node first joins that cluster and reports progress to `on_join`.
-    `sockets` from a service manager override the configured addresses. `ground` is the result of
-    `start_dns_early`, if that was called; the node takes ownership of it.
+    `sockets` from a service manager override the configured addresses. Leave `ground` unset.
 
     With `ControlBackend.DETERMINISTIC`, the result is an in-memory single-node cluster for tests. It works
     with `RaftControlClient` and `KvClient`, opens no ports, and ignores every setting except `node_id`.
@@ -105,7 +104,10 @@ async def bootstrap_node(
 async def start_node(
     config: ClusterBootstrapConfig, sockets: ActivatedSockets, on_join: Report, ground: EarlyStart | None
 ) -> Node:
-    """Like `bootstrap_node`, for a caller that has loaded and checked the settings, and set up the log."""
+    """Like `bootstrap_node`, for a caller that has loaded and checked the settings, and set up the log.
+
+    `ground` is the result of `start_dns_early`, if that was called. The node takes ownership of it.
+    """
     early_start = ground or EarlyStart(config, sockets)
     joining_http = JoiningHttp(config, early_start.sockets)
     node = None
