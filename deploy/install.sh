@@ -27,6 +27,7 @@ destdir="${DESTDIR:-}"
 python="${PYTHON:-python3}"
 extras="${EXTRAS-acme,notifications}"
 home="$prefix/lib/aspen"
+prepared_version="$destdir$home.prepared/source-version"
 share="$prefix/share/aspen"
 doc="$prefix/share/doc/aspen"
 unitdir="${UNITDIR:-$prefix/lib/systemd/system}"
@@ -73,15 +74,29 @@ prepare_program() {
   mv "$destdir$home.new" "$destdir$home.prepared"
 }
 
+source_version() {
+  ASPEN_BUILD_VERSION='' "$python" "$source_dir/aspen/build.py"
+}
+
+# The units and the manual come from the source directory, so it must still have the version that was prepared.
+check_prepared() {
+  local problem
+  if [[ ! -f "$prepared_version" ]]; then
+    problem="Nothing is prepared in $destdir$home.prepared."
+  elif [[ "$(<"$prepared_version")" != "$(source_version)" ]]; then
+    problem="Version $(<"$prepared_version") is prepared, but the source has version $(source_version)."
+  else
+    return 0
+  fi
+  echo "$problem The installed version is unchanged. Run \`make prepare\` first." >&2
+  exit 1
+}
+
 install_program() {
-  [[ -d "$destdir$home.prepared" ]] || {
-    echo "Nothing is prepared in $destdir$home.prepared. Run \`make prepare\` first." >&2
-    exit 1
-  }
   rm -rf "$destdir$home.old"
   [[ ! -e "$destdir$home" ]] || mv "$destdir$home" "$destdir$home.old"
   mv "$destdir$home.prepared" "$destdir$home"
-  rm -rf "$destdir$home.old"
+  rm -rf "$destdir$home.old" "$destdir$home/source-version"
   ln -sfn "$home/bin/aspen" "$destdir$prefix/bin/aspen"
   ln -sfn "$home/bin/aspen-node" "$destdir$prefix/bin/aspen-node"
 }
@@ -139,10 +154,11 @@ update_systemd() {
 case "${1:-}" in
   prepare)
     prepare_program
+    source_version >"$prepared_version"
     echo "Now stop the node, and run: make install-prepared"
     ;;
   install | install-prepared)
-    [[ $1 == install-prepared ]] || prepare_program
+    if [[ $1 == install ]]; then prepare_program; else check_prepared; fi
     install_program
     install_help
     install_files
@@ -174,7 +190,7 @@ case "${1:-}" in
     rm -f "$destdir$prefix/bin/aspen" "$destdir$prefix/bin/aspen-node"
     rm -f "$destdir$man/aspen.1" "$destdir$man/aspen-node.1"
     rm -f "$destdir$bash_completion" "$destdir$zsh_completion" "$destdir$fish_completion"
-    rm -rf "${destdir}$home" "${destdir}$home.prepared" "${destdir}$share" "${destdir}$doc"
+    rm -rf "${destdir}$home"{,.new,.prepared,.old} "${destdir}$share" "${destdir}$doc"
     update_systemd uninstall
     echo "Aspen has been uninstalled. Its settings in /etc/aspen and its data in /var/lib/aspen were kept."
     ;;

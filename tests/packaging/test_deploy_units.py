@@ -119,6 +119,26 @@ def test_docs_are_installed_and_data_survives_reinstall_and_uninstall(tmp_path):
     assert (settings.read_text(), state.is_dir()) == ("node_id = 7\n", True)
 
 
+def test_missing_unfinished_or_stale_preparation_is_not_installed(tmp_path):
+    lib = tmp_path / "usr/local/lib"
+    (installed := lib / "aspen/bin").mkdir(parents=True)
+
+    def refusal() -> str:
+        result = make("install-prepared", f"DESTDIR={tmp_path}")
+        assert result.returncode == 2
+        assert installed.is_dir()
+        return result.stderr
+
+    assert "Nothing is prepared" in refusal()
+    (lib / "aspen.new").mkdir()
+    assert "Nothing is prepared" in refusal()
+    (lib / "aspen.prepared").mkdir()
+    (lib / "aspen.prepared/source-version").write_text("0.0.1\n")
+    assert "Version 0.0.1 is prepared, but the source has version" in refusal()
+    assert make("uninstall", f"DESTDIR={tmp_path}").returncode == 0
+    assert list(lib.iterdir()) == []
+
+
 def test_production_guide_needs_only_installed_files(tmp_path):
     install_files(tmp_path, PREFIX="/usr")
     guide = (ROOT / "docs/how-to/production.md").read_text("utf-8")
