@@ -76,6 +76,10 @@ jobs:
         with:
           fetch-depth: 0
           persist-credentials: false
+      - name: Check that the tag names this commit's version
+        run: |
+          version=$(python3 -I aspen/build.py)
+          [ "v$version" = "$GITHUB_REF_NAME" ] || { echo "The tag is $GITHUB_REF_NAME, but the version is $version."; exit 1; }
       - run: make release
       - uses: actions/upload-artifact@v5
         with:
