@@ -102,6 +102,12 @@ jobs:
         with:
           name: release
           path: dist
+      # GitHub replaces the tilde in the package's name with a dot, after which the checksum would name a missing file.
+      - name: Name the files as GitHub will
+        working-directory: dist
+        run: |
+          for file in *~*; do mv "$file" "${file//\~/.}"; done
+          sed -i 's/~/./g' SHA256SUMS
       - name: Attach the files to the tag's release
         run: |
           (cd dist && sha256sum --check SHA256SUMS)
