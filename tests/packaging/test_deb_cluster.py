@@ -153,7 +153,8 @@ def add_member(site: Site, server: Server) -> None:
 def test_three_commands_make_a_cluster(request, site):
     documented = blocks_for(request)
     create, *joins = without_comments(*documented["how-to/production.md"])
-    assert without_comments(*documented["README.md"]) == [create, joins[0]]
+    install = block_with("install.md", "make install").strip()
+    assert without_comments(*documented["README.md"]) == [install, create, joins[0]]
     # On a terminal, enter the origin, and accept the other proposals.
     answers = f"\n\n{ORIGIN}\n\n"
     printed = shell(
