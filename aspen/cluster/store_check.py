@@ -62,6 +62,12 @@ def _crash_descriptor(data_dir: Path) -> int:
     return os.open(data_dir / CRASH_FILE, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
 
 
+def time_to_open_ms(data_dir: Path) -> int:
+    """Return how long `open_checked` may take. After a crash or an upgrade, it reads the whole store."""
+    store_bytes = sum(map(data_file_size, data_dir.glob("state-*")))
+    return min(1000 * store_bytes // limits.STORE_SLOWEST_SCAN_BYTES_PER_S, limits.SERVICE_MAX_EXTENSION_MS)
+
+
 def open_checked(data_dir: Path) -> Store:
     """Open the store of a locked data directory, after a scan if it is small or under suspicion.
 

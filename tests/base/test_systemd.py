@@ -177,6 +177,24 @@ def test_socket_activation_and_status_notifications(service, bound):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("workers", ["0", "1"])
+def test_node_asks_for_time_to_scan_a_large_store(service, bound, tmp_path, workers):
+    def run_until(*notifications: str) -> None:
+        port = free_port()
+        sockets = [("dns", bound(SOCK_DGRAM, port)), ("dns", bound(SOCK_STREAM, port))]
+        node, wait_notified = service([*sockets, ("http", bound(SOCK_STREAM))], "--workers", workers)
+        for pattern in notifications:
+            wait_notified(pattern)
+        node.terminate()
+        assert node.wait(60) == 0
+
+    run_until(r"^READY=1$")
+    [data_file] = tmp_path.glob("data/state-*/data.mdb")
+    os.truncate(data_file, 300 * 2**20)
+    run_until(r"^EXTEND_TIMEOUT_USEC=300000000$", r"^READY=1$")
+
+
+@pytest.mark.slow
 def test_socket_activation_with_several_addresses(service, bound):
     port = free_port()
     hosts = ("127.0.0.1", "127.0.0.2")

@@ -308,7 +308,7 @@ async def _serve(
     from aspen.cli.node.addresses import listen_hosts, missing_addresses, wait_for_addresses
     from aspen.cli.node.timeout_extension import extend_timeout
     from aspen.cluster.early_start import start_dns_early
-    from aspen.cluster.store_check import record_crashes, salvage_after_failure
+    from aspen.cluster.store_check import record_crashes, salvage_after_failure, time_to_open_ms
 
     manager = ServiceManager.from_environment(os.environ, os.getpid())
     hosts = listen_hosts(config, sockets)
@@ -323,6 +323,8 @@ async def _serve(
         return False
     remove_handlers()  # While the node's modules are imported, a signal terminates the process immediately.
     record_crashes(config.data_path)
+    # Opening the store blocks the event loop, from which `extend_timeout` would ask for more time.
+    manager.extend_timeout(time_to_open_ms(config.data_path))
     started_s = time.monotonic()
     try:
         async with AsyncExitStack() as stack:
