@@ -157,7 +157,7 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     """Ignored, and only accepted for compatibility. Records are stored in the top-level `data_dir`."""
     enable_dht_fallback: SharedAtStart[bool] = False
     """When a DNS or HTTP client requests a key that the cluster doesn't have, look it up in the BitTorrent
-    DHT."""
+    DHT. Once per TTL, also look there for a newer version of a stored packet."""
     enable_dht_publish: SharedAtStart[bool | None] = None
     """Publish accepted packets to the BitTorrent DHT. Defaults to true if both `iroh.enable_pkarr` and
     `iroh.enable_pkarr_dht` are true."""
