@@ -6,8 +6,8 @@ Each row starts its own servers, so its result doesn't depend on the other rows.
 and the clients on another. dnsperf is barely faster than Knot, so the CPU time per answered query says more
 than the rate. It includes all of a server's processes.
 
-The run ends with the table for docs/explanation/performance.md. As everywhere on that page, a ratio above 1
-favors Aspen.
+The run ends with a table like that of docs/explanation/performance.md. As everywhere on that page, a ratio
+above 1 favors Aspen.
 """
 
 from __future__ import annotations

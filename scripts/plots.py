@@ -1,8 +1,9 @@
 """Generates the tables and the chart in docs/explanation/performance.md from one whole run of `make bench`.
 
-    python scripts/plots.py bench.json
+    .venv/bin/python scripts/plots.py bench.json
 
-The page shows the results that `TABLES` lists. All of them are copied to docs/explanation/performance.json.
+The page shows the rows of `bench.mix` and the results that `TABLES` lists. All results are copied to
+docs/explanation/performance.json.
 """
 
 from __future__ import annotations
@@ -15,6 +16,9 @@ from html import escape
 from pathlib import Path
 from typing import Any, Final
 
+from bench import mix
+from bench.dns_load import Figures
+
 Figure = dict[str, Any]
 Results = dict[str, Any]
 
@@ -26,7 +30,13 @@ GENERATED: Final = re.compile(
     r"(?P<begin><!-- figures: (?P<table>\w+) -->).*?(?P<end><!-- end -->)", re.DOTALL
 )
 
+MIX_ROWS: Final = [row for row in mix.ROWS if row.is_compared]
+
 TABLES: Final = {
+    "disturbed": {
+        "mix_eviction_popular_hits_percent": "Cache hits of popular queries in `mix-eviction` (%)",
+        "mix_changes_qps": "Queries per second in `mix-changes`",
+    },
     "relay": {
         "relay_tls_rps": "New keys per second, a new TLS connection each",
         "utls_relay_tls_rps": "The same with utls",
@@ -112,6 +122,8 @@ TABLES: Final = {
         "backup_1m_s": "Making a backup (s)",
         "backup_1m_restore_s": "Restoring it (s)",
         "backup_1m_mb": "Size of the backup (MB)",
+        "scan_1m_s": "Scanning it for damage (s)",
+        "repair_1m_s": "Repairing a damaged member (s)",
     },
     "leader_changes": {
         "leader_transfer_failed": "Failed writes in 20 leadership transfers",
@@ -143,6 +155,7 @@ BARS: Final = {
     "relay_renewal_rps": "pkarr renewals over TLS",
     "storm_single_10x_goodput_rps": "PUTs in a reconnect storm",
     "relay_dns_qps": "DNS queries",
+    "mix_cpu_us": "Resolver traffic, by CPU time",
     "dns_million_qps": "DNS queries for pkarr names",
     "dns_nsec3_nxdomain_qps": "NSEC3 denials",
     "signing_50000_with_nsec3_s": "Signing a zone",
@@ -152,7 +165,12 @@ BARS: Final = {
 }
 """The results in the chart."""
 
-DISPLAY_NAMES: Final = {"knot": "Knot", "without statistics": "Without statistics"}
+DISPLAY_NAMES: Final = {
+    "knot": "Knot",
+    "without statistics": "Without statistics",
+    "without a flood": "Undisturbed",
+    "without changes": "Undisturbed",
+}
 LOWER_IS_BETTER: Final = ("_us", "_ms", "_s", "_mib", "_kib", "_bytes", "_failed", "_failed_percent")
 WIDTH: Final = 800
 ROW: Final = 26
@@ -167,7 +185,9 @@ def by_name(results: Results) -> dict[str, Figure]:
 def missing_results(results: Results) -> list[str]:
     """Return the names of the results that the page needs, but that have failed or weren't measured."""
     measured = {figure["name"] for figure in results["figures"] if figure["aspen"] is not None}
-    return [name for labels in TABLES.values() for name in labels if name not in measured]
+    needed = [f"{row.prefix}_qps" for row in MIX_ROWS]
+    needed += [name for labels in TABLES.values() for name in labels]
+    return [name for name in needed if name not in measured]
 
 
 def factor(figure: Figure) -> float:
@@ -224,6 +244,20 @@ def table(labels: dict[str, str], figures: dict[str, Figure]) -> str:
     return "\n".join(lines)
 
 
+def mix_table(figures: dict[str, Figure]) -> str:
+    """Return the table that `bench.mix` prints at the end of its run."""
+
+    def measured(row: mix.Row, side: str) -> Figures:
+        return Figures(
+            qps=figures[f"{row.prefix}_qps"][side],
+            cpu_us=figures[f"{row.prefix}_cpu_us"][side],
+            lost=figures[f"{row.prefix}_failed_percent"][side] / 100,
+        )
+
+    lines = [mix.table_line(row, measured(row, "aspen"), measured(row, "peer")) for row in MIX_ROWS]
+    return "\n".join([mix.TABLE_HEADING, *lines])
+
+
 def _row(cells: list[str]) -> str:
     return f"| {' | '.join(cells)} |"
 
@@ -241,6 +275,7 @@ def _number(value: float | None) -> str:
 def update_page(page: str, results: Results) -> str:
     """Return the page with its generated parts replaced."""
     parts = {name: table(labels, by_name(results)) for name, labels in TABLES.items()}
+    parts["mix"] = mix_table(by_name(results))
     parts["machine"] = f"Measured on {results['machine']}."
     return GENERATED.sub(lambda found: f"{found['begin']}\n\n{parts[found['table']]}\n\n{found['end']}", page)
 

@@ -140,8 +140,6 @@ def test_performance_page_and_readme_match_the_recorded_figures(report):
     named = {each["name"]: [each["aspen"], each.get("peer")] for each in report["figures"]}
     readme = (ROOT / "README.md").read_text("utf-8")
     shown = re.findall(r"\| (\d[\d,]{2,})(?:, durable)? \([\w-]+: ([\d,]+\d)", readme)
-    [mix_rates] = re.findall(r"^\| `mix` .* \| ([\d,]+) \| ([\d,]+) \|$", page, re.MULTILINE)
-    named["mix_qps"] = [float(number.replace(",", "")) for number in mix_rates]
     names = ("mix_qps", "relay_renewal_rps", "put_3node_rps")
     for name, row in zip(names, shown, strict=True):
         assert [float(number.replace(",", "")) for number in row] == pytest.approx(named[name], rel=0.02)

@@ -1,6 +1,7 @@
 """The benchmark of resolver traffic: its queries, and its rows against real servers."""
 
 import os
+import re
 from collections import Counter
 
 import pytest
@@ -54,7 +55,8 @@ def test_pythonpath_does_not_replace_the_measured_installation(tmp_path, monkeyp
 
 def test_performance_page_has_every_row():
     page = (REPOSITORY / "docs/explanation/performance.md").read_text("utf-8")
-    assert [row.name for row in mix.ROWS if f"\n| `{row.name}` |" not in page] == []
+    in_tables = re.findall(r"^\|[^|`]*`([\w-]+)`", page, re.MULTILINE)
+    assert [row.name for row in mix.ROWS if row.name not in in_tables] == []
 
 
 @pytest.mark.nightly
