@@ -64,7 +64,10 @@ def _crash_descriptor(data_dir: Path) -> int:
 
 def time_to_open_ms(data_dir: Path) -> int:
     """Return how long `open_checked` may take. After a crash or an upgrade, it reads the whole store."""
-    store_bytes = sum(map(data_file_size, data_dir.glob("state-*")))
+    try:
+        store_bytes = sum(map(data_file_size, data_dir.glob("state-*")))
+    except OSError:
+        return 0  # Opening the store reports a directory that isn't accessible.
     return min(1000 * store_bytes // limits.STORE_SLOWEST_SCAN_BYTES_PER_S, limits.SERVICE_MAX_EXTENSION_MS)
 
 

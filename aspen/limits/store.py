@@ -42,7 +42,7 @@ STORE_SCAN_SLEEP_MS: Final = 0.2
 
 # A store up to this size is scanned at every start. A larger one would delay the first answers.
 STORE_STARTUP_SCAN_BYTES: Final = 8 * 1_048_576
-# The service manager is asked for enough time to read the store at this rate, in case a start has to.
+# At startup, a node asks its service manager for enough time to scan the whole store at this rate.
 STORE_SLOWEST_SCAN_BYTES_PER_S: Final = 1_048_576
 
 # Unexpected errors prompt a scan at most this often, because their cause may lie elsewhere.
