@@ -38,6 +38,9 @@ def _restore_logging() -> Iterator[None]:
     with (
         patch.object(structlog, "configure", partial(_configure_uncached, structlog.configure)),
         patch.object(root, "handlers", root.handlers.copy()),
+        # `--json` and `aspen kv lock` silence these loggers.
+        patch.object(logging.getLogger("aspen.client"), "disabled", False),
+        patch.object(logging.getLogger("aspen.client.session"), "disabled", False),
         patch.object(logs, "_secrets", logs._secrets.copy()),
         patch.dict(logs._member_names),
         patch.dict(logs._process_fields),
