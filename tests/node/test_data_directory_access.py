@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from aspen.cluster.offline import compact_store, restore
+from aspen.cluster.store_check import time_to_open_ms
 from aspen.errors import AspenError
 from aspen.node import bootstrap_node
 from tests.support.real_node import COOKIE, config_of
@@ -32,6 +33,16 @@ async def test_volume_of_another_user(mode, subdirectory):
             os.seteuid(0)
     assert f"runs as user {USER}, but {volume} belongs to user 0" in str(caught.value)
     assert f"chown -R {USER}:" in str(caught.value)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_time_estimate_leaves_a_closed_volume_to_that_message():
+    with tempfile.TemporaryDirectory() as volume:
+        os.seteuid(USER)
+        try:
+            assert time_to_open_ms(Path(volume, "data")) == 0
+        finally:
+            os.seteuid(0)
 
 
 def restore_into(volume):

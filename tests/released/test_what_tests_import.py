@@ -12,6 +12,7 @@ ALLOWED = {
         operations.kv_types limits limits.format base.z32
         apply cli.main migrate node pkarr.client""",
     "the offline commands, which a test runs in-process as another user": "cluster.offline",
+    "the estimate of a start's duration, likewise": "cluster.store_check",
     "the rules by which `aspen setup` keeps files and secrets": "cli.setup.*",
     "the translation of other servers' configurations": "migrate.core.*",
     "the DNS directory, and the order of its steps": "apply.applying apply.core.* apply.directory",
