@@ -199,14 +199,18 @@ class ChainChecks:
             return _Delegation()
         elsewhere = _Delegation(other_server=name_to_text(min(servers)))
         own_names = self._own_nameservers(apex)
-        # The parent may know our servers by other names. They still answer with our NS records.
-        if own_names.isdisjoint(servers) and (
-            parent.is_cached or own_names.isdisjoint(await self._checker.query_delegated_names(apex, servers))
-        ):
-            return elsewhere
+        was_served = before is not None and (before.had_ds or before.status.state in ("secure", "bogus"))
+        if own_names.isdisjoint(servers):
+            if parent.is_cached:
+                return elsewhere
+            # The parent may know our servers by other names. They still answer with our NS records.
+            names = await self._checker.query_delegated_names(apex, servers)
+            if was_served and not names:  # Silence doesn't show that the zone has moved.
+                return _Delegation()
+            if own_names.isdisjoint(names):
+                return elsewhere
         # A copy may have kept the other provider's NS records, but it lacks that provider's key. The resolver
         # proves nothing about a zone that we have just served, because it may have cached our former keys.
-        was_served = before is not None and (before.had_ds or before.status.state in ("secure", "bogus"))
         if state == "bogus" and not (parent.is_cached and was_served):
             published = await self._checker.query_delegated_keys(apex, servers, parent)
             key_sets = [answer.rdatas for answer in published if not answer.failure]

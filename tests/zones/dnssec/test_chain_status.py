@@ -455,6 +455,15 @@ async def test_silence_does_not_end_an_alarm(world):
     assert world.problems() == ["dnssec_bogus"]
 
 
+@pytest.mark.parametrize(("names", "problems"), [((), ["dnssec_bogus"]), (("ns.other",), [])])
+async def test_silent_servers_do_not_make_a_served_zone_a_copy(world, names, problems):
+    world.parent.put(WRONG)
+    world.parent.delegation = ["ns.other"]
+    with patch.object(world.parent, "query_delegated_names", return_value=set(map(name_from_text, names))):
+        await world.check_parent()
+    assert world.problems() == problems
+
+
 @pytest.mark.parametrize("ds", [WRONG, None])
 async def test_unsigned_parent_raises_no_alarm(unsigned, ds):
     unsigned.parent.is_signed = False
