@@ -25,9 +25,10 @@ from aspen.state.zones.reader import LmdbZones
 from aspen.zones.signing.previous_keys import previous_keys
 from tests.support.dns.forwarding import ScriptedResolver
 from tests.support.dns.scripted_primary import SOA, answer_with
-from tests.support.http.http_fakes import Answer
+from tests.support.http.http_fakes import Answer, Client
 from tests.support.node_handle import NodeHandle, quiet_node
 from tests.support.real_node import HOST
+from tests.support.waiting import eventually
 
 OUTSIDER = "127.2.0.7"
 GUEST = "127.3.0.7"
@@ -63,11 +64,20 @@ class Site:
         (self.zones_part,) = (part for part in self.node.parts.all if isinstance(part, Zones))
 
     async def send(self, request: Request, **headers: str) -> Answer:
+        """Return once the request has ended. A streamed response arrives before its last command."""
         method, path, body = request
         if isinstance(body, dict):
             port = self._primary.rpartition(":")[2]
             body = json.dumps(body).replace(PRIMARY, self._primary).replace(PRIMARY_PORT, port).encode()
-        return await self.handle.send(method, path, body, **headers)
+        service = self.node.http._listeners[0].service
+        others = service.in_flight
+        client = Client(self.handle.address)
+        try:
+            response = await client.request(method, path, body, **headers)
+            await eventually(lambda: service.in_flight <= others, "the request ends")
+        finally:
+            await client.close()
+        return response
 
     async def require(self, request: Request, **headers: str) -> Answer:
         response = await self.send(request, **headers)
