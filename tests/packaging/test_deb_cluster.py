@@ -286,7 +286,7 @@ def test_queries_guide(site):
     site.first.systemctl("stop watch")
 
     page = (ROOT / "docs/how-to/queries.md").read_text("utf-8")
-    limit, refuse, _mask_clients = re.findall(r"`(aspen config set .*?)`", page)
+    limit, refuse = re.findall(r"`(aspen config set .*?)`", page)
     shell(site.first, limit)
     shell(site.first, refuse.replace("203.0.113.9", CLIENT))
     site.wait_for_answer("www.example.com")
