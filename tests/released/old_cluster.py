@@ -25,6 +25,9 @@ from aspen.state.level import (
     FIRST_LEVEL,
     FORWARD_RULES_LEVEL,
     LEVELS,
+    NOTIFICATIONS_LEVEL,
+    REVOKED_SECRETS_LEVEL,
+    SHARED_SETTINGS_LEVEL,
     SUPPLIED_SECRETS_LEVEL,
 )
 from aspen.state.store.schema import SCHEMA_WITH_LOG
@@ -110,6 +113,11 @@ def fingerprint(node: NodeProcess) -> str:
     return call(node, "GET", f"fingerprint?kind=zone&name={CONFIGURED}")["fingerprint"]
 
 
+def shared_settings(node: NodeProcess) -> dict[str, Any]:
+    settings = call(node, "GET", "config")["settings"]
+    return {each["name"]: each["value"] for each in settings if each["is_shared"]}
+
+
 def level_of(node: NodeProcess) -> int:
     return int(node.tables()["settings"].get(CLUSTER_SETTING.encode(), FIRST_LEVEL))
 
@@ -131,6 +139,9 @@ class OldCluster(Cluster):
         self.has_delegation_entries = release.level >= DELEGATION_LEVEL
         self.has_supplied_secrets = release.level >= SUPPLIED_SECRETS_LEVEL
         self.has_idempotent_requests = release.level >= LEVELS[Idempotent]
+        self.has_shared_settings = release.level >= SHARED_SETTINGS_LEVEL
+        self.has_notifications = release.level >= NOTIFICATIONS_LEVEL
+        self.has_revoked_secrets = release.level >= REVOKED_SECRETS_LEVEL
         for node in self:
             node.tree = release.tree()
             make_admin(node)
@@ -200,6 +211,11 @@ class OldCluster(Cluster):
             self._fingerprint_before = fingerprint(node)
             self._first_response = self._configure(node).body
             self._fingerprint_after = fingerprint(node)
+        if self.has_shared_settings:
+            call(node, "PATCH", "config", {"set": {"rrl_slip": 3}})
+        if self.has_notifications:
+            self._destination = {"name": "hook", "url": f"json://{HOST}:{self.primary.http_port}/hook"}
+            call(node, "POST", "notifications", self._destination)
         self._history = history(node) if self.has_history else []
         self._audit_log = audit_log(node) if self.has_audit_log else []
         self._wait_all_served()
@@ -389,6 +405,16 @@ class OldCluster(Cluster):
                 assert fingerprint(node) == self._fingerprint_after != self._fingerprint_before
                 # The condition no longer holds, so only the stored response can be a success.
                 assert self._configure(node).body == self._first_response
+            if self.has_shared_settings:
+                assert shared_settings(node) == {"dns_server.rrl_slip": 3}
+            if self.has_notifications:
+                assert len(call(node, "GET", "notifications")["destinations"]) == 1
+                # Adding it again succeeds only if the node can decrypt the stored URL.
+                call(node, "POST", "notifications", self._destination)
+            if self.has_revoked_secrets:
+                secret = self._revoked_token.removeprefix("revoked.")
+                candidate = {"kind": "token", "name": "revoked", "secret": secret}
+                assert call(node, "POST", "revoked-secrets/verify", candidate)["revoked"]
 
     def _check_entries(self, entries: list[dict[str, Any]], before: list[dict[str, Any]]) -> None:
         """Check for an entry per edit, followed by the release's entries, which may have gained fields."""

@@ -140,6 +140,8 @@ ends in `|`, which marks output that is data. `~` marks JSON whose values differ
 ZONE_FILE = (
     "@ 60 SOA ns.example. admin.example. 5 3600 600 86400 60\n@ 60 NS ns.example.\nwww 60 A 192.0.2.2 ; web\n"
 )
+CLUSTER_NAME = re.compile(r"http://127\.0\.0\.1:\d+ \(ID [0-9a-f]{32}\)")
+"""A plan names its cluster, whose port and ID differ from run to run."""
 USAGE_ERROR = 2
 PROGRAMS = Path(__file__).parent
 
@@ -193,6 +195,7 @@ def run_script(client, node):
 
 
 def visible(line, code, stdout, stderr):
+    stdout = CLUSTER_NAME.sub("CLUSTER", stdout)
     if line.startswith("--json"):
         return {"code": code, "stdout": documents(stdout), "stderr": documents(stderr) if code else []}
     data = stdout if line.endswith("|") else ""
