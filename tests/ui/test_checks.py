@@ -175,7 +175,7 @@ def test_edit_keeps_the_other_settings(page, ui_node, servers, width):
 
 
 def test_only_administrators_see_the_controls(page, ui_node, servers, width):
-    service = f"shared{width}"
+    service = f"controls{width}"
     zone(ui_node, f"{service}.example", ("www", "A", FIRST))
     config = {"check": f"tcp:{servers.port}", "addresses": [FIRST], "backups": [BACKUP], "every_ms": 500}
     api(ui_node, "PUT", f"/v1/checks/{service}", config)
