@@ -56,8 +56,8 @@ FIELDS_ADDED_AFTER = {
     "0.3.0": {"steps": ("chain", "is_paused"), "query_acl": ("include_generated",)},
 }
 """By the last release that doesn't send them, and by a field that identifies the objects that have them."""
-RULES_ADDED_AFTER_0_4_0 = ("alias-differs", "comments-differ")
-"""Earlier releases send these warnings without a rule."""
+IMPORT_RULES_ADDED_AFTER_0_4_0 = ("alias-differs", "comments-differ")
+"""Earlier releases send these warnings of an import, which have a line number, without a rule."""
 REPAIRS_DELEGATIONS = RELEASES[0] == "0.3.0"
 TOKEN = "the admin token of this transcript"
 
@@ -190,7 +190,7 @@ def without_new_fields(text: str) -> str:
 
     def drop(fields: dict) -> dict:
         new = {name for marker, names in added if marker in fields for name in names}
-        if imitates("0.4.0") and fields.get("rule") in RULES_ADDED_AFTER_0_4_0:
+        if imitates("0.4.0") and "line" in fields and fields.get("rule") in IMPORT_RULES_ADDED_AFTER_0_4_0:
             new.add("rule")
         return {name: value for name, value in fields.items() if name not in new}
 
