@@ -271,6 +271,17 @@ def test_error_prompts_one_scan(single):
         assert not store.integrity.is_scan_requested
 
 
+def test_errors_from_before_a_repair_do_not_use_up_the_next_scan(single):
+    errors = []
+    with opened(single) as store:
+        store.integrity.scan_after_errors(errors.__len__)
+        errors.append("MDB_CORRUPTED in the replaced store")
+        store.integrity.reset(store.path)
+        assert not store.integrity.is_scan_requested
+        errors.append("MDB_CORRUPTED in the new store")
+        assert store.integrity.is_scan_requested
+
+
 @pytest.mark.parametrize(
     "error", [MemoryError(), OSError(errno.ENOMEM, "no memory"), OSError(errno.EIO, "bad")]
 )

@@ -68,6 +68,7 @@ class Integrity:
         with self._lock:
             self._folder = folder
             self.damage = None
+            self._known_errors = self._count_errors()  # The old store's errors must not use up the next scan.
             self._ignore_errors_until_s = float("-inf")
 
     @property
