@@ -57,6 +57,8 @@ FILES_UNHEALTHY_PERCENT: Final = 95
 # The node is degraded while it has had this many internal errors within the window.
 INTERNAL_ERRORS_DEGRADED: Final = 3
 INTERNAL_ERRORS_WINDOW_MS: Final = 300_000
+# A background loop that has failed restarts after this pause.
+BACKGROUND_RESTART_MS: Final = 1_000
 # Maximum number of zones that a health check names in its message. It only counts the rest.
 HEALTH_ZONES: Final = 10
 # The checks run at this interval, so that status changes get logged.

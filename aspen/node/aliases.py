@@ -62,7 +62,7 @@ class NodeAliases(Part):
 
     async def start(self) -> None:
         self.resources.push_async_callback(self._watch.close)
-        self.run_in_background(self._keep_watching(), "alias watch")
+        self.keep_running(self._keep_watching, "alias watch")
 
     async def _keep_watching(self) -> None:
         while True:

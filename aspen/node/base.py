@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import AsyncExitStack
 from contextvars import copy_context
 from typing import Any
@@ -91,6 +91,13 @@ class Part:
     def run_in_background(self, work: Coroutine[Any, Any, None], name: str) -> None:
         """Run a background task until this part is closed."""
         self.resources.push_async_callback(start_task(work, name))
+
+    def keep_running(self, loop: Callable[[], Awaitable[None]], name: str) -> None:
+        """Run an endless loop in the background, and restart it whenever it fails.
+
+        Any read of a damaged store can fail, and the node needs its loops again after the repair.
+        """
+        self.run_in_background(_restart_after_errors(loop, name), name)
 
     def routes(self, http: HttpServer) -> None:
         """Add routes to `http.router`."""
@@ -321,3 +328,12 @@ class NodeBase:
 
     def now_s(self) -> float:
         return self.clock.wall_ms() / 1_000
+
+
+async def _restart_after_errors(loop: Callable[[], Awaitable[None]], name: str) -> None:
+    while True:
+        try:
+            return await loop()
+        except Exception:
+            log_internal_error(log, "background_task_failed", task=name)
+        await asyncio.sleep(limits.BACKGROUND_RESTART_MS / 1000)

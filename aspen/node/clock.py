@@ -80,8 +80,8 @@ class NodeClock(Part):
     async def start(self) -> None:
         if self._clock.is_held:
             log.warning("clock_unconfirmed", skew_ms=self._clock.skew_ms, hint=codes.CLOCK_UNCONFIRMED.remedy)
-        self.run_in_background(self._keep_ticking(), "clock")
-        self.run_in_background(self._keep_saving(), "clock file")
+        self.keep_running(self._keep_ticking, "clock")
+        self.keep_running(self._keep_saving, "clock file")
 
     # --- every tick -------------------------------------------------------------------------------
 

@@ -56,7 +56,7 @@ class Connectivity(Part):
         self._without_tcp: set[int] = set()
 
     async def start(self) -> None:
-        self.run_in_background(self._watch(), "connectivity")
+        self.keep_running(self._watch, "connectivity")
 
     async def _watch(self) -> None:
         while True:

@@ -54,9 +54,9 @@ class NodeCurrency(Part):
 
     async def start(self) -> None:
         self._network.connection_listeners.append(self._on_connected)
-        self.run_in_background(self._keep_confirming(), "confirmation of currency")
-        self.run_in_background(self._keep_assessing(), "currency")
-        self.run_in_background(self._keep_announcing(), "announcements of currency")
+        self.keep_running(self._keep_confirming, "confirmation of currency")
+        self.keep_running(self._keep_assessing, "currency")
+        self.keep_running(self._keep_announcing, "announcements of currency")
 
     def metrics(self) -> Iterator[Metric]:
         own = self.own()

@@ -165,7 +165,7 @@ class Discovery(Part):
         if config.ticket:
             self._use_ticket(config.ticket)
         if config.iroh.enable_gossip:
-            self.run_in_background(self._keep_gossiping(), "gossip")
+            self.keep_running(self._keep_gossiping, "gossip")
 
     def routes(self, http: HttpServer) -> None:
         add_peers(http.router, self, self.node.proposer)
@@ -403,7 +403,7 @@ class NodeLookups(Part):
                 self._book.add(endpoint_id, address, CACHE_SOURCE)
         self._network.dial_all()
         self.resources.push_async_callback(self._save_addresses)
-        self.run_in_background(self._save_periodically(), "addresses of members")
+        self.keep_running(self._save_periodically, "addresses of members")
         await self._sources.start(self.resources)
 
     def _expected_nodes(self) -> list[EndpointId]:

@@ -188,7 +188,7 @@ class NodeDns(Part):
         self.resources.push_async_callback(self.notifier.close)
         upstream_datagrams = self._upstream.datagrams
         self.resources.push_async_callback(self._upstream.close)
-        self.run_in_background(self._upstream.retire_servers_forever(), "forwarding rules")
+        self.keep_running(self._upstream.retire_servers_forever, "forwarding rules")
         self.resources.push_async_callback(self.tcp.close)
         self.addresses = [await self.tcp.start_on(sock) for sock in tcp_sockets]
         if early_start.workers is not None:
@@ -219,7 +219,7 @@ class NodeDns(Part):
         self.add_transport("tcp", self.tcp)
         self.add_transport("https", self._doh)
         self._refresh()
-        self.run_in_background(self._refresh_periodically(), "staleness")
+        self.keep_running(self._refresh_periodically, "staleness")
 
     async def drain(self) -> None:
         assert self.udp.forwarded is not None  # `start` has set it.

@@ -251,7 +251,7 @@ class NodeHealth(Part):
         DESCRIPTORS.keep_reserve()
 
     async def start(self) -> None:
-        self.run_in_background(self._watch(), "health")
+        self.keep_running(self._watch, "health")
 
     def routes(self, http: HttpServer) -> None:
         def may_read(call: Call, check: Check) -> bool:

@@ -62,7 +62,7 @@ class NodeKv(Part):
         self.resources.callback(self.hub.close)
         self.resources.push_async_callback(self._service_problems.close)
         self.resources.callback(self.lease_keeper.abandon_requests)
-        self.run_in_background(self._keep_ticking(), "leases")
+        self.keep_running(self._keep_ticking, "leases")
 
     async def _keep_ticking(self) -> None:
         while True:

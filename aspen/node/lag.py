@@ -58,7 +58,7 @@ class NodeLag(Part):
         network.frame_handlers[LAG_FRAME] = self._on_frame
 
     async def start(self) -> None:
-        self.run_in_background(self._keep_polling(), "lag")
+        self.keep_running(self._keep_polling, "lag")
 
     def is_behind(self) -> bool:
         """Return True if this node is behind a working majority."""

@@ -86,7 +86,7 @@ class Membership(Part):
         elif not consensus.initialised and self._joined is None:
             log.info("waiting_for_cluster", says=NOT_INITIALIZED)
         self._network.transport.connect_to(list(consensus.known_peers))
-        self.run_in_background(self._own_addresses.run_forever(), "own addresses")
+        self.keep_running(self._own_addresses.run_forever, "own addresses")
         if self._joined is not None:
             self.run_in_background(self._seek_promotion(), "promotion")
 

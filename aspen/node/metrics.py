@@ -45,7 +45,7 @@ class NodeMetrics(Part, MetricsPage):
         self._history = MetricsHistory(self._charted_metrics)
 
     async def start(self) -> None:
-        self.run_in_background(self._history.run_forever(), "metrics history")
+        self.keep_running(self._history.run_forever, "metrics history")
 
     def _charted_metrics(self) -> Iterator[Metric]:
         yield from _write_metrics(self.node.consensus)

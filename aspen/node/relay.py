@@ -71,7 +71,7 @@ class NodeRelays(Part):
 
     async def start(self) -> None:
         self._update_relays()
-        self.run_in_background(self._update_periodically(), "relays")
+        self.keep_running(self._update_periodically, "relays")
 
     async def close(self) -> None:
         if self.server is not None:

@@ -82,9 +82,9 @@ class NodeRepair(Part):
         self._frames.receiver = self._on_frame
         self._replication.on_state_replaced = self._on_state_replaced
         self.node.store.integrity.on_scan.append(self._on_scan)
-        self.run_in_background(self._keep_scanning(), "scans of the store")
-        self.run_in_background(self._keep_inquiring(), "search for an intact member")
-        self.run_in_background(self._keep_repairing(), "repair")
+        self.keep_running(self._keep_scanning, "scans of the store")
+        self.keep_running(self._keep_inquiring, "search for an intact member")
+        self.keep_running(self._keep_repairing, "repair")
 
     def metrics(self) -> Iterator[Metric]:
         yield gauge("aspen_store_damaged", "1 if this node's store is damaged.", self._damage.is_damaged)

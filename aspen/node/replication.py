@@ -102,7 +102,7 @@ class Replication(Part):
         self.divergence.load_dispute()
         self._roster = consensus.roster
         self.resources.push_async_callback(consensus.stop)
-        self.run_in_background(self._level.run_forever(), "cluster level")
+        self.keep_running(self._level.run_forever, "cluster level")
         self.run_in_background(self.hash_check.keep_reporting(), "reports of hashes")
         initial_sync = node.early_start.initial_sync
         if initial_sync.is_pending:

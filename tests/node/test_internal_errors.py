@@ -3,15 +3,18 @@
 import socket
 import ssl
 from contextlib import suppress
+from unittest.mock import Mock, patch
 
 import aiohttp
 import dns.rcode
+import lmdb
 import pytest
 
 from aspen import limits
+from aspen.nameserver.origin_keys import OriginKeys
 from tests.support.e2e.cluster import HOST, NodeProcess, https_settings, wait_settled
 from tests.support.real_node import real_node, url_of
-from tests.support.waiting import wait_until
+from tests.support.waiting import eventually, wait_until
 
 BROKEN_LISTING = "aspen.http.server.connection.TCP_NOTSENT_LOWAT"
 BREAK_WORKERS = """
@@ -53,6 +56,17 @@ async def test_errors_of_clients_and_of_earlier_nodes_do_not_count(tmp_path, mon
             for _ in range(limits.INTERNAL_ERRORS_DEGRADED):
                 assert (await get(node, path))[0] == status
             assert (await health(node))[0] == expected
+
+
+async def test_background_loop_outlives_an_unreadable_store(tmp_path, monkeypatch):
+    monkeypatch.setattr(limits, "BACKGROUND_RESTART_MS", 1)
+    async with real_node(tmp_path, dns={"workers": 0}) as node:
+        reload = Mock(side_effect=lmdb.CorruptedError("MDB_CORRUPTED"))
+        with patch.object(OriginKeys, "reload", reload):
+            await eventually(lambda: reload.call_count >= limits.INTERNAL_ERRORS_DEGRADED)
+        assert "`background_task_failed`" in (await health(node))[1]
+        with patch.object(OriginKeys, "reload") as reload_after_repair:
+            await eventually(lambda: reload_after_repair.called)
 
 
 @pytest.fixture
