@@ -1,9 +1,9 @@
 """Repeated internal errors degrade health, in whichever of a node's processes they occur."""
 
+import asyncio
 import socket
 import ssl
 from contextlib import suppress
-from unittest.mock import Mock, patch
 
 import aiohttp
 import dns.rcode
@@ -11,7 +11,7 @@ import lmdb
 import pytest
 
 from aspen import limits
-from aspen.nameserver.origin_keys import OriginKeys
+from aspen.state.settings import LmdbSettings
 from tests.support.e2e.cluster import HOST, NodeProcess, https_settings, wait_settled
 from tests.support.real_node import real_node, url_of
 from tests.support.waiting import eventually, wait_until
@@ -58,15 +58,28 @@ async def test_errors_of_clients_and_of_earlier_nodes_do_not_count(tmp_path, mon
             assert (await health(node))[0] == expected
 
 
+def is_staleness_loop():
+    with suppress(RuntimeError):  # Other threads have no event loop.
+        task = asyncio.current_task()
+        return task is not None and task.get_name() == "staleness"
+    return False
+
+
 async def test_background_loop_outlives_an_unreadable_store(tmp_path, monkeypatch):
-    monkeypatch.setattr(limits, "BACKGROUND_RESTART_MS", 1)
+    read_settings = LmdbSettings.under
+    reads = []
+
+    def fail_at_first(settings, *arguments, **options):
+        if is_staleness_loop():
+            reads.append(arguments)
+            if len(reads) <= limits.INTERNAL_ERRORS_DEGRADED:
+                raise lmdb.CorruptedError("MDB_CORRUPTED")
+        return read_settings(settings, *arguments, **options)
+
     async with real_node(tmp_path, dns={"workers": 0}) as node:
-        reload = Mock(side_effect=lmdb.CorruptedError("MDB_CORRUPTED"))
-        with patch.object(OriginKeys, "reload", reload):
-            await eventually(lambda: reload.call_count >= limits.INTERNAL_ERRORS_DEGRADED)
+        monkeypatch.setattr(LmdbSettings, "under", fail_at_first)
+        await eventually(lambda: len(reads) > limits.INTERNAL_ERRORS_DEGRADED)
         assert "`background_task_failed`" in (await health(node))[1]
-        with patch.object(OriginKeys, "reload") as reload_after_repair:
-            await eventually(lambda: reload_after_repair.called)
 
 
 @pytest.fixture
