@@ -99,6 +99,12 @@ def omit_new_warnings() -> None:
     patch("aspen.zones.review.aliases._check_agreement", lambda *_: ()).start()
 
 
+def omit_import_rules() -> None:
+    """Up to 0.4.0, an import's own warnings about ALIAS records and comments have no rule."""
+    patch("aspen.zones.aliases.importing.ALIAS_DIFFERS", "").start()
+    patch("aspen.zones.annotations.importing.ANNOTATIONS_DIFFER", "").start()
+
+
 def allow_alias_races() -> None:
     """Up to 0.3.0, the leader's writes for an ALIAS and the edits that delete it ignore each other."""
     patch("aspen.zones.aliases.updater.require_unchanged", lambda *_: None).start()

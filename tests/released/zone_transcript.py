@@ -56,8 +56,6 @@ FIELDS_ADDED_AFTER = {
     "0.3.0": {"steps": ("chain", "is_paused"), "query_acl": ("include_generated",)},
 }
 """By the last release that doesn't send them, and by a field that identifies the objects that have them."""
-IMPORT_RULES_ADDED_AFTER_0_4_0 = ("alias-differs", "comments-differ")
-"""Earlier releases send these warnings of an import, which have a line number, without a rule."""
 REPAIRS_DELEGATIONS = RELEASES[0] == "0.3.0"
 TOKEN = "the admin token of this transcript"
 
@@ -102,6 +100,8 @@ def fix_environment(level: int, seed: int) -> None:
         corrections.delete_whole_delegations()
         # These releases stage signatures in smaller chunks.
         patch("aspen.zones.signing.job._CHUNK_RECORDS", limits.ZONE_STAGE_RECORDS // 8).start()
+    if imitates("0.4.0"):
+        importlib.import_module("zone_corrections").omit_import_rules()
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
 
 
@@ -190,8 +190,6 @@ def without_new_fields(text: str) -> str:
 
     def drop(fields: dict) -> dict:
         new = {name for marker, names in added if marker in fields for name in names}
-        if imitates("0.4.0") and "line" in fields and fields.get("rule") in IMPORT_RULES_ADDED_AFTER_0_4_0:
-            new.add("rule")
         return {name: value for name, value in fields.items() if name not in new}
 
     whole, reduced = json.loads(text), json.loads(text, object_hook=drop)
