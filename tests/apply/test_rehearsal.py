@@ -81,8 +81,12 @@ async def test_a_refusal_is_found_first(site: Site, toml: str, added: str, files
 @pytest.mark.parametrize(
     ("seed", "repairs"), [(506, False), (545, False), *((seed, True) for seed in seeds(1, nightly=20))]
 )
-async def test_the_rehearsal_agrees_with_the_node(site: Site, seed: int, repairs: bool) -> None:
+async def test_the_rehearsal_agrees_with_the_node(
+    site: Site, monkeypatch: Any, seed: int, repairs: bool
+) -> None:
     """The rehearsal has delegations that the leader has yet to repair. Two seeds keep obsolete ones."""
+    # The leader's periodic repair could come between the rehearsal and the run, and change the verdict.
+    monkeypatch.setattr("aspen.zones.dnssec.maintenance.KeyRollovers._repair_delegations", AsyncMock())
     generator = random.Random(seed)
     zones = ["a.test", "x.a.test", "y.x.a.test", "b.test"]
 
