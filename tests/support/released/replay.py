@@ -117,6 +117,16 @@ class Side:
         return Template(value).safe_substitute(self.variables)
 
     def send(self, sent: Request, events: int = 0) -> Answer:
+        """Wait for a slot if necessary. A closed watch keeps its slot until the node's next heartbeat."""
+
+        def send_unless_full() -> Answer | None:
+            answer = self._send_once(sent, events)
+            is_full = answer.status == 503 and b"watches of queries" in answer.body
+            return None if is_full else answer
+
+        return wait_until(send_unless_full, "the closed watches free their slots")
+
+    def _send_once(self, sent: Request, events: int) -> Answer:
         sent = self.fill(sent)
         headers = {"Authorization": f"Bearer {ADMIN_TOKEN}"}
         body = sent.body
