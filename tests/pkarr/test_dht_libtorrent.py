@@ -36,7 +36,8 @@ async def test_libtorrent_reads_our_put_and_older_packet_is_rejected(nodes, dht,
     owner = Identity.generate()
     old = packet(by=owner)
     new = packet(later_us=1, by=owner)
-    assert (await dht.put(new)).node_count >= 8
+    holder_count = (await dht.put(new)).node_count
+    assert holder_count >= 8
     for node in nodes[::3]:
         read = await asyncio.to_thread(node.get, owner.endpoint_id)
         assert read == (new.timestamp_us, new.signature, new.message)
@@ -44,11 +45,9 @@ async def test_libtorrent_reads_our_put_and_older_packet_is_rejected(nodes, dht,
     assert (stored.node_count, stored.newer, (await dht.get(owner.endpoint_id)).packet) == (0, new, new)
     monkeypatch.setattr(SignedPacket, "more_recent_than", lambda self, other: False)
     stored = await dht.put(old)  # bypass our own check, so that the nodes reject it
-    assert (stored.node_count, stored.newer, set(stored.refusals)) == (
-        0,
-        None,
-        {"the node has a more recent packet"},
-    )
+    assert (stored.newer, set(stored.refusals)) == (None, {"the node has a more recent packet"})
+    # A lookup doesn't wait for a slow, distant node. Only a node that missed the new packet accepts the old.
+    assert stored.node_count <= len(nodes) - holder_count
 
 
 async def test_reads_libtorrent_put_if_it_is_a_dns_message(nodes, dht):
