@@ -21,7 +21,8 @@ async def report(session: Session, what: str, token: int) -> None:
         now = time.monotonic()
         if not session.valid:
             return
-        print(what, token, now, flush=True)
+        # Unbuffered, `print` would write each argument separately, and a kill could cut the line short.
+        print(f"{what} {token} {now}", flush=True)
         await asyncio.sleep(0.002)
 
 
