@@ -304,6 +304,7 @@ async def test_new_label_resets_the_zone(producer):
 async def test_coo_moves_a_member(producer, label, is_reset):
     await producer.publish(members("a"))
     serial = producer.serial
+    producer.serial = 1  # A refresh may come at any time, but only a reset accepts an older serial.
     await producer.publish([VERSION, f"{label}.zones 0 PTR a.example."], OTHER_CATALOG, clashes=1)
     await producer.publish([*members("a"), f"coo.a.zones 0 PTR {OTHER_CATALOG}"])
     zone = await producer.zone_when("a.example", lambda zone: zone["member_of"] == OTHER_CATALOG)
