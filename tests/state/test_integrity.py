@@ -3,6 +3,7 @@
 import errno
 import os
 import random
+import re
 import shutil
 from contextlib import closing
 from unittest.mock import Mock
@@ -121,6 +122,21 @@ def test_wrong_key_in_a_branch_page_is_found_and_costs_no_row(single):
     with at_startup(single) as store:
         assert store.scan() is None
         assert rows(store)["kv"] == PAIRS
+
+
+def test_member_survives_damage_anywhere_in_the_description_of_a_table(member, tmp_path):
+    data = data_file(member).read_bytes()
+    node_end = b"\2\0\2\0kv"  # The flags and the key of the table's row in the list of tables.
+    descriptions = [found.end() for found in re.finditer(node_end, data)]
+    assert descriptions
+    for offset in range(48):
+        copy = shutil.copytree(member, tmp_path / "copy")
+        for start in descriptions:  # Free pages have older copies.
+            flip_bit(data_file(copy), start + offset, 0)
+        with at_startup(copy) as store:
+            assert_same_member(store)
+            assert store.integrity.damage or rows(store)["kv"] == PAIRS
+        shutil.rmtree(copy)
 
 
 def test_member_survives_any_damage_and_knows_if_its_rows_are_wrong(member, tmp_path):

@@ -121,9 +121,9 @@ class PageReader:
                 yield rows
         if row_count == tree.row_count:  # For example, an empty table has got a root.
             self.incomplete.discard(name)
-        has_wrong_flags = tree.flags != 0 and name != FREE_LIST
+        has_wrong_options = name != FREE_LIST and (tree.flags != 0 or tree.page_bytes != 0)
         has_wrong_depth = tree.root == _NO_PAGE and tree.depth != 0
-        if row_count != tree.row_count or has_wrong_flags or has_wrong_depth:
+        if row_count != tree.row_count or has_wrong_options or has_wrong_depth:
             self._note(f"the description of {name} doesn't match its pages")
 
     def check_free_list(self) -> Iterator[None]:
