@@ -263,7 +263,9 @@ async def _run(planned: _Plan, report: ApplyReport, progress: Progress, stop: in
                 error.is_resumable = True
             raise
         for text in warnings:
-            if not any(all(part in known for part in text.split(": ")) for known in foreseen):
+            # A suggested command may have another serial than the plan's.
+            parts = [part for part in text.split(": ") if not part.startswith("`aspen ")]
+            if not any(all(part in known for part in parts) for known in foreseen):
                 report.warnings.append(text if step.name in text else f"{step.name}: {text}")
     progress("making changes", len(steps[:stop]), len(steps))
 

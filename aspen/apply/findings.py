@@ -26,7 +26,7 @@ from aspen.apply.scratch import ScratchCluster
 from aspen.dns.answer.change_check import check_change
 from aspen.dns.answer.zone_check import ZoneFinding, check_expire, check_zone
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.acl import acl_warnings
+from aspen.dns.zones.acl import AclWarning, acl_warnings
 from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.source import RRsetKey, RRsets, SourceRRset, to_node
@@ -34,6 +34,7 @@ from aspen.dns.zones.variant_name import ZoneName, split_view
 from aspen.dns.zones.zone import MemoryZone
 from aspen.zones.review.change import Review, location_prefix
 from aspen.zones.routes.source import ApplyContext
+from aspen.zones.secondary.catalog_state import consumed_catalog_warnings
 
 _ANY_ADDRESS: Final = ("192.0.2.1",)
 _ANY_SERVER: Final = ("ns.invalid.",)
@@ -99,12 +100,28 @@ def _check_zones(goal: Goal) -> Iterator[Finding]:
     final = final_zones(goal)
     for name, zone in goal.wanted.zones.items():
         current = goal.current.zones.get(name, Zone(ZoneConfig()))
-        for each in acl_warnings(zone.config):
-            if each not in acl_warnings(current.config):
+        for each in _setting_warnings(name, zone.config):
+            if each not in _setting_warnings(name, current.config):
                 yield Finding(name, ZoneFinding("warning", name, "", each.rule, each.reason))
+        if zone.signing is not None and not current.has_signatures:
+            yield from (Finding(name, each) for each in _check_first_signing(name, zone, current))
         if "" in goal.layers[name]:
             findings = filter(None, _check_records(goal, name, current, final))
             yield from (Finding(name, each) for each in islice(findings, limits.ZONE_CHECK_FINDINGS))
+
+
+def _setting_warnings(name: str, config: ZoneConfig) -> Iterator[AclWarning]:
+    yield from acl_warnings(config)
+    if config.catalog and config.primaries:
+        yield from consumed_catalog_warnings(name, config)
+
+
+def _check_first_signing(name: str, wanted: Zone, current: Zone) -> Iterator[ZoneFinding]:
+    """The SOA's EXPIRE begins to matter, even if no record changes."""
+    stored, listed = (zone.layers.get("", Layer({})).rrsets for zone in (current, wanted))
+    soa = listed.get((name, "SOA")) or stored.get((name, "SOA"))
+    if soa is not None and soa.data:
+        yield from check_expire(name_from_text(name), to_node([records.as_signed(soa)]))
 
 
 def _check_records(
@@ -121,10 +138,9 @@ def _check_records(
         return
     if before is None:
         yield from check_zone(after)
-        yield from check_expire(after.apex, after.node(after.apex) or {}) if is_signed else ()
         return
     names = {name_from_text(owner) for owner, _ in records.changed_keys(old, new)}
-    yield from check_change(before, after, names, is_signed=is_signed, may_scan=True)
+    yield from check_change(before, after, names, is_signed=current.has_signatures, may_scan=True)
 
 
 def _as_served(
@@ -170,7 +186,12 @@ class ScratchReview:
     async def of_steps(self) -> AsyncIterator[list[Finding]]:
         """The list is filled when the block ends."""
         findings: list[Finding] = []
-        review = Review(self._scratch.zones)
+        context = self._context
+        review = Review(
+            self._scratch.zones,
+            origins=[name_from_text(origin) for origin in (context.origins if context else ())],
+            trusts_subnets=context is not None and context.trusts_subnets,
+        )
         before = set(await self._standing_findings())
         async with AsyncExitStack() as stack:
             reviewed = {
@@ -204,6 +225,8 @@ class ScratchReview:
         zone = layer_name(zone, "")
         if finding.rule in ("wider-audience", "incomplete"):  # `review.find_warnings` reports the first.
             return False
+        if finding.rule == "not-in-catalog" and self._final.zones[zone].config.is_own_catalog:
+            return False  # The member has the same finding.
         if finding.name == zone and not finding.type:
             return "view" in self._goal.objects  # Otherwise, the copies of the views are made up.
         if finding.type != "ALIAS":

@@ -13,7 +13,7 @@ from aspen.apply.core.alias_targets import redirections
 from aspen.apply.core.description import Progress, Step, Zone, layer_name, lineage
 from aspen.apply.core.plan import Goal
 from aspen.apply.core.records import kept_aliases, new_aliases
-from aspen.apply.core.review import Problem, known_views
+from aspen.apply.core.review import Problem, final_zones, known_views
 from aspen.apply.findings import Finding, ScratchReview
 from aspen.apply.scratch import ScratchCluster, aliases_of
 from aspen.dns.answer.zone_check import ZoneFinding
@@ -153,7 +153,7 @@ class Rehearsal:
         for step in self._steps:
             if step.kind == "zone" and not delegating.isdisjoint(lineage(step.name)):
                 names.update(lineage(step.name))
-        for name in sorted(names | self._reviewed_with(changed)):
+        for name in sorted(names | self._reviewed_with(changed) | self._privacy_related(changed)):
             await self._read(name)
 
     def _reviewed_with(self, changed: set[str]) -> set[str]:
@@ -172,6 +172,18 @@ class Rehearsal:
                 is_private = step.after.views or step.after.query_acl
                 names.update(each for each in lineage(step.name) if is_private or each in with_variants)
         return names
+
+    def _privacy_related(self, changed: set[str]) -> set[str]:
+        """The catalog and the pkarr origins can withhold or reveal the names of any private zone."""
+        zones = final_zones(self._goal)
+        context = self._cluster.context if self._cluster else None
+        origins = context.origins if context else ()
+        central = {name for name, zone in zones.items() if zone.config.is_own_catalog or name in origins}
+        private = {name for name, zone in zones.items() if _has_private_names(zone)}
+        if any(step.kind == "zone" and step.name in central for step in self._steps):
+            return central | private | {name for name, zone in zones.items() if _has_aliases(zone)}
+        is_affected = changed & private or any(step.kind == "view" for step in self._steps)
+        return central if is_affected else set()
 
     async def _read_alias_targets(self) -> None:
         """Read every zone to which a new ALIAS could lead. Only the lookup knows where it does lead."""
@@ -384,6 +396,14 @@ def _enclosing_names(layers: Iterable[RRsets], types: Sequence[str]) -> set[str]
 
 def _depends_on_views(zone: Zone) -> bool:
     return bool(zone.config.views or zone.config.update_acl or zone.config.update_keys)
+
+
+def _has_private_names(zone: Zone) -> bool:
+    return bool(zone.config.views or zone.config.query_acl or zone.variants or len(zone.layers) > 1)
+
+
+def _has_aliases(zone: Zone) -> bool:
+    return any(rrtype == "ALIAS" for layer in zone.layers.values() for _, rrtype in layer.rrsets)
 
 
 def _is_signed_here(zone: Zone) -> bool:

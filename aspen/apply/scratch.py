@@ -35,6 +35,7 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.store.memory import MemoryStore
 from aspen.state.zone_cost import check_zone_cost
 from aspen.state.zones.aliases import Alias
+from aspen.state.zones.catalog_apex import CATALOG_APEX
 from aspen.state.zones.commands import (
     Author,
     ChangeChannel,
@@ -162,6 +163,8 @@ class ScratchCluster:
         for alias in aliases_of(name, rrsets):
             self._proposer.apply(alias.put())
         await self._editor.commit(layer, build)
+        if config.is_own_catalog:
+            self._proposer.apply(CATALOG_APEX.put(layer.apex))
 
     async def configure(self, name: str, config: ZoneConfig) -> None:
         async def build(draft: ZoneDraft) -> None:

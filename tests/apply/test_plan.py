@@ -10,9 +10,10 @@ import pytest
 
 from aspen.apply import apply, applying, validate
 from aspen.client import NodeClient
+from aspen.dns.zones.record_input import DEFAULT_SOA_TIMERS
 from aspen.errors import ClientError, ConfigError
 from tests.apply.test_apply import HEAD, VARIANT, VIEW, ZONE, Site, site
-from tests.support.real_node import url_of
+from tests.support.real_node import real_node, url_of
 from tests.support.waiting import eventually
 
 __all__ = ["site"]
@@ -77,6 +78,65 @@ async def test_a_plan_has_the_warnings_that_its_change_introduces(site: Site) ->
             assert [text.startswith(place) for text in found if reason in text] == [True], (edit, found)
         for edit in harmless:
             assert await warnings(**edit) == [], edit
+
+
+LONG_EXPIRE = HEAD.replace("1209600", "9000000")
+DEFAULT_TIMERS = HEAD.replace("7200 900 1209600", "{} {} {}".format(*DEFAULT_SOA_TIMERS))
+PRIVATE = 'views = ["inside"]\n'
+CATALOG = '[zones."catalog.invalid"]\ncatalog = true\ntransfer_acl = ["192.0.2.9"]\n'
+ORIGIN = '[zones."aspen.test"]\nfile = "b.zone"\n'
+HIDDEN = "".join(
+    f"{table}{PRIVATE}include_generated = true\n" for table in (ORIGIN, ORIGIN.replace(".test", ".local"))
+)
+SERVICE = HEAD + "x ALIAS web.service.aspen.test."
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "records", "reason", "count"),
+    [
+        pytest.param(ZONE, ZONE + SIGNED, LONG_EXPIRE, "EXPIRE", 1, id="signing a zone"),
+        pytest.param("", ZONE + SIGNED, LONG_EXPIRE, "EXPIRE", 1, id="a new signed zone"),
+        pytest.param(ZONE, ZONE + SIGNED, DEFAULT_TIMERS, "EXPIRE", 0, id="timers that signing shortens"),
+        pytest.param(CATALOG, CATALOG + ZONE + PRIVATE, HEAD, "withholds", 1, id="a new private zone"),
+        pytest.param(ZONE + PRIVATE, CATALOG + ZONE + PRIVATE, HEAD, "withholds", 1, id="a new catalog"),
+        pytest.param("", ORIGIN + PRIVATE, HEAD, "don't cover", 1, id="an origin's views"),
+        pytest.param("", ZONE + "include_generated = true", HEAD, "not a pkarr origin", 1, id="no origin"),
+        pytest.param(ZONE, HIDDEN + ZONE, SERVICE, "from the hidden", 1, id="hiding a service"),
+        pytest.param("", ZONE + PRIVATE, SERVICE, "aspen.test. is public", 1, id="a public service"),
+        pytest.param(HIDDEN, HIDDEN + ZONE + PRIVATE, SERVICE, "is public", 0, id="a hidden service"),
+    ],
+)
+async def test_a_plan_foresees_the_warnings_of_the_zone_check(
+    site: Site, before: str, after: str, records: str, reason: str, count: int
+) -> None:
+    site.write(VIEW + before, a=records, b=HEAD)
+    await site.apply()
+    site.write(VIEW + after)
+    planned = (await site.apply(dry_run=True)).new_warnings
+    applied = (await site.apply()).warnings
+    checks = [await site.zones.check(zone["name"]) for zone in await site.zones.list_all()]
+    checked = {each["reason"] for check in checks for each in check["findings"]}
+    for texts in (planned, applied, checked):
+        assert sum(reason in text for text in texts) == count, texts
+
+
+async def test_a_plan_warns_of_a_consumed_catalog_that_anyone_can_list(site: Site) -> None:
+    consumed = CATALOG + 'primaries = ["127.0.0.1:5399"]\n'
+    for acl, count in (("query_acl = []", 1), ("", 0)):
+        site.write(consumed + acl)
+        warnings = (await site.apply(dry_run=True)).new_warnings
+        assert ["the catalog has no query ACL" in text for text in warnings] == [True] * count
+
+
+async def test_a_plan_knows_that_the_node_trusts_client_subnets(tmp_path: Path) -> None:
+    async with (
+        real_node(tmp_path / "node", admin_token="a" * 32, dns={"subnet_from": ["127.0.0.1"]}) as node,
+        NodeClient(url_of(node), token="a" * 32) as client,
+    ):
+        site = Site(node, client, tmp_path / "dns")
+        site.write(VIEW + ZONE + VARIANT, a=HEAD, inside="db 60 A 10.0.0.1")
+        (warning,) = (await site.apply(dry_run=True)).new_warnings
+        assert "resolvers share negative answers" in warning
 
 
 async def test_strict_refuses_only_new_warnings(site: Site) -> None:

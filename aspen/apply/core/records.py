@@ -67,7 +67,7 @@ def current_and_wanted(name: str, view: str, current: Layer, wanted: Zone) -> tu
     new = without_records(wanted.layers.get(view, Layer({})).rrsets, current.maintained)
     soa = new.get((name, "SOA"))
     if wanted.signing and soa and soa.data and not is_same(old.get(soa.key), soa):
-        new[soa.key] = _as_signed(soa)
+        new[soa.key] = as_signed(soa)
     return old, new
 
 
@@ -90,7 +90,7 @@ def unlisted_ds(current: Description, name: str, wanted: Zone) -> RRsets:
     return without_records(stored, wanted.layers.get("", Layer({})).rrsets)
 
 
-def _as_signed(soa: SourceRRset) -> SourceRRset:
+def as_signed(soa: SourceRRset) -> SourceRRset:
     """Signing shortens the EXPIRE of an SOA that has the default timers. That must not count as drift."""
     ttl, (rdata,) = to_node([soa])[SOA]
     if soa_timers(rdata) != DEFAULT_SOA_TIMERS[:3]:

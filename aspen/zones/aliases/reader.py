@@ -93,6 +93,11 @@ class Aliases:
             return None
         return Clients(served.zones, served)
 
+    def trusts_subnets(self) -> bool:
+        """Return True if this node lets some resolvers select views by EDNS Client Subnet."""
+        served = self.served()
+        return served is not None and served.policy.subnet_clients is not None
+
     def exist(self) -> bool:
         return self.settings.any_under(STORED_ALIASES.prefix)
 

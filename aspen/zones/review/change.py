@@ -68,8 +68,10 @@ class Review:
         *,
         origins: Collection[bytes] = (),
         served: AnswerContext | None = None,
+        trusts_subnets: bool = False,
         is_dry_run: bool = False,
     ) -> None:
+        self._trusts_subnets = trusts_subnets
         self._origins = origins
         self._served = served
         self._zones = zones
@@ -211,6 +213,7 @@ class Review:
                 audiences,
                 self._reader,
                 scope.names,
+                trusts_subnets=self._trusts_subnets,
                 origins=self._origins,
                 served=self._served,
             )

@@ -70,8 +70,6 @@ class ZoneChecker:
         signatures: bool,
     ) -> ZoneChecked:
         """Check a zone, or only one name in it. Signatures are verified only for a whole zone."""
-        data = self._aliases.served()
-        trusts_subnets = data is not None and data.policy.subnet_clients is not None
         names = None if name is None else {name}
         lookups: dict[OutsideName, Lookup] = {}
         try:
@@ -83,9 +81,9 @@ class ZoneChecker:
                     Audiences(self._zones),
                     reader,
                     names,
-                    trusts_subnets,
+                    self._aliases.trusts_subnets(),
                     self._origins,
-                    served=data,
+                    served=self._aliases.served(),
                     redirects=partial(redirects, lookups.get),
                 )
                 acl_findings = _acl_findings(self._zones, zone) if name is None else []

@@ -87,6 +87,8 @@ class ApplyContext(msgspec.Struct, frozen=True):
     """This node's pkarr origins that the caller may read. It generates names below them."""
     deleted_zones: dict[str, DeletedZone]
     """By name, the deleted primary zones that the history still has, and that the caller may read."""
+    trusts_subnets: bool
+    """True if this node lets some resolvers select views by EDNS Client Subnet."""
 
 
 class SourceRoutes:
@@ -120,7 +122,9 @@ class SourceRoutes:
                     entry.number, serial, bool(info.signatures_id), info.settings, variants, targets
                 )
         origins = tuple(name_to_text(each) for each in self._changes.origins if may_read(ZoneName(each)))
-        return ApplyContext(self._aliases.resolver is not None, origins, deleted)
+        return ApplyContext(
+            self._aliases.resolver is not None, origins, deleted, self._aliases.trusts_subnets()
+        )
 
     async def get(self, call: Call, name: ZoneName) -> web.StreamResponse:
         await call.wait_for_consistency(self._changes.proposer)

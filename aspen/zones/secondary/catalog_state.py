@@ -17,6 +17,7 @@ from aspen.dns.dnssec.rollover import format_utc_time
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.acl import AclWarning
 from aspen.dns.zones.catalog import Catalog, CatalogParser
+from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import with_advice
 from aspen.state.level import LEVELS
 from aspen.state.ports import Proposer, propose_setting
@@ -161,15 +162,18 @@ def active_membership(zones: LmdbZones, zone: SecondaryZone) -> CatalogMembershi
 
 
 def public_catalog_warnings(zones: LmdbZones, zone: LmdbZone | ZoneSummary) -> tuple[AclWarning, ...]:
-    """Warn about a consumed catalog without any restriction. An ACL that admits everyone is deliberate."""
-    settings = zone.settings
-    if zone.secondary_status is None or settings.query_acl or settings.views or not settings.enabled:
+    if zone.secondary_status is None or CONSUMER_CONFIGS.get(LmdbSettings(zones.store), zone.zone_id) is None:
         return ()
-    if CONSUMER_CONFIGS.get(LmdbSettings(zones.store), zone.zone_id) is None:
+    return consumed_catalog_warnings(name_to_text(zone.apex), zone.settings)
+
+
+def consumed_catalog_warnings(name: str, settings: ZoneSettings) -> tuple[AclWarning, ...]:
+    """Warn about a consumed catalog without any restriction. An ACL that admits everyone is deliberate."""
+    if settings.query_acl or settings.views or not settings.enabled:
         return ()
     message = with_advice(
         "the catalog has no query ACL, so anyone can ask it for the names of its members",
-        f": restrict it with `aspen zone configure {name_to_text(zone.apex)} --query-acl 127.0.0.0/8`",
+        f": restrict it with `aspen zone configure {name} --query-acl 127.0.0.0/8`",
     )
     return (AclWarning("query_acl", "public-catalog", *message),)
 
