@@ -25,6 +25,7 @@ from aspen.apply.directory import Directory
 from aspen.apply.scratch import ScratchCluster
 from aspen.dns.answer.change_check import check_change
 from aspen.dns.answer.zone_check import ZoneFinding, check_expire, check_zone
+from aspen.dns.dnssec.rollover import UNCHANGED
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.acl import AclWarning, acl_warnings
 from aspen.dns.zones.record_input import zone_name_from_text
@@ -33,8 +34,10 @@ from aspen.dns.zones.source import RRsetKey, RRsets, SourceRRset, to_node
 from aspen.dns.zones.variant_name import ZoneName, split_view
 from aspen.dns.zones.zone import MemoryZone
 from aspen.zones.review.change import Review, location_prefix
+from aspen.zones.review.denial import check_nsec3param
 from aspen.zones.routes.source import ApplyContext
 from aspen.zones.secondary.catalog_state import consumed_catalog_warnings
+from aspen.zones.signing.denial import parse_nsec3param
 
 _ANY_ADDRESS: Final = ("192.0.2.1",)
 _ANY_SERVER: Final = ("ns.invalid.",)
@@ -103,8 +106,7 @@ def _check_zones(goal: Goal) -> Iterator[Finding]:
         for each in _setting_warnings(name, zone.config):
             if each not in _setting_warnings(name, current.config):
                 yield Finding(name, ZoneFinding("warning", name, "", each.rule, each.reason))
-        if zone.signing is not None and not current.has_signatures:
-            yield from (Finding(name, each) for each in _check_first_signing(name, zone, current))
+        yield from (Finding(name, each) for each in _check_signing(name, zone, current))
         if "" in goal.layers[name]:
             findings = filter(None, _check_records(goal, name, current, final))
             yield from (Finding(name, each) for each in islice(findings, limits.ZONE_CHECK_FINDINGS))
@@ -116,12 +118,18 @@ def _setting_warnings(name: str, config: ZoneConfig) -> Iterator[AclWarning]:
         yield from consumed_catalog_warnings(name, config)
 
 
-def _check_first_signing(name: str, wanted: Zone, current: Zone) -> Iterator[ZoneFinding]:
-    """The SOA's EXPIRE begins to matter, even if no record changes."""
+def _check_signing(name: str, wanted: Zone, current: Zone) -> Iterator[ZoneFinding]:
+    """Check new NSEC3 parameters, and the SOA of a zone that the run starts to sign."""
+    if wanted.signing is None:
+        return
+    apex = name_from_text(name)
+    nsec3param = wanted.signing.nsec3param
+    if nsec3param and nsec3param != (current.signing or UNCHANGED).nsec3param:
+        yield from check_nsec3param(apex, parse_nsec3param(nsec3param), is_signed_by_aspen=True)
     stored, listed = (zone.layers.get("", Layer({})).rrsets for zone in (current, wanted))
     soa = listed.get((name, "SOA")) or stored.get((name, "SOA"))
-    if soa is not None and soa.data:
-        yield from check_expire(name_from_text(name), to_node([records.as_signed(soa)]))
+    if soa is not None and soa.data and not current.has_signatures:
+        yield from check_expire(apex, to_node([records.as_signed(soa)]))
 
 
 def _check_records(

@@ -6,6 +6,7 @@ A node's dry run can't tell that, because a step depends on those before it, and
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import cached_property
 
 from aspen import limits
 from aspen.apply.cluster import Cluster
@@ -13,7 +14,7 @@ from aspen.apply.core.alias_targets import redirections
 from aspen.apply.core.description import Progress, Step, Zone, layer_name, lineage
 from aspen.apply.core.plan import Goal
 from aspen.apply.core.records import kept_aliases, new_aliases
-from aspen.apply.core.review import Problem, final_zones, known_views
+from aspen.apply.core.review import Problem, known_views
 from aspen.apply.findings import Finding, ScratchReview
 from aspen.apply.scratch import ScratchCluster, aliases_of
 from aspen.dns.answer.zone_check import ZoneFinding
@@ -175,7 +176,7 @@ class Rehearsal:
 
     def _privacy_related(self, changed: set[str]) -> set[str]:
         """The catalog and the pkarr origins can withhold or reveal the names of any private zone."""
-        zones = final_zones(self._goal)
+        zones = self._goal.current.zones | self._goal.wanted.zones
         context = self._cluster.context if self._cluster else None
         origins = context.origins if context else ()
         central = {name for name, zone in zones.items() if zone.config.is_own_catalog or name in origins}
@@ -276,6 +277,8 @@ class Rehearsal:
                 await scratch.set_forward(step.name, step.after)
             case "signing" if step.after is not None:
                 await scratch.check_signing(step.name, step.after)
+                if step.before is None and step.name in self._parents:  # Delegations depend on it.
+                    await scratch.sign(step.name)
             case "zone" | "records" if step.after is None:
                 if step.before is not None:
                     await scratch.delete(step.name)
@@ -288,6 +291,13 @@ class Rehearsal:
                 await self._create(step)
             case "zone":
                 await scratch.configure(step.name, step.after)
+
+    @cached_property
+    def _parents(self) -> set[str]:
+        """The names that have a zone or a forwarding rule below them."""
+        descriptions = (self._goal.current, self._goal.wanted)
+        names = (name for each in descriptions for name in (*each.zones, *each.of("forward")))
+        return {parent for name in names for parent in lineage(split_view(name)[0])[1:]}
 
     async def _create(self, step: Step) -> None:
         """An import would only skip an invalid ALIAS, so an edit adds them."""

@@ -82,6 +82,8 @@ async def test_a_plan_has_the_warnings_that_its_change_introduces(site: Site) ->
 
 LONG_EXPIRE = HEAD.replace("1209600", "9000000")
 DEFAULT_TIMERS = HEAD.replace("7200 900 1209600", "{} {} {}".format(*DEFAULT_SOA_TIMERS))
+ITERATIONS = SIGNED + 'dnssec.nsec3param = "1 0 5 ab"\n'
+CHILD = SECOND.replace("b.test", "sub.a.test") + 'query_acl = ["10.0.0.0/8"]\n'
 PRIVATE = 'views = ["inside"]\n'
 CATALOG = '[zones."catalog.invalid"]\ncatalog = true\ntransfer_acl = ["192.0.2.9"]\n'
 ORIGIN = '[zones."aspen.test"]\nfile = "b.zone"\n'
@@ -97,6 +99,8 @@ SERVICE = HEAD + "x ALIAS web.service.aspen.test."
         pytest.param(ZONE, ZONE + SIGNED, LONG_EXPIRE, "EXPIRE", 1, id="signing a zone"),
         pytest.param("", ZONE + SIGNED, LONG_EXPIRE, "EXPIRE", 1, id="a new signed zone"),
         pytest.param(ZONE, ZONE + SIGNED, DEFAULT_TIMERS, "EXPIRE", 0, id="timers that signing shortens"),
+        pytest.param(ZONE + SIGNED, ZONE + ITERATIONS, HEAD, "iteration count", 1, id="NSEC3 iterations"),
+        pytest.param(CHILD + ZONE, CHILD + ZONE + SIGNED, HEAD, "shows the zone's", 1, id="signing a parent"),
         pytest.param(CATALOG, CATALOG + ZONE + PRIVATE, HEAD, "withholds", 1, id="a new private zone"),
         pytest.param(ZONE + PRIVATE, CATALOG + ZONE + PRIVATE, HEAD, "withholds", 1, id="a new catalog"),
         pytest.param("", ORIGIN + PRIVATE, HEAD, "don't cover", 1, id="an origin's views"),
@@ -118,6 +122,15 @@ async def test_a_plan_foresees_the_warnings_of_the_zone_check(
     checked = {each["reason"] for check in checks for each in check["findings"]}
     for texts in (planned, applied, checked):
         assert sum(reason in text for text in texts) == count, texts
+    assert (await site.apply(dry_run=True)).new_warnings == []
+
+
+async def test_a_plan_warns_of_what_pruning_an_origins_zone_reveals(site: Site) -> None:
+    site.write(VIEW + HIDDEN + ZONE + PRIVATE, a=SERVICE, b=HEAD)
+    await site.apply()
+    site.write(VIEW + ZONE + PRIVATE)
+    warnings = (await site.apply(dry_run=True, prune=True, force=True)).new_warnings
+    assert any("web.service.aspen.local. is public" in text for text in warnings)
 
 
 async def test_a_plan_warns_of_a_consumed_catalog_that_anyone_can_list(site: Site) -> None:
