@@ -47,8 +47,12 @@ def test_large_write_on_slow_links_causes_no_election(lab, raft_tcp):
     term = follower.status()["term"]
     for node in nodes:
         limit_uplink(node, "2500kbit")
-    answer = follower.request("PUT", "/v1/kv/large", os.urandom(1_048_576), timeout_s=60)
-    assert answer.status == 200 or answer.json["error"] == "outcome_unknown"  # The machine may be busy.
+    # On a busy machine, TCP may time out. A follower never resends a proposal, so the client has to.
+    for _ in range(2):
+        answer = follower.request("PUT", "/v1/kv/large", os.urandom(1_048_576), timeout_s=60)
+        if answer.status == 200:
+            break
+        assert answer.json["error"] == "outcome_unknown"
     wait_for_key(follower, "large")
     assert [node.status()["term"] for node in nodes] == [term, term]
 
