@@ -25,7 +25,6 @@ from aspen.apply.directory import Directory
 from aspen.apply.scratch import ScratchCluster
 from aspen.dns.answer.change_check import check_change
 from aspen.dns.answer.zone_check import ZoneFinding, check_expire, check_zone
-from aspen.dns.dnssec.rollover import UNCHANGED
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.acl import AclWarning, acl_warnings
 from aspen.dns.zones.record_input import zone_name_from_text
@@ -123,13 +122,17 @@ def _check_signing(name: str, wanted: Zone, current: Zone) -> Iterator[ZoneFindi
     if wanted.signing is None:
         return
     apex = name_from_text(name)
-    nsec3param = wanted.signing.nsec3param
-    if nsec3param and nsec3param != (current.signing or UNCHANGED).nsec3param:
-        yield from check_nsec3param(apex, parse_nsec3param(nsec3param), is_signed_by_aspen=True)
+    known = list(_check_denial(apex, current))
+    yield from (each for each in _check_denial(apex, wanted) if each not in known)
     stored, listed = (zone.layers.get("", Layer({})).rrsets for zone in (current, wanted))
     soa = listed.get((name, "SOA")) or stored.get((name, "SOA"))
     if soa is not None and soa.data and not current.has_signatures:
         yield from check_expire(apex, to_node([records.as_signed(soa)]))
+
+
+def _check_denial(apex: bytes, zone: Zone) -> Iterator[ZoneFinding]:
+    if zone.signing is not None and zone.signing.nsec3param:
+        yield from check_nsec3param(apex, parse_nsec3param(zone.signing.nsec3param), is_signed_by_aspen=True)
 
 
 def _check_records(
