@@ -67,6 +67,7 @@ class _Plan(NamedTuple):
     steps: list[Step]
     secrets: Secrets
     restorable: dict[str, DeletedZone]
+    reviewed_rules: Collection[str]
     report: ApplyReport
 
 
@@ -166,7 +167,8 @@ async def _plan(client: NodeClient, directory: Path, options: _Options, progress
     steps = plan(goal, secrets.changed, cluster.own_grants)
     if steps:
         await cluster.read_context()
-    findings = await _rehearse(files, Rehearsal(cluster, goal, steps), progress)
+    rehearsal = Rehearsal(cluster, goal, steps)
+    findings = await _rehearse(files, rehearsal, progress)
     _check_unnamed_zones(files, goal)
     await _check_dormant_aliases(files, cluster, goal, steps)
     new += await _check_outdated_aliases(files, cluster, goal)
@@ -191,7 +193,7 @@ async def _plan(client: NodeClient, directory: Path, options: _Options, progress
         new_warnings=new,
         missing_secrets=secrets.missing,
     )
-    return _Plan(cluster, goal, steps, secrets, restorable, report)
+    return _Plan(cluster, goal, steps, secrets, restorable, rehearsal.reviewed_rules, report)
 
 
 async def _restore_and_plan(first: _Plan, directory: Path, options: _Options, progress: Progress) -> _Plan:
@@ -254,7 +256,7 @@ async def _run(planned: _Plan, report: ApplyReport, progress: Progress, stop: in
     for done, step in enumerate(steps[:stop]):
         progress("making changes", done, len(steps))
         try:
-            warnings = await make_step(cluster, step, secrets)
+            warnings = await make_step(cluster, step, secrets, planned.reviewed_rules)
         except ClientError as error:
             error.args = (
                 f"stopped at step {done + 1} of {len(steps)}, `{planned.report.steps[done]}`: {error}",

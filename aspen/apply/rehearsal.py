@@ -5,8 +5,9 @@ A node's dry run can't tell that, because a step depends on those before it, and
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import cached_property
+from typing import Final
 
 from aspen import limits
 from aspen.apply.cluster import Cluster
@@ -30,6 +31,9 @@ from aspen.errors import AspenError
 from aspen.zones.lookup.audiences import Clients
 from aspen.zones.review.aliases import private_source
 
+_SETTINGS_RULES: Final = ("generated-names", "public-origin", "no-view", "unseen-variant")
+"""These checks depend only on settings and views, which a run changes in stages."""
+
 
 class Rehearsal:
     def __init__(self, cluster: Cluster | None, goal: Goal, steps: Sequence[Step]) -> None:
@@ -45,6 +49,8 @@ class Rehearsal:
         self.warnings: list[str] = []
         self.findings: list[Finding] = []
         """What the checks of a node find only after the steps."""
+        self.reviewed_rules: Collection[str] = ()
+        """The checks whose lasting findings are all in `findings`. A step could add only temporary ones."""
 
     async def run(self, progress: Progress) -> None:
         if not any(_zone_of(step) or step.kind in ("view", "forward") for step in self._steps):
@@ -60,11 +66,11 @@ class Rehearsal:
             )
             return
         zones = sorted({*self._copied, *filter(None, map(_zone_of, self._steps))})
-        review = ScratchReview(
-            self._scratch, self._goal, zones, self._cluster.context if self._cluster else None
-        )
-        async with review.of_steps() as findings:
+        context = self._cluster.context if self._cluster else None
+        async with ScratchReview(self._scratch, self._goal, zones, context).of_steps() as findings:
             await self._make_steps(progress)
+        if context is not None and "view" in self._goal.objects:
+            self.reviewed_rules = _SETTINGS_RULES
         published = list(self._private_targets())
         described = {(layer, each.name, each.rule) for layer, each in published}
         self.findings = published + [

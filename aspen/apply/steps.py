@@ -6,7 +6,7 @@ reads and compares the object, and sends the write with that fingerprint.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Collection, Mapping
 from typing import Any
 
 from aspen import limits
@@ -49,8 +49,10 @@ def require_permission(caller: Caller, step: Step) -> None:
             caller.require_access(ALL_ZONES, write=True)
 
 
-async def make_step(cluster: Cluster, step: Step, secrets: Secrets) -> list[str]:
-    """Return the node's warnings. Raises `ClientError`."""
+async def make_step(
+    cluster: Cluster, step: Step, secrets: Secrets, reviewed_rules: Collection[str]
+) -> list[str]:
+    """Return the node's warnings, except those that the plan has already covered. Raises `ClientError`."""
     if step.kind == "zone":
         response = await _change_zone(cluster, step)
     elif step.kind == "records":
@@ -60,7 +62,11 @@ async def make_step(cluster: Cluster, step: Step, secrets: Secrets) -> list[str]
     else:
         response = await _change_object(cluster, step, secrets)
     warnings = response.get("warnings", ()) if isinstance(response, dict) else ()
-    return [_warning_text(each) for each in warnings if isinstance(each, str) or not each.get("line")]
+    return [
+        _warning_text(each)
+        for each in warnings
+        if isinstance(each, str) or not (each.get("line") or each.get("rule") in reviewed_rules)
+    ]
 
 
 def _warning_text(warning: str | Mapping[str, Any]) -> str:
