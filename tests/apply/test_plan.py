@@ -6,12 +6,16 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
 
+import msgspec
 import pytest
 
 from aspen.apply import apply, applying, validate
+from aspen.apply.cluster import Cluster
+from aspen.apply.scratch import ScratchCluster
 from aspen.client import NodeClient
 from aspen.dns.zones.record_input import DEFAULT_SOA_TIMERS
-from aspen.errors import ClientError, ConfigError
+from aspen.errors import ClientError, ConfigError, InputError
+from aspen.zones.routes.source import ApplyContext
 from tests.apply.test_apply import HEAD, VARIANT, VIEW, ZONE, Site, site
 from tests.support.real_node import real_node, url_of
 from tests.support.waiting import eventually
@@ -100,6 +104,7 @@ SERVICE = HEAD + "x ALIAS web.service.aspen.test."
         pytest.param("", ZONE + SIGNED, LONG_EXPIRE, "EXPIRE", 1, id="a new signed zone"),
         pytest.param(ZONE, ZONE + SIGNED, DEFAULT_TIMERS, "EXPIRE", 0, id="timers that signing shortens"),
         pytest.param(ZONE + SIGNED, ZONE + ITERATIONS, HEAD, "iteration count", 1, id="NSEC3 iterations"),
+        pytest.param(ZONE, ZONE + ITERATIONS, HEAD, "iteration count", 1, id="signing with iterations"),
         pytest.param(CHILD + ZONE, CHILD + ZONE + SIGNED, HEAD, "shows the zone's", 1, id="signing a parent"),
         pytest.param(CATALOG, CATALOG + ZONE + PRIVATE, HEAD, "withholds", 1, id="a new private zone"),
         pytest.param(ZONE + PRIVATE, CATALOG + ZONE + PRIVATE, HEAD, "withholds", 1, id="a new catalog"),
@@ -123,6 +128,67 @@ async def test_a_plan_foresees_the_warnings_of_the_zone_check(
     for texts in (planned, applied, checked):
         assert sum(reason in text for text in texts) == count, texts
     assert (await site.apply(dry_run=True)).new_warnings == []
+
+
+async def test_a_new_salt_introduces_no_warning(site: Site) -> None:
+    site.write(ZONE + ITERATIONS, a=HEAD)
+    await site.apply()
+    site.write(ZONE + ITERATIONS.replace("5 ab", "5 cd"))
+    assert await site.converge(strict=True) == ["change the signing of a.test."]
+    site.write(ZONE + ITERATIONS.replace("5 ab", "6 cd"))
+    with pytest.raises(ClientError, match="iteration count is 6"):
+        await site.apply(strict=True)
+
+
+IN_VIEW = VIEW + ZONE + VARIANT + PRIVATE
+RENAMED = IN_VIEW.replace("s.inside", "s.office").replace('["inside"]', '["office"]')
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "reason"),
+    [
+        pytest.param(VIEW, VIEW + HIDDEN, "--include-generated", id="hiding the origins"),
+        pytest.param(IN_VIEW, RENAMED, "NOTAUTH", id="renaming a view"),
+        pytest.param(IN_VIEW, "", "never served", id="pruning a view with its zone"),
+    ],
+)
+async def test_a_run_does_not_warn_of_its_temporary_settings(
+    site: Site, before: str, after: str, reason: str
+) -> None:
+    site.write(before, a=HEAD, b=HEAD, inside="db 60 A 10.0.0.1")
+    await site.apply()
+    site.write(after)
+    report = await site.apply(prune=True, force=True)
+    assert report.steps
+    assert [text for text in report.warnings if reason in text] == []
+
+
+@pytest.mark.parametrize("obstacle", ["a limited token", "no copy", "no context"])
+async def test_a_run_warns_of_settings_that_its_plan_could_not_review(
+    site: Site, monkeypatch: Any, obstacle: str
+) -> None:
+    site.write(VIEW + ORIGIN, b=HEAD)
+    await site.apply()
+    site.write(ORIGIN + 'query_acl = ["10.0.0.0/8"]')
+    access = {"write": ["zone:aspen.test" if obstacle == "a limited token" else "zone:*"]}
+    token = (await site.client.token_put("team", access))["token"]
+    if obstacle == "no copy":
+        monkeypatch.setattr(ScratchCluster, "load", AsyncMock(side_effect=InputError("why")))
+    elif obstacle == "no context":
+        monkeypatch.setattr(Cluster, "read_context", AsyncMock())
+    async with NodeClient(url_of(site.node), token=token) as client:
+        report = await apply(client, site.path)
+    assert sum("query ACL doesn't cover" in text for text in report.warnings) == 1
+    assert not any("query ACL doesn't cover" in text for text in report.new_warnings)
+
+
+async def test_a_plan_warns_of_a_rule_that_signing_its_parent_breaks(site: Site) -> None:
+    toml = RULE.format("ad.a.test") + ZONE
+    site.write(toml, a=HEAD)
+    await site.apply()
+    site.write(toml + SIGNED)
+    warnings = (await site.apply(dry_run=True)).new_warnings
+    assert any(text.startswith("ad.a.test.: ") and "give the rule a view" in text for text in warnings)
 
 
 async def test_a_plan_warns_of_what_pruning_an_origins_zone_reveals(site: Site) -> None:
@@ -150,6 +216,11 @@ async def test_a_plan_knows_that_the_node_trusts_client_subnets(tmp_path: Path) 
         site.write(VIEW + ZONE + VARIANT, a=HEAD, inside="db 60 A 10.0.0.1")
         (warning,) = (await site.apply(dry_run=True)).new_warnings
         assert "resolvers share negative answers" in warning
+
+
+def test_a_node_need_not_say_whether_it_trusts_client_subnets() -> None:
+    response = {"alias_outside": False, "origins": [], "deleted_zones": {}}
+    assert msgspec.convert(response, ApplyContext).trusts_subnets is False
 
 
 async def test_strict_refuses_only_new_warnings(site: Site) -> None:
