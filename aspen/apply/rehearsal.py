@@ -31,8 +31,13 @@ from aspen.errors import AspenError
 from aspen.zones.lookup.audiences import Clients
 from aspen.zones.review.aliases import private_source
 
-_SETTINGS_RULES: Final = ("generated-names", "public-origin", "no-view", "unseen-variant")
-"""These checks depend only on settings and views, which a run changes in stages."""
+_SETTINGS_RULES: Final = {
+    "generated-names": {"view"},
+    "public-origin": {"view"},
+    "unseen-variant": {"view"},
+    "no-view": {"view", "tsig-key"},
+}
+"""The checks of settings that a run changes in stages, each with the kinds of objects that it must read."""
 
 
 class Rehearsal:
@@ -69,8 +74,9 @@ class Rehearsal:
         context = self._cluster.context if self._cluster else None
         async with ScratchReview(self._scratch, self._goal, zones, context).of_steps() as findings:
             await self._make_steps(progress)
-        if context is not None and "view" in self._goal.objects:
-            self.reviewed_rules = _SETTINGS_RULES
+        if context is not None:
+            readable = self._goal.objects.keys()
+            self.reviewed_rules = [rule for rule, kinds in _SETTINGS_RULES.items() if kinds <= readable]
         published = list(self._private_targets())
         described = {(layer, each.name, each.rule) for layer, each in published}
         self.findings = published + [

@@ -52,7 +52,7 @@ def require_permission(caller: Caller, step: Step) -> None:
 async def make_step(
     cluster: Cluster, step: Step, secrets: Secrets, reviewed_rules: Collection[str]
 ) -> list[str]:
-    """Return the node's warnings, except those that the plan has already covered. Raises `ClientError`."""
+    """Return the node's warnings, except those of `reviewed_rules`. Raises `ClientError`."""
     if step.kind == "zone":
         response = await _change_zone(cluster, step)
     elif step.kind == "records":

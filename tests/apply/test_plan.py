@@ -182,6 +182,16 @@ async def test_a_run_warns_of_settings_that_its_plan_could_not_review(
     assert not any("query ACL doesn't cover" in text for text in report.new_warnings)
 
 
+async def test_a_run_warns_of_the_keys_that_its_plan_may_not_read(site: Site) -> None:
+    site.write(VIEW + '[tsig_keys."host.a.test"]\nsecret_env = "KEY"\n' + ZONE + PRIVATE, a=HEAD)
+    await site.apply(environment={"KEY": "A" * 44})
+    site.write(ZONE + PRIVATE + 'update_self = ["*"]')
+    token = (await site.client.token_put("team", {"write": ["zone:*"]}))["token"]
+    async with NodeClient(url_of(site.node), token=token) as client:
+        report = await apply(client, site.path)
+    assert sum("NOTAUTH" in text for text in report.warnings) == 1
+
+
 async def test_a_plan_warns_of_a_rule_that_signing_its_parent_breaks(site: Site) -> None:
     toml = RULE.format("ad.a.test") + ZONE
     site.write(toml, a=HEAD)
