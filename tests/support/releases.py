@@ -46,7 +46,7 @@ RELEASES = [
     Release("714f73847549c54493b4fda4e50961d08c314e4d", "714f7384", level=7, schema=4),
     Release("044334bcd09b1ab2a63585b64c44b431e9df662d", "0.3.0", level=8, schema=4),
     Release("f188eb4607c6667990ab016f64a73ac66d4acfab", "0.4.0", level=9, schema=4),
-    Release("48e07bd047682abd2c3778d18b8c0e71bc96b6e7", "0.5.0", level=10, schema=4),
+    Release("2bdb323e95f6de72be88bc61410de7c19d53a626", "0.5.0", level=10, schema=4),
 ]
 """Oldest first. See "Make a release" in docs/contributing.md."""
 FIRST_RELEASE = RELEASES[0]
