@@ -10,12 +10,9 @@ import msgspec
 import pytest
 
 from aspen.apply import apply, applying, validate
-from aspen.apply.cluster import Cluster
-from aspen.apply.scratch import ScratchCluster
 from aspen.client import NodeClient
 from aspen.dns.zones.record_input import DEFAULT_SOA_TIMERS
 from aspen.errors import ClientError, ConfigError, InputError
-from aspen.zones.routes.source import ApplyContext
 from tests.apply.test_apply import HEAD, VARIANT, VIEW, ZONE, Site, site
 from tests.support.real_node import real_node, url_of
 from tests.support.waiting import eventually
@@ -163,6 +160,20 @@ async def test_a_run_does_not_warn_of_its_temporary_settings(
     assert [text for text in report.warnings if reason in text] == []
 
 
+def answer_context(monkeypatch: Any, response: dict[str, Any] | None) -> None:
+    """Answer `GET /v1/apply-context` as an older node does. None stands for a node without the route."""
+    perform = NodeClient.perform
+
+    async def intercept(client: NodeClient, operation: Any, *arguments: Any, **options: Any) -> Any:
+        if operation.path != "/v1/apply-context":
+            return await perform(client, operation, *arguments, **options)
+        if response is None:
+            raise ClientError(404, "not_found", "no such route")
+        return msgspec.convert(response, arguments[0])
+
+    monkeypatch.setattr(NodeClient, "perform", intercept)
+
+
 @pytest.mark.parametrize("obstacle", ["a limited token", "no copy", "no context"])
 async def test_a_run_warns_of_settings_that_its_plan_could_not_review(
     site: Site, monkeypatch: Any, obstacle: str
@@ -173,9 +184,10 @@ async def test_a_run_warns_of_settings_that_its_plan_could_not_review(
     access = {"write": ["zone:aspen.test" if obstacle == "a limited token" else "zone:*"]}
     token = (await site.client.token_put("team", access))["token"]
     if obstacle == "no copy":
-        monkeypatch.setattr(ScratchCluster, "load", AsyncMock(side_effect=InputError("why")))
+        refuse = AsyncMock(side_effect=InputError("why"))
+        monkeypatch.setattr("aspen.apply.scratch.ScratchCluster.load", refuse)
     elif obstacle == "no context":
-        monkeypatch.setattr(Cluster, "read_context", AsyncMock())
+        answer_context(monkeypatch, None)
     async with NodeClient(url_of(site.node), token=token) as client:
         report = await apply(client, site.path)
     assert sum("query ACL doesn't cover" in text for text in report.warnings) == 1
@@ -228,9 +240,10 @@ async def test_a_plan_knows_that_the_node_trusts_client_subnets(tmp_path: Path) 
         assert "resolvers share negative answers" in warning
 
 
-def test_a_node_need_not_say_whether_it_trusts_client_subnets() -> None:
-    response = {"alias_outside": False, "origins": [], "deleted_zones": {}}
-    assert msgspec.convert(response, ApplyContext).trusts_subnets is False
+async def test_a_node_need_not_say_whether_it_trusts_client_subnets(site: Site, monkeypatch: Any) -> None:
+    answer_context(monkeypatch, {"alias_outside": False, "origins": [], "deleted_zones": {}})
+    site.write(VIEW + ZONE + VARIANT, a=HEAD, inside="db 60 A 10.0.0.1")
+    assert (await site.apply(dry_run=True)).new_warnings == []
 
 
 async def test_strict_refuses_only_new_warnings(site: Site) -> None:
