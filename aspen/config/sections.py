@@ -229,7 +229,7 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     """Networks that may query this node. An empty list allows all. A zone can restrict access further."""
     kv_prefix: Shared[str | None] = None
     """Expose keys with this prefix over DNS: the TXT record of `b.a.kv.<origin>` is the value of the key
-    `<kv_prefix>a/b`. Off by default."""
+    `<kv_prefix>a/b`. Off if unset or empty."""
     max_stale_ms: Annotated[int, msgspec.Meta(ge=0)] = DNS_MAX_STALE_MS
     """Answers count as stale once the node has had no contact with the cluster for this long. With 0, answers
     never count as stale."""

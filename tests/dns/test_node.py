@@ -215,7 +215,9 @@ async def test_member_names_skip_the_dht(tmp_path, turn_clock, unresponsive_port
         assert outline(unknown.result())[0] == "SERVFAIL"
 
 
-@pytest.mark.parametrize(("prefix", "apex"), [("dns/", "kv.aspen.local."), (None, "aspen.local.")])
+@pytest.mark.parametrize(
+    ("prefix", "apex"), [("dns/", "kv.aspen.local."), (None, "aspen.local."), ("", "aspen.local.")]
+)
 async def test_kv_zone_is_opt_in(tmp_path, prefix, apex):
     async with real_node(tmp_path, dns={"kv_prefix": prefix}) as node:
         assert str((await ask(node, "web.kv.aspen.local.", "TXT")).authority[0].name) == apex

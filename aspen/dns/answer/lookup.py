@@ -210,7 +210,7 @@ class AnswerContext(NamedTuple):
 
 
 def _kv_subtrees(origins: Origins, store: KvSource | None, prefix: str | None) -> list[KvSubtree]:
-    if store is None or prefix is None:
+    if store is None or not prefix:
         return []
     names = sorted(origins, key=len, reverse=True)
     return [KvSubtree(origins[name].zone, store, prefix.encode()) for name in names]
