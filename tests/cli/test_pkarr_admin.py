@@ -168,7 +168,7 @@ def test_republishing_follows_the_file_and_outlasts_failures(node, tmp_path):
         wait_until(lambda: listed() == [key], "the first packet is published")
         pkarr("deny", "add", key, "--reason", "abuse")
         file.write_text("@ A nonsense")
-        for warning in ("keeping the previous records", "refuses to publish: abuse; trying again in 1 s"):
+        for warning in ("keeping the previous records", "relay's deny list; trying again in 1 s"):
             wait_until(lambda warning=warning: warning in log.read_text(), warning)
         file.write_text("@ A 192.0.2.2")
         pkarr("deny", "remove", key)

@@ -35,7 +35,7 @@ DENIED: Final = SettingKind[str](
 ALLOWED: Final = SettingKind[str](
     _LISTS_PREFIX + "allowed/", TEXT, audit=Description("allowed_key", lambda reason: {"reason": reason})
 )
-"""The cluster's lists. Each maps a key in z-base-32 to the reason for its listing."""
+"""The cluster's lists. Each maps a key in z-base-32 to the reason, which only operators see."""
 LIMITS: Final = ("put_per_address", "put_per_key", "put_in_all", "get_per_address", "watches")
 _DENIED_MESSAGE: Final = "this key is on the pkarr relay's deny list"
 _CLOSED_MESSAGE: Final = (
@@ -148,8 +148,8 @@ class PublishPolicy:
         if not has_lists:
             return
         z32 = encode_key(public_key)
-        if (reason := DENIED.get(settings, z32)) is not None:
-            raise HttpError(403, "denied", reason or _DENIED_MESSAGE)
+        if DENIED.exists(settings, z32):
+            raise HttpError(403, "denied", _DENIED_MESSAGE)
         is_restricted = bool(rules.allowed) or settings.any_under(ALLOWED.prefix)
         if is_restricted and public_key not in rules.allowed and not ALLOWED.exists(settings, z32):
             raise HttpError(403, "not_allowed", "this key is not on the pkarr relay's allow list")
