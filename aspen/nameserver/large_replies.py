@@ -10,16 +10,10 @@ payload size instead. Large replies are fragmented and amplify reflection attack
 
 from __future__ import annotations
 
-from typing import Final
-
 from aspen import limits
-from aspen.base.networks import Networks
+from aspen.base.networks import PRIVATE_NETWORKS
 from aspen.base.ratelimit import Rate, RateLimiter
 from aspen.dns.wire.message import parse_query
-
-_PRIVATE_NETWORKS: Final = Networks(
-    ("10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "::1", "fc00::/7")
-)
 
 
 class LargeReplyLimiter:
@@ -34,4 +28,4 @@ class LargeReplyLimiter:
         edns = parse_query(query).edns
         if edns is None or edns.udp_bytes <= limits.DNS_UDP_RESOLVER_BYTES:
             return False
-        return client in _PRIVATE_NETWORKS and self._clients.take(client, now_s) == 0
+        return client in PRIVATE_NETWORKS and self._clients.take(client, now_s) == 0

@@ -9,9 +9,8 @@ keeps them there.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
-from typing import Final
 
-from aspen.base.networks import Networks
+from aspen.base.networks import PRIVATE_NETWORKS
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import AAAA, DS, NS, A
 from aspen.dns.wire.name import name_to_text, relative_to
@@ -31,20 +30,6 @@ from aspen.zones.signing.placement import Placement, delegates
 
 NodeLookup = Callable[[bytes], Node | None]
 """A function that returns the records of a name in one zone."""
-_UNROUTABLE: Final = Networks(
-    (
-        "10.0.0.0/8",
-        "172.16.0.0/12",
-        "192.168.0.0/16",
-        "100.64.0.0/10",
-        "169.254.0.0/16",
-        "127.0.0.0/8",
-        "fc00::/7",
-        "fe80::/10",
-        "::1",
-    )
-)
-"""The private, shared, link-local and loopback addresses (RFC 6890)."""
 
 
 def local_parent(zones: LmdbZones, apex: bytes) -> LmdbZone | None:
@@ -124,7 +109,7 @@ def delegation_records(apex: bytes, source: NodeLookup) -> list[ZoneRecord]:
 
 
 def is_private_glue(record: ZoneRecord) -> bool:
-    return record.rrtype in (A, AAAA) and record.rdata in _UNROUTABLE
+    return record.rrtype in (A, AAAA) and record.rdata in PRIVATE_NETWORKS
 
 
 def points_to(parent: NodeLookup, child: NodeLookup, apex: bytes) -> bool:
