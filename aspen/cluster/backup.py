@@ -5,7 +5,7 @@ continue. The chunks pass through a spool, so that a slow client doesn't keep th
 of concurrent backups is limited, and a client that stops reading is disconnected.
 
 A backup starts with a read barrier, so it has every write that was acknowledged before it. A node that isn't
-current can still be backed up, because after a loss of quorum there is nothing better. The header says so.
+current is backed up only on request, as after a loss of quorum. The header then says so.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from aspen.base.spool import Spool
 from aspen.cluster.currency import Currency
 from aspen.cluster.damage import ReplicaDamage
 from aspen.cluster.proposer import ClusterProposer
-from aspen.errors import HttpError, NotReady, StorageError, StoreDamaged
+from aspen.errors import HttpError, NotReady, StorageError, StoreDamaged, with_advice
 from aspen.limits import BACKUPS
 from aspen.problems.backups import record_backup
 from aspen.raft.core.ports import Clock
@@ -81,12 +81,14 @@ class Backups:
         if self._consensus.initialised:
             require_data(self._proposer)
             currency = await self._currency.confirm()
-            if require_current and currency is not Currency.CURRENT:
-                subject = f"node {self._consensus.node_id}"
-                raise NotReady(f"{currency.describe(subject)}, so its backup might lack recent changes")
         # A backup of damaged data would pass verification, and might then replace good backups.
-        if self._damage.is_damaged and not allow_damaged:
-            raise HttpError(503, NotReady.code, self._damage.describe())
+        if self._damage.is_damaged:
+            if not allow_damaged:
+                raise HttpError(503, NotReady.code, self._damage.describe())
+        elif require_current and self._consensus.initialised and currency is not Currency.CURRENT:
+            state = currency.describe(f"node {self._consensus.node_id}")
+            reason = f"{state}, so its backup might lack recent changes"
+            raise NotReady(with_advice(reason, ": to save its data anyway, add --no-require-current"))
         if len(self._transactions) >= BACKUPS:  # The maximum number of concurrent backups.
             raise HttpError(503, "overloaded", "a backup of this node is already in progress")
         transaction = _ReadTransaction(self._store)

@@ -157,8 +157,10 @@ BACKUP: Final = _cluster(
     answer={OCTETS: BINARY},
     errors=_NO_CLUSTER,
     parameters=(
-        Parameter("require_current", "Fail with 503 `not_ready` unless the node is current.", bool),
-        Parameter("allow_damaged", "Save the data as it is, even if the store is damaged.", bool),
+        Parameter(
+            "require_current", "Fail with 503 `not_ready` unless the node is current.", bool, default=True
+        ),
+        Parameter("allow_damaged", "If the store is damaged, save the data as it is, current or not.", bool),
     ),
     description="The request fails with 503 `overloaded` if another backup of this node is in progress.",
 )

@@ -18,13 +18,12 @@ def test_currency_and_backups_beside_a_released_member(tmp_path, release):
     file = tmp_path / "aspen.backup"
     with started(cluster):
         assert [member["currency"] for member in new.status_field("members")] == ["current", "current"]
-        aspen("cluster", "backup", file, "--require-current", "--addr", old.addr, code=4, says="upgrade it")
-        aspen("cluster", "backup", file, "--addr", f"{old.addr},{old.addr}")
         assert "stalled" not in new.cli_json("cluster", "backup", str(file), "--require-current")
         assert "malformed" not in old.log()
 
         old.kill()  # The backup begins before the survivor has noticed the loss.
-        assert "stalled" in new.cli_json("cluster", "backup", str(file))
+        aspen("cluster", "backup", file, "--addr", new.addr, code=4, says="--no-require-current")
+        assert "stalled" in new.cli_json("cluster", "backup", str(file), "--no-require-current")
         assert new.probe("/readyz?for=dns&promoted=true").status == 200
 
     restore = ["cluster", "restore", file, "--data-dir", tmp_path / "restored", "--node-id", "1"]
