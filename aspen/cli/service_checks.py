@@ -42,8 +42,8 @@ class _NewAlias(NamedTuple):
     name: str
     changes: list[requests.Change]
     """The record changes that write it."""
-    has_addresses: bool
-    """True if the name has A or AAAA records, which it keeps until the leader has filled in the ALIAS."""
+    needs_addresses: bool
+    """True if the ALIAS is new, and the name has no addresses to serve until the leader has filled it in."""
     cname: str
     """The target of the CNAME that the ALIAS replaces, if there is one."""
     dropped: list[str]
@@ -175,7 +175,7 @@ def check(
         served = [address.address for address in status.addresses if address.in_dns]
         for alias in aliases:
             changes = alias.changes
-            if not alias.has_addresses:
+            if alias.needs_addresses:
                 # The leader needs a second to fill in the ALIAS, and resolvers would cache the empty answer.
                 changes = changes + _set_addresses(alias.name, served, config.ttl_s)
             nodes.call_zones(partial(_change_zone, alias.zone, changes))
@@ -243,9 +243,8 @@ async def _plan_alias(name: str, preview: CheckWritten, client: NodeCalls) -> _N
     current = [*rrsets.get("A", ()), *rrsets.get("AAAA", ())]
     listed = {*config.addresses, *config.backups}
     dropped = [] if is_linked else [address for address in current if address not in listed]
-    return _NewAlias(
-        zone, owner, changes, has_addresses=bool(current), cname=cname, dropped=dropped, warnings=warnings
-    )
+    needs_addresses = not (current or is_linked)
+    return _NewAlias(zone, owner, changes, needs_addresses, cname=cname, dropped=dropped, warnings=warnings)
 
 
 async def _change_zone(zone: str, changes: list[requests.Change], zones: NodeZones) -> None:

@@ -228,11 +228,11 @@ async def test_embedded_api_counts_a_single_alias_as_http_does(node):
     assert embedded.changed == over_http.json["changed"] == 1
 
 
-async def update_www(node, *added):
-    """Send a dynamic update that deletes the name, and then adds a record."""
+async def update_www(node, *added, deleted=()):
+    """Send a dynamic update that deletes the name or one type, and then adds a record."""
     await node.zones.configure(ZONE, **OPEN)
     update = dns.update.UpdateMessage(ZONE)
-    update.delete("www")
+    update.delete("www", *deleted)
     if added:
         update.add("www", 60, *added)
     assert dns.message.from_wire(await primary_reply(node, update.to_wire())).rcode() == dns.rcode.NOERROR
@@ -299,7 +299,7 @@ async def test_mark_for_a_placeholder_does_not_block_an_undo(node):
     await change(node, ZONE, op("set", "www", "ALIAS", "gone"), op("set", "lb", "A", "192.0.2.1"))
     await change(node, VARIANT, ALIAS, op("set", "www", "TXT", "text"))
     await change(node, ZONE, op("delete", "www"))
-    await update_www(node)
+    await update_www(node, deleted=("TXT",))
     number = (await latest_change(node, VARIANT))["number"]
     await node.zones.delete(VARIANT)
     assert (await undo(node, VARIANT, number=number)).status == 200

@@ -16,6 +16,7 @@ from aspen.dns.zones.zone_file import ZoneFileRecord
 from aspen.errors import InputError, ZoneError
 from aspen.state.zones.commands import UNSPECIFIED_TTL
 from aspen.state.zones.reader import LmdbZones
+from aspen.zones.aliases.address_writes import check_imported_addresses
 from aspen.zones.aliases.displaced import displaced_by_import
 from aspen.zones.aliases.edit import AliasEdit
 from aspen.zones.aliases.limit import count_excess, limit_error
@@ -67,6 +68,7 @@ async def imported_aliases(
             if exact:
                 raise
             warnings.append(ImportRemark(0, f"the ALIAS at {alias.name} was skipped: {error}", ALIAS_DIFFERS))
+    check_imported_addresses(zones, apex, stage_id, edit, file_has_aliases=bool(aliases))
     edit.inherit_unchanged()
     warnings += _already_approved(edit, marks)
     if aliases and not exact:

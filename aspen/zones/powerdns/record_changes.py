@@ -6,7 +6,7 @@ the reason is appended to a list for the log.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence, Set
+from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
 import msgspec
@@ -164,20 +164,13 @@ def _distinct_records(
     return list(distinct.values())
 
 
-def adapt_to_zone(
-    changes: Sequence[RecordChange], zone: LmdbZone | None, aliased: Set[str] = frozenset()
-) -> list[RecordChange]:
+def adapt_to_zone(changes: Sequence[RecordChange], zone: LmdbZone | None) -> list[RecordChange]:
     """Check changes against the records that they leave in place, and return the changes to apply.
 
-    `zone` is None if the changes replace all records. `aliased` contains the names that have an ALIAS.
+    `zone` is None if the changes replace all records.
     """
-    # The addresses of an ALIAS are hidden, so deleting them has no effect.
-    adapted = [
-        _without_ttl(change, zone) if change.op == "comment" else change
-        for change in changes
-        if not (change.op == "delete" and change.type in _ADDRESS_TYPES and change.name in aliased)
-    ]
-    _check_alias_conflicts(adapted, aliased)
+    adapted = [_without_ttl(change, zone) if change.op == "comment" else change for change in changes]
+    _check_alias_conflicts(adapted)
     return adapted if zone is None else _keep_replaced_addresses(adapted, zone)
 
 
@@ -206,20 +199,14 @@ def _without_ttl(change: RecordChange, zone: LmdbZone | None) -> RecordChange:
     return msgspec.structs.replace(change, ttl=None)
 
 
-def _check_alias_conflicts(changes: Sequence[RecordChange], aliased_before: Set[str]) -> None:
-    """Reject new addresses beside an ALIAS, and an ALIAS with a CNAME, because one of them would be lost.
+def _check_alias_conflicts(changes: Sequence[RecordChange]) -> None:
+    """Reject an ALIAS that comes with addresses or a CNAME, because one of them would be lost.
 
     An ALIAS replaces existing addresses, and a CNAME replaces an existing ALIAS, as in Aspen's own API.
     """
     written = {change.name for change in changes if change.type == ALIAS and change.data}
-    aliased = set(aliased_before)
     for change in changes:
-        if change.type == ALIAS and change.data:
-            aliased.add(change.name)
-        elif change.type == ALIAS and change.op != "comment":
-            aliased.discard(change.name)
-    for change in changes:
-        if change.op == "set" and change.type in _ADDRESS_TYPES and change.name in aliased:
+        if change.op == "set" and change.type in _ADDRESS_TYPES and change.name in written:
             raise InputError(f"{change.name} has an ALIAS, which provides its addresses")
         if change.type == "CNAME" and change.data and change.name in written:
             raise InputError(f"{change.name} can't have both an ALIAS and a CNAME")

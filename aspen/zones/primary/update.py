@@ -341,7 +341,7 @@ class Updates:
             return _not_ready(error)
         except NotApplied:
             return Outcome(Rcode.SERVFAIL)
-        except (CommandError, ZoneError.Limit, ZoneError.NotFound) as error:
+        except (CommandError, ZoneError.Limit, ZoneError.NotFound, ZoneError.RuleBroken) as error:
             return Outcome(Rcode.REFUSED, EDE_OTHER, str(error))
         log.info("zone_updated", zone=apex, client=client, serial=result.serial, status=result.status.value)
         return Outcome(Rcode(result.rcode), EDE_OTHER if result.reason else None, result.reason)

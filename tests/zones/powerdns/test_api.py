@@ -117,7 +117,7 @@ def test_zone_creation_with_default_name_servers_and_alias(url):
         Row("two lines", f"POST {ZONES}", 422, BARE | {"rrsets": [two_lines]}),
         Row("NSEC3 without DNSSEC", f"POST {ZONES}", 422, BARE | {"nsec3param": "1 0 0 -"}, "NSEC"),
         Row("", f"POST {ZONES}", 201, BARE | {"rrsets": [pdns.ALIAS]}, f'"content": "{NS}".*"ALIAS"'),
-        refused("it would be hidden", address, has="has an ALIAS"),
+        refused("it would be hidden", address, has="its ALIAS of forms"),
         refused("it would have no address", rrset("lb", "ALIAS", "example.net."), has="the cluster serves"),
         patch("in any order", address | {"ttl": "300"}, pdns.ALIAS | pdns.DELETE),
         holds("", "app", address),

@@ -66,6 +66,9 @@ class Content:
     def types(self, name: str) -> set[str]:
         return {rrtype for owner, rrtype in self.records if owner == name}
 
+    def data(self, name: str, *rrtypes: str) -> set[str]:
+        return {data for rrtype in rrtypes for data in self.records.get((name, rrtype), rrset(0)).data}
+
     def aliased(self) -> set[str]:
         return {name for name, rrtype in self.records if rrtype == "ALIAS"}
 
@@ -228,6 +231,10 @@ class Zone:
         for change in changes:
             wanted.edit(change)
         wanted.edit_comments(changes)
+        deletions = (("delete", None), ("delete", "ALIAS"))
+        released = {each.name for each in changes if (each.op, each.type) in deletions}
+        released |= {each.name for each in changes if each.type == "CNAME" and each.op in ("set", "add")}
+        self._check_alias_addresses(view, wanted, [each for each in changes if each.name not in released])
         aliases = {change.name for change in changes if change.type == "ALIAS" and change.op == "set"}
         self._store_edit(view, wanted, changes, aliases)
 
@@ -239,7 +246,17 @@ class Zone:
             hides_inherited = change.type is None and change.name not in self.layers[view].aliased()
             if hides_inherited or "CNAME" in wanted.types(change.name):
                 wanted.remove(change.name, "ALIAS")
+        self._check_alias_addresses(view, wanted, changes)
         self._store_edit(view, wanted, changes, aliases=set())
+
+    def _check_alias_addresses(self, view: str, wanted: Content, changes: list[Change]) -> None:
+        old = self.shown(view)
+        for name in self.layers[view].aliased() & wanted.aliased() & {each.name for each in changes}:
+            written = {each.type for each in changes if each.name == name and each.op in ("set", "add")}
+            is_pinned = "ALIAS" not in written and not written.isdisjoint(ADDRESSES)
+            keeps_target = old.data(name, "ALIAS") == wanted.data(name, "ALIAS")
+            if keeps_target and (is_pinned or old.data(name, *ADDRESSES) != wanted.data(name, *ADDRESSES)):
+                raise Rejected(f"{name} has an ALIAS")
 
     def _store_edit(self, view: str, wanted: Content, changes: list[Change], aliases: set[str]) -> None:
         wanted.check_rules()
@@ -310,6 +327,9 @@ class Zone:
         file.check_rules()
         own = self.layers[view]
         kept_aliases = own.aliased()
+        for name in () if file.aliased() else kept_aliases:
+            if file.data(name, *ADDRESSES) not in (set(), self.shown(view).data(name, *ADDRESSES)):
+                raise Rejected(f"{name} has an ALIAS")
         if not view or ("@", "NS") not in file.records:
             self.layers[view] = new = own.replaced_by(file, kept_aliases)
             for name in new.aliased() if view else ():

@@ -322,7 +322,6 @@ export class Editor {
     const original = record.set?.was ?? record.set;
     const isChanged = record.old !== undefined && (record.old !== data || base !== record.set);
     const others = liveRecords(base).filter((item) => base !== record.set || item !== record.data);
-    const hasAlias = noun === "address" && draft.get({ ...target, type: "ALIAS" }).data.some(Boolean);
     const notes = [
       base !== record.set && `Full name: ${toUnicode(stripDot(target.name))}.`,
       isChanged &&
@@ -337,7 +336,6 @@ export class Editor {
         `The comment applies to all ${target.type} records with this name.`,
       target.type === "ALIAS" &&
         "The name follows the target's addresses. Unlike a CNAME, this works at the zone apex.",
-      hasAlias && "This name has an ALIAS record, which will overwrite this address.",
     ];
     const old =
       isChanged && h("span", null, "was ", h("code", null, displayRdata(record.set.type, record.old)));
