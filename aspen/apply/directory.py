@@ -400,7 +400,9 @@ def _unknown(key: str, known: Collection[str], hint: str = "") -> str:
 
 
 def _normalize_config(config: ZoneConfig) -> ZoneConfig:
-    settings = validate_zone_settings(ZoneSettings(**config.settings))
+    settings = validate_zone_settings(
+        ZoneSettings(**config.settings, include_generated=config.include_generated)
+    )
     validate_zone_command(ZoneConfigure(ROOT, settings))
     if config.primaries:
         check_primaries(config.primaries)
@@ -413,7 +415,7 @@ def _normalize_config(config: ZoneConfig) -> ZoneConfig:
             raise InputError("only a catalog with primaries has members")
     if config.presigned and (config.primaries or config.catalog):
         raise InputError("presigned applies only to an ordinary primary zone")
-    return replace(config, **asdict(settings))
+    return replace(config, **asdict(settings) | {"include_generated": msgspec.UNSET})
 
 
 def _normalize_options(apex: bytes, config: ZoneConfig, options: ZoneOptions) -> ZoneOptions:

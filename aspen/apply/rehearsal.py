@@ -32,7 +32,6 @@ from aspen.zones.lookup.audiences import Clients
 from aspen.zones.review.aliases import private_source
 
 _SETTINGS_RULES: Final = {
-    "generated-names": {"view"},
     "public-origin": {"view"},
     "unseen-variant": {"view"},
     "no-view": {"view", "tsig-key"},

@@ -170,7 +170,9 @@ def _without_metadata_value(line: str) -> str:
 
 
 def _config_lines(config: ZoneConfig) -> Iterator[str]:
-    return property_lines(msgspec.structs.asdict(config.settings) | {"primaries": config.primaries})
+    settings = msgspec.structs.asdict(config.settings)
+    settings["include_generated"] = bool(config.settings.include_generated)
+    return property_lines(settings | {"primaries": config.primaries})
 
 
 def _alias_lines(settings: Iterable[tuple[str, bytes]], view: str) -> Iterator[str]:

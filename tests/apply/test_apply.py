@@ -345,22 +345,25 @@ async def test_a_private_export_needs_publish(site: Site) -> None:
 
 
 async def test_an_omitted_key_publishes_nothing(site: Site) -> None:
-    origin = '[zones."aspen.test"]\nfile = "a.zone"\nviews = ["inside"]\n'
-    for table, key, private, public in (
-        (ZONE, "views", '["inside"]', "[]"),
-        (ZONE, "query_acl", '["10.0.0.0/8"]', "[]"),
-        (origin, "include_generated", "true", "false"),
-    ):
-        site.write(f"{VIEW}{table}{key} = {private}", a=HEAD)
+    for key, private in (("views", '["inside"]'), ("query_acl", '["10.0.0.0/8"]')):
+        site.write(f"{VIEW}{ZONE}{key} = {private}", a=HEAD)
         await site.converge()
-        site.write(VIEW)
-        warnings = (await site.apply(prune=True, force=True, dry_run=True)).warnings
-        assert any("everybody will see" in text for text in warnings) == (table == origin)
-        site.write(VIEW + table)
+        site.write(VIEW + ZONE)
         with pytest.raises(ConfigError, match=f"line 3: .* would become public: add {key}"):
             await site.apply()
-        site.write(f"{VIEW}{table}{key} = {public}")
+        site.write(f"{VIEW}{ZONE}{key} = []")
         assert len(await site.converge()) == 1
+
+
+async def test_include_generated_can_only_be_true_and_changes_nothing(site: Site) -> None:
+    site.write(ZONE + "include_generated = true", a=HEAD)
+    await site.converge()
+    await site.zones.configure("a.test", {"include_generated": True})
+    site.write(ZONE)
+    assert await site.converge() == []
+    site.write(ZONE + "include_generated = false")
+    with pytest.raises(ConfigError, match="always cover its generated names"):
+        await site.apply()
 
 
 def two_views(inside: int, lab: int) -> str:

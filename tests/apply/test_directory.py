@@ -199,7 +199,7 @@ def test_every_setting_is_narrowed_or_known_not_to_restrict_access() -> None:
     settings = ZoneConfig().settings
     lists = [name for name, value in settings.items() if value == ()]
     old = ZoneConfig(**dict.fromkeys(lists, ("192.0.2.1", "192.0.2.2")))
-    new = replace(old, **dict.fromkeys(lists, ("192.0.2.1",)), enabled=False, include_generated=True)
+    new = replace(old, **dict.fromkeys(lists, ("192.0.2.1",)), enabled=False)
     others = settings.keys() - changed_fields(old, narrow_zone(old, new, has_catalog=False))
     assert others == {"default_ttl_s", "consistency", "rotate_addresses", "powerdns_metadata"}
 

@@ -88,9 +88,7 @@ CHILD = SECOND.replace("b.test", "sub.a.test") + 'query_acl = ["10.0.0.0/8"]\n'
 PRIVATE = 'views = ["inside"]\n'
 CATALOG = '[zones."catalog.invalid"]\ncatalog = true\ntransfer_acl = ["192.0.2.9"]\n'
 ORIGIN = '[zones."aspen.test"]\nfile = "b.zone"\n'
-HIDDEN = "".join(
-    f"{table}{PRIVATE}include_generated = true\n" for table in (ORIGIN, ORIGIN.replace(".test", ".local"))
-)
+HIDDEN = ORIGIN + PRIVATE + ORIGIN.replace(".test", ".local") + PRIVATE
 SERVICE = HEAD + "x ALIAS web.service.aspen.test."
 
 
@@ -105,11 +103,8 @@ SERVICE = HEAD + "x ALIAS web.service.aspen.test."
         pytest.param(CHILD + ZONE, CHILD + ZONE + SIGNED, HEAD, "shows the zone's", 1, id="signing a parent"),
         pytest.param(CATALOG, CATALOG + ZONE + PRIVATE, HEAD, "withholds", 1, id="a new private zone"),
         pytest.param(ZONE + PRIVATE, CATALOG + ZONE + PRIVATE, HEAD, "withholds", 1, id="a new catalog"),
-        pytest.param("", ORIGIN + PRIVATE, HEAD, "don't cover", 1, id="an origin's views"),
-        pytest.param("", ZONE + "include_generated = true", HEAD, "not a pkarr origin", 1, id="no origin"),
+        pytest.param("", ORIGIN + PRIVATE, HEAD, "serves the same", 1, id="an origin's views"),
         pytest.param(ZONE, HIDDEN + ZONE, SERVICE, "from the hidden", 1, id="hiding a service"),
-        pytest.param("", ZONE + PRIVATE, SERVICE, "aspen.test. is public", 1, id="a public service"),
-        pytest.param(HIDDEN, HIDDEN + ZONE + PRIVATE, SERVICE, "is public", 0, id="a hidden service"),
     ],
 )
 async def test_a_plan_foresees_the_warnings_of_the_zone_check(
@@ -144,7 +139,7 @@ RENAMED = IN_VIEW.replace("s.inside", "s.office").replace('["inside"]', '["offic
 @pytest.mark.parametrize(
     ("before", "after", "reason"),
     [
-        pytest.param(VIEW, VIEW + HIDDEN, "--include-generated", id="hiding the origins"),
+        pytest.param(VIEW, VIEW + HIDDEN, "serves the same", id="hiding the origins"),
         pytest.param(IN_VIEW, RENAMED, "NOTAUTH", id="renaming a view"),
         pytest.param(IN_VIEW, "", "never served", id="pruning a view with its zone"),
     ],
@@ -211,14 +206,6 @@ async def test_a_plan_warns_of_a_rule_that_signing_its_parent_breaks(site: Site)
     site.write(toml + SIGNED)
     warnings = (await site.apply(dry_run=True)).new_warnings
     assert any(text.startswith("ad.a.test.: ") and "give the rule a view" in text for text in warnings)
-
-
-async def test_a_plan_warns_of_what_pruning_an_origins_zone_reveals(site: Site) -> None:
-    site.write(VIEW + HIDDEN + ZONE + PRIVATE, a=SERVICE, b=HEAD)
-    await site.apply()
-    site.write(VIEW + ZONE + PRIVATE)
-    warnings = (await site.apply(dry_run=True, prune=True, force=True)).new_warnings
-    assert any("web.service.aspen.local. is public" in text for text in warnings)
 
 
 async def test_a_plan_warns_of_a_consumed_catalog_that_anyone_can_list(site: Site) -> None:

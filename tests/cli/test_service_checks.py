@@ -7,7 +7,6 @@ import shlex
 import pytest
 from structlog.testing import capture_logs
 
-from tests.support.cli.documented import blocks_for
 from tests.support.cli.listeners import listening
 from tests.support.cli.runner import Exit, aspen, on_terminal
 from tests.support.real_node import node_in_thread, url_of
@@ -100,25 +99,17 @@ def answer(name, client):
 @pytest.mark.parametrize(
     ("restriction", "view"), [("--view internal", ""), ("--query-acl 10.0.0.0/8", ""), ("", "..internal")]
 )
-def test_advice_hides_the_service_of_a_private_name_and_failover_goes_on(check, servers, restriction, view):
+def test_failover_goes_on_when_the_origin_is_restricted(check, servers, restriction, view):
     insider, outsider = "10.0.0.7", "192.0.2.7"
     sh("view set internal --network 10.0.0.0/8")
     sh(f"zone create office.lan --ns ns1.example.net. {restriction}")
     addresses = f"{FIRST} --backup {BACKUP}"
-    assert "public" not in check(f"{addresses} --name {NAME}").stderr
-    private = f"{addresses} --name pay.office.lan{view}"
-    for options in ("--dry-run", "", "--json"):
-        warnings = check(f"{private} {options}", says="web.service.aspen.test. is public").stderr
-    assert "public-service" in sh("zone check office.lan").stdout
-    service_names = re.findall(r"service name (\S+) is public", warnings)
-    assert [answer(name, outsider) for name in service_names] == [[FIRST]] * 2  # One for each origin.
-
-    for command in re.findall("`aspen (.*?)`", warnings):
-        assert "gets no addresses" not in sh(command).stderr
-    for name in service_names:
-        assert (answer(name, insider), answer(name, outsider)) == ([FIRST], [])
-    assert "public-service" not in sh("zone check office.lan").stdout
-    assert "public" not in check(f"{private} --dry-run").stderr
+    check(f"{addresses} --name {NAME}")
+    check(f"{addresses} --name pay.office.lan{view}")
+    hide = f"zone create aspen.test --ns ns1.example.net. {restriction or '--view internal'}"
+    assert "gets no addresses" not in sh(hide).stderr
+    service = "web.service.aspen.test"
+    assert (answer(service, insider), answer(service, outsider)) == ([FIRST], [])
 
     check(f"{addresses} --name later.example.com", says="publishes addresses")
     servers.stop(FIRST)
@@ -137,15 +128,6 @@ def test_hiding_services_names_the_aliases_that_must_be_set_again(check):
     assert "alias-private" not in sh("zone check aspen.test").stdout
     check(SECOND)
     wait_until(lambda: records().get("A") == [SECOND], "the name follows the hidden service")
-
-
-def test_guide_hides_the_service_names(request, check):
-    sh("view set internal --network 10.0.0.0/8")
-    ((script,),) = blocks_for(request).values()
-    check(FIRST)
-    sh(script.removeprefix("aspen ").replace("aspen.example.com", "aspen.test"))
-    assert answer("web.service.aspen.test", "10.0.0.7") == [FIRST]
-    assert answer("web.service.aspen.test", "192.0.2.7") == []
 
 
 @pytest.mark.parametrize("has_cname", [False, True])

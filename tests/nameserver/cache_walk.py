@@ -295,7 +295,6 @@ class Edits:
             query_acl=tuple(rng.sample(NETWORKS, rng.choice((0, 0, 3)))),
             rotate_addresses=rng.random() < 0.5,
             views=(rng.choice(VIEWS),) if rng.random() < 0.15 else (),
-            include_generated=rng.random() < 0.6,
         )
 
     async def _change_signing(self) -> None:

@@ -212,7 +212,7 @@ def test_full_cache_admits_a_frame_for_names_that_never_repeat(monkeypatch):
 
 
 async def test_denied_client_causes_no_dht_lookup():
-    governor = zone_from_text("aspen.local", "", query_acl=("10.0.0.0/8",), include_generated=True)
+    governor = zone_from_text("aspen.local", "", query_acl=("10.0.0.0/8",))
     packets = Served(IROH_AND_OTHERS).records.packets
     source = FakePacketSource({}, ours=packets, zones=[governor])
 

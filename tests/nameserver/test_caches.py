@@ -298,7 +298,9 @@ async def test_worker_never_serves_stale_data(replica, changing):
 @pytest.mark.parametrize("governs", [False, True])
 def test_new_serial_of_an_origin_keeps_the_lookups_of_other_zones(governs):
     member = Member(zones=2)
-    member.change(creation("aspen.local.", "www A 192.0.2.1", include_generated=governs))
+    member.change(
+        creation("aspen.local.", "www A 192.0.2.1", query_acl=("0.0.0.0/0", "::/0") if governs else ())
+    )
     uncached = member.reads("www.z0.example")
     reads = []
     for apex in ("z1.example.", "aspen.local."):
@@ -309,9 +311,8 @@ def test_new_serial_of_an_origin_keeps_the_lookups_of_other_zones(governs):
 
 def test_disabled_zone_that_starts_to_govern_drops_the_lookups():
     member = Member()
-    settings = {"enabled": False, "query_acl": ("10.0.0.0/8",)}
-    member.change(creation("aspen.local.", "www A 192.0.2.1", **settings))
+    member.change(creation("aspen.local.", "www A 192.0.2.1", enabled=False))
     query = query_for("absent.aspen.local")
     public = member.ask(query)
-    member.change(configuration("aspen.local.", include_generated=True, **settings))
+    member.change(configuration("aspen.local.", enabled=False, query_acl=("10.0.0.0/8",)))
     assert member.ask(query) != public

@@ -60,7 +60,9 @@ class ZoneConfig(ZoneSettings, frozen=True, kw_only=True):
 
     @property
     def settings(self) -> dict[str, Any]:
-        return {name: getattr(self, name) for name in ZoneSettings.__struct_fields__}
+        """The settings that a run manages. `include_generated` stays as the cluster has it."""
+        names = ZoneSettings.__struct_fields__
+        return {name: getattr(self, name) for name in names if name != "include_generated"}
 
     @property
     def has_source(self) -> bool:

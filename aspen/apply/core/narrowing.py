@@ -90,7 +90,6 @@ def narrow_zone(old: ZoneConfig, new: ZoneConfig, *, has_catalog: bool) -> ZoneC
     narrow = replace(
         old,
         enabled=old.enabled and new.enabled,
-        include_generated=old.include_generated or new.include_generated,
         views=_common(old.views, new.views) if old.views and new.views else old.views or new.views,
         query_acl=_common_query_acl(old.query_acl, new.query_acl),
         transfer_acl=_common_acl(old.transfer_acl, new.transfer_acl),

@@ -58,8 +58,6 @@ class _Phase(IntEnum):
     EDIT = auto()
     CREATE_BLOCKED_ZONES = auto()
     """Until its edit, the parent has a CNAME or DNAME in their place."""
-    ENABLE_ORIGINS = auto()
-    """The zones that will restrict the names of checked services."""
     SET_CHECKS = auto()
     DELETE_DELEGATED_ZONES = auto()
     """Their signed parent is about to gain clients, who must not learn of them."""
@@ -482,13 +480,12 @@ class _Planner:
             lost: dict[str, Layer] = {"": self._delete_dormant_first(name, "")} if old.layers else {}
             self._phases[_Phase.EDIT].append(Step("zone", name, narrow, secondary, lost))
             narrow = secondary
-        phase = _Phase.ENABLE_ORIGINS if new.include_generated and not narrow.enabled else _Phase.WIDEN_ZONES
         wide = replace(narrow, **new.settings)
         during = narrow if new.is_own_catalog else self._suspended(name, wide)
         if self._changed_views or self._changes_forwards:  # An interrupted run may have suspended requests.
             during = narrowing.with_acls_of(during, narrow)
         last = _Phase.OPEN_CATALOG if new.is_own_catalog else _Phase.OPEN
-        self._move("zone", name, narrow, (phase, during), (last, wide), (last, new))
+        self._move("zone", name, narrow, (_Phase.WIDEN_ZONES, during), (last, wide), (last, new))
 
     def _while_data_changes(self, name: str, old: ZoneConfig, new: ZoneConfig) -> ZoneConfig:
         if old == new:
@@ -515,8 +512,8 @@ class _Planner:
     def _plan_deleted_zones(self) -> None:
         """Children go before their parents, and a catalog before its members, which it would restore."""
         zones = self._goal.deleted_zones
-        widened = self._signed_zones_in(_Phase.WIDEN_ZONES)
-        enabled = self._signed_zones_in(_Phase.ENABLE_ORIGINS)
+        widening = self._phases[_Phase.WIDEN_ZONES]
+        widened = {step.name for step in widening if self._current.zones[step.name].has_signatures}
         delegating = self._parents_of_changing_children()
         for name in sorted(zones, key=name_order, reverse=True):
             zone = zones[name]
@@ -531,13 +528,10 @@ class _Planner:
                     config = narrowing.without_any_transfers(config, has_catalog=self._has_catalog)
                 self._move("zone", name, zone.config, (_Phase.NARROW_ZONES, config))
             publishes = any(self._publishing(name, layer.rrsets) for layer in zone.layers.values())
-            if publishes or parents & enabled or _is_redirected(self._wanted, name):
+            if publishes or _is_redirected(self._wanted, name):
                 phase = min(phase, _Phase.DELETE_ZONES_EARLY)
             layers = {view: self._delete_dormant_first(name, view) for view in zone.layers}
             self._phases[phase].append(Step("zone", name, config, None, layers))
-
-    def _signed_zones_in(self, phase: _Phase) -> set[str]:
-        return {step.name for step in self._phases[phase] if self._current.zones[step.name].has_signatures}
 
     def _parents_of_changing_children(self) -> set[str]:
         """Return the names above the private zones that are new or may gain clients.

@@ -215,8 +215,6 @@ def lifted_restrictions(old: ZoneConfig, new: ZoneConfig) -> Iterator[str]:
         return
     if audience({}, new).is_public and not new.is_own_catalog:
         yield from (key for key in ("views", "query_acl") if getattr(old, key))
-    elif old.include_generated and not new.include_generated:
-        yield "include_generated"
 
 
 def known_views(goal: Goal) -> dict[str, ViewDefinition]:
@@ -270,9 +268,6 @@ def find_warnings(goal: Goal) -> Iterator[str]:
                 f"{name} will stop being signed, and will ask its parent to remove the DS record: "
                 "to keep DNSSEC, write dnssec = true"
             )
-    for name, zone in goal.deleted_zones.items():
-        if zone.config.include_generated and not audience({}, zone.config).is_public:
-            yield f"without the zone {name}, everybody will see the names that Aspen generates there"
     views = known_views(goal)
     old_views = goal.current.objects.get("view", views)
     for name, zone in final_zones(goal).items():

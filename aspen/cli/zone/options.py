@@ -47,12 +47,7 @@ class ZoneSettings(Options):
             option("NET", "Networks allowed to query the zone; !NET excludes one. By default, all are."),
         ] = None,
         include_generated: Annotated[
-            bool | None,
-            option(
-                "--include-generated/--no-include-generated",
-                "For the zone of a pkarr origin: apply its consistency, query ACL and views to the pkarr, "
-                "service and member names below it. Off by default.",
-            ),
+            bool | None, option("--include-generated/--no-include-generated", hidden=True)
         ] = None,
         transfer_acl: Annotated[
             Networks,

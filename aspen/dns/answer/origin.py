@@ -4,8 +4,8 @@ An origin is the apex of a zone, so it has SOA and NS records (RFC 1034 §4.2). 
 negative answer below it (RFC 2308), including those for public keys. If a stored zone has the same name as
 the origin, that zone provides the records. Otherwise a minimal zone is built from the settings.
 
-A stored zone with `include_generated` *governs* its origin: its consistency mode, query ACL and views apply
-to all generated names. It does so even while it is disabled, because disabling it must not publish them.
+A stored zone with a consistency mode, a query ACL or views *governs* its origin: they apply to all generated
+names. It does so even while it is disabled, because disabling it must not publish them.
 """
 
 from __future__ import annotations
@@ -131,12 +131,11 @@ def with_stored_zones(origins: Origins, zones: Zones) -> dict[bytes, Origin]:
             updated[name] = origin
             continue
         settings = zone.settings
-        # All clients of the origin get the SOA, so the zone must exist for all of them.
-        provides_soa = settings.enabled and (settings.include_generated or not settings.views)
-        node = zone.node(name) if provides_soa else None
+        node = zone.node(name) if settings.enabled else None
         soa = node.get(SOA) if node is not None else None
+        governs = bool(settings.views or settings.query_acl) or settings.consistency != "stale"
         # Don't keep the zone, because a database reader must not outlive the query.
-        updated[name] = Origin(name, origin.zone, soa, settings if settings.include_generated else None)
+        updated[name] = Origin(name, origin.zone, soa, settings if governs else None)
     return updated
 
 

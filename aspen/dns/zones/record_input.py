@@ -426,7 +426,7 @@ def apply_setting_changes(settings: ZoneSettings, changes: dict[str, Any]) -> Zo
         names = ", ".join(ZoneSettings.__struct_fields__)
         raise ZoneError.RuleBroken(f"{unknown[0]!r} is not a zone setting ({names})", rule="setting")
     try:
-        changed = msgspec.convert({**msgspec.structs.asdict(settings), **changes}, ZoneSettings)
+        changed = msgspec.convert({**msgspec.to_builtins(settings), **changes}, ZoneSettings)
     except msgspec.ValidationError as error:
         raise ZoneError.RuleBroken(f"invalid setting: {error}", rule="setting") from None
     return validate_zone_settings(changed)
@@ -442,6 +442,12 @@ def validate_zone_settings(settings: ZoneSettings) -> ZoneSettings:
         rule_text = f"must be 0 to {TTL_MAX_S} seconds, not {settings.default_ttl_s}"
         message = Message(f"default_ttl_s {rule_text}", summary=f"the TTL {rule_text}")
         raise ZoneError.RuleBroken(message, rule="ttl", field="default_ttl_s")
+    if settings.include_generated is False:
+        raise _invalid_setting(
+            "include_generated",
+            "an origin's restrictions always cover its generated names: "
+            "to keep packets public, serve them under another origin",
+        )
     normalized_keys: dict[str, tuple[str, ...]] = {}
     for field in ("query_acl", "transfer_acl", "update_acl", "notify", "transfer_keys", "update_keys"):
         texts = getattr(settings, field)

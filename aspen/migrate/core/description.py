@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from dataclasses import dataclass, field
 from typing import Any, Literal, Self
 
+from msgspec import UNSET
 from msgspec.structs import asdict, replace
 
 from aspen.dns.dnssec.keys import StoredKey, ZoneKey
@@ -274,7 +275,7 @@ def bounded(entries: Sequence[str], what: str, findings: list[Finding]) -> tuple
 
 def settings_to_json(settings: ZoneSettings) -> dict[str, Any]:
     """Return all settings as the HTTP API does, including those that have their default."""
-    values = asdict(settings)
+    values = {name: value for name, value in asdict(settings).items() if value is not UNSET}
     return {name: list(value) if isinstance(value, tuple) else value for name, value in values.items()}
 
 

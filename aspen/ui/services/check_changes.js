@@ -24,7 +24,6 @@ const MAX_ALIAS_ADDRESSES = 100; // Of each type. Must match `ALIAS_SERVICE_ADDR
 const ADDRESS_TYPES = ["A", "AAAA"];
 /** The titles of the findings about who sees the addresses. Others may only mean that the service is new. */
 const AUDIENCE_WARNINGS = {
-  "public-service": "Anyone can look up these addresses.",
   "alias-publishes": "The name publishes a hidden service.",
 };
 

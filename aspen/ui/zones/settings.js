@@ -18,10 +18,7 @@ const ROTATION_HINT = "Varies the order of a name’s A and AAAA records, to spr
 const CHOICES = {
   consistency: ["stale", "leader", "consistent"],
   rotate_addresses: ["off", "on"],
-  include_generated: ["off", "on"],
 };
-const GENERATED_HINT =
-  "For a pkarr origin: the consistency, views and query rules also cover pkarr, service and member names.";
 const QUERY_HINT = "Comma-separated networks, such as 10.0.0.0/8. !10.9.0.0/16 excludes a network.";
 const NETWORK_HINT = "192.0.2.0/24 allows a network without a key. 192.0.2.0/24#KEY also requires that key.";
 const KEY_HINT = "TSIG key names. These keys are accepted from any address.";
@@ -40,7 +37,6 @@ const SETTINGS = {
   rotate_addresses: ["Rotate addresses", ROTATION_HINT],
   views: [VIEWS_LABEL, VIEWS_HINT, "no restriction"],
   query_acl: ["Allow queries from", QUERY_HINT, "anywhere"],
-  include_generated: ["Include generated names", GENERATED_HINT],
   transfer_acl: ["Allow transfers from", NETWORK_HINT, "none"],
   transfer_keys: ["TSIG keys for transfers", KEY_HINT, "none"],
   update_acl: ["Allow dynamic updates from", NETWORK_HINT, "none"],

@@ -31,14 +31,7 @@ from aspen.zones.edit.importing import ImportResult
 from aspen.zones.user_zone import UserZone
 from aspen.zones.variants.stage import require_view
 
-_COPIED_SETTINGS: Final = (
-    "default_ttl_s",
-    "consistency",
-    "rotate_addresses",
-    "query_acl",
-    "views",
-    "include_generated",
-)
+_COPIED_SETTINGS: Final = ("default_ttl_s", "consistency", "rotate_addresses", "query_acl", "views")
 """The settings that affect answers. Those that let others transfer or update the zone aren't copied."""
 _KEY_TYPES: Final = DNSSEC_TYPES | {ZONEMD, type_number("CDS"), type_number("CDNSKEY")}
 """Types that are valid only for the source's name and keys."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 
-from aspen.dns.answer.service_names import is_service_name
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.variant_name import ZoneName
@@ -83,8 +82,7 @@ def _describe_difference(alias: Alias, group: Group | None, answer: Addresses) -
 def private_source(lookup: AudienceLookup, target: bytes) -> tuple[bytes, LmdbZone] | None:
     """Return the first name on the way to a target's addresses that fewer clients may see, and its zone."""
     for name, zone in lookup.possible_zones(target):
-        is_service = is_service_name(name, zone.apex) and not zone.node(name)
-        if lookup.is_private(zone) and (not is_service or zone.settings.include_generated):
+        if lookup.is_private(zone):
             return name, zone
     return None
 

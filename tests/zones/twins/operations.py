@@ -68,7 +68,7 @@ class Operator:
     async def set_up(self) -> None:
         # An origin without a zone is public, so its parent couldn't be signed without delegating it.
         await self.full.admin("PUT", "/v1/views/internal", {"networks": INTERNAL})
-        await self._create_zone(self.full, VIEW_ORIGIN, views=["internal"], include_generated=True)
+        await self._create_zone(self.full, VIEW_ORIGIN, views=["internal"])
         for twin in self.twins:
             await self._create_public_data(twin)
         await self._create_private_data()
@@ -181,7 +181,7 @@ class Operator:
     async def _restrict_origins(self) -> None:
         await self.full.admin("POST", f"/v1/zones/{VIEW_ORIGIN}/dnssec", {})
         for twin in self.twins:
-            await self._create_zone(twin, ACL_ORIGIN, query_acl=INTERNAL, include_generated=True)
+            await self._create_zone(twin, ACL_ORIGIN, query_acl=INTERNAL)
         packet = sign(more=("dc1 A 10.20.0.1", "dc1 TXT secret-endpoint"))
         assert (await self.full.handle.send("PUT", packet.path, packet.payload)).status == 204
         for label, origin in (("to-acl", ACL_ORIGIN), ("to-view", VIEW_ORIGIN)):
