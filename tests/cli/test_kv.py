@@ -247,6 +247,7 @@ def test_aliases_of_other_tools_work(kv):
         ("watch k reload", "KEY -- COMMAND"),
         ("watch -- echo changed", "--prefix ''"),
         ("watch -type=key -key=k", "aspen kv watch KEY"),
+        ("watch k --prefix app/", "either KEY or --prefix"),
         ("watch k --keep-going", "need a command"),
         ("watch k --initial --from 1", "can't be used with --from"),
         ("lock -- true", "Missing NAME"),
@@ -267,15 +268,22 @@ def test_missing_program_is_reported_before_waiting(kv, closed):
     kv("watch", "key", "--addr", closed, "--", __file__, code=126, says="not an executable")
 
 
-def test_released_meanings_are_kept_with_a_warning(kv, tmp_path):
-    kv("put", "app", "@app.json", says="KEY - < FILE")
-    kv("get", "app", "-o", "json", says="use --json")
-    assert (tmp_path / "json").read_text() == "@app.json"
-    kv("export", "app", says="export --prefix")
+def test_forms_of_other_tools_neither_overwrite_a_value_nor_leave_it_in_a_file(kv, tmp_path):
+    kv("put", "app/password", "secret")
+    (tmp_path / "new.txt").write_text("new")
+    kv("put", "app/password", "@new.txt", code=Exit.USAGE, says="KEY - < FILE")
+    kv("cas", "app/password", "secret", "@new.txt", code=Exit.USAGE, says="KEY - < FILE")
+    kv("get", "app/password", "-o", "json", code=Exit.USAGE, says="use --json")
+    kv("export", "app", code=Exit.USAGE, says="export --prefix")
+    assert not (tmp_path / "json").exists()
+    assert not (tmp_path / "app").exists()
+    kv("get", "app/password", "-o", "./json")
+    assert (tmp_path / "json").read_text() == "secret"
 
 
-def test_warning_does_not_reveal_the_value(kv):
-    assert "secret" not in kv("put", "password", "@secret", says="warning").stderr
+def test_value_may_start_with_an_at_sign(kv):
+    assert kv("put", "schedule", "@daily").stderr == ""
+    assert kv("get", "schedule").stdout == "@daily\n"
 
 
 def test_piped_watch_has_the_whole_value(kv):

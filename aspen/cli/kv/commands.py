@@ -54,11 +54,10 @@ def input_bytes(text: str) -> bytes:
     """Return the argument as bytes. `-` reads standard input."""
     if text == "-":
         return sys.stdin.buffer.read(limits.KV_VALUE_BYTES + 1)
-    if text.startswith("@") and len(text) > 1:  # Consul reads a file in this case.
-        # The warning doesn't quote the value, which may be a password.
-        warn(
-            "a value that starts with @ is stored as it is, and doesn't name a file. "
-            "To store a file, pass - as the value: `aspen kv put KEY - < FILE`."
+    if text.startswith("@") and os.path.isfile(text[1:]):  # Consul reads the file in this case.
+        raise InputError(
+            "a value that starts with @ isn't read from the file of that name. To store the file, or this "
+            "text, pass it on standard input: `aspen kv put KEY - < FILE`."
         )
     return os.fsencode(text)
 
@@ -105,12 +104,12 @@ async def get(
 
     A newline is added unless the value ends with one. For the exact bytes, use `-o -`.
     """
-    entry = await nodes.kv.kv_get(os.fsencode(key), consistency, revision=revision)
     if output in _OUTPUT_FORMATS:
-        warn(
-            f"-o names a file, so the value is written to ./{output}. "
-            "For JSON, use --json. For the raw value, use `-o -`."
+        raise InputError(
+            "-o names a file, not a format. For JSON, use --json. For the raw value, use `-o -`, "
+            f"or `-o ./{output}` for a file."
         )
+    entry = await nodes.kv.kv_get(os.fsencode(key), consistency, revision=revision)
     if output is not None:
         with open_output(output) as out:
             out.write(entry.value)
@@ -481,8 +480,7 @@ def watch(
         prefix = name
         name = None
     elif name is not None and prefix:
-        warn(f"watching only the key {name!r}. To watch a prefix, use `aspen kv watch --prefix PREFIX`.")
-        prefix = ""
+        raise InputError("a watch takes either KEY or --prefix PREFIX")
     key_bytes = None if name is None else os.fsencode(name)
     changes = Watch(nodes, os.fsencode(prefix), key_bytes, start, initial, count)
     if command:
@@ -594,9 +592,12 @@ def export(
         return
 
     async def action(client: KvCalls) -> int:
-        may_be_prefix = file != "-" and not prefix and len(os.fsencode(file)) <= limits.KV_KEY_BYTES
-        if may_be_prefix and (await client.kv_scan(os.fsencode(file), limit=1, keys_only=True)).entries:
-            warn(f"exporting all keys to a file named {file!r}. {advice}")
+        folder = os.fsencode(file + "/")
+        may_be_folder = file != "-" and not prefix and len(folder) <= limits.KV_KEY_BYTES
+        if may_be_folder and (await client.kv_scan(folder, limit=1, keys_only=True)).entries:
+            raise InputError(
+                f"{file!r} is a folder of keys. {advice} To export all keys, give the file another name."
+            )
         key_count = 0
         total = (await client.kv_scan(os.fsencode(prefix), count_only=True, limit=None)).count
         with open_output(file) as out, progress("exported", total) as advance:
