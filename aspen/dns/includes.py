@@ -19,7 +19,6 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import IO, Final
 
-from aspen.dns.text.lenient import ROUTE_53_STAR
 from aspen.dns.zones.encoding import ZoneFileDecoder
 from aspen.errors import ConfigError, InputError
 from aspen.limits import CLIENT_IMPORT_BYTES, FORMAT_DETECTION_BYTES, ZONE_FILE_INCLUDE_DEPTH
@@ -68,16 +67,6 @@ class IncludeExpander:
         """Maps a line of the combined text to the reason why its `$INCLUDE` failed."""
         self._head = b""
         """The start of the combined text, which shows its format."""
-        self._contains_octal_star = False
-
-    @property
-    def has_octal_star(self) -> bool:
-        """Whether the text is a zone file with Route 53's escape for `*`. Other formats read it as meant."""
-        if not self._contains_octal_star:
-            return False
-        from aspen.dns.formats.detection import recognize  # Few imports need it, and it is slow to load.
-
-        return recognize(self._head) is None
 
     def read_chunks(self, stream: IO[bytes]) -> Iterator[bytes]:
         """Yield the combined text. Raises `ConfigError` or `OSError` if reading cannot continue."""
@@ -163,5 +152,4 @@ class IncludeExpander:
     def _emit(self, text: str) -> str:
         """Account for `text` as the next part of the combined text, and return it unchanged."""
         self._next_line += text.count("\n")
-        self._contains_octal_star |= ROUTE_53_STAR in text
         return text

@@ -291,5 +291,5 @@ def test_embedded_client_pastes_copies_and_replaces(server):
 
 @pytest.mark.parametrize("table", ["name\tip\n\\052.w\t192.0.2.1\n", "ip,name\n192.0.2.1,\\052.w\n"])
 def test_octal_star_in_a_table_is_a_wildcard(server, table):
-    assert "octal" not in sh("zone import star.example -", table).stderr
+    sh("zone import star.example -", table)
     assert "\n*.w\t" in sh("zone export star.example").stdout

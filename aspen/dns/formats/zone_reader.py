@@ -26,6 +26,7 @@ from typing import Final
 
 from aspen.dns.formats.dialects import Dialects
 from aspen.dns.formats.generate import expand_generate
+from aspen.dns.text.lenient import ROUTE_53_STAR
 from aspen.dns.text.presentation import ALIASES, parse_rdata, type_number
 from aspen.dns.text.svcb import SVCB_TYPES, remove_automatic_hints
 from aspen.dns.text.tokens import parse_name, parse_ttl, split_words, strip_origin_label, tokenize
@@ -372,7 +373,7 @@ class ZoneFileReader:
         """Return the record, and True if it states its own TTL."""
         position = 0
         if not omits_owner:
-            name = self._correct_name(words[0]) if words[0].endswith(".@") else words[0]
+            name = self._correct_name(words[0])
             self._owner = _parse_owner(name, self._origin)
             position = 1
         owner = self._owner
@@ -406,7 +407,7 @@ class ZoneFileReader:
             self._dialects.note_primary(data[0])
         if rrtype in SVCB_TYPES:
             data = self._correct_hints(data)
-        elif rrtype in _TYPES_ENDING_IN_NAME and data and data[-1].endswith(".@"):
+        elif rrtype in _TYPES_ENDING_IN_NAME and data:
             data[-1] = self._correct_name(data[-1])
         rdata = parse_rdata(rrtype, data, self._origin)
         if omits_owner:
@@ -455,8 +456,11 @@ class ZoneFileReader:
         )
 
     def _correct_name(self, text: str) -> str:
-        """Read a final label `@` as the origin, as GoDaddy and Microsoft 365 intend it."""
-        corrected = strip_origin_label(text)
+        """Read a final label `@` as GoDaddy and Microsoft 365 mean it, and Route 53's escape as `*`."""
+        if not (text.endswith(".@") or text.startswith(ROUTE_53_STAR)):
+            return text
+        first_label, dot, rest = strip_origin_label(text).partition(".")
+        corrected = ("*" if first_label == ROUTE_53_STAR else first_label) + dot + rest
         if self.on_warning is None or corrected == text:
             return text
         absolute = name_to_text(parse_name(corrected, self._origin))
