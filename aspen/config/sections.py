@@ -371,8 +371,8 @@ class PkarrConfig(msgspec.Struct, kw_only=True):
     """Treat a record's TTL as its lifetime: stop serving the record if its packet has not been published
     again within the TTL."""
     tombstone_secs: Shared[Annotated[int, msgspec.Meta(ge=1)]] = PKARR_RETENTION_MS // 1_000
-    """How long a deleted or unpublished packet is remembered. During this time, older packets for the same
-    key are rejected."""
+    """How long a deleted or unpublished packet is remembered, if that is longer than `retention_secs`.
+    During this time, older packets for the same key are rejected."""
     future_secs: Shared[Annotated[int, msgspec.Meta(ge=0)]] = PKARR_FUTURE_MS // 1_000
     """How far a packet's timestamp may be ahead of this node's clock."""
     max_packets: Shared[Annotated[int, msgspec.Meta(ge=0)]] = PKARR_MAX_PACKETS

@@ -556,11 +556,6 @@ def test_check_rejects_a_tls_library_that_is_not_installed(monkeypatch):
     aspen("config", "check", str(FILE), code=2, says="install aspen-dns[utls]")
 
 
-def test_check_warns_if_tombstones_expire_before_packets():
-    assert "is below pkarr.retention_secs" in check("pkarr.retention_secs = 604801").stdout
-    assert "is below pkarr.retention_secs" not in check("pkarr.retention_secs = 604800").stdout
-
-
 def test_check_reports_all_errors_together(monkeypatch):
     toml = 'nod_id = 1\nticket = "aspencut"\nquic_port = "x"\nheartbeat_interval_ms = 0\nhttp_addr = "nonsense"\n'
     toml += 'election_timeout_min_ms = 5000\nelection_timeout_max_ms = "a"\ndns_server.origins = ["a..b"]'

@@ -305,8 +305,7 @@ def test_data_directory_is_found_as_the_server_finds_it(old, tmp_path, monkeypat
 @pytest.mark.parametrize(("text", "seconds"), [("1week 12h", 648_000), ("1M1m", 2_630_076), ("5 ms", 1)])
 def test_eviction_becomes_the_retention(old, text, seconds):
     old.edit("40years", text)
-    pkarr = old.node_config().pkarr
-    assert (pkarr.retention_secs, pkarr.tombstone_secs) == (seconds, max(seconds, 7 * 86_400))
+    assert old.node_config().pkarr.retention_secs == seconds
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from aspen.limits import PKARR_FUTURE_MS, PKARR_RETENTION_MS
+from aspen.limits import PKARR_FUTURE_MS
 from aspen.migrate.core.description import format_target
 from aspen.migrate.iroh.certificate import CertificateFiles, find_certificate
 from aspen.migrate.iroh.config import Https, IrohServer, ServerConfig
@@ -55,10 +55,7 @@ def translate(
         else:
             section = _https_section(https, https.cert_mode, files)
         sections["dns_server.https_config"] = section
-    retention_s = config.zone_store.eviction_s
-    sections["pkarr"] = {"retention_secs": retention_s}
-    if retention_s > PKARR_RETENTION_MS // 1_000:
-        sections["pkarr"]["tombstone_secs"] = retention_s
+    sections["pkarr"] = {"retention_secs": config.zone_store.eviction_s}
     if config.pkarr_put_rate_limit == "disabled":
         sections["pkarr"] |= {"puts_per_address": 0, "puts_per_key": 0, "gets_per_address": 0}
     return Translation("".join(_toml_lines(sections)), list(_problems(server, admin_addr)))
