@@ -271,7 +271,8 @@ class Directory:
         self._claim("zone", name, path)
         config = self._validate(path, config, _normalize_config, ZoneConfig())
         options = self._validate(path, options, partial(_normalize_options, apex, config), ZoneOptions())
-        if config.catalog and config.primaries and "query_acl" not in table:
+        has_audience = "query_acl" in table and bool(config.query_acl or config.views)
+        if config.catalog and config.primaries and not has_audience:
             config = replace(config, query_acl=_CATALOG_QUERY_ACL)
         signing = None
         if options.dnssec is not None and options.dnssec is not False:

@@ -26,7 +26,7 @@ from aspen.apply.scratch import ScratchCluster
 from aspen.dns.answer.change_check import check_change
 from aspen.dns.answer.zone_check import ZoneFinding, check_expire, check_zone
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.acl import AclWarning, acl_warnings
+from aspen.dns.zones.acl import acl_warnings
 from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.source import RRsetKey, RRsets, SourceRRset, to_node
@@ -35,7 +35,6 @@ from aspen.dns.zones.zone import MemoryZone
 from aspen.zones.review.change import Review, location_prefix
 from aspen.zones.review.denial import check_nsec3param
 from aspen.zones.routes.source import ApplyContext
-from aspen.zones.secondary.catalog_state import consumed_catalog_warnings
 from aspen.zones.signing.denial import parse_nsec3param
 
 _ANY_ADDRESS: Final = ("192.0.2.1",)
@@ -102,19 +101,13 @@ def _check_zones(goal: Goal) -> Iterator[Finding]:
     final = final_zones(goal)
     for name, zone in goal.wanted.zones.items():
         current = goal.current.zones.get(name, Zone(ZoneConfig()))
-        for each in _setting_warnings(name, zone.config):
-            if each not in _setting_warnings(name, current.config):
+        for each in acl_warnings(zone.config):
+            if each not in acl_warnings(current.config):
                 yield Finding(name, ZoneFinding("warning", name, "", each.rule, each.reason))
         yield from (Finding(name, each) for each in _check_signing(name, zone, current))
         if "" in goal.layers[name]:
             findings = filter(None, _check_records(goal, name, current, final))
             yield from (Finding(name, each) for each in islice(findings, limits.ZONE_CHECK_FINDINGS))
-
-
-def _setting_warnings(name: str, config: ZoneConfig) -> Iterator[AclWarning]:
-    yield from acl_warnings(config)
-    if config.catalog and config.primaries:
-        yield from consumed_catalog_warnings(name, config)
 
 
 def _check_signing(name: str, wanted: Zone, current: Zone) -> Iterator[ZoneFinding]:

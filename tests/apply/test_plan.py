@@ -208,12 +208,10 @@ async def test_a_plan_warns_of_a_rule_that_signing_its_parent_breaks(site: Site)
     assert any(text.startswith("ad.a.test.: ") and "give the rule a view" in text for text in warnings)
 
 
-async def test_a_plan_warns_of_a_consumed_catalog_that_anyone_can_list(site: Site) -> None:
-    consumed = CATALOG + 'primaries = ["127.0.0.1:5399"]\n'
-    for acl, count in (("query_acl = []", 1), ("", 0)):
-        site.write(consumed + acl)
-        warnings = (await site.apply(dry_run=True)).new_warnings
-        assert ["the catalog has no query ACL" in text for text in warnings] == [True] * count
+@pytest.mark.parametrize("acl", ["", "query_acl = []"])
+async def test_a_consumed_catalog_is_not_public(site: Site, acl: str) -> None:
+    site.write(CATALOG + 'primaries = ["127.0.0.1:5399"]\n' + acl)
+    assert "127.0.0.0/8" in str(await site.apply(dry_run=True))
 
 
 async def test_a_plan_knows_that_the_node_trusts_client_subnets(tmp_path: Path) -> None:

@@ -26,7 +26,6 @@ from aspen.zones.aliases.resolution import redirects
 from aspen.zones.aliases.targets import Lookup
 from aspen.zones.review.checks import all_findings
 from aspen.zones.review.subject import Reader, Subject
-from aspen.zones.secondary.catalog_state import public_catalog_warnings
 
 Checkpoint = Callable[[], Awaitable[None]]
 """Called between batches of names. It raises an exception if nobody waits for the result any more."""
@@ -86,7 +85,7 @@ class ZoneChecker:
                     served=self._aliases.served(),
                     redirects=partial(redirects, lookups.get),
                 )
-                acl_findings = _acl_findings(self._zones, zone) if name is None else []
+                acl_findings = _acl_findings(zone) if name is None else []
                 findings = chain(acl_findings, check_zone(zone, name), alias_findings, all_findings(subject))
                 async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
                     now_s = int(self._now_s())
@@ -98,11 +97,11 @@ class ZoneChecker:
             raise HttpError(503, "timeout", reason) from None
 
 
-def _acl_findings(zones: LmdbZones, zone: LmdbZone) -> list[ZoneFinding]:
+def _acl_findings(zone: LmdbZone) -> list[ZoneFinding]:
     name = name_to_text(zone.apex)
     return [
         ZoneFinding("warning", name, "", warning.rule, warning.reason, summary=warning.summary)
-        for warning in (*acl_warnings(zone.settings), *public_catalog_warnings(zones, zone))
+        for warning in acl_warnings(zone.settings)
     ]
 
 

@@ -63,7 +63,7 @@ from aspen.zones.routes.types import (
 from aspen.zones.routes.variants import match_client
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.catalog_admin import CatalogAdmin
-from aspen.zones.secondary.catalog_state import ConsumedCatalogs, public_catalog_warnings
+from aspen.zones.secondary.catalog_state import ConsumedCatalogs
 from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
 from aspen.zones.signing.previous_nsec3 import inherit_nsec3param
 from aspen.zones.signing.progress import ZoneProgress
@@ -458,7 +458,7 @@ class ZoneRoutes:
             _secondary_details(zone.secondary_status),
             presigned,
             zone.apex == catalog,
-            (*acl_warnings(zone.settings), *public_catalog_warnings(self._zones, zone)),
+            acl_warnings(zone.settings),
             variants=tuple(variant.view for variant in zone.variants) or msgspec.UNSET,
         )
         consumer = self._consumed_catalogs.status(zone.zone_id) or msgspec.UNSET
