@@ -27,7 +27,7 @@ from aspen.checks.core.verdicts import Ballot, Votes
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.operations import registry
-from aspen.operations.checks import CHECK_SETTING_PREFIX, CheckConfig, ServiceAlias
+from aspen.operations.checks import CHECK_OWNER, CHECK_SETTING_PREFIX, CheckConfig, ServiceAlias
 from aspen.operations.kv_types import KvEntry
 from aspen.state.kv.reader import KvRange, LmdbKv, prefix_range
 from aspen.state.setting_kinds import Description, Properties, SettingKind, json_codec
@@ -188,6 +188,16 @@ class CheckStore:
             return False
         check = self.checks().get(service)
         return check is not None and instance_id in check.targets
+
+    def has_primaries(self, service: str) -> bool:
+        """Return True if a service has checked addresses other than backups, so that nothing may register."""
+        check = self.checks().get(service) if CHECK_CONFIGS.exists(self._settings, service) else None
+        return check is not None and bool(check.config.addresses)
+
+    def registered_ids(self, service: str) -> set[str]:
+        """Return the IDs of a service's instances, other than its checked addresses."""
+        pairs = ((entry.key, entry.value) for entry in self.service_entries(service))
+        return {name for name, instance in registry.read_instances(pairs) if instance.owner != CHECK_OWNER}
 
     def manages_any(self, keys: KvRange) -> bool:
         """Return True if a range contains an existing key that the voters or the leader have written."""

@@ -153,8 +153,6 @@ def check(
         for warning in alias.warnings:
             warn(f"{_name_in_view(alias)}: {warning}")
     registered = finish(_registered_instances(services, service))
-    if registered:
-        warn(_describe_registered(service, registered))
     served_ttl_s = min([config.ttl_s, *(instance.ttl_s for instance in registered if instance.passing)])
     if dry_run:
         planned = [
@@ -207,15 +205,6 @@ async def _registered_instances(services: Services, service: str) -> list[Listed
     checked_ids = {address.id for address in status.addresses} if status else set()
     instances = (await services.instances(service)).instances
     return [instance for instance in instances if instance.id not in checked_ids]
-
-
-def _describe_registered(service: str, instances: Sequence[ListedInstance]) -> str:
-    listed = _list_addresses([f"{instance.id} ({', '.join(instance.addresses)})" for instance in instances])
-    return (
-        f"{service} also has registered instances: {printable(listed)}. While they pass their own checks, "
-        "they are served as primary addresses, and keep backups out of DNS. "
-        "To leave them out, choose another service name"
-    )
 
 
 async def _plan_alias(name: str, preview: CheckWritten, client: NodeCalls) -> _NewAlias:

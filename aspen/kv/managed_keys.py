@@ -18,6 +18,8 @@ class ManagedKeys(Protocol):
 
     def manages(self, key: bytes) -> bool: ...
 
+    def has_primaries(self, service: str) -> bool: ...
+
     def manages_any(self, keys: KvRange) -> bool: ...
 
     def managed_leases(self) -> set[int]: ...
@@ -39,7 +41,7 @@ def _touches(managed: ManagedKeys, command: commands.KvPlainCommand | commands.T
             ops = command.success + command.failure
             return _has_managed_lease(managed, ops) or any(_touches(managed, op) for op in ops)
         case commands.TxnPut():
-            return managed.manages(command.key) or _poses_as_checked(command.key, command.value)
+            return managed.manages(command.key) or _joins_checked(managed, command.key, command.value)
         case commands.TxnDelete() | commands.KvIncrement():
             return managed.manages(command.key)
         case commands.KvDelete():
@@ -62,7 +64,10 @@ def _has_managed_lease(managed: ManagedKeys, writes: Iterable[commands.KvSet | c
     return bool(leases) and not leases.isdisjoint(managed.managed_leases())
 
 
-def _poses_as_checked(key: bytes, value: bytes) -> bool:
-    """Return True if a key would be an instance that clients take for a checked address."""
+def _joins_checked(managed: ManagedKeys, key: bytes, value: bytes) -> bool:
+    """Return True if a key would be an instance that is served beside checked addresses, or poses as one."""
     instance = registry.decode_instance(value) if key.startswith(registry.PREFIX) else None
-    return instance is not None and instance.owner == CHECK_OWNER
+    if instance is None:
+        return False
+    service = key.removeprefix(registry.PREFIX).partition(b"/")[0].decode("latin-1")
+    return instance.owner == CHECK_OWNER or (registry.is_label(service) and managed.has_primaries(service))

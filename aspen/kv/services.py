@@ -174,9 +174,9 @@ class ServiceRoutes:
         value = msgspec.json.encode(registry.OwnedInstance(**fields, owner=owner))
         lease, revision = await self._renew(key, value, ttl_ms)
         if not lease:  # There was no identical registration to renew.
-            if self._reader.get(key) is None and self._is_full(service):
-                reason = f"{service} already has the maximum of {limits.SERVICE_INSTANCES} instances"
-                raise KeyValueStoreError.TooMany(reason)
+            is_new = self._reader.get(key) is None
+            if is_new:
+                await self._require_room(service)
             if owner:
                 lease, revision = await self._register_for_owner(key, value, ttl_ms, owner, standby=standby)
             else:
@@ -184,6 +184,9 @@ class ServiceRoutes:
                 written, _ = await propose_kv(self._proposer, command)
                 lease = written.lease
                 revision = written.revision
+            if is_new and self._managed.has_primaries(service):  # A concurrent check waits for this.
+                await propose_kv(self._proposer, commands.KvDelete((key,)))
+                raise _has_primaries(service)
         drained = self._reader.get(key + registry.DRAINED) is not None
         return registry.ServiceRegistered(service, instance_id, lease, ttl_ms, revision, drained)
 
@@ -193,6 +196,15 @@ class ServiceRoutes:
                 f"{instance_id} is a checked address of {service}", ": change it with `aspen service check`"
             )
             raise HttpError(409, "checked", reason)
+
+    async def _require_room(self, service: str) -> None:
+        """Raise an error unless a service can take another instance."""
+        await self._proposer.barrier(Consistency.CONSISTENT)
+        if self._managed.has_primaries(service):
+            raise _has_primaries(service)
+        if self._is_full(service):
+            reason = f"{service} already has the maximum of {limits.SERVICE_INSTANCES} instances"
+            raise KeyValueStoreError.TooMany(reason)
 
     def _is_full(self, service: str) -> bool:
         """Return True if a service has the maximum number of instances."""
@@ -375,6 +387,15 @@ class ServiceRoutes:
             # Compaction doesn't matter here, because the response contains the current state.
             with suppress(KeyValueStoreError.Compacted):
                 changed.result()
+
+
+def _has_primaries(service: str) -> HttpError:
+    reason = with_advice(
+        f"{service} has health-checked addresses, whose names would publish the instance: "
+        "choose another service name",
+        f", or run `aspen service uncheck {service}`",
+    )
+    return HttpError(409, "checked", reason)
 
 
 def parse_instance_path(path: str) -> tuple[str, str, bytes]:

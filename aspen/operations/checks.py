@@ -222,7 +222,7 @@ PUT: Final = _check(
     "Set the health-checked addresses of a service",
     "The configuration is stored, and replaces any earlier one. The voters start to probe the addresses.",
     answer=CheckWritten,
-    errors={409: "`taken`: an instance that registered itself has the ID of one of the addresses."},
+    errors={409: "`taken`: the service has registered instances, which combine only with backups."},
     parameters=(_DRY_RUN, IF_UNCHANGED),
     body=Body(CheckConfig, max_bytes=limits.CHECK_CONFIG_BYTES),
     in_path=(_SERVICE,),

@@ -91,7 +91,7 @@ REGISTER: Final = _service(
     errors={
         404: "The path contains no instance ID.",
         409: "`taken`: the instance belongs to another owner, which is still renewing it. `checked`: "
-        "the ID belongs to a health-checked address.",
+        "the service has health-checked primary addresses, or the ID belongs to a backup.",
     },
     parameters=(
         Parameter(

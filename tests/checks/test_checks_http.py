@@ -15,6 +15,7 @@ from aspen.api import CheckClient, CheckConfig, KvClient, WriteCommand
 from aspen.client import NodeClient, Services
 from aspen.errors import CheckError, ClientError, ClientNotFound, HttpError, OutcomeUnknown
 from aspen.state.kv.commands import KvSet
+from aspen.state.settings import SettingPut
 from tests.support.e2e.load import in_background
 from tests.support.e2e.ports import free_port
 from tests.support.lab.failover import make_certificate
@@ -323,7 +324,37 @@ async def test_a_voter_without_check_local_abstains(nodes, check_node, services,
 async def test_a_registered_instance_keeps_its_id(check_node, services, site):
     await check_node.put("/v1/services/web/127-0-0-1", b'{"addresses":["192.0.2.7"]}')
     with pytest.raises(ClientError, match="registered itself"):
-        await services.check("web", CheckConfig(site.url(), (A,)))
+        await services.check("web", CheckConfig(site.url(), backups=(A,)))
+
+
+async def test_registered_instances_combine_only_with_backups(check_node, services, site):
+    await check_node.put("/v1/services/web/own", b'{"addresses":["192.0.2.7"]}')
+    await services.check("web", CheckConfig(site.url(), backups=(B,)))
+    with pytest.raises(ClientError, match="can only have checked backups"):
+        await services.check("web", CheckConfig(site.url(), (A,), backups=(B,)))
+    assert (await check_node.send("PUT", "/v1/services/web/two", {"addresses": [SPARE]})).status == 200
+
+
+@pytest.mark.parametrize("overtaken", [SettingPut, KvSet])
+async def test_one_of_a_racing_check_and_registration_fails(check_node, site, overtaken):
+    requests = {
+        SettingPut: ("/v1/checks/web", {"check": site.url(), "addresses": [A]}),
+        KvSet: ("/v1/services/web/own", {"addresses": ["192.0.2.7"]}),
+    }
+    later = requests.pop(overtaken)
+    (earlier,) = requests.values()
+
+    async def overtake(command):
+        if isinstance(command, overtaken):
+            check_node.instead = None
+            assert (await check_node.send("PUT", *earlier)).status == 200
+        return await check_node.propose(command)
+
+    check_node.instead = overtake
+    assert (await check_node.send("PUT", *later)).status == 409
+    has_check = (await check_node.send("GET", "/v1/checks/web")).status == 200
+    has_instance = check_node.node.kv.get(b"aspen/services/web/own") is not None
+    assert (has_check, has_instance) == (overtaken is KvSet, overtaken is SettingPut)
 
 
 async def test_an_overwritten_instance_is_restored(check_node, services, site):
@@ -400,7 +431,12 @@ async def test_checked_instances_cannot_be_registered_or_removed(as_token):
     assert (await as_token("DELETE", path)).error == (409, "checked")
 
 
+async def test_no_instance_joins_checked_primary_addresses(as_token):
+    instance = {"addresses": ["192.0.2.7"]}
+    assert (await as_token("PUT", "/v1/services/web/own", instance)).error == (409, "checked")
+    assert (await as_token("PUT", "/v1/kv/aspen/services/web/own", instance)).error == (403, "no_right")
+
+
 async def test_tokens_keep_their_other_permissions(as_token):
-    assert (await as_token("PUT", "/v1/services/web/own", {"addresses": ["192.0.2.7"]})).status == 200
     assert (await as_token("PATCH", "/v1/services/web/127-0-0-1", {"drained": True})).status == 200
     assert (await as_token("DELETE", "/v1/kv?prefix=aspen/services/other/")).status == 200

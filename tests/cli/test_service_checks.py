@@ -240,19 +240,15 @@ def test_uncheck_can_keep_the_alias(check):
     assert "ALIAS" in records()
 
 
-def test_check_names_the_registered_instances_that_it_publishes(check):
-    arguments = f"{FIRST} --backup {BACKUP} --name {NAME}"
-    assert "registered" not in check(f"{arguments} --dry-run").stderr
+def test_backups_stand_in_for_registered_instances(check):
     sh("""kv put aspen/services/web/own '{"addresses": ["192.0.2.7"]}'""")
     for options in ("--dry-run", "", "--dry-run"):
-        result = check(f"{arguments} {options}")
-        assert "web also has registered instances: own (192.0.2.7). " in result.stderr
-        assert ", TTL 5\n" in result.stdout
+        assert ", TTL 5\n" in check(f"--backup {FIRST} --name {NAME} {options}").stdout
     wait_until(lambda: " 5 IN A 192.0.2.7" in sh(f"record get {NAME}").stdout, "the instance is published")
 
 
 def test_uncheck_keeps_the_alias_of_registered_instances(check):
     sh("""kv put aspen/services/web/own '{"addresses": ["192.0.2.7"]}'""")
-    check(f"{FIRST} --name {NAME}")
+    check(f"--backup {FIRST} --name {NAME}")
     assert "follows the instances that register themselves" in sh("service uncheck web").stdout
     assert "ALIAS" in records()

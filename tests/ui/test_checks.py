@@ -131,13 +131,13 @@ def test_review_of_a_private_name_warns_that_the_service_is_public(page, ui_node
     look(page, "check-review-private")
 
 
-def test_review_names_the_registered_instances(page, ui_node, servers, width):
+def test_a_service_with_registered_instances_is_refused(page, ui_node, servers, width):
     name = f"shared{width}.example"
     zone(ui_node, name, ("www", "A", FIRST))
     api(ui_node, "PUT", f"/v1/kv/aspen/services/www-shared{width}-example/own", {"addresses": ["192.0.2.7"]})
     open_form(page, name, FIRST, servers.port)
     press(page, "Review")
-    shows(page, "also has registered instances: own (192.0.2.7).")
+    shows(page, "has an instance own that registered itself")
 
 
 def test_declining_a_failing_check_changes_nothing(page, ui_node, servers, width):

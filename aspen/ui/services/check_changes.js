@@ -19,7 +19,6 @@ import { CheckForm, WHEN_ALL_FAIL } from "./check_form.js";
 const FIRST_RESULTS_WAIT_MS = 30_000;
 const REQUEST_MARGIN_MS = 10_000;
 const MAX_LISTED_FAILURES = 10;
-const MAX_LISTED_INSTANCES = 10;
 const MAX_ALIAS_ADDRESSES = 100; // Of each type. Must match `ALIAS_SERVICE_ADDRESSES`.
 const ADDRESS_TYPES = ["A", "AAAA"];
 /** The titles of the findings about who sees the addresses. Others may only mean that the service is new. */
@@ -76,22 +75,8 @@ function checkReview(before, preview) {
   return [
     h("h3", { class: "diff-title" }, `Service ${preview.service}, checked by ${voters}`),
     diffList(configDiff(before, preview.config), "Changes to the health check"),
-    preview.registered?.length > 0 && registeredWarning(preview.registered),
     h("p", null, describeFailoverTime(preview)),
   ];
-}
-
-function registeredWarning(instances) {
-  const listed = instances
-    .slice(0, MAX_LISTED_INSTANCES)
-    .map(({ id, addresses }) => `${id} (${addresses.join(", ")})`);
-  if (instances.length > listed.length) listed.push(`${instances.length - listed.length} more`);
-  return callout(
-    "warn",
-    `The service also has registered instances: ${listFormat.format(listed)}.`,
-    "While they pass their own checks, they are served as primary addresses, and keep backups out of DNS. " +
-      "To leave them out, choose another service name.",
-  );
 }
 
 function putCheck(service, config, query = "") {
@@ -106,9 +91,8 @@ function changeRecords(zone, changes, apiPrefix = "/v1/") {
 }
 
 /**
- * Validate the form of a new check with a dry run, and return the response with the service's `registered`
- * instances. `startedService` is a check that an earlier attempt to save this form has left behind, and that
- * may therefore be replaced.
+ * Validate the form of a new check with a dry run, and return the response. `startedService` is a check that
+ * an earlier attempt to save this form has left behind, and that may therefore be replaced.
  */
 async function previewNewCheck(form, startedService) {
   const config = form.readConfig();
@@ -116,10 +100,7 @@ async function previewNewCheck(form, startedService) {
   const existing = await json(checkRoute(service), { allowedStatuses: [404] });
   if (existing.config && service !== startedService)
     throw fieldError(form.service, "a service with this name already has a health check");
-  const preview = await previewCheck(service, config);
-  const { instances } = await json(`/v1/services/${encodeURIComponent(service)}`);
-  const checkedIds = new Set(existing.addresses?.map(({ id }) => id));
-  return { ...preview, registered: instances.filter(({ id }) => !checkedIds.has(id)) };
+  return previewCheck(service, config);
 }
 
 /**
