@@ -72,18 +72,16 @@ class Preview:
                 return [Finding(Consequence.UNCHECKED, message)]
         raise InputError(f"no primary transfers it to this machine: {'; '.join(failures)}")
 
-    def count(self, zone: ZoneDescription) -> list[Finding]:
+    def count(self, zone: ZoneDescription) -> None:
         """Count a zone that passed all other checks toward the limits of the whole cluster."""
+        aliases = sum(record.rrtype == ALIAS for record in zone.records)
+        if self._alias_count + aliases > limits.ALIASES:
+            raise InputError(too_many_aliases(limits.ALIASES).reason)
         if zone.name not in self._existing:
             if self._zone_count >= limits.ZONES:
                 raise InputError(TOO_MANY_ZONES.reason)
             self._zone_count += 1
-        aliases = sum(record.rrtype == ALIAS for record in zone.records)
         self._alias_count += aliases
-        if aliases and self._alias_count > limits.ALIASES:
-            message = f"ALIAS records would be skipped: {too_many_aliases(limits.ALIASES).reason}"
-            return [Finding(Consequence.DIFFERENT_ANSWERS, message)]
-        return []
 
 
 def check_records(zone: ZoneDescription) -> None:

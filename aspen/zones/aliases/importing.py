@@ -19,7 +19,6 @@ from aspen.state.zones.reader import LmdbZones
 from aspen.zones.aliases.address_writes import check_imported_addresses
 from aspen.zones.aliases.displaced import displaced_by_import
 from aspen.zones.aliases.edit import AliasEdit
-from aspen.zones.aliases.limit import count_excess, limit_error
 from aspen.zones.aliases.placeholders import records_to_stage
 from aspen.zones.draft.draft import ZoneDraft
 from aspen.zones.draft.staging import Upload
@@ -71,8 +70,6 @@ async def imported_aliases(
     check_imported_addresses(zones, apex, stage_id, edit, file_has_aliases=bool(aliases))
     edit.inherit_unchanged()
     warnings += _already_approved(edit, marks)
-    if aliases and not exact:
-        warnings += _skip_excess(zones, edit)
     return edit, warnings
 
 
@@ -86,23 +83,6 @@ def _already_approved(edit: AliasEdit, marks: Mapping[bytes, DormantMark]) -> It
                 "addresses: delete it, and import the file again",
                 ALIAS_DIFFERS,
             )
-
-
-def _skip_excess(zones: LmdbZones, edit: AliasEdit) -> list[ImportRemark]:
-    """Drop the file's last new aliases if the cluster has no room for them, and return the warnings."""
-    excess = count_excess(zones.store, edit.changes())
-    if not excess:
-        return []
-    stored = {owner for owner, alias in edit.before.items() if alias.view == zones.view}
-    new = [owner for owner, alias in edit.after.items() if alias.view == zones.view and owner not in stored]
-    error = limit_error(zones.store)
-    warnings = []
-    for owner in new[-excess:]:
-        del edit.after[owner]
-        warnings.append(
-            ImportRemark(0, f"the ALIAS at {name_to_text(owner)} was skipped: {error}", ALIAS_DIFFERS)
-        )
-    return warnings
 
 
 async def stage_alias_records(
