@@ -36,6 +36,7 @@ from msgspec.structs import replace
 from aspen import limits
 from aspen.audit.membership import record_new_cluster
 from aspen.base.files import describe_denied_access, directory_contents
+from aspen.cluster.lost_serials import skip_lost_serials
 from aspen.cluster.numbering import Numbering, choose_numbering
 from aspen.cluster.store_check import open_intact
 from aspen.config.joined import Joined, write_joined
@@ -66,6 +67,7 @@ from aspen.state.store.environment import (
     write_to,
 )
 from aspen.state.store.salvage import copy_durably
+from aspen.state.zones.tables import ZoneTables
 
 Progress = Callable[[Decoder], None]
 
@@ -173,6 +175,7 @@ def _begin_cluster(store: HasTables, txn: Txn, rollback: _Rollback, roster: Rost
     highest_known = max(rollback.log_index, stored_revision(txn, store.tables), above)
     numbering = choose_numbering(highest_known, rollback.time_ms, now_ms, secrets.SystemRandom())
     skip_lost_revisions(txn, store.tables, rollback.log_index, numbering.start)
+    skip_lost_serials(ZoneTables(store, txn), rollback.time_ms, now_ms)
     clear_checkpoints(txn, store.tables)
     details = {
         "data as of": datetime.fromtimestamp(rollback.time_ms // 1_000, UTC).isoformat(),

@@ -61,6 +61,11 @@ ROLLBACK_GAP: Final = 10_000_000_000
 ROLLBACK_GAP_MAX: Final = 1_000 * ROLLBACK_GAP
 # The store remembers this many such gaps.
 ROLLBACKS_KEPT: Final = 64
+# The serials of zones advance by a margin that grows with time. A secondary takes a serial for older if it is
+# 2^31 or more ahead of its own (RFC 1982), so the largest jump leaves room for one that lags.
+ROLLBACK_SERIAL_MARGIN: Final = 1_000_000
+ROLLBACK_SERIALS_PER_S: Final = 100
+ROLLBACK_SERIAL_JUMP_MAX: Final = 2_140_000_000
 # `aspen kv import` writes up to this many bytes of keys and values in one command.
 KV_IMPORT_BYTES: Final = 1_048_576
 # This is the maximum size of an input line of `aspen kv import`, and of the input of `aspen kv txn`.

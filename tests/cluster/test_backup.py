@@ -12,6 +12,7 @@ from tests.support.e2e.clients import sign
 from tests.support.e2e.cluster import Cluster, NodeProcess, running, started, wait_settled
 from tests.support.e2e.forked import with_limits
 from tests.support.e2e.load import put_all
+from tests.support.state.serials import without_serials
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -24,7 +25,8 @@ def cluster_command(*arguments):
 
 
 def kept_by_restore(tables, original):
-    """Leave out what a restore changes: its numbering, and what it adds to the audit log."""
+    """Leave out what a restore changes: its numbering, the serials, and what it adds to the audit log."""
+    tables, original = without_serials(tables), without_serials(original)
     audit_summaries = b"\xfem", b"\xfet"
     added = tables["zone_changes"].keys() - original["zone_changes"].keys()
     assert all(key.startswith(b"\xfe") for key in added), "only the audit log grows"

@@ -99,6 +99,11 @@ def omit_new_warnings() -> None:
     patch("aspen.zones.review.aliases._check_agreement", lambda *_: ()).start()
 
 
+def restart_serials() -> None:
+    """Up to 0.5.0, a new zone ignores the serial of a deleted one."""
+    patch("aspen.zones.edit.editor.deleted_serial", lambda *_: 0).start()
+
+
 def omit_import_rules() -> None:
     """Up to 0.4.0, an import's own warnings about ALIAS records and comments have no rule."""
     patch("aspen.zones.aliases.importing.ALIAS_DIFFERS", "").start()

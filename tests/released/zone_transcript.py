@@ -100,6 +100,8 @@ def fix_environment(level: int, seed: int) -> None:
         corrections.delete_whole_delegations()
         # These releases stage signatures in smaller chunks.
         patch("aspen.zones.signing.job._CHUNK_RECORDS", limits.ZONE_STAGE_RECORDS // 8).start()
+    if imitates("0.5.0"):
+        importlib.import_module("zone_corrections").restart_serials()
     if imitates("0.4.0"):
         importlib.import_module("zone_corrections").omit_import_rules()
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))

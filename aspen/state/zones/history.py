@@ -64,8 +64,8 @@ class EntryHeader(msgspec.Struct, frozen=True, array_like=True):
     serial: int
     """The zone's serial after the change.
 
-    Serials aren't unique. `DELETED` and `RESTORED` entries repeat the zone's last serial, and the serials
-    start over if a new zone is created with the same name.
+    Serials aren't unique. `DELETED` and `RESTORED` entries repeat the zone's last serial, and an
+    earlier zone of the same name may have had the same serials.
     """
     at_ms: int
     author: Author

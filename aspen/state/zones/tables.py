@@ -41,7 +41,7 @@ from aspen.limits.format import (
     ZONE_SIGNED_CHANGES,
     ZONE_SIGNED_CHANGES_BYTES,
 )
-from aspen.state.store.environment import TableStore, Txn, pairs_under
+from aspen.state.store.environment import HasTables, Txn, pairs_under
 from aspen.state.zones.content import Content, key_to_name, name_key
 
 _U64: Final = struct.Struct(">Q")
@@ -268,7 +268,7 @@ class ZoneTables:
 
     __slots__ = ("_txn", "changes", "machine", "rrsets", "zones")
 
-    def __init__(self, store: TableStore, txn: Txn) -> None:
+    def __init__(self, store: HasTables, txn: Txn) -> None:
         self._txn = txn
         tables = store.tables
         self.zones = tables["zones"]

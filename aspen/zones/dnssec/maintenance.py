@@ -41,7 +41,7 @@ from aspen.dns.dnssec.signer import needs_renewal
 from aspen.dns.wire.message import AAAA, DS, NS, SOA, A
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.notification import NotifyTarget, parse_target
-from aspen.dns.zones.zone import negative_ttl, soa_timers
+from aspen.dns.zones.zone import negative_ttl, soa_serial, soa_timers
 from aspen.errors import (
     CannotSign,
     CommandTooLarge,
@@ -196,9 +196,12 @@ class SignatureRenewal:
 
     async def _renew(self, zone: LmdbZone, now_s: int, pace: Pace) -> None:
         apex = zone.apex
+        soa = (zone.node(apex) or {})[SOA]
+        if soa_serial(soa.rdatas[0]) != zone.serial:  # See `aspen.cluster.lost_serials`.
+            await self._changes.signing.renew_signatures(apex)
         with pace:
             keys = self._changes.signing.keys.of(zone.zone_id)
-            nsec_ttl = negative_ttl((zone.node(apex) or {})[SOA])
+            nsec_ttl = negative_ttl(soa)
             state = zone.signatures_id, nsec_ttl, [key.tag for key in keys.zone_signers]
             scan = self._scans.get(apex)
             if scan is not None and scan.state == state and now_s < scan.next_due_s:

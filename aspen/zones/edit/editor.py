@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterable, Callable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 import structlog
 
@@ -40,6 +40,7 @@ from aspen.state.zones.commands import (
     ZoneResult,
 )
 from aspen.state.zones.history import Entry, ZoneHistory
+from aspen.state.zones.tables import next_serial
 from aspen.zones.aliases.stage import restore_aliases
 from aspen.zones.annotations.stage import annotate_new_zone
 from aspen.zones.draft.attributes import ZoneAttributes
@@ -49,11 +50,10 @@ from aspen.zones.draft.settings import require_settings
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.importing import ImportResult, ZoneImport
 from aspen.zones.edit.record_changes import add_changes, with_user_count
+from aspen.zones.edit.serials import FIRST_SERIAL, continue_serial, deleted_serial, raise_serial_to
 from aspen.zones.variants.importing import check_variant_import
 
 log = structlog.get_logger("aspen.dns.updates")
-
-_FIRST_SERIAL: Final = 1
 
 
 class ZoneEditor:
@@ -87,13 +87,16 @@ class ZoneEditor:
 
     async def create(self, new: NewZone) -> ZoneResult:
         apex = apex_from_text(new.name)
-        records = tuple(new_zone_records(new, apex, _FIRST_SERIAL))
+        records = tuple(new_zone_records(new, apex, FIRST_SERIAL))
         settings = validate_zone_settings(new.settings)
 
         async def build(draft: ZoneDraft) -> None:
             await annotate_new_zone(draft, new)
             await require_settings(self._proposer, self.zones, settings)
-            draft.command = ZoneCreate(apex, settings, records)
+            await draft.catch_up()
+            deleted = deleted_serial(self.zones, apex)
+            continued = tuple(continue_serial(record, deleted) for record in records)
+            draft.command = ZoneCreate(apex, settings, continued)
 
         result = await self.commit(ZoneName(apex), build)
         _warn_if_open(apex, settings)
@@ -149,7 +152,13 @@ class ZoneEditor:
 
         with ZoneHistory(self.zones.store, apex) as history:
             retained = history.retained_copy(deletion)
-        return await self.commit(ZoneName(apex), build)
+        deleted = deleted_serial(self.zones, apex)
+        result = await self.commit(ZoneName(apex), build)
+        is_editable = retained is not None and not retained.info.primaries and not retained.info.presigned
+        if is_editable and deleted not in (0, deletion.serial):  # Another zone has had the name meanwhile.
+            raised = await self.commit(ZoneName(apex), partial(raise_serial_to, serial=next_serial(deleted)))
+            return ZoneResult(result.status, raised.serial, result.changed)
+        return result
 
     async def import_zone(
         self,
@@ -249,7 +258,9 @@ class ZoneEditor:
                 raise ZoneError.Exists(f"there is a zone {name} already")
             check_editable(existing)
         settings = settings or (ZoneSettings() if existing is None else existing.settings)
-        return ZoneImport(self._proposer, name.apex, settings.default_ttl_s, validator)
+        # Only its signer can change the serial of a presigned zone.
+        deleted = 0 if validator.presigned else deleted_serial(self.zones, name.apex)
+        return ZoneImport(self._proposer, name.apex, settings.default_ttl_s, validator, deleted)
 
 
 def _warn_if_open(apex: bytes, settings: ZoneSettings) -> None:

@@ -39,6 +39,7 @@ from aspen.zones.draft.staging import Upload
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.import_intake import ImportIntake
 from aspen.zones.edit.other_formats import UploadedFile, missing_apex_records
+from aspen.zones.edit.serials import continue_serial
 from aspen.zones.edit.unchanged_import import drop_needless_activation
 from aspen.zones.signing.previous_keys import remember_previous_keys
 from aspen.zones.signing.previous_nsec3 import remember_nsec3param
@@ -82,9 +83,15 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
     """
 
     def __init__(
-        self, proposer: Proposer, apex: bytes, default_ttl_s: int, validator: ImportValidator
+        self,
+        proposer: Proposer,
+        apex: bytes,
+        default_ttl_s: int,
+        validator: ImportValidator,
+        deleted_serial: int = 0,
     ) -> None:
         self._apex = apex
+        self._deleted_serial = deleted_serial
         self._default_ttl_s = default_ttl_s
         self._validator = validator
         self._reader = ZoneFileReader(apex, default_ttl_s, validator.add_parse_error)
@@ -279,6 +286,11 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
                 accepted, count = self._intake.validate(islice(records, limits.ZONE_FILE_BATCH_RECORDS))
                 if self._parsed_annotations:
                     self._collect_annotations(accepted)
+                if self._deleted_serial:
+                    accepted = [
+                        ZoneFileRecord(line, continue_serial(record, self._deleted_serial))
+                        for line, record in accepted
+                    ]
             await self._pace.throttle()
             has_more = count == limits.ZONE_FILE_BATCH_RECORDS
             for part, entries in self._intake.split(accepted).items():

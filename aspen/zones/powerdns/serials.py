@@ -19,17 +19,14 @@ from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.powerdns_metadata import SOA_EDIT, SOA_EDIT_API, stored_value
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, ZoneSettings
-from aspen.state.zones.commands import ChangeKind, RecordUpdate
-from aspen.state.zones.history import Kind, ZoneHistory
-from aspen.state.zones.reader import LmdbZone, LmdbZones
-from aspen.state.zones.tables import is_newer, next_serial
-from aspen.zones.draft.draft import ZoneDraft
+from aspen.dns.zones.zone import ZoneSettings
+from aspen.state.zones.reader import LmdbZone
+from aspen.state.zones.tables import is_newer
 from aspen.zones.edit.editor import ZoneEditor
+from aspen.zones.edit.serials import raise_serial_to
 
 _DATE_POLICIES: Final = ("DEFAULT", "INCEPTION-INCREMENT")
 _TIME_POLICIES: Final = ("EPOCH", "INCEPTION-EPOCH")
-_SERIAL_BYTES: Final = 4
 
 
 def policy_serials(settings: ZoneSettings, now_s: float) -> list[int]:
@@ -44,13 +41,6 @@ def policy_serials(settings: ZoneSettings, now_s: float) -> list[int]:
     return bounds
 
 
-def serials_after_deletion(zones: LmdbZones, apex: bytes) -> list[int]:
-    """Return the lower bound for a zone that is created again, if the history still knows its last serial."""
-    with ZoneHistory(zones.store, apex) as history:
-        last = next(history.entries(), None)
-    return [next_serial(last.serial)] if last is not None and last.kind is Kind.DELETED else []
-
-
 def newest_serial(serial: int, bounds: Iterable[int]) -> int:
     """Advance `serial` to each bound that is newer (RFC 1982)."""
     for bound in bounds:
@@ -61,19 +51,8 @@ def newest_serial(serial: int, bounds: Iterable[int]) -> int:
 
 async def raise_serial(editor: ZoneEditor, apex: bytes, bounds: Iterable[int]) -> None:
     """Advance the serial of a primary zone to each bound that is newer."""
-
-    async def build(draft: ZoneDraft, bound: int) -> None:
-        with draft.read() as zone:
-            draft.serial = zone.serial
-            soa = (zone.node(apex) or {})[SOA]
-        draft.is_cancelled = not is_newer(bound, draft.serial)
-        names = soa.rdatas[0][:-SOA_NUMBERS_BYTES]
-        timers = soa.rdatas[0][len(names) + _SERIAL_BYTES :]
-        rdata = names + bound.to_bytes(_SERIAL_BYTES, "big") + timers
-        draft.add_updates([RecordUpdate(ChangeKind.ADD, apex, SOA, soa.ttl, rdata)])
-
     for bound in bounds:  # Two steps can cover a distance that is too large for one.
-        await editor.commit(ZoneName(apex), partial(build, bound=bound))
+        await editor.commit(ZoneName(apex), partial(raise_serial_to, serial=bound))
 
 
 def with_minimum_serial(zone: LmdbZone, changes: Sequence[RecordChange], minimum: int) -> list[RecordChange]:

@@ -5,6 +5,7 @@ import pytest
 from tests.support.cli.runner import aspen
 from tests.support.e2e.cluster import NodeProcess, running
 from tests.support.e2e.forked import with_limits
+from tests.support.state.serials import without_serials
 
 pytestmark = pytest.mark.slow
 
@@ -41,4 +42,4 @@ def test_snapshot_and_backup_include_annotations(tmp_path):
     options = "--data-dir", restored.data_dir, "--node-id", "7", "--address", "127.0.0.1:7304"
     aspen("cluster", "restore", tmp_path / "backup", *options)
     for table in ("rrsets", "zones"):
-        assert restored.tables()[table] == expected[table]
+        assert without_serials(restored.tables())[table] == without_serials(expected)[table]

@@ -243,7 +243,7 @@ async def test_impossible_undo_is_rejected_with_a_reason(zone_node):
     await create_zone(zone_node)
     assert "zone_exists" in await refusal(serial=4)
     assert "another zone" in await refusal(serial=3)
-    assert [(await undo(zone_node, serial=serial)).status for serial in (1, 4, 4)] == [200] * 3
+    assert [(await undo(zone_node, serial=serial)).status for serial in (5, 4, 4)] == [200] * 3
     assert (await content(zone_node))[f"mail.{NAME}", "TXT"][1] == '"x"'
     await import_zone(zone_node, MANY)
     await expire_history(zone_node, days=8)
