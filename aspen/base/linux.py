@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import os
 import socket
+import struct
 import sys
 import time
 from typing import Final
@@ -23,17 +24,24 @@ _PR_SET_PDEATHSIG: Final = 1
 _TIME_ERROR: Final = 5
 _TIMEX_BYTES: Final = 256
 """More than the size of `struct timex` on any architecture."""
+_TIMEX_START: Final = struct.Struct("@Illll")  # modes, offset, freq, maxerror, esterror
+_NTPD_INITIAL_ERROR_US: Final = 16
 
 
 def is_clock_synchronized() -> bool:
     """Return True if a time service has synchronized the system clock (see adjtimex(2)).
 
-    Return False if a sandbox forbids the question.
+    Return False if a sandbox forbids the question. The kernel's flag alone proves nothing: up to version
+    1.2.4, ntpsec declares the clock synchronized as soon as it starts. Until a server answers, it leaves the
+    offset at 0 and the estimated error at a fixed value.
     """
     if sys.platform != "linux":
         return False
     timex = ctypes.create_string_buffer(_TIMEX_BYTES)  # With no mode bits set, the call only reads.
-    return ctypes.CDLL(None).adjtimex(timex) not in (-1, _TIME_ERROR)
+    if ctypes.CDLL(None).adjtimex(timex) in (-1, _TIME_ERROR):
+        return False
+    _, offset, _, _, estimated_error_us = _TIMEX_START.unpack_from(timex)
+    return bool(offset != 0 or estimated_error_us != _NTPD_INITIAL_ERROR_US)
 
 
 def set_parent_death_signal(signal_number: int) -> None:
