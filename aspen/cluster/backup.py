@@ -79,7 +79,7 @@ class Backups:
         # A node without a cluster skips these checks, and gets a more specific error from `_build_header`.
         currency = Currency.NO_CONTACT
         if self._consensus.initialised:
-            require_data(self._proposer)
+            require_data(self._proposer, allow_damage=True)
             currency = await self._currency.confirm()
         # A backup of damaged data would pass verification, and might then replace good backups.
         if self._damage.is_damaged:

@@ -4,16 +4,15 @@ A replica is damaged if it fails the store's own scan (`aspen.state.store.integr
 members agree on another hash (`aspen.cluster.divergence`). Both verdicts are kept in the store's folder, so
 they survive a restart and end when the store is replaced.
 
-A damaged node sends no snapshot and no ordinary backup. Everything else depends on the other members:
-
-- While one of them is known to be intact, the node is *quarantined*. It answers SERVFAIL and 503, so that
-  clients move, and it signs and proposes nothing. `aspen.node.repair` refills it meanwhile.
-- Otherwise, it goes on as well as it can. A bug in the check would hit all members at once, and must not take
-  DNS down.
+A damaged node is *quarantined* from the moment of the verdict, even if it is the only node. It answers
+SERVFAIL and 503, and it signs, proposes and transfers nothing. It still votes, and stores and applies
+entries. The quarantine ends when `aspen.node.repair` refills the node from an intact member, when a backup is
+restored, or when an operator accepts the data as it is.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -24,6 +23,8 @@ from aspen.state.store.environment import DAMAGED_FOLDER, Store
 log = structlog.get_logger("aspen.check")
 
 OUTVOTED_FILE: Final = "diverged"
+UNVERIFIED_FILE: Final = "unverified"
+"""Exists in the data directory from a verdict until all signatures have been verified."""
 
 _RESTORE: Final = "start or upgrade any other members, or restore a backup with `aspen cluster restore`"
 
@@ -36,6 +37,9 @@ class ReplicaDamage:
         """Whether another member is known to be intact (`aspen.cluster.repair`)."""
         self.blocks_writes = False
         """Whether a command has failed on the damaged data, so that no later one can be applied."""
+        self.on_verdict: Callable[[], None] = lambda: None
+        """Called as soon as the replica is found to be damaged, on any thread."""
+        store.integrity.on_damage = lambda: self.on_verdict()
 
     @property
     def _marker(self) -> Path:
@@ -58,10 +62,6 @@ class ReplicaDamage:
         return found is None or (found.is_readable and not found.has_lost_rows and not found.is_empty)
 
     @property
-    def is_quarantined(self) -> bool:
-        return self.is_empty or (self.has_witness and self.is_damaged)
-
-    @property
     def finding(self) -> str:
         found = self._store.integrity.damage
         return "this node's data has diverged from the majority" if found is None else found.reason
@@ -74,25 +74,21 @@ class ReplicaDamage:
         found = self._store.integrity.damage
         if self.has_witness:
             return "The node is fetching a good copy from another member"
-        if found is None or self.is_outvoted:
-            return (
-                "No intact member offers a copy: start or upgrade the other members, or remove this node and "
-                "join it as a new one"
-            )
-        advice = f"No good copy is known: {_RESTORE}"
-        if found.is_empty:
+        advice = f"The node has stopped serving, and no good copy is known: {_RESTORE}"
+        if self.is_empty:
             return f"{advice}. The node has no data, and has kept its previous store in {DAMAGED_FOLDER}"
-        if not found.is_readable:
+        if found is not None and not found.is_readable:
             return f"{advice}. A restart saves the rows that can still be read"
         advice = f"{advice}. To save the data as it is, run `aspen cluster backup --allow-damaged`"
         if self.blocks_writes:
             return f"The damage blocks all writes. {advice}"
-        return f"{advice}, and to keep using it, `aspen cluster accept-damage`"
+        return f"{advice}, and to serve it again, `aspen cluster accept-damage`"
 
     def set_outvoted(self, is_outvoted: bool) -> None:
         self.is_outvoted = self._store.keep_when_replaced = is_outvoted
         try:
             if is_outvoted:
+                self.on_verdict()
                 self._marker.touch(mode=0o600)
             else:
                 self._marker.unlink(missing_ok=True)

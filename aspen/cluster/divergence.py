@@ -156,8 +156,8 @@ class Divergence:
             node_id: index for node_id, index in self._verdict_index.items() if node_id in members
         }
 
-    def on_state_replaced(self) -> None:
-        """Clear this node's own verdict after a snapshot has replaced its data."""
+    def clear_own_verdict(self) -> None:
+        """Forget what earlier checks say about this node, whose data has been replaced or accepted."""
         self._hashes.own_by_index.clear()
         self.diverged.discard(self._consensus.node_id)
         self.damage.set_outvoted(False)
@@ -184,8 +184,6 @@ class PeriodicHashCheck:
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         if self._is_due():
             await self._proposer.propose(Checkpoint())
-        if self._divergence.damage.is_outvoted:  # This needs no witness, so it works among older members too.
-            await self._proposer.consensus.control.resign_leadership()
         return False
 
     def _is_due(self) -> bool:

@@ -13,6 +13,7 @@ from pathlib import Path
 from aspen.base.files import describe_denied_access
 from aspen.base.internal_errors import INTERNAL_ERRORS
 from aspen.base.systemd import ActivatedSockets
+from aspen.cluster.damage import ReplicaDamage
 from aspen.cluster.initial_sync import InitialSync
 from aspen.cluster.live_config import LiveConfig
 from aspen.cluster.rejoin import finish_archiving
@@ -80,10 +81,9 @@ class EarlyStart:
             stack.callback(_lock_data_directory(config.data_path).release)
             finish_archiving(config.data_path)
             self.store = stack.enter_context(closing(open_checked(config.data_path)))
-            damage = self.store.integrity.damage
-            is_empty = damage is not None and damage.is_empty
+            self.damage = ReplicaDamage(self.store)
             self.preloader = stack.enter_context(closing(Preloader(self.store, lock=config.lock_store)))
-            if self.store.was_rolled_back and not is_empty:
+            if self.store.was_rolled_back and not self.damage.is_empty:
                 # The store lost its latest transactions. Restore them from the Raft log before serving DNS.
                 from aspen.cluster.offline import replay_committed  # This import is slow and rarely needed.
 
@@ -97,7 +97,7 @@ class EarlyStart:
             """The status page in shared memory, through which the node and its DNS workers communicate."""
             stack.callback(self.status_page.close)
             self.status_page.node_id = config.node_id
-            if self.initial_sync.is_pending or is_empty:
+            if self.initial_sync.is_pending or self.damage.is_damaged:
                 self.status_page.dns_staleness = Staleness.NO_DATA.value
             self._worker_crashes = 0
             self.store.integrity.scan_after_errors(self._count_errors)

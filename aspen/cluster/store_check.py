@@ -6,7 +6,7 @@
 | Broken pages | starts on the readable rows | starts on the readable rows |
 | Essential tables are unreadable, or starting on the rows fails | refuses to start | starts without data |
 
-In every case the node keeps its identity, vote and log, and knows from the start that it is damaged.
+In every case the node keeps its identity, vote and log, and is quarantined from the start.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ import structlog
 
 from aspen import limits
 from aspen.base.internal_errors import log_internal_error
+from aspen.cluster.damage import UNVERIFIED_FILE
 from aspen.errors import StorageError, StoreDamaged
 from aspen.state.store.checksum import LOST_EVERYTHING
 from aspen.state.store.durable_root import data_file_size
@@ -162,6 +163,7 @@ def open_intact(data_dir: Path, *, accept_damage: bool = False) -> Store:
                 "itself. Otherwise restore a backup, or keep the data as it is with "
                 "`aspen node compact --accept-damage`"
             )
+        (data_dir / UNVERIFIED_FILE).touch(mode=0o600)
         salvage(damaged)
     store = Store.open(data_dir)
     store.accept()

@@ -177,7 +177,6 @@ class Node(NodeBase):
             connectivity,
             currency.own,
             lambda: membership.awaits_promotion(self.status_source.reachability()),
-            self._replication.damage,
         )
         self.problems = NodeProblems(
             self, network, self.health, self.status_source.reachability, currency.own

@@ -63,11 +63,11 @@ CHECK: Final = _action("check", "Compare the state hashes of all members", "_Che
 ACCEPT_DAMAGE: Final = _cluster(
     "POST /v1/cluster/accept-damage",
     "Accept this node's damaged data as it is",
-    "The node's data counts as intact.",
+    "The node's data counts as intact, and it serves again.",
     answer=_TYPES + "DamageAccepted",
     errors=_REJECTED,
     idempotency=Exempt.CLUSTER,
-    description="The request is refused if the data is unreadable, or if a good copy is known.",
+    description="This needs no quorum. It is refused if the data is unreadable, or if a good copy is known.",
 )
 CONFIRM_CLOCK: Final = _action(
     "confirm-clock", "Confirm that this node's clock is right", "_TimeoutRequest", "ClockConfirmed"

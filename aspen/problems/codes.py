@@ -125,8 +125,8 @@ STORE_DAMAGED: Final = _define(
     "critical",
     "member",
     "The store of {subject} fails its own check",
-    "Test its disk and memory. Start or upgrade any other members, or else restore a backup with "
-    "`aspen cluster restore`. `aspen health` on that node says how to save or accept the data as it is.",
+    "It has stopped serving. Test its disk and memory. Start any other members, restore a backup with "
+    "`aspen cluster restore`, or serve the data as it is with `aspen cluster accept-damage` on that node.",
 )
 REPAIRS_REPEATED: Final = _define(
     "repairs_repeated",

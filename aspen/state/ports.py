@@ -17,7 +17,10 @@ from aspen.state.commands import Command, Result
 from aspen.state.kv.commands import KvOnce, KvPlainCommand, KvRefused, KvReplayed
 from aspen.state.settings import SettingCommand, SettingResult
 
-QUARANTINED: Final = "this node's data is damaged; try another node"
+QUARANTINED: Final = (
+    "this node's data is damaged; try another node. If none is intact, restore a backup, or run "
+    "`aspen cluster accept-damage` to serve the data as it is"
+)
 
 
 class Consistency(StrEnum):
@@ -80,14 +83,17 @@ class Proposer(Protocol):
     def freshness(self) -> Freshness: ...
 
 
-def require_data(proposer: Proposer) -> None:
+def require_data(proposer: Proposer, *, allow_damage: bool = False) -> None:
     """Raise `NotReady` if the replica is still incomplete, because "not found" could then be wrong.
 
-    Call this before reading the replica without a barrier.
+    Call this before reading the replica without a barrier. `allow_damage` is for what an operator needs on a
+    quarantined node: authentication, and a backup of the data as it is.
     """
     freshness = proposer.freshness()
     if not freshness.has_data:
         if freshness.is_quarantined:
+            if allow_damage:
+                return
             raise NotReady(QUARANTINED)
         if not freshness.applied_index and not freshness.leader_id:
             raise NotReady(NOT_INITIALIZED)

@@ -150,7 +150,7 @@ groups:
           severity: critical
         annotations:
           summary: "Node {{ $labels.member }} has damaged data."
-          description: The node repairs itself if another member is intact. If this lasts, it may serve wrong answers (docs/how-to/troubleshoot.md).
+          description: The node has stopped serving, and repairs itself if another member is intact. If this lasts, restore a backup or run `aspen cluster accept-damage` (docs/how-to/troubleshoot.md).
 
       - alert: AspenStateSplit
         expr: max by (job) (aspen_state_split{job="aspen"}) > 0

@@ -1,8 +1,10 @@
-"""A damaged node is found, stops serving while there is a good copy, and is repaired from it."""
+"""A damaged node is found, stops serving, and returns after a repair or once its data is accepted."""
 
 import asyncio
 import json
 import os
+from collections import defaultdict
+from functools import partial
 
 import aiohttp
 import dns.asyncquery
@@ -10,16 +12,24 @@ import dns.message
 import dns.rcode
 import pytest
 
+from aspen.base.systemd import NO_SOCKETS
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
-from aspen.errors import ClientError
+from aspen.cluster.damage import UNVERIFIED_FILE
+from aspen.cluster.early_start import EarlyStart
+from aspen.config.sso import SsoConfig
+from aspen.dns.answer.settings import Staleness
+from aspen.errors import ClientError, NotReady
 from aspen.node import Node
+from aspen.state.settings import SettingPut
+from aspen.zones.dnssec.verification import SignatureVerification
 from tests.support.real_node import COOKIE, settled, url_of
 from tests.support.waiting import eventually
 
 SETTINGS = {"cookie": COOKIE, "hash_check_interval_secs": 1, "dns": {"workers": 0}}
 RIGHT = "203.0.113.77"
 WRONG = "202.0.113.77"
+ADDITION = {"op": "add", "name": "www", "type": "A", "data": ["192.0.2.1"]}
 ZONE = f"$TTL 300\n@ SOA ns admin 1 3600 600 604800 300\n@ NS ns\nns A 192.0.2.53\nwww A {RIGHT}\n"
 
 
@@ -30,6 +40,11 @@ def frequent_checks(monkeypatch):
     monkeypatch.setattr("aspen.cluster.divergence.PeriodicHashCheck.interval_ms", 20)
     monkeypatch.setattr("aspen.limits.REPAIR_ROUND_MS", 50)
     monkeypatch.setattr("aspen.limits.REPAIR_RETRY_MS", 50)
+
+
+@pytest.fixture
+def no_periodic_checks(monkeypatch):
+    monkeypatch.setitem(SETTINGS, "hash_check_interval_secs", 0)
 
 
 @pytest.fixture(autouse=True)
@@ -61,8 +76,8 @@ async def start_cluster(nodes, size: int) -> list[Node]:
     return members
 
 
-async def status_of(node: Node, method: str, path: str, body: bytes | None = None) -> int:
-    async with aiohttp.request(method, url_of(node) + path, data=body) as response:
+async def status_of(node: Node, method: str, path: str, body: bytes | None = None, **headers: str) -> int:
+    async with aiohttp.request(method, url_of(node) + path, data=body, headers=headers) as response:
         await response.read()
         return response.status
 
@@ -87,6 +102,25 @@ def flip_bit(node: Node) -> None:
         offset = -1
         while (offset := data.find(bytes([203, 0, 113, 77]), offset + 1)) > 0:
             os.pwrite(file.fileno(), bytes([202]), offset)
+
+
+async def find_flipped_bit(node: Node) -> None:
+    flip_bit(node)
+    assert await asyncio.to_thread(node.store.scan)
+
+
+async def accept_damage(node: Node) -> bool:
+    async with NodeClient(url_of(node)) as client:
+        return (await client.accept_damage())["changed"]
+
+
+async def zone_problems(node: Node, zone: str = "example.com") -> int:
+    async with NodeClient(url_of(node)) as client:
+        return (await NodeZones(client).check(zone))["problems"]
+
+
+async def signatures_verified(node: Node) -> None:
+    await eventually(lambda: not (node.store.data_dir / UNVERIFIED_FILE).exists(), "it has verified them")
 
 
 def damage(node: Node) -> None:
@@ -184,6 +218,7 @@ async def test_a_damaged_leader_stops_serving_and_returns(nodes, may_repair, siz
     assert await status_of(victim, "PUT", "/v1/kv/refused", b"v") == 503
     for path in ("/v1/kv/k", "/v1/kv/k?consistency=stale", "/v1/zones/example.com", "/readyz?for=dns"):
         assert await status_of(victim, "GET", path) == 503
+    await eventually(lambda: "fetching a good copy" in state_check(victim).reason, "it has a witness")
     assert await status_of(victim, "POST", "/v1/cluster/accept-damage") == 400
 
     may_repair.set()
@@ -199,23 +234,67 @@ async def test_a_damaged_leader_stops_serving_and_returns(nodes, may_repair, siz
     await answers_become([await nodes.start(str(victim.node_id), node_id=victim.node_id, **SETTINGS)], RIGHT)
 
 
-async def test_a_damaged_member_does_not_sign_its_wrong_records(nodes, may_repair):
-    _, victim = members = await start_cluster(nodes, 2)
-    addition = {"op": "add", "name": "www", "type": "A", "data": ["192.0.2.1"]}
+async def test_a_member_signs_nothing_from_the_moment_of_its_verdict(nodes, no_periodic_checks):
+    _, victim = await start_cluster(nodes, 2)
     async with NodeClient(url_of(victim)) as client:
-        zones = NodeZones(client)
-        await zones.secure("example.com")
-        flip_bit(victim)
-        await answers_become([victim], "SERVFAIL")
-        body = json.dumps({"changes": [addition]}).encode()
-        assert await status_of(victim, "POST", "/v1/zones/example.com/records", body) == 503
+        await NodeZones(client).secure("example.com")
+    flip_bit(victim)
+    assert victim.store.scan()  # This blocks the event loop, so no task has reacted yet.
+    with pytest.raises(NotReady, match="aspen cluster accept-damage"):
+        await victim.proposer.propose(SettingPut("name", b"value"))
+    body = json.dumps({"changes": [ADDITION]}).encode()
+    assert await status_of(victim, "POST", "/v1/zones/example.com/records", body) == 503
+
+
+async def sign_a_wrong_edit(victim: Node, zones: NodeZones) -> str:
+    await zones.secure("example.com")
+    flip_bit(victim)
+    await zones.change("example.com", [ADDITION])
+    return "example.com"
+
+
+async def sign_a_wrong_variant(victim: Node, zones: NodeZones) -> str:
+    await zones.change("example.com", [{"op": "delete", "name": "www", "type": "A"}])
+    await zones.set_view("office", networks=["10.0.0.0/8"])
+    await zones.change("example.com..office", [ADDITION | {"data": [RIGHT]}])
+    flip_bit(victim)
+    await zones.secure("example.com", {"denial": "nsec3"})
+    return "example.com..office"
+
+
+@pytest.mark.parametrize("sign_wrong_data", [sign_a_wrong_edit, sign_a_wrong_variant])
+async def test_a_wrong_signature_does_not_outlive_the_repair(
+    nodes, may_repair, no_periodic_checks, monkeypatch, sign_wrong_data
+):
+    one, two, victim = await start_cluster(nodes, 3)
+    async with NodeClient(url_of(victim)) as client:
+        zone = await sign_wrong_data(victim, NodeZones(client))
+    assert await zone_problems(two, zone)
+    ports = [node.quic_address[1] for node in (two, victim)]
+
+    with monkeypatch.context() as patched:  # No node gets to verify anything before all of them stop.
+        patched.setattr(SignatureVerification, "_verify_remaining", lambda _: asyncio.Event().wait())
         may_repair.set()
+        await one.check(30_000)
         await repaired(victim)
-        await answers_become(members, RIGHT)
-        await zones.change("example.com", [addition])
-    for node in members:
-        async with NodeClient(url_of(node)) as client:
-            assert (await NodeZones(client).check("example.com"))["problems"] == 0
+        for node in (victim, two, one):
+            await node.shutdown()
+    two, victim = [
+        await nodes.start(str(old.node_id), node_id=old.node_id, quic_port=port, **SETTINGS)
+        for old, port in zip((two, victim), ports, strict=True)
+    ]
+    await signatures_verified(victim)
+    assert [await zone_problems(node, zone) for node in (two, victim)] == [0, 0]
+
+
+async def test_the_leader_replaces_wrong_signatures_without_waiting_for_a_repair(nodes, no_periodic_checks):
+    one, _, victim = await start_cluster(nodes, 3)
+    async with NodeClient(url_of(victim)) as client:
+        await sign_a_wrong_edit(victim, NodeZones(client))
+    assert await zone_problems(one)
+    await one.check(30_000)
+    await eventually(lambda: zone_problems(one), "the zone is valid", until=lambda count: count == 0)
+    assert victim.repair.repairs == 0
 
 
 async def test_members_with_the_same_damage_do_not_outvote_the_intact_one(nodes, may_repair):
@@ -261,52 +340,131 @@ async def test_a_single_node_that_cannot_apply_says_so(nodes):
     writing.cancel()
     assert "accept-damage" not in state_check(node).reason
     assert await status_of(node, "POST", "/v1/cluster/accept-damage") == 400
-    assert await answer_of(node) == RIGHT
+    assert await answer_of(node) == "SERVFAIL"
 
 
-async def test_the_quarantine_ends_when_the_good_copy_is_gone(nodes):
-    one, two = await start_cluster(nodes, 2)
-    flip_bit(two)
-    await answers_become([two], "SERVFAIL")
-    await one.shutdown()
-    await answers_become([two], WRONG)
+@pytest.mark.parametrize("spoil", [flip_bit, damage])
+async def test_the_quarantine_outlasts_the_good_copy_and_ends_without_a_quorum(nodes, spoil):
+    one, two, victim = await start_cluster(nodes, 3)
+    spoil(victim)
+    await answers_become([victim], "SERVFAIL")
+    for node in (victim, two, one):
+        await node.shutdown()
+    early_start = EarlyStart(victim.config, NO_SOCKETS)  # UDP workers start from this.
+    staleness = Staleness(early_start.status_page.dns_staleness)
+    await early_start.close()
+    assert staleness is Staleness.NO_DATA
+
+    victim = await nodes.start("3", node_id=3, **SETTINGS)
+    assert await answer_of(victim) == "SERVFAIL"
+    assert await accept_damage(victim)
+    await answers_become([victim], WRONG if spoil is flip_bit else RIGHT)
+    assert await status_of(victim, "GET", "/readyz?for=dns") == 200
 
 
-async def test_a_single_node_goes_on_until_its_data_is_accepted(nodes):
+async def test_a_single_node_stops_until_its_data_is_accepted(nodes, no_periodic_checks):
     [node] = await start_cluster(nodes, 1)
-    flip_bit(node)
-    await states_become([node], "unhealthy")
+    async with NodeClient(url_of(node)) as client:
+        await NodeZones(client).secure("example.com")
+    await find_flipped_bit(node)
+    assert await answer_of(node) == "SERVFAIL"
     await node.shutdown()
+
     node = await nodes.start("1", node_id=1, **SETTINGS)
     assert "aspen cluster restore" in state_check(node).reason
-    await settled(node)
-    assert await answer_of(node) == WRONG
-    assert await status_of(node, "PUT", "/v1/kv/k", b"v") == 200
+    assert await answer_of(node) == "SERVFAIL"
     assert not (await node.check(30_000)).alike
     async with NodeClient(url_of(node)) as client:
         with pytest.raises(ClientError, match="--allow-damaged"):
             await anext(client.backup())
         assert [chunk async for chunk in client.backup(allow_damaged=True)]
-        assert (await client.accept_damage())["changed"]
-        assert not (await client.accept_damage())["changed"]
+        assert await accept_damage(node)
+        assert not await accept_damage(node)
+        await settled(node)
         assert [chunk async for chunk in client.backup()]
+    assert await answer_of(node) == WRONG
+    await signatures_verified(node)
+    assert await zone_problems(node) == 0
+
+    with node.store.environment.begin(write=True, db=node.store.tables["settings"]) as txn:
+        txn.put(b"stray", b"bits")
+    await node.check(30_000)
+    assert await answer_of(node) == "SERVFAIL", "the acceptance doesn't cover later damage"
+
+
+async def test_a_quarantined_node_reads_no_data_for_any_route(nodes):
+    [node] = await start_cluster(nodes, 1)
+    await find_flipped_bit(node)
+    values = {"zone": "example.com", "name": "www", "type": "A", "server": "localhost", "key": "y" * 52}
+    async with aiohttp.ClientSession(url_of(node)) as session:
+        paths = (await (await session.get("/openapi.json")).json())["paths"]
+        served = set()
+        for path in (path for path, methods in paths.items() if "get" in methods):
+            async with session.get(path.format_map(defaultdict(lambda: "1", values))) as response:
+                if response.ok:
+                    served.add(path)
+        for path in ("/readyz", "/v1/kv/k?consistency=stale", "/v1/zones/example.com", "/pkarr/" + "y" * 52):
+            async with session.get(path) as response:
+                assert response.status == 503
+                assert "aspen cluster accept-damage" in await response.text()
+    about_the_node = ("/v1/cluster/", "/v1/config", "/v1/metrics/", "/v1/peers", "/v1/prometheus/")
+    assert {path for path in served if path.startswith("/v1/") and not path.startswith(about_the_node)} == {
+        "/v1/problems",
+        "/v1/zones/{zone}/import",  # The progress of this node's own work.
+    }
+    assert not [path for path in served if "/localhost" in path and "/zones" in path]
+
+
+async def test_a_quarantined_node_sends_no_transfer(nodes, no_periodic_checks):
+    [node] = await start_cluster(nodes, 1)
+    async with NodeClient(url_of(node)) as client:
+        await NodeZones(client).configure("example.com", {"transfer_acl": ["127.0.0.1"]})
+    host, port = node.dns_address
+    request = dns.message.make_query("example.com", "AXFR")
+    assert (await dns.asyncquery.tcp(request, host, 30, port)).answer
+    await find_flipped_bit(node)
+    assert (await dns.asyncquery.tcp(request, host, 30, port)).rcode() == dns.rcode.SERVFAIL
+
+
+async def test_operators_are_still_authenticated_on_a_quarantined_node(nodes, monkeypatch):
+    [node] = await start_cluster(nodes, 1)
+    async with aiohttp.ClientSession(url_of(node)) as session:
+        token = (await (await session.put("/v1/tokens/monitor", json={"read": ["cluster"]})).json())["token"]
+        assert (await session.put("/v1/grants/user:alice", json={"admin": True})).ok
+    await find_flipped_bit(node)
+    await node.shutdown()
+    sso = SsoConfig(proxies=["127.0.0.1"], proxy_accounts=[str(os.getuid())], user_header="User")
+    node = await nodes.start("1", node_id=1, admin_token="a" * 32, sso=sso, **SETTINGS)
+    assert await status_of(node, "GET", "/metrics", Authorization=f"Bearer {token}") == 200
+    assert await status_of(node, "GET", "/metrics", Authorization=f"Bearer {token}x") == 503
+    accept = partial(status_of, node, "POST", "/v1/cluster/accept-damage")
+    assert await accept() == 401
+    assert await accept(Authorization=f"Bearer {token}") == 403
+    assert await accept(User="bob") == 503
+    assert await accept(User="alice") == 200
     assert state_check(node).status == "healthy"
 
 
 @pytest.mark.source
-async def test_a_check_that_is_broken_on_all_members_stops_nothing(nodes, may_repair, monkeypatch):
-    monkeypatch.setitem(SETTINGS, "hash_check_interval_secs", 0)
+async def test_accepting_ends_a_bug_in_the_check_that_hits_all_members(
+    nodes, may_repair, no_periodic_checks, monkeypatch
+):
     members = await start_cluster(nodes, 3)
     may_repair.set()
     assert (await members[0].check(30_000)).alike  # These scans must not count later.
     monkeypatch.setattr("aspen.state.store.scan.row_checksum", lambda *_: 1)
     members[0].store.integrity.request_scan()
-    await states_become(members, "unhealthy", "unhealthy", "unhealthy")
+    await answers_become(members, "SERVFAIL")
+
     for node in members:
-        assert await answer_of(node) == RIGHT
-        assert await status_of(node, "PUT", "/v1/kv/k", b"v") == 200
-        assert node.health.health().answers
-        assert node.repair.repairs == 0
+        await accept_damage(node)
+        await answers_become([node], RIGHT)
+    await settled(*members)
+    for node in members:  # The bug is still there, but further writes and checks don't bring it back.
+        assert await status_of(node, "PUT", f"/v1/kv/{node.node_id}", b"v") == 200
+        assert (await node.check(30_000)).alike
+    await states_become(members, "healthy", "healthy", "healthy")
+    await answers_become(members, RIGHT)
 
 
 async def test_a_copy_made_during_a_dispute_is_no_witness(nodes, may_repair, monkeypatch):

@@ -2,6 +2,7 @@
 
 import os
 import signal
+from contextlib import suppress
 
 import pytest
 
@@ -11,6 +12,14 @@ from tests.support.state.disk_damage import damage_at, zero_block
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
+
+
+def wait_until_quarantined(node):
+    def says_so():
+        with suppress(OSError):  # It isn't listening yet.
+            return b"accept-damage" in node.request("GET", "/readyz").body
+
+    wait_until(says_so, "the node has started, and names the remedy")
 
 
 def test_failed_query_leads_to_a_scan_and_only_a_crash_is_reported_as_one(tmp_path):
@@ -31,16 +40,21 @@ def test_failed_query_leads_to_a_scan_and_only_a_crash_is_reported_as_one(tmp_pa
 
         wait_until(is_synced, "a restart would not replay the import")
         damage_at(node.data_dir, b"text of host 250", zero_block)
+        assert node.dig("h0.example.com").answer  # The worker caches this reply.
         assert not node.dig("h250.example.com").answer
         wait_until(lambda: "store_damaged" in node.log(), "the worker's error leads to a scan")
         assert node.request("GET", "/v1/cluster/backup").status == 503
+        assert not node.dig("h0.example.com").answer
 
         os.kill(node.pid, signal.SIGABRT)
         node.process.wait()
         node.start()
-        node.wait_ready()
+        wait_until_quarantined(node)
         assert "previous_run_crashed" in node.log()
         assert node.request("GET", "/health").json["status"] == "unhealthy"
+        assert not node.dig("h0.example.com").answer
+        node.cli_json("cluster", "accept-damage")
+        node.wait_ready()
         assert node.dig("h0.example.com").answer
 
 
@@ -52,10 +66,11 @@ def test_the_dashboard_accepts_damaged_data(tmp_path):
         node.stop()
         damage_at(node.data_dir, b"the damaged value")
         node.start()
-        node.wait_ready()
+        wait_until_quarantined(node)
         assert node.request("GET", "/v1/cluster/backup").status == 503
         with chromium() as browser, opened(browser, f"{node.addr}/ui/") as page:
             page.get_by_role("button", name="Accept data…").click()
             page.get_by_role("dialog").get_by_role("button", name="Accept data").click()
             page.get_by_role("dialog").wait_for(state="detached")
+        node.wait_ready()
         assert node.request("GET", "/v1/cluster/backup").status == 200

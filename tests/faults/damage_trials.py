@@ -28,7 +28,7 @@ LOG_BIT = "Log, one bit"
 
 NO_EFFECT = "No effect"
 REPAIRED = "Repaired"
-REPORTED = "Runs, unhealthy"
+REPORTED = "Quarantined"
 REFUSED = "Refused, with a remedy"
 WRONG = "Wrong data, healthy"
 NO_REMEDY = "Exit, no remedy"
@@ -141,6 +141,8 @@ class Trials:
             if not awaits_repair and b"is damaged" in node.request("GET", "/health").body:
                 assert node.request("GET", "/v1/cluster/backup").status == 503
                 assert node.request("GET", "/health").json["status"] == "unhealthy"
+                assert node.request("GET", "/v1/kv/data/0?consistency=stale").status == 503
+                assert not node.dig(f"h0.{ZONE}").answer
                 return REPORTED
             # A backup scans the store.
             if not node.ready() or node.request("GET", "/v1/cluster/backup").status != 200:

@@ -49,6 +49,10 @@ class Integrity:
         self.passed_scan_began_s = float("-inf")
         """The monotonic time at which the latest passing scan began."""
         self.scan_duration_s = 0.0
+        self.trusts_scans = True
+        """False once an operator has accepted the data while the scan fails even on a new store."""
+        self.on_damage: Callable[[], None] = lambda: None
+        """Called on the thread of a scan that has found damage, before that is logged or stored."""
         self.on_scan: list[Callable[[], None]] = []
         """Callbacks that run after each complete scan, on its thread."""
         self._folder = folder
@@ -99,6 +103,8 @@ class Integrity:
         self.damage = damage
         if has_changed:
             self._verdict_at_s = time.monotonic()
+        if damage is not None:
+            self.on_damage()
         with suppress(OSError):  # The verdict holds even if the disk can't record it.
             if damage is None:
                 self.passed_scan_began_s = max(self.passed_scan_began_s, began_s)
@@ -168,6 +174,9 @@ class Version:
         Raises `StoreDamaged`, or with `allow_damage` only if there is nothing that LMDB can safely read.
         Raises another `StorageError` if the scan is interrupted.
         """
+        if not self._integrity.trusts_scans:
+            self._integrity.record(self._data.folder, None, self._began_s)
+            return
         if self.findings is None:
             scan = Scan(self._data.folder)
             yield from self._read_into(scan)

@@ -407,6 +407,8 @@ class PrimaryHandler:
         )
         with closing(spool):
             while (message := await spool.take()) is not None:
+                if self._context().status.staleness is Staleness.NO_DATA:
+                    raise ConnectionAbortedError("this node's data is damaged")
                 await send(message)
 
 

@@ -145,6 +145,10 @@ class SigningStage:
             await retry_conflicts(lambda: self.submit(ZoneChange(edit)))
         return require_success(result)
 
+    async def sign_again(self, apex: bytes) -> None:
+        """Replace all signatures of a zone, and its denial chain."""
+        require_success(await retry_conflicts(lambda: self._full_signer.sign_again(apex)))
+
     async def renew_signatures(
         self, apex: bytes, due: Iterable[bytes] = (), change: KeyRingUpdate | None = None
     ) -> bool:
