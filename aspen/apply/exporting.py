@@ -94,8 +94,7 @@ def _write(directory: Path, texts: dict[str, str], side_effects: list[str], *, f
         partial = path.with_name(f".{path.name}.partial")
         partial.unlink(missing_ok=True)  # It may be a link to another file.
         with partial.open("xb") as stream:
-            if path.exists():
-                partial.chmod(path.stat().st_mode)
+            partial.chmod(path.stat().st_mode if path.exists() else 0o600)  # A zone may be private.
             stream.write(data)
         partial.replace(path)
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from aspen.cli.command import option
-from aspen.cli.common import Consistency, Nodes, printable
+from aspen.cli.common import Consistency, Nodes, listing_limit, printable
 from aspen.cli.durations import duration
 from aspen.cli.table import truncate_on_terminal
 from aspen.limits import HISTORY_ROW_CHARS
@@ -65,7 +65,7 @@ def audit(
     ] = None,
     text: Annotated[str | None, option("TEXT", "Only entries that contain this text or IP address.")] = None,
     before: Annotated[int | None, option("N", "Only entries with a lower number.", min=1)] = None,
-    limit: Annotated[int, option("N", "Maximum number of entries.", min=1)] = 20,
+    limit: Annotated[int | None, option("N", "Maximum number of entries. [20 on a terminal]", min=1)] = None,
     diff: Annotated[bool, option("--diff", "Show everything that each change removed and added.")] = False,
     consistency: Consistency = "consistent",
 ) -> None:
@@ -85,7 +85,7 @@ def audit(
             until_ms=until,
             text=text,
             before=before,
-            limit=limit,
+            limit=listing_limit(limit, on_terminal=20),
             consistency=consistency,
         )
     )

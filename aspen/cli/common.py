@@ -14,10 +14,11 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
-from functools import cached_property
+from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext, suppress
+from functools import cached_property, partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Annotated, Any, ClassVar, Literal, TypeVar
 
@@ -367,10 +368,19 @@ def read_stdin(limit: int) -> str:
 
 @contextmanager
 def open_output(file: str) -> Iterator[IO[bytes]]:
-    """Open an output file. `-` means standard output."""
-    with nullcontext(sys.stdout.buffer) if file == "-" else open(file, "wb") as out:
+    """Open an output file that only its owner may read. `-` means standard output."""
+    opener = partial(os.open, mode=0o600)
+    with nullcontext(sys.stdout.buffer) if file == "-" else open(file, "wb", opener=opener) as out:
+        if file != "-" and os.path.isfile(file):
+            with suppress(PermissionError):  # The mode of another user's file is theirs to decide.
+                os.fchmod(out.fileno(), 0o600)  # An existing file would otherwise keep its mode.
         yield out
         out.flush()
+
+
+def listing_limit(limit: int | None, on_terminal: int) -> int:
+    """Return the number of items to list. Without --limit, a program that reads the output gets them all."""
+    return limit or (on_terminal if sys.stdout.isatty() else sys.maxsize)
 
 
 def json_text(value: Any) -> str:

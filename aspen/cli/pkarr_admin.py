@@ -4,12 +4,22 @@ from __future__ import annotations
 
 import re
 import sys
+from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final
 
 from aspen.base.z32 import encode_key
 from aspen.cli.command import Group, argument, option
-from aspen.cli.common import Consistency, Nodes, WritingNodes, print_table, printable, progress
+from aspen.cli.common import (
+    Consistency,
+    JsonList,
+    Nodes,
+    WritingNodes,
+    listing_limit,
+    print_table,
+    printable,
+    progress,
+)
 from aspen.cli.durations import duration, format_age
 from aspen.limits import PKARR_LIST_DEFAULT, PKARR_LIST_MAX
 
@@ -58,7 +68,9 @@ def list_packets(
         int | None, option("AGE", "Only packets published within this time.", parser=_parse_age_ms)
     ] = None,
     after: Annotated[str | None, option("KEY", "Continue a listing after this key.")] = None,
-    limit: Annotated[int, option("N", "Maximum number of packets.", min=1)] = PKARR_LIST_DEFAULT,
+    limit: Annotated[
+        int | None, option("N", f"Maximum number of packets. [{PKARR_LIST_DEFAULT} on a terminal]", min=1)
+    ] = None,
     consistency: Consistency = "consistent",
 ) -> None:
     """List the stored packets, with their size and age. A terminal also shows their first records."""
@@ -74,24 +86,39 @@ def list_packets(
             consistency=consistency,
         )
 
+    def show(packets: Sequence[PacketSummary]) -> None:
+        if nodes.as_json:
+            document.add(msgspec.to_builtins(packets))
+        else:
+            _print_packets(packets)
+
     start = None if after is None else encode_key(parse_public_key(after))
-    page = nodes.call(partial(read_page, start, limit))
-    packets = list(page.packets)
-    scanned = page.scanned
-    if page.next_after is not None and len(packets) < limit:
-        with progress("keys searched:", total=None) as advance:
-            while page.next_after is not None and len(packets) < limit:
-                page = nodes.call(partial(read_page, page.next_after, limit - len(packets)))
+    remaining = listing_limit(limit, on_terminal=PKARR_LIST_DEFAULT)
+    document = JsonList("packets")
+    packets: list[PacketSummary] = []
+    scanned = 0
+    with progress("keys searched:", total=None) as advance:
+        while True:
+            page = nodes.call(partial(read_page, start, remaining))
+            scanned += page.scanned
+            advance(page.scanned, scanned)
+            if sys.stdout.isatty():  # The progress bar would be in the way.
                 packets += page.packets
-                scanned += page.scanned
-                advance(page.scanned, scanned)
-    document = {"packets": msgspec.to_builtins(packets), "next_after": page.next_after, "scanned": scanned}
-    nodes.show(document, lambda: _print_packets(packets))
+            else:
+                show(page.packets)
+            start = page.next_after
+            remaining -= len(page.packets)
+            if start is None or not remaining:
+                break
+    if sys.stdout.isatty():
+        show(packets)
+    if nodes.as_json:
+        document.end(next_after=page.next_after, scanned=scanned)
     if page.next_after is not None:
         nodes.note(f"There may be more packets. Raise --limit, or continue with --after {page.next_after}")
 
 
-def _print_packets(packets: list[PacketSummary]) -> None:
+def _print_packets(packets: Sequence[PacketSummary]) -> None:
     if packets and sys.stdout.isatty():
         for packet in packets:
             print(f"{packet.key}  {format_age(packet.age_ms)}, {packet.size_bytes} bytes, {packet.state}")

@@ -72,7 +72,7 @@ Ttl = Annotated[
     int | None,
     option(
         "DURATION",
-        "TTL, such as 300 or 5m. Defaults to the zone's default TTL, or with --add to the existing TTL.",
+        "TTL, such as 300 or 5m. Defaults to the RRset's TTL, or for a new one to the zone's default.",
         parser=ttl_argument,
     ),
 ]

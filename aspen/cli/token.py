@@ -36,7 +36,7 @@ Only = Annotated[
     option(
         "'NAME TYPE'",
         "Restrict writes in the --write zones to matching records, such as '_acme-challenge.* TXT' "
-        "or 'home.example.com A,AAAA'. Repeatable.",
+        "or 'home.example.com A,AAAA'. Repeatable. '' removes the rules.",
         parser=rule_argument,
     ),
 ]
@@ -64,10 +64,9 @@ def create(
     request: requests.NewToken = {
         "read": read or [],
         "write": write or [],
+        "only": [rule for rule in only or () if rule],
         "expires_in_s": days_to_seconds(days),
     }
-    if only:  # Older nodes reject this field.
-        request["only"] = only
     if secret_stdin:
         request["secret"] = read_stdin(HTTP_CONTROL_BYTES)
     created = nodes.call(lambda client: client.token_put(name, request))
@@ -86,13 +85,13 @@ def set_token(
 ) -> None:
     """Change a token's permissions, lifetime or secret. Exits 3 if it does not exist.
 
-    With --read or --write, all permissions are replaced, including the rules of --only.
+    With --read or --write, all permissions are replaced. The rules of --only stay until you replace them.
     """
     change: requests.TokenChange = {}
     if read or write:
-        change = {"read": read or [], "write": write or [], "only": []}
+        change = {"read": read or [], "write": write or []}
     if only:
-        change["only"] = only
+        change["only"] = [rule for rule in only if rule]
     if days is not None:
         change["expires_in_s"] = days_to_seconds(days)
     if secret_stdin:

@@ -392,3 +392,19 @@ print(os.waitstatus_to_exitcode(os.wait()[1]), client.get(b"sync/k").value)
 """
     done = subprocess.run([sys.executable, "-W", "error", "-c", script], capture_output=True, timeout=60)
     assert (done.stdout, done.stderr) == (b"7 b'1'\n", b"")
+
+
+def test_scan_lists_every_key_by_default(kv, tmp_path):
+    file = tmp_path / "keys"
+    file.write_text("".join(f'{{"key": "many/{number}", "value": ""}}\n' for number in range(1_500)))
+    kv("import", str(file))
+    assert len(kv("scan", "many/", "--keys-only").stdout.split()) == 1_500
+
+
+def test_files_with_values_are_private(kv, tmp_path):
+    kv("put", "password", "secret")
+    new, existing = tmp_path / "new", tmp_path / "existing"
+    existing.touch(0o644)
+    kv("export", str(new))
+    kv("get", "password", "-o", str(existing))
+    assert [file.stat().st_mode & 0o777 for file in (new, existing)] == [0o600, 0o600]

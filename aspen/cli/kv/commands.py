@@ -259,9 +259,9 @@ async def scan(
     end: Annotated[str | None, option("KEY", "End of the key range (exclusive).")] = None,
     after: Annotated[str | None, option("KEY", "Continue after this key.")] = None,
     limit: Annotated[
-        int, option(help="Maximum number of keys.", min=1, max=limits.KV_SCAN_MAX)
-    ] = limits.KV_SCAN_DEFAULT,
-    all_keys: Annotated[bool, option("--all", "List all matching keys, from a single revision.")] = False,
+        int | None, option(help="Maximum number of keys. [all]", min=1, max=limits.KV_SCAN_MAX)
+    ] = None,
+    all_keys: Annotated[bool, option("--all", "List all matching keys, in pages of --limit.")] = False,
     keys_only: Annotated[bool, option("--keys-only", "Omit the values.")] = False,
     count: Annotated[bool, option("--count", "Print only the number of keys.")] = False,
     descending: Annotated[bool, option("--desc", "Sort in descending order.")] = False,
@@ -270,7 +270,7 @@ async def scan(
     ] = None,
     consistency: Consistency = "consistent",
 ) -> None:
-    """List keys and their values, sorted by key.
+    """List keys and their values as of one revision, sorted by key.
 
     In a pipe, each key is one line with tabs between the columns, and --keys-only prints nothing but keys.
     """
@@ -296,7 +296,7 @@ async def scan(
             document.add(map(entry_json, page.entries))
         else:
             table.add(page.entries)
-        wants_all_pages = all_keys or count
+        wants_all_pages = limit is None or all_keys or count
         has_next_page = page.more and page.cursor
         if not (wants_all_pages and has_next_page):
             break
@@ -309,7 +309,7 @@ async def scan(
         table.flush()
         if page.more:
             sys.stdout.flush()
-            nodes.note("There are more keys. Use --all to list them all, or page with --limit and --after.")
+            nodes.note("There are more keys. Omit --limit, or continue with --after.")
 
 
 _COLUMNS: Final = ("key", "value", "revision")

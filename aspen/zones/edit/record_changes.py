@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from aspen import limits
 from aspen.dns.wire.message import ALIAS
+from aspen.dns.zones.annotation import read_annotation
 from aspen.dns.zones.record_input import Edit, RecordChange, count_records, read_changes
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
@@ -17,6 +18,7 @@ from aspen.dns.zones.variants import WHOLE_NAME
 from aspen.dns.zones.zone_file import record_text
 from aspen.errors import ZoneError
 from aspen.state.zones.commands import UNSPECIFIED_TTL, ChangeKind, RecordUpdate, ZoneResult
+from aspen.state.zones.reader import LmdbZone
 from aspen.zones.annotations.stage import annotate
 from aspen.zones.draft.draft import AliasEntry, DraftEntry, RecordEntry, Reset, ZoneDraft
 
@@ -25,11 +27,9 @@ async def add_changes(draft: ZoneDraft, changes: Sequence[RecordChange]) -> None
     """Call this once for a draft, after setting the versions that it is based on."""
     if not draft.zones.has(draft.apex):  # The zone may be so new that this replica doesn't have it yet.
         await draft.catch_up()
-    with draft.read() as zone:
-        default_ttl_s = zone.settings.default_ttl_s
     is_large = count_records(changes) > limits.ZONE_BATCH_RECORDS
     draft.may_rewrite |= is_large
-    parse = partial(read_changes, changes, draft.apex, default_ttl_s, limits.ZONE_DIFF_COMMAND_RECORDS)
+    parse = partial(_read_edits, draft, changes)
     edits = await asyncio.to_thread(parse) if is_large else parse()
     draft.resets += [Reset(edit.owner, edit.rrtype or WHOLE_NAME) for edit in edits if edit.is_reset]
     if draft.resets and not draft.name.view:
@@ -37,6 +37,32 @@ async def add_changes(draft: ZoneDraft, changes: Sequence[RecordChange]) -> None
         raise ZoneError.RuleBroken(reason, rule="reset")
     served = await annotate(draft, edits, in_thread=is_large)
     draft.entries += await asyncio.to_thread(_to_entries, served) if is_large else _to_entries(served)
+
+
+def _read_edits(draft: ZoneDraft, changes: Sequence[RecordChange]) -> list[Edit]:
+    with draft.read() as zone:
+        edits = read_changes(
+            changes, draft.apex, zone.settings.default_ttl_s, limits.ZONE_DIFF_COMMAND_RECORDS
+        )
+        return [
+            _with_current_ttl(zone, edit) if change.op == "set" and change.ttl is None else edit
+            for change, edit in zip(changes, edits, strict=True)
+        ]
+
+
+def _with_current_ttl(zone: LmdbZone, edit: Edit) -> Edit:
+    """Give an edit the TTL of the RRset that it replaces, if there is one."""
+    rrtype = edit.rrtype or 0
+    node = zone.annotated_node(edit.owner)
+    if rrtype == ALIAS and (alias := zone.alias(edit.owner)) is not None:
+        ttl = alias.ttl
+    elif rrtype in node:
+        ttl = node[rrtype].ttl
+    elif (annotation := read_annotation(node, rrtype)).disabled:
+        ttl = annotation.ttl
+    else:
+        return edit
+    return replace(edit, ttl=ttl, records=tuple([record._replace(ttl=ttl) for record in edit.records]))
 
 
 def with_user_count(result: ZoneResult, changes: Sequence[RecordChange]) -> ZoneResult:
