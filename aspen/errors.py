@@ -180,7 +180,7 @@ class InputError(AspenError):
 class FieldError(InputError):
     """One field of a request is invalid. `field` is its name, so that a form can point to it."""
 
-    def __init__(self, field: str, reason: str) -> None:
+    def __init__(self, field: str, reason: str | Message) -> None:
         super().__init__(reason)
         self.field = field
 

@@ -15,6 +15,9 @@ from aspen.errors import InputError
 if TYPE_CHECKING:
     from aspen.operations.config import ClusterConfig, SettingState, SharedSetting
 
+_Publish = Annotated[bool, option("--publish", "Allow showing keys or private records to more clients.")]
+_Force = Annotated[bool, option("--force", "Allow deleting packets, or an origin that ALIAS records need.")]
+
 
 def set_settings(
     nodes: WritingNodes,
@@ -22,6 +25,8 @@ def set_settings(
         list[str],
         argument("NAME VALUE", "Settings and their values. Commas separate the items of a list."),
     ],
+    publish: _Publish = False,
+    force: _Force = False,
 ) -> None:
     """Change settings for the whole cluster, including members that join later.
 
@@ -32,14 +37,17 @@ def set_settings(
     values = dict(zip(pairs[::2], pairs[1::2], strict=True))
     if 2 * len(values) < len(pairs):
         raise InputError("a setting is named more than once: separate the items of a list with commas")
-    _show_change(nodes, nodes.call(lambda client: client.set_config(values)))
+    _show_change(nodes, nodes.call(lambda client: client.set_config(values, publish=publish, force=force)))
 
 
 def unset_settings(
-    nodes: WritingNodes, names: Annotated[list[str], argument("NAME", "The settings.")]
+    nodes: WritingNodes,
+    names: Annotated[list[str], argument("NAME", "The settings.")],
+    publish: _Publish = False,
+    force: _Force = False,
 ) -> None:
     """Remove the cluster's values of settings."""
-    _show_change(nodes, nodes.call(lambda client: client.unset_config(*names)))
+    _show_change(nodes, nodes.call(lambda client: client.unset_config(*names, publish=publish, force=force)))
 
 
 def list_settings(

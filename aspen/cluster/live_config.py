@@ -89,6 +89,10 @@ class LiveConfig:
     def shared_values(self) -> Values:
         return self._received.shared
 
+    @property
+    def inherited_values(self) -> Values:
+        return self._received.inherited
+
     def unshared_values(self) -> dict[str, Any]:
         """Return the local and inherited values, which a node inherits if this one admits it."""
         values = shareable_values(self._local)

@@ -28,7 +28,7 @@ def member_config(config: ClusterBootstrapConfig) -> MemberConfig:
     return MemberConfig(
         serves_dns=dns.enable,
         origins=tuple(sorted(dns.all_origins)),
-        kv_prefix=dns.kv_prefix,
+        kv_prefix=dns.kv_prefix or None,
         alias_outside=dns.alias_outside,
         forward_for=tuple(dns.forward_for[: limits.MEMBER_CONFIG_ITEMS]),
         subnet_from=tuple(dns.subnet_from[: limits.MEMBER_CONFIG_ITEMS]),
@@ -40,6 +40,7 @@ def member_config(config: ClusterBootstrapConfig) -> MemberConfig:
         max_packets=pkarr.max_packets,
         max_mib=pkarr.max_mib,
         allowed_keys=tuple(pkarr.allowed_keys[: limits.MEMBER_CONFIG_ITEMS]),
+        delegates_origins=True,
     )
 
 

@@ -78,6 +78,8 @@ DNSSEC_PARENT_CHECKS_PER_S: Final = 20
 
 # At this interval, the leader checks whether any rollover can advance.
 DNSSEC_ROLLOVER_MS: Final = 60_000
+# At this interval, it checks whether the members' origins have changed.
+DNSSEC_ORIGINS_MS: Final = 1_000
 
 # --- Signing changes ------------------------------------------------------------------------------
 

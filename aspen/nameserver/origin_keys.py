@@ -25,6 +25,7 @@ from aspen.errors import SigningKeyUnusable
 from aspen.limits import SETTING_VALUE_BYTES
 from aspen.state.setting_kinds import RAW, SettingKind
 from aspen.state.settings import LmdbSettings
+from aspen.state.zones.tables import ZoneInfo, ZoneTables
 
 if TYPE_CHECKING:
     from aspen.dns.dnssec.rollover import ZoneKeys
@@ -41,6 +42,25 @@ _MESSAGE: Final = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw])
 def signed_origins(settings: LmdbSettings) -> frozenset[bytes]:
     """Return all signed origins in the cluster, including any that this node doesn't serve."""
     return frozenset(map(name_from_text, SIGNED_ORIGINS.keys(settings)))
+
+
+def signed_online(settings: LmdbSettings, origins: Collection[bytes]) -> frozenset[bytes]:
+    """Return the names whose answers a node with these origins signs online.
+
+    A signed zone that becomes an origin gains names without stored signatures, so its keys sign online too.
+    The zone of a former origin has no stored signatures, so the origin's keys go on signing it.
+    """
+    signed = signed_origins(settings)
+    with settings.store.read() as txn:
+        tables = ZoneTables(settings.store, txn)
+        infos = {apex: tables.info(apex) for apex in (*signed, *origins)}
+
+    def is_online(apex: bytes, info: ZoneInfo | None) -> bool:
+        if apex not in origins:
+            return info is not None and not info.signatures_id and not info.primaries
+        return apex in signed or (info is not None and bool(info.signatures_id) and info.presigned is None)
+
+    return frozenset(apex for apex, info in infos.items() if is_online(apex, info))
 
 
 class ReceivedKeys:
@@ -84,7 +104,7 @@ class OriginKeys:
 
     def reload(self) -> None:
         """Reload the keys and start signing with them."""
-        signed = signed_origins(self._settings).intersection(self._origins)
+        signed = signed_online(self._settings, self._origins)
         keys_by_origin = {origin: self._try_load_keys(origin) for origin in signed}
         if keys_by_origin == self._current_keys:
             return

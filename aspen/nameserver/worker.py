@@ -51,7 +51,7 @@ from aspen.nameserver.datagrams import Datagrams
 from aspen.nameserver.dht_fallback import ForwardingPacketSource
 from aspen.nameserver.forward import forward_to_node, is_node_behind
 from aspen.nameserver.members_file import read_nodes
-from aspen.nameserver.origin_keys import ReceivedKeys, signed_origins
+from aspen.nameserver.origin_keys import ReceivedKeys, signed_online
 from aspen.nameserver.pacing import Pacer
 from aspen.nameserver.query_sampler import QuerySampler
 from aspen.nameserver.query_samples import WorkerChannel
@@ -326,8 +326,7 @@ class Worker:
 
     def _update_signing_keys(self) -> None:
         """Check which pkarr origins are signed, and receive any new signing keys."""
-        signed = signed_origins(self._cluster_settings).intersection(self._context.origins)
-        self._signing_keys.update(signed)
+        self._signing_keys.update(signed_online(self._cluster_settings, self._context.origins))
 
     def _tick(self) -> None:
         """Do the periodic work. This runs once per second."""

@@ -55,10 +55,14 @@ class ClusterConfig(msgspec.Struct, frozen=True):
     """Probable mistakes in the shared values."""
 
 
-class ConfigChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ConfigChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     set: dict[str, Any] = {}
     """Values by name. A string is read like an environment variable, with commas between a list's items."""
     unset: list[str] = []
+    publish: bool = False
+    """Allow showing stored keys or private records to more clients."""
+    force: bool = False
+    """Allow deleting packets, and removing an origin that ALIAS records need."""
 
 
 _config: Final = partial(Operation, tag="config", answer=ClusterConfig)
@@ -72,7 +76,7 @@ CHANGE_CONFIG: Final = _config(
     "PATCH /v1/config",
     "Set and unset shared settings, all or none",
     "The named settings, after the reachable members have applied the change.",
-    errors={409: "Other clients keep changing the settings."},
+    errors={409: "Other clients are changing the settings, or the other members report other values."},
     body=Body(
         ConfigChange,
         max_bytes=limits.HTTP_CONTROL_BYTES,

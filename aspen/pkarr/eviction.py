@@ -128,7 +128,7 @@ def _totals_by_tag() -> memoryview[float]:
     return memoryview(mmap.mmap(-1, _FLOAT_BYTES * _TAG_COUNT, flags=mmap.MAP_PRIVATE)).cast("f")
 
 
-def _packets_over_limit(packets: int, total_bytes: int, limit_bytes: int) -> int:
+def packets_over_limit(packets: int, total_bytes: int, limit_bytes: int) -> int:
     """Return how many packets of average size must be removed to reduce `total_bytes` to the limit."""
     if total_bytes <= limit_bytes:
         return 0
@@ -228,8 +228,8 @@ class PacketEviction:
         if capacity.max_packets:
             excess = max(excess, usage.packets - capacity.max_packets)
         if capacity.is_oversized(usage):
-            excess = max(excess, _packets_over_limit(usage.packets, live_bytes, capacity.max_live_bytes))
-            excess = max(excess, _packets_over_limit(usage.packets, usage.disk_bytes, capacity.ceiling_bytes))
+            excess = max(excess, packets_over_limit(usage.packets, live_bytes, capacity.max_live_bytes))
+            excess = max(excess, packets_over_limit(usage.packets, usage.disk_bytes, capacity.ceiling_bytes))
         elif 0 < capacity.max_bytes < usage.disk_bytes and self._steady_count is not None:
             excess = max(excess, usage.packets - self._steady_count)
         return excess

@@ -41,6 +41,8 @@ class MemberConfig(msgspec.Struct, frozen=True, kw_only=True):
     max_packets: int
     max_mib: int
     allowed_keys: tuple[str, ...]
+    delegates_origins: bool = False
+    """False in version 0.5.0, which would remove the delegation of an origin that has no zone."""
 
     @property
     def served_origins(self) -> frozenset[bytes]:
@@ -136,18 +138,18 @@ class MemberConfigs:
 
     @cached_property
     def max_packets(self) -> int:
-        return _highest_limit(member.max_packets for member in self.possible_leaders)
+        return highest_limit(member.max_packets for member in self.possible_leaders)
 
     @cached_property
     def max_mib(self) -> int:
-        return _highest_limit(member.max_mib for member in self.possible_leaders)
+        return highest_limit(member.max_mib for member in self.possible_leaders)
 
     @cached_property
     def allowed_keys(self) -> frozenset[bytes]:
         return frozenset(decode_key(key) for member in self.possible_leaders for key in member.allowed_keys)
 
 
-def _highest_limit(limits: Iterable[int]) -> int:
+def highest_limit(limits: Iterable[int]) -> int:
     """0 means no limit."""
     values = set(limits)
     return 0 if 0 in values else max(values)

@@ -79,7 +79,7 @@ async def test_leader_keeps_the_packets_that_another_voter_would(members, task_n
     await task.run(0, 0)
     assert first.packets.count() == 3
 
-    await NodeHandle(first).send("PATCH", "/v1/config", {"set": strict})
+    await NodeHandle(first).send("PATCH", "/v1/config", {"set": strict, "force": True})
     await eventually(lambda: first.member_configs().other_voters[2] == first.member_configs().own)
     await task.run(0, 0)
     assert first.packets.count() == strict.get("max_packets", 0)
@@ -182,21 +182,24 @@ async def test_signed_ticket_passes_on_the_origins_but_not_whom_the_issuer_serve
     assert not [name for name in internal if getattr(dns, name)]
 
 
-async def test_removing_an_origin_that_an_alias_needs_gives_a_warning(members):
+async def test_removing_an_origin_that_an_alias_needs_takes_force(members):
     node = await members.first()
     client = NodeHandle(node)
 
-    async def set_origins(*origins):
-        return (await client.send("PATCH", "/v1/config", {"set": {"origins": origins}})).json["warnings"]
+    async def set_origins(*origins, **consent):
+        return await client.send("PATCH", "/v1/config", {"set": {"origins": origins}, **consent})
 
     await set_origins(ORIGIN, "unused.example")
     await client.send("PUT", "/v1/services/web/one", {"addresses": ["192.0.2.1"]})
     await create_zone(client, "example.com")
     await change_records(client, op("set", "@", "ALIAS", f"web.service.{ORIGIN}."))
     await eventually(lambda: node.aliases.needs().origins)
-    assert await set_origins("new.example", ORIGIN) == []
-    (warning,) = await set_origins("new.example")
-    assert warning.startswith(f"{ORIGIN} is no longer an origin")
+    assert (await set_origins("new.example", ORIGIN)).status == 200
+    refusal = (await set_origins("new.example")).json
+    assert refusal["field"] == "force"
+    assert refusal["reason"].startswith(f"without the origin {ORIGIN}., failover names")
+    assert ORIGIN in node.config.dns_server.origins
+    assert (await set_origins("new.example", force=True)).status == 200
 
 
 async def test_join_survives_settings_that_are_too_large_or_unusable(members, monkeypatch):

@@ -84,13 +84,15 @@ async def test_dns_has_changed_when_the_call_returns(tmp_path, resolvers, worker
 
         await client.request("PUT", "/v1/kv/public/motd", body=b"hello")
         assert (await ask(node, "aspen.test", "SOA")).answer
-        await client.set_config({"origins": ["new.test"], "kv_prefix": "public/"})
+        await client.set_config({"origins": ["new.test"], "kv_prefix": "public/"}, publish=True)
         assert summary(await ask(node, "aspen.test", "SOA")) == "REFUSED"
         assert await ask_everywhere(node, "motd.kv.new.test", "TXT") == 'NOERROR AA "hello"'
         await client.set_config({"query_acl": ["10.0.0.0/8"]})
         assert await ask_everywhere(node, "motd.kv.new.test", "TXT") == "REFUSED"
 
-        await client.set_config({"query_acl": [], "rrl_rate": 1, "rrl_slip": 1, "rrl_exempt": []})
+        await client.set_config(
+            {"query_acl": [], "rrl_rate": 1, "rrl_slip": 1, "rrl_exempt": []}, publish=True
+        )
         assert await _truncated_replies(node) > 0
         await client.unset_config("rrl_rate")
         assert await _truncated_replies(node) == 0
@@ -152,16 +154,16 @@ async def test_no_accepted_value_breaks_the_node(tmp_path):
     with capture_logs() as logs:
         async with real_node(tmp_path) as node, NodeClient(url_of(node)) as client:
             for setting in (await client.config()).settings:
-                await client.set_config(usual)
+                await client.set_config(usual, publish=True)
                 for value in ODD_VALUES:
                     with suppress(ClientError):
-                        await client.set_config({setting.name: value})
+                        await client.set_config({setting.name: value}, publish=True, force=True)
                         assert await put(node, sign("text")) != 500, (setting.name, value)
                         assert (await ask(node, "a.kv.aspen.test", "TXT")).rcode() != dns.rcode.SERVFAIL, (
                             setting.name,
                             value,
                         )
-                await client.unset_config(*{setting.name, "dns_server.forward_for"})
+                await client.unset_config(*{setting.name, "dns_server.forward_for"}, publish=True, force=True)
     assert [event for event in logs if event["log_level"] in ("error", "critical")] == []
 
 

@@ -4,7 +4,7 @@ import { json, send } from "../api.js";
 import { button, notify } from "../changes.js";
 import { dialog } from "../dialog.js";
 import { aside, badge, emptyState, h, loadingState, note, redraw, setText, show, table } from "../dom.js";
-import { field, fieldError, input, select } from "../form.js";
+import { field, fieldError, input, labelledCheck, select } from "../form.js";
 import { toSentence } from "../format.js";
 import { live } from "../live.js";
 import { memberName } from "./changes.js";
@@ -43,6 +43,9 @@ const COLUMNS = [
   ["In effect", "wrap"],
   ["Actions", "act"],
 ];
+
+/** @type {Record<string, string>} */
+const CONSENTS = { publish: "Publish anyway", force: "Delete anyway" };
 
 /** @param {Value} value */
 const toText = (value) => (Array.isArray(value) ? value.join(", ") : String(value ?? ""));
@@ -110,6 +113,29 @@ function caveats({ settings: [setting], members, warnings }) {
     silent.length > 0 && `There is no confirmation from ${silent.join(", ")}.`,
     ...warnings,
   ].filter(Boolean);
+}
+
+/** Send a dialog's change. If the node wants consent for it, `box` gets a checkbox for the next attempt. */
+function consentingChange() {
+  const box = h("div");
+  const checkbox = h("input", { type: "checkbox" });
+  /** @type {Map<string, object>} The consents that have been given, by change. */
+  const given = new Map();
+  let refused = { text: "", consent: "" };
+  /** @param {object} change */
+  async function submit(change) {
+    const text = JSON.stringify(change);
+    if (checkbox.checked) given.set(refused.text, { ...given.get(refused.text), [refused.consent]: true });
+    try {
+      return await send("PATCH", ROUTE, { ...change, ...given.get(text) }, { repeatable: true });
+    } catch (error) {
+      refused = { text, consent: /** @type {any} */ (error).body?.field };
+      checkbox.checked = false;
+      show(box, refused.consent in CONSENTS && labelledCheck(CONSENTS[refused.consent], checkbox));
+      throw error;
+    }
+  }
+  return { box, submit };
 }
 
 /**
@@ -205,15 +231,13 @@ export async function mount(root, { signal }) {
       field("Value", control, [toSentence(format), " Default: ", showValue(setting.default), "."]),
       note(setting.needs_restart ? "Each member applies it at its next start." : "No restart is needed."),
     ];
-    const run = () => {
-      // An empty kv_prefix would publish every key.
-      if (!control.value.trim() && !Array.isArray(setting.default))
-        throw fieldError(control, "Enter a value");
-      return send("PATCH", ROUTE, { set: { [name]: control.value } }, { repeatable: true }).catch((error) => {
+    const { box, submit } = consentingChange();
+    const run = () =>
+      submit({ set: { [name]: control.value } }).catch((error) => {
         throw error.status === 400 ? fieldError(control, `The value was rejected: ${error.message}`) : error;
       });
-    };
-    const changed = await dialog(`Set ${name}`, content, { action: "Set for the cluster", run, signal });
+    const options = { action: "Set for the cluster", run, signal };
+    const changed = await dialog(`Set ${name}`, [content, box], options);
     if (changed) await finish(`Set ${name}.`, changed);
   }
 
@@ -224,9 +248,10 @@ export async function mount(root, { signal }) {
       showValue(fallback),
       ".",
     ];
-    const run = () => send("PATCH", ROUTE, { unset: [name] }, { repeatable: true });
+    const { box, submit } = consentingChange();
+    const run = () => submit({ unset: [name] });
     const options = { action: "Unset", danger: true, run, signal };
-    const changed = await dialog(`Unset ${name}?`, h("p", null, effect), options);
+    const changed = await dialog(`Unset ${name}?`, [h("p", null, effect), box], options);
     if (changed) await finish(`Unset ${name}.`, changed);
   }
 }

@@ -21,11 +21,14 @@ from aspen import limits
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.records import DNSKEY, RRSIG, original_ttl
 from aspen.dns.dnssec.rollover import (
+    UNCHANGED,
     KeyRing,
     PolicyChange,
+    Rollover,
     Stage,
     ZoneKeys,
     foreign_key_records,
+    replace_rollover,
     with_parent_stage,
 )
 from aspen.dns.dnssec.signer import with_safe_expire
@@ -53,6 +56,7 @@ from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.signing.delegation import (
     child_ds_records,
     find_undelegated,
+    is_signed_here,
     local_parent,
     signed_parent,
 )
@@ -76,24 +80,24 @@ class Signers:
         self.origins = origins
 
     def get(self, apex: bytes) -> Signer:
-        return OriginSigner(self, apex) if apex in self.origins else OfflineSigner(self, apex)
+        """Return the signer that has the keys of `apex`, or that would get them.
 
-    def get_active(self, apex: bytes) -> Signer:
-        """Return the signer that is currently responsible for `apex`.
-
-        This differs from `get` only for an origin that isn't signed online. Such a name may have been signed
-        as an ordinary zone before it became an origin, so this method returns its `OfflineSigner`.
+        Whichever kind has signed a name keeps it, when the name becomes an origin or stops being one.
         """
-        signer = self.get(apex)
-        return signer if signer.is_signed() else OfflineSigner(self, apex)
+        info = self.changes.zones.info(apex)
+        is_signed_zone = info is not None and bool(info.signatures_id)
+        origin = OriginSigner(self, apex)
+        if apex in self.origins:
+            is_online = origin.is_signed() or not is_signed_zone
+        else:
+            is_online = origin.is_signed() and not is_signed_zone and not (info and info.primaries)
+        return origin if is_online else OfflineSigner(self, apex)
 
     def signed(self) -> list[Signer]:
         """Return the signers of all zones and origins that Aspen signs."""
-        zones = self.changes.zones.signed()
         origins = signed_origins(self.changes.signing.keys.settings)
-        zone_signers = [OfflineSigner(self, apex) for apex in zones]
-        origin_signers = [OriginSigner(self, apex) for apex in origins]
-        return [*zone_signers, *origin_signers]
+        zones = [OfflineSigner(self, apex) for apex in self.changes.zones.signed() if apex not in origins]
+        return [*zones, *map(self.get, origins)]
 
 
 class Signer(ABC):
@@ -173,20 +177,25 @@ class Signer(ABC):
         else:
             await self.change(start_leaving)
 
-    async def _check_children_delegated(self, zone: ZoneReader) -> None:
-        """Raise `ZoneError.RuleBroken` if the cluster serves a child zone that `zone` doesn't delegate."""
-        undelegated = await find_undelegated(self._zones, self._origins, zone)
+    async def _delegate_children(self) -> None:
+        """Raise `ZoneError.RuleBroken` if the cluster serves a child zone that can't be delegated."""
+        apex = self.apex
+        rejections = await self._changes.delegations.prepare_signing(apex)
+        if rejections:
+            child_apex, rejection = rejections[0]
+            reason = f"{name_to_text(child_apex)} can't be delegated: {rejection.reason}"
+            raise ZoneError.RuleBroken(reason, rule=rejection.rule)
+        with self._zones.reading(apex) as zone:
+            undelegated = await find_undelegated(self._zones, self._origins, zone or self._origins[apex])
         if undelegated:
             name = self.name
             child = undelegated[0]
-            create_hint = (
-                "" if self._zones.has(self.apex) else f"`aspen zone create {name} --ns <server>`, then "
-            )
+            command = f"record set --zone {name} {child} NS" if zone else f"zone create {name} --ns"
             raise ZoneError.RuleBroken(
                 with_advice(
                     f"this cluster also serves {child}, but {name} doesn't delegate it, so validators would "
-                    f"reject its answers. Delegate it first",
-                    f": {create_hint}`aspen record set --zone {name} {child} NS <server>`",
+                    f"reject its answers",
+                    f": run `aspen {command} <server>` first",
                 ),
                 rule="not-delegated",
             )
@@ -217,13 +226,7 @@ class OfflineSigner(Signer):
             check_editable(zone)
             if policy.asks_for_nsec3:  # Reject bad parameters before anything changes.
                 await choose_nsec3param(self._proposer, zones, apex, policy)
-        rejections = await self._changes.delegations.prepare_signing(apex)
-        if rejections:
-            child, rejection = rejections[0]
-            reason = f"{name_to_text(child)} can't be delegated: {rejection.reason}"
-            raise ZoneError.RuleBroken(reason, rule=rejection.rule)
-        with zones.existing(apex) as zone:
-            await self._check_children_delegated(zone)
+        await self._delegate_children()
 
     async def sign(self, policy: PolicyChange, change: KeyRingUpdate) -> None:
         apex = self.apex
@@ -273,6 +276,8 @@ class OfflineSigner(Signer):
         return False
 
     async def unsign(self, serial: int = 0) -> None:
+        if SIGNED_ORIGINS.exists(self._keys.settings, self.name):  # It was once an origin, with other keys.
+            await self._proposer.propose(SIGNED_ORIGINS.delete(self.name))
         result = await propose_zone(self._proposer, ZoneUnsign(self.apex, serial))
         if result.status is ZoneStatus.DONE:
             log.info("zone_unsigned", zone=self.name, serial=result.serial)
@@ -325,35 +330,45 @@ class OriginSigner(Signer):
             await self.change(change)
         else:
             await self._start_signing(policy)
-        # These steps also complete a request that was interrupted.
-        zone = self._zones.info(self.apex)
-        if zone is not None and zone.signatures_id and zone.presigned is None:
-            await propose_zone(self._proposer, ZoneUnsign(self.apex))
         await self._changes.delegations.repair([self.apex])
 
+    async def sign_new(self) -> None:
+        """Sign an origin that its parent has denied so far. No validator has cached unsigned answers."""
+        number = self._last_number()
+        ring = self._initial_ring(UNCHANGED)
+        settle = ring.rollovers[0]
+        # If another node gets there first, its keys are as good.
+        await self._store_next_ring(
+            number, replace_rollover(ring, settle, Rollover(Stage.JOIN, is_confirmed=True))
+        )
+        await self._enable()
+
     async def _start_signing(self, policy: PolicyChange) -> None:
+        await self._changes.delegations.repair([self.apex])
         self._check_parent()
-        await self._check_children_delegated(self._zones.get(self.apex) or self._origins[self.apex])
         zone = self._zones.info(self.apex)
-        if zone is not None and zone.presigned is not None:
-            raise ZoneError.RuleBroken("another server signs the zone of this origin", rule=PRESIGNED)
         if zone is not None and zone.settings.notify:
             raise ZoneError.RuleBroken(
                 "a signed origin uses online signing, so secondaries can't serve it: remove them from the "
                 "zone's NS records, then from its `notify` setting",
                 rule="secondaries",
             )
-        # A signed zone that became an origin later keeps its keys, so that its DS stays valid.
-        zone_keys = self._keys.of(zone.zone_id) if zone is not None and zone.signatures_id else None
+        await self._delegate_children()
+        await self.store(self._initial_ring(policy))
+        await self._enable()
+
+    def _initial_ring(self, policy: PolicyChange) -> KeyRing:
         last_ring = _RING_NAME.format(self.name, self._last_number())
-        keys = zone_keys or self._keys.initial_keys(last_ring, policy, int(self._changes.now_s()))
-        await self.store(keys.ring)
+        return self._keys.initial_keys(last_ring, policy, int(self._changes.now_s())).ring
+
+    async def _enable(self) -> None:
         await self._proposer.propose(SIGNED_ORIGINS.put(self.name, b""))
         log.info("origin_signed", origin=self.name)
 
     def _check_parent(self) -> None:
         parent = local_parent(self._zones, self.apex)
-        if parent is not None and not delegates(parent, self.apex):
+        is_signed = parent is not None and (parent.signatures_id or is_signed_here(self._zones, parent.apex))
+        if parent is not None and is_signed and not delegates(parent, self.apex):
             name = self.name
             zone = name_to_text(parent.apex)
             raise ZoneError.RuleBroken(

@@ -37,7 +37,7 @@ from aspen.state.zones.reader import LmdbZone
 from aspen.zones.dnssec.chain_status import UNSIGNED_PARENT, ChainStatus, ChainStatuses, describe_bogus
 from aspen.zones.dnssec.chain_warnings import ChainWarnings
 from aspen.zones.dnssec.parents import find_parents, serving_ancestor
-from aspen.zones.dnssec.signers import Signers
+from aspen.zones.dnssec.signers import OfflineSigner, Signers
 from aspen.zones.signing.delegation import child_ds_records, find_undelegated, signed_parent
 from aspen.zones.signing.previous_nsec3 import default_nsec3param
 
@@ -170,11 +170,12 @@ def _with_unsigned_chain(status: SigningStatus, apex: bytes, chain: ChainStatus)
 async def _key_status(signers: Signers, apex: bytes) -> SigningStatus:
     zones = signers.changes.zones
     name = name_to_text(apex)
-    if apex not in signers.origins:
+    signer = signers.get(apex)
+    if isinstance(signer, OfflineSigner):
         with zones.existing(apex) as stored_zone:
             return await _zone_status(signers, stored_zone)
-    zone = zones.get(apex) or signers.origins[apex]
-    keys = signers.get(apex).keys()
+    zone = zones.get(apex) or signers.origins.get(apex) or zones.existing(apex)
+    keys = signer.keys()
     if keys is None:
         return SigningStatus(name, zone.serial, signed=False, next=_NOT_SIGNED.format(name=name))
     next_step = _describe_next_step(signers, zone, keys) or f"Answers are signed online{_NO_ACTION}."

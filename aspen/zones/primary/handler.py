@@ -380,7 +380,7 @@ class PrimaryHandler:
         zone = self._enabled_zone(query)
         if zone is None or not self._exists_for(request, zone):
             return NOT_AUTHORITATIVE
-        if apex in self._context().online.zones:
+        if apex in self._context().online.zones and not zone.signatures_id:
             return _SIGNED_ONLINE
         if zone.expired:
             return Outcome(Rcode.SERVFAIL, EDE_INVALID_DATA)

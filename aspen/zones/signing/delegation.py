@@ -9,15 +9,21 @@ keeps them there.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
+from typing import Final
+
+import msgspec
 
 from aspen.base.networks import PRIVATE_NETWORKS
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import AAAA, DS, NS, A
-from aspen.dns.wire.name import name_to_text, relative_to
+from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
 from aspen.limits import DNSSEC_SCAN_NAMES
 from aspen.nameserver.origin_keys import SIGNED_ORIGINS
+from aspen.state.level import PROCESS_LABELS
+from aspen.state.member_config import MemberConfig
+from aspen.state.setting_kinds import SettingKind, json_codec
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.commands import (
     UNSPECIFIED_TTL,
@@ -30,6 +36,40 @@ from aspen.zones.signing.placement import Placement, delegates
 
 NodeLookup = Callable[[bytes], Node | None]
 """A function that returns the records of a name in one zone."""
+
+
+class _Member(msgspec.Struct, frozen=True):
+    """The part of `aspen.cluster.level.Process` that has a member's origins."""
+
+    config: MemberConfig | None = None
+
+
+_MEMBERS: Final = SettingKind(PROCESS_LABELS.prefix, json_codec(_Member))
+
+
+def member_origins(zones: LmdbZones) -> frozenset[bytes] | None:
+    """Return the origins that any member serves, or None while a member is too old to delegate them."""
+    origins: set[bytes] = set()
+    for member in _MEMBERS.all(LmdbSettings(zones.store)).values():
+        if member.config is None or not member.config.delegates_origins:
+            return None
+        origins |= member.config.served_origins
+    return frozenset(origins)
+
+
+def origins_below(zones: LmdbZones, apex: bytes) -> list[bytes]:
+    return [origin for origin in member_origins(zones) or () if relative_to(origin, apex)]
+
+
+def signed_origin_above(zones: LmdbZones, name: bytes, origins: Collection[bytes]) -> bytes | None:
+    """Return the parent of a name if it is a signed origin without a zone, which can't delegate anything."""
+    for offset in label_offsets(name)[1:-1]:
+        apex = name[offset:]
+        if zones.has(apex):
+            break
+        if apex in origins and SIGNED_ORIGINS.exists(LmdbSettings(zones.store), name_to_text(apex)):
+            return apex
+    return None
 
 
 def local_parent(zones: LmdbZones, apex: bytes) -> LmdbZone | None:

@@ -87,12 +87,10 @@ async def test_unsigning_waits_for_the_parent_and_keeps_the_key(member):
     assert (await member.secure(zone=ORIGIN)).ds == ds
 
 
-async def test_parent_zone_must_delegate_the_origin_and_gets_its_ds(member, tmp_path):
+async def test_parent_zone_gets_the_ds_of_the_origin(member, tmp_path):
     """Unbound follows the chain from the parent, which has stored signatures, to the origin."""
     member.now_s -= 2 * DAY_S
     await member.create()
-    with refused(r"`aspen record set --zone example.com. keys.example.com. NS"):
-        await member.secure(zone=ORIGIN)
     await member.change("set keys 300 NS ns1")
     anchor = (await member.secure()).dnskey
     assert (await member.secure(zone=ORIGIN)).warnings == ()
@@ -109,7 +107,7 @@ async def test_parent_zone_must_delegate_the_origin_and_gets_its_ds(member, tmp_
 
 async def test_child_zone_must_be_delegated(member):
     await member.create(zone=f"sub.{ORIGIN}")
-    with refused(r"`aspen zone create keys.example.com. --ns <server>`, then"):
+    with refused(r"`aspen zone create keys.example.com. --ns <server>` first"):
         await member.secure(zone=ORIGIN)
 
 
@@ -117,9 +115,9 @@ async def test_a_signed_zone_that_became_an_origin_keeps_its_ds(member):
     member.restart()
     ds = (await member.signed(zone=ORIGIN)).ds
     member.restart(ORIGIN)
-    assert not (await member.status(ORIGIN)).signed
+    assert (await member.status(ORIGIN)).ds == ds
     assert (await member.secure(zone=ORIGIN)).ds == ds
-    assert not member.is_signed(ORIGIN)
+    assert member.is_signed(ORIGIN)  # Its secondaries, and members without the origin, need the signatures.
 
 
 async def test_other_key_policies(member):
