@@ -7,11 +7,13 @@ from contextlib import contextmanager
 
 from structlog.contextvars import bound_contextvars
 
-from aspen.state.audit.actor import THIS_PROCESS, acting_as
+from aspen.state.audit.actor import THIS_PROCESS, acting_as, allow_publishing
 
 
 @contextmanager
-def acting_on(node_id: int) -> Iterator[None]:
+def acting_on(node_id: int, *, publish: bool = False) -> Iterator[None]:
     """Name this process in the audit log, and the node in the log. The calling task belongs to no node."""
     with acting_as(THIS_PROCESS), bound_contextvars(node=node_id):
+        if publish:
+            allow_publishing()
         yield

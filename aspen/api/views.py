@@ -21,7 +21,8 @@ class ViewClient:
     """Manages the views of split-horizon DNS. It needs a real node.
 
     Invalid arguments raise `InputError`. An unknown view, or a conflict with another view, raises a subclass
-    of `ViewError`, and a failure of the cluster raises a subclass of `ProposalError`.
+    of `ViewError`, and a failure of the cluster raises a subclass of `ProposalError`. For `publish`, see
+    `ZoneClient`.
     """
 
     def __init__(self, node: Handle) -> None:
@@ -41,16 +42,17 @@ class ViewClient:
         networks: Sequence[str] | None = None,
         keys: Sequence[str] | None = None,
         secondaries: Sequence[str] | None = None,
+        publish: bool = False,
     ) -> ViewChange:
         """Create a view, or replace the given lists of an existing one."""
         lists = {"networks": networks, "keys": keys, "secondaries": secondaries}
         given = {field: tuple(entries) for field, entries in lists.items() if entries is not None}
-        with acting_on(self._node_id):
+        with acting_on(self._node_id, publish=publish):
             return await self._reviewed.change(name, lambda old: msgspec.structs.replace(old, **given))
 
-    async def delete_view(self, name: str) -> tuple[str, ...]:
-        """Delete a view that nothing uses, and return warnings about the updaters that it had."""
-        with acting_on(self._node_id):
+    async def delete_view(self, name: str, *, publish: bool = False) -> tuple[str, ...]:
+        """Delete a view that nothing uses, and return any warnings."""
+        with acting_on(self._node_id, publish=publish):
             return await self._reviewed.delete(name)
 
     async def views(self, consistency: Consistency = Consistency.CONSISTENT) -> dict[str, ViewDefinition]:

@@ -48,7 +48,7 @@ from aspen.zones.variants.stage import require_view
 
 class ChangeResult(ZoneResult, frozen=True):
     warnings: tuple[ZoneFinding, ...] = ()
-    """How the change may publish private data or break a view."""
+    """How the change may break a view."""
 
 
 class ZoneStore(Protocol):
@@ -91,6 +91,9 @@ class ZoneClient:
     Zone names may be written with or without the trailing dot. An owner name is relative to its zone unless
     it ends with a dot. In the methods that read, change, import, export or delete records, the name
     `example.com..internal` selects the zone's variant for the view `internal`.
+
+    A change that would show private records to more clients raises `ZoneError.RuleBroken` with the rule
+    `private`, unless it has `publish=True`.
     """
 
     def __init__(self, node: Handle) -> None:
@@ -105,26 +108,26 @@ class ZoneClient:
         self._editor = ZoneEditor(changes, author)
         self._admin = ZoneAdmin(changes, User(author))
 
-    async def create(self, zone: NewZone) -> ChangeResult:
+    async def create(self, zone: NewZone, *, publish: bool = False) -> ChangeResult:
         """Create a primary zone. Raises `ZoneError.Exists` if there already is a zone with that name."""
-        with acting_on(self._node_id):
+        with acting_on(self._node_id, publish=publish):
             return _change_result(await self._admin.create(zone))
 
-    async def configure(self, name: str, **settings: Any) -> ZoneSettings:
+    async def configure(self, name: str, *, publish: bool = False, **settings: Any) -> ZoneSettings:
         """Change the given settings, which are fields of `ZoneSettings`, and return all current settings."""
-        current, _ = await self.configure_with_warnings(name, **settings)
+        current, _ = await self.configure_with_warnings(name, publish=publish, **settings)
         return current
 
     async def configure_with_warnings(
-        self, name: str, **settings: Any
+        self, name: str, *, publish: bool = False, **settings: Any
     ) -> tuple[ZoneSettings, list[ZoneFinding]]:
-        """Like `configure`, but also say how the change may publish private data or break a view."""
-        with acting_on(self._node_id):
+        """Like `configure`, but also say how the change may break a view."""
+        with acting_on(self._node_id, publish=publish):
             return await self._admin.configure(apex_from_text(name), settings)
 
-    async def delete(self, name: str) -> ChangeResult:
+    async def delete(self, name: str, *, publish: bool = False) -> ChangeResult:
         """Delete a zone with its records and variants, or only one variant."""
-        with acting_on(self._node_id):
+        with acting_on(self._node_id, publish=publish):
             return _change_result(await self._admin.delete(zone_name_from_text(name)))
 
     async def change(self, name: str, changes: Iterable[RecordChange]) -> ChangeResult:
@@ -141,8 +144,8 @@ class ZoneClient:
         `publish` lets a reverse zone show the names of a private zone to a wider audience.
         """
         zone = ZoneName(apex_from_text(name))
-        with acting_on(self._node_id):
-            outcome = await self._admin.change(zone, tuple(changes), ptr=True, publish=publish)
+        with acting_on(self._node_id, publish=publish):
+            outcome = await self._admin.change(zone, tuple(changes), ptr=True)
         return _change_result(outcome), outcome.ptr
 
     async def paste(
@@ -163,21 +166,21 @@ class ZoneClient:
         data = text.encode() if isinstance(text, str) else text
         await self._node.proposer.barrier(Consistency.CONSISTENT)
         require_view(self._node.zones, apex, view)
-        with self._node.zones.existing(apex) as zone:
-            paste = await read_paste(
-                in_view(zone, view), Audiences(self._node.zones), data, replace=replace, publish=publish
-            )
+        with self._node.zones.existing(apex) as zone, acting_on(self._node_id, publish=publish):
+            paste = await read_paste(in_view(zone, view), Audiences(self._node.zones), data, replace=replace)
         if dry_run:
             return paste
         result = await self.change(name, paste.changes)
         return paste._replace(warnings=paste.warnings + as_remarks(result.warnings, apex))
 
-    async def copy(self, source: str, name: str, *, keep_targets: bool = False) -> ImportResult:
+    async def copy(
+        self, source: str, name: str, *, keep_targets: bool = False, publish: bool = False
+    ) -> ImportResult:
         """Create the zone `name` with the records of `source`.
 
         Records that point to a name of the source point to its copy, unless `keep_targets` is set.
         """
-        with acting_on(self._node_id):
+        with acting_on(self._node_id, publish=publish):
             return await self._admin.copy(
                 zone_name_from_text(source), apex_from_text(name), keep_targets=keep_targets
             )
@@ -197,10 +200,10 @@ class ZoneClient:
         Each zone changes independently, so check `complete` in the result. `ptr` changes PTR records too.
         """
         request = AddressChange(old, new, tuple(zones), ptr=ptr, publish=publish)
-        ptr_records = PtrRecords(self._node.zones, publish=publish)
+        ptr_records = PtrRecords(self._node.zones)
         replacement = AddressReplacement(self._node.zones, request, ptr_records, Access())
         await self._node.proposer.barrier(Consistency.CONSISTENT)
-        with acting_on(self._node_id):
+        with acting_on(self._node_id, publish=publish):
             return await replacement.dry_run() if dry_run else await replacement.run(self._editor)
 
     async def reverse_zones(
@@ -210,9 +213,11 @@ class ZoneClient:
         await self._node.proposer.barrier(consistency)
         return await find_reverse_zones(self._node.zones, network)
 
-    async def create_reverse_zones(self, zones: NewReverseZones) -> ReverseZonesCreated:
+    async def create_reverse_zones(
+        self, zones: NewReverseZones, *, publish: bool = False
+    ) -> ReverseZonesCreated:
         """Create the missing reverse zones of a network. For example, a /22 has four."""
-        with acting_on(self._node_id):
+        with acting_on(self._node_id, publish=publish):
             return await create_reverse_zones(self._editor, zones)
 
     async def records(
@@ -265,8 +270,8 @@ class ZoneClient:
         """
         chunks = _split_into_chunks(master_file) if isinstance(master_file, bytes) else master_file
         options = ImportOptions(replace=replace, drop_dnssec=drop_dnssec, presigned=presigned, views=views)
-        with acting_on(self._node_id):
-            return await self._admin.import_zone(zone_name_from_text(name), chunks, options, publish=publish)
+        with acting_on(self._node_id, publish=publish):
+            return await self._admin.import_zone(zone_name_from_text(name), chunks, options)
 
     async def export_zone(self, name: str, consistency: Consistency = Consistency.CONSISTENT) -> str:
         """Return the zone as a zone file."""

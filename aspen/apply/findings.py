@@ -227,7 +227,7 @@ class ScratchReview:
         layer, finding = found
         zone, view = split_view(layer)
         zone = layer_name(zone, "")
-        if finding.rule in ("wider-audience", "incomplete"):  # `review.find_warnings` reports the first.
+        if finding.rule == "incomplete":
             return False
         if finding.rule == "not-in-catalog" and self._final.zones[zone].config.is_own_catalog:
             return False  # The member has the same finding.

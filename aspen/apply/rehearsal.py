@@ -19,7 +19,7 @@ from aspen.apply.core.review import Problem, known_views
 from aspen.apply.findings import Finding, ScratchReview
 from aspen.apply.scratch import ScratchCluster, aliases_of
 from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.dns.wire.name import name_to_text
+from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.dormant_marks import DORMANT_MARKER
 from aspen.dns.zones.placeholder import ADDRESS_TYPES
 from aspen.dns.zones.record_input import zone_name_from_text
@@ -27,8 +27,9 @@ from aspen.dns.zones.source import RRsetKey, RRsets, SourceRRset, by_key
 from aspen.dns.zones.variant_name import split_view
 from aspen.dns.zones.variants import ABSENT
 from aspen.dns.zones.views import ViewDefinition
-from aspen.errors import AspenError
+from aspen.errors import AspenError, ZoneError
 from aspen.zones.lookup.audiences import Clients
+from aspen.zones.privacy import Layout, check_member_acl, find_exposures
 from aspen.zones.review.aliases import private_source
 
 _SETTINGS_RULES: Final = {
@@ -40,8 +41,11 @@ _SETTINGS_RULES: Final = {
 
 
 class Rehearsal:
-    def __init__(self, cluster: Cluster | None, goal: Goal, steps: Sequence[Step]) -> None:
-        """Without a cluster, the goal must start from an empty one."""
+    def __init__(
+        self, cluster: Cluster | None, goal: Goal, steps: Sequence[Step], opened: Collection[str] = ()
+    ) -> None:
+        """Without a cluster, the goal must start from an empty one. For `opened`, see `find_exposures`."""
+        self._opened = opened
         self._cluster = cluster
         self._goal = goal
         self._steps = steps
@@ -55,6 +59,8 @@ class Rehearsal:
         """What the checks of a node find only after the steps."""
         self.reviewed_rules: Collection[str] = ()
         """The checks whose lasting findings are all in `findings`. A step could add only temporary ones."""
+        self.is_judged = False
+        """True if `problems` has all that the run would publish (see `aspen.zones.privacy`)."""
 
     async def run(self, progress: Progress) -> None:
         if not any(_zone_of(step) or step.kind in ("view", "forward") for step in self._steps):
@@ -71,6 +77,8 @@ class Rehearsal:
             return
         zones = sorted({*self._copied, *filter(None, map(_zone_of, self._steps))})
         context = self._cluster.context if self._cluster else None
+        apexes = list(map(name_from_text, zones))
+        before = Layout.read(self._scratch.zones, apexes)
         async with ScratchReview(self._scratch, self._goal, zones, context).of_steps() as findings:
             await self._make_steps(progress)
         if context is not None:
@@ -83,6 +91,26 @@ class Rehearsal:
         ]
         if not self._goal.publish:
             self.problems += self._unrequested_approvals()
+        if not (self._goal.publish or self.problems):
+            after = Layout.read(self._scratch.zones, apexes)
+            origins = list(map(name_from_text, context.origins if context else ()))
+            opened = set(map(name_from_text, self._opened))
+            for apex, refusal in await find_exposures(self._scratch.zones, before, after, origins, opened):
+                self.problems.append(Problem("zone", name_to_text(apex), (), _as_reason(refusal)))
+            self.problems += self._wider_member_acls()
+            self.is_judged = True
+
+    def _wider_member_acls(self) -> Iterator[Problem]:
+        """The scratch cluster consumes no catalogs."""
+        for name, zone in self._goal.wanted.zones.items():
+            old = self._goal.current.zones.get(name)
+            if old is not None and zone.config.catalog and name not in self._opened:
+                try:
+                    check_member_acl(
+                        name_from_text(name), old.config.member_query_acl, zone.config.member_query_acl
+                    )
+                except ZoneError as error:
+                    yield Problem("zone", name, (), _as_reason(error))
 
     async def _make_steps(self, progress: Progress) -> None:
         failed: set[str] = set()
@@ -180,8 +208,10 @@ class Rehearsal:
                 names.add(lineage(split_view(step.name)[0])[0])
             elif step.kind == "view":
                 names |= with_variants | {name for name, zone in current.items() if _depends_on_views(zone)}
-            elif step.kind == "zone" and step.after is not None:
-                is_private = step.after.views or step.after.query_acl
+            elif step.kind == "zone":
+                is_private = any(
+                    each and (each.views or each.query_acl) for each in (step.before, step.after)
+                )
                 names.update(each for each in lineage(step.name) if is_private or each in with_variants)
         return names
 
@@ -390,6 +420,10 @@ def _zone_of(step: Step) -> str:
     return name_to_text(zone_name_from_text(step.name).apex) if is_for_zone else ""
 
 
+def _as_reason(refusal: ZoneError) -> str:
+    return f"{refusal.message.summary}: add --publish to allow that"
+
+
 def _problem_in_table(step: Step, error: AspenError) -> Problem:
     reason = error.message.summary
     if step.kind == "signing":
@@ -416,7 +450,10 @@ def _enclosing_names(layers: Iterable[RRsets], types: Sequence[str]) -> set[str]
 
 
 def _depends_on_views(zone: Zone) -> bool:
-    return bool(zone.config.views or zone.config.update_acl or zone.config.update_keys)
+    config = zone.config
+    return any(
+        (config.views, config.update_acl, config.update_keys, config.update_self, config.update_selfsub)
+    )
 
 
 def _has_private_names(zone: Zone) -> bool:

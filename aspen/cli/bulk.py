@@ -78,9 +78,12 @@ def copy(
     keep_targets: Annotated[
         bool, option("--keep-targets", "Let CNAME, MX and similar records keep pointing into SOURCE.")
     ] = False,
+    publish: Publish = False,
 ) -> None:
     """Create a zone with the records of another. The copy has the same name servers, and is unsigned."""
-    result = nodes.call_zones_async(lambda zones: zones.copy(source, name, keep_targets=keep_targets))
+    result = nodes.call_zones_async(
+        lambda zones: zones.copy(source, name, keep_targets=keep_targets, publish=publish)
+    )
     nodes.show(result, f"copied {result['changed']} records to {result['zone']}")
     if not nodes.as_json:
         print_warnings(result.get("warnings", ()))

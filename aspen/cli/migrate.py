@@ -18,6 +18,7 @@ from aspen.cli.failures import Exit
 from aspen.cli.migrate_findings import action_lines, finding_lines, remark_lines, verdict
 from aspen.cli.migrate_iroh import iroh_dns_server
 from aspen.cli.names import zone_argument
+from aspen.cli.ptr import Publish
 from aspen.cli.zone.compare import KeyFile, difference_lines
 from aspen.cli.zone.options import ZoneSettings
 from aspen.errors import InputError, ZoneError
@@ -63,6 +64,7 @@ def bind(
     zone: Zones = None,
     key_dir: KeyDirectory = None,
     replace: Replace = False,
+    publish: Publish = False,
     dry_run: DryRun = False,
 ) -> None:
     """Move a BIND server's zones, views, DNSSEC keys, TSIG keys, access rules and secondaries.
@@ -84,7 +86,7 @@ def bind(
             progress=progress,
         )
 
-    _run(nodes, read, replace=replace, dry_run=dry_run)
+    _run(nodes, read, replace=replace, publish=publish, dry_run=dry_run)
 
 
 @app.command()
@@ -98,6 +100,7 @@ def powerdns(
     server: Server = None,
     zone: Zones = None,
     replace: Replace = False,
+    publish: Publish = False,
     dry_run: DryRun = False,
 ) -> None:
     """Move a PowerDNS server's zones, comments, DNSSEC keys, TSIG keys, access rules and secondaries.
@@ -113,7 +116,7 @@ def powerdns(
     def read(progress: Progress) -> Awaitable[ServerDescription]:
         return read_powerdns(url, api_key, server=server, zones=zone or (), progress=progress)
 
-    _run(nodes, read, replace=replace, dry_run=dry_run)
+    _run(nodes, read, replace=replace, publish=publish, dry_run=dry_run)
 
 
 @app.command()
@@ -133,6 +136,7 @@ def axfr(
     key_file: KeyFile = None,
     key_dir: KeyDirectory = None,
     replace: Replace = False,
+    publish: Publish = False,
     dry_run: DryRun = False,
 ) -> None:
     """Move the zones of Knot, NSD or any other server by zone transfer, as primary zones.
@@ -158,7 +162,7 @@ def axfr(
             progress=progress,
         )
 
-    _run(nodes, read, replace=replace, dry_run=dry_run)
+    _run(nodes, read, replace=replace, publish=publish, dry_run=dry_run)
 
 
 app.command("iroh-dns-server")(iroh_dns_server)
@@ -199,7 +203,12 @@ def _read_text(file: Path, limit: int) -> str:
 
 
 def _run(
-    nodes: Nodes, read: Callable[[Progress], Awaitable[ServerDescription]], *, replace: bool, dry_run: bool
+    nodes: Nodes,
+    read: Callable[[Progress], Awaitable[ServerDescription]],
+    *,
+    replace: bool,
+    publish: bool,
+    dry_run: bool,
 ) -> None:
     import msgspec
 
@@ -211,7 +220,7 @@ def _run(
     async def action(client: NodeClient) -> MigrationReport:
         await client.tsig_keys()  # Fail before the slow part if the node or the token is wrong.
         return await migrate(
-            client, await read(progress), dry_run=dry_run, replace=replace, progress=progress
+            client, await read(progress), dry_run=dry_run, replace=replace, publish=publish, progress=progress
         )
 
     report = nodes.call_async(action)

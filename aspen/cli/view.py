@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, WritingNodes, print_table, warn
 from aspen.cli.names import view_argument, with_view
+from aspen.cli.ptr import Publish
 
 if TYPE_CHECKING:
     from aspen.client import responses
@@ -39,6 +40,7 @@ def set_view(
         list[str] | None,
         option("--secondary ADDRESS", "Transfers and updates from this address use the view. Repeatable."),
     ] = None,
+    publish: Publish = False,
 ) -> None:
     """Create or change a view.
 
@@ -49,7 +51,11 @@ def set_view(
     """
     view = nodes.call_zones(
         lambda zones: zones.set_view(
-            name, networks=_split(networks), keys=_split(keys), secondaries=_split(secondaries)
+            name,
+            networks=_split(networks),
+            keys=_split(keys),
+            secondaries=_split(secondaries),
+            publish=publish,
         )
     )
     nodes.show(view, f"view {view['name']}: {_describe_clients(view)}")
@@ -77,9 +83,9 @@ def show(nodes: Nodes, name: Name) -> None:
 
 
 @app.command()
-def delete(nodes: WritingNodes, name: Name) -> None:
+def delete(nodes: WritingNodes, name: Name, publish: Publish = False) -> None:
     """Delete a view. Delete its variants first, with `aspen zone delete`. Exits 3 if it does not exist."""
-    result = nodes.call_zones(lambda zones: zones.delete_view(name))
+    result = nodes.call_zones(lambda zones: zones.delete_view(name, publish=publish))
     nodes.show(result, f"deleted view {result['name']}")
     for warning in result.get("warnings", ()):
         warn(warning)

@@ -645,12 +645,19 @@ class NodeZones:
         """
     def check_parent(self, zone: str) -> responses.SigningStatus:
         """Query the parent zone now instead of at the next scheduled check, and return the DNSSEC status."""
-    def configure(self, zone: str, settings: Mapping[str, Any]) -> responses.ZoneDetails:
+    def configure(
+        self, zone: str, settings: Mapping[str, Any], *, publish: bool = False
+    ) -> responses.ZoneDetails:
         """Change the given settings of a zone."""
     def confirm_removals(self, zone: str) -> responses.ZoneDetails:
         """Allow the deletion of the zones that are held after leaving a consumed catalog."""
     def consume_catalog(
-        self, zone: str, primaries: Iterable[str] = (), *, query_acl: Iterable[str] | None = None
+        self,
+        zone: str,
+        primaries: Iterable[str] = (),
+        *,
+        query_acl: Iterable[str] | None = None,
+        publish: bool = False,
     ) -> responses.ZoneDetails:
         """Serve the zones that another server's catalog zone lists, or change the catalog's primaries.
 
@@ -658,17 +665,21 @@ class NodeZones:
         reports the progress in the field `consumer`. `query_acl` applies to the members for which the
         catalog has no `allow-query`.
         """
-    def copy(self, source: str, zone: str, *, keep_targets: bool = False) -> responses.ZoneImported:
+    def copy(
+        self, source: str, zone: str, *, keep_targets: bool = False, publish: bool = False
+    ) -> responses.ZoneImported:
         """Create `zone` with the records of `source`.
 
         Records that point to a name of the source point to its copy, unless `keep_targets` is set.
         """
-    def create(self, new: Mapping[str, Any]) -> responses.ZoneDetails:
+    def create(self, new: Mapping[str, Any], *, publish: bool = False) -> responses.ZoneDetails:
         """Create a primary zone. `new` is the request body of `POST /v1/zones`."""
-    def create_catalog(self, zone: str, settings: Mapping[str, Any]) -> responses.ZoneDetails:
+    def create_catalog(
+        self, zone: str, settings: Mapping[str, Any], *, publish: bool = False
+    ) -> responses.ZoneDetails:
         """Create a catalog zone, from which secondary servers learn about all other zones."""
     def create_reverse_zones(
-        self, network: str, nameservers: Iterable[str], **fields: Any
+        self, network: str, nameservers: Iterable[str], *, publish: bool = False, **fields: Any
     ) -> responses.ReverseZonesCreated:
         """Create the missing reverse zones of a network. `fields` may be `responsible` and `settings`."""
     def default_nameservers(self, wanted: Iterable[str] | None = None) -> responses.Defaults:
@@ -676,11 +687,11 @@ class NodeZones:
 
         The defaults apply to zones that are created through the PowerDNS API without name servers.
         """
-    def delete(self, zone: str) -> responses.ZoneDeleted:
+    def delete(self, zone: str, *, publish: bool = False) -> responses.ZoneDeleted:
         """Delete a zone and all of its records."""
     def delete_forward(self, suffix: str, *, view: str | None = None) -> responses.ForwardRule:
         """Delete a rule. If the domain has several, give its `view`, which is empty for all clients."""
-    def delete_view(self, name: str) -> responses.ViewDeleted:
+    def delete_view(self, name: str, *, publish: bool = False) -> responses.ViewDeleted:
         """Delete a view. Raises `ClientError` with code `view_in_use` while a zone has a variant for it."""
     def differences(self, variant: str, consistency: str = "consistent") -> list[responses.UserRRset]:
         """Return the RRsets that a variant such as `example.com..internal` overrides, adds or hides.
@@ -743,6 +754,7 @@ class NodeZones:
         *,
         replace: bool = False,
         settings: Mapping[str, Any] | None = None,
+        publish: bool = False,
     ) -> responses.ZoneDetails:
         """Make the zone a secondary zone of the given primaries, or change its primaries.
 
@@ -819,7 +831,9 @@ class NodeZones:
         """Return the reverse `zones` of a network or an address, and those that are `missing`."""
     def roll_over(self, zone: str, role: Literal["csk", "ksk", "zsk"] = "csk") -> responses.SigningStatus:
         """Start a key rollover. `role` is `ksk`, `zsk`, or `csk` for all keys."""
-    def secure(self, zone: str, policy: Mapping[str, Any] | None = None) -> responses.SigningStatus:
+    def secure(
+        self, zone: str, policy: Mapping[str, Any] | None = None, *, publish: bool = False
+    ) -> responses.SigningStatus:
         """Enable DNSSEC and return once the whole zone is signed.
 
         `policy` sets the types and lifetimes of the keys. With `{"denial": "nsec3"}`, the zone uses NSEC3.
@@ -835,6 +849,7 @@ class NodeZones:
         networks: Sequence[str] | None = None,
         keys: Sequence[str] | None = None,
         secondaries: Sequence[str] | None = None,
+        publish: bool = False,
     ) -> responses.ViewStored:
         """Create a view, or replace the given lists of an existing one. The result may have `warnings`.
 
@@ -856,10 +871,17 @@ class NodeZones:
         drop_dnssec: bool = False,
         presigned: bool = False,
         views: Sequence[str] = (),
+        publish: bool = False,
     ) -> responses.ZoneImported:
         """Import a zone once by zone transfer from `primary`, given as `ADDRESS[:PORT][#TSIG_KEY]`."""
     def undo(
-        self, zone: str, serial: int | None = None, *, number: int | None = None, since: bool = False
+        self,
+        zone: str,
+        serial: int | None = None,
+        *,
+        number: int | None = None,
+        since: bool = False,
+        publish: bool = False,
     ) -> responses.Undone:
         """Undo the change with the given serial or number, or the latest change if neither is given.
 

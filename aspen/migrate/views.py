@@ -58,7 +58,9 @@ async def move_views(
             networks = [*kept["networks"], *filter(is_negated, (*old["networks"], *report.networks))]
             kept["networks"] = [] if has_only_negations(networks) else list(dict.fromkeys(networks))
             with recording_failure(report):
-                await set_view(report.name, **kept)
+                await set_view(
+                    report.name, networks=kept["networks"], keys=kept["keys"], secondaries=kept["secondaries"]
+                )
     for report in reports:
         if report.result in ("created", "updated"):
             with recording_failure(report):

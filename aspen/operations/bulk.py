@@ -48,6 +48,7 @@ COPY: Final = Operation(
     parameters=(
         Parameter("source", "The zone or variant to copy. This needs permission to read it.", required=True),
         Parameter("keep_targets", "Leave the names in record data as they are.", bool, default=False),
+        zones.PUBLISH,
     ),
     in_path=zones.CONFIGURE.in_path,
     right=Permission.ZONE,

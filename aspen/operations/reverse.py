@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from aspen.operations import CONSISTENCY, Body, Exempt, Idempotency, Operation, Parameter, Permission
+from aspen.operations.zones import PUBLISH
 
 _REVERSE: Final = "aspen.zones.bulk.reverse_zones:"
 _PARSE: Final = "aspen.zones.routes.parse:"
@@ -29,6 +30,7 @@ CREATE_REVERSE_ZONES: Final = Operation(
     answer=_REVERSE + "ReverseZonesCreated",
     errors={422: "The network is invalid or smaller than a /24, or a name server or setting is invalid."},
     body=Body(_REVERSE + "NewReverseZones"),
+    parameters=(PUBLISH,),
     right=Permission.ALL_ZONES,
     description="A network has several zones if its prefix doesn't end at a label. For example, a /22 has "
     "four. Zones that already exist are left unchanged, so the request can be repeated after a failure.",

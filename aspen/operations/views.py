@@ -16,6 +16,7 @@ from aspen.operations import (
     Permission,
 )
 from aspen.operations.conditions import IF_UNCHANGED
+from aspen.operations.zones import PUBLISH
 
 _TYPES: Final = "aspen.zones.routes.views:"
 _NAME: Final = PathParameter(
@@ -52,7 +53,7 @@ SET_VIEW: Final = _view(
     errors=_CONFLICT,
     body=Body(_TYPES + "ViewInput"),
     repeatable=True,
-    parameters=(IF_UNCHANGED,),
+    parameters=(PUBLISH, IF_UNCHANGED),
     idempotency=Idempotency.ONE_CHANGE,
 )
 CHANGE_VIEW: Final = _view(
@@ -64,7 +65,7 @@ CHANGE_VIEW: Final = _view(
     errors=_CONFLICT,
     body=Body(_TYPES + "ViewInput"),
     repeatable=True,
-    parameters=(IF_UNCHANGED,),
+    parameters=(PUBLISH, IF_UNCHANGED),
     idempotency=Idempotency.ONE_CHANGE,
 )
 DELETE_VIEW: Final = _view(
@@ -73,7 +74,7 @@ DELETE_VIEW: Final = _view(
     "The view was deleted.",
     answer=_TYPES + "ViewDeleted",
     errors=_NO_VIEW | {409: "A zone has a variant for the view."},
-    parameters=(IF_UNCHANGED,),
+    parameters=(PUBLISH, IF_UNCHANGED),
     idempotency=Idempotency.ONE_CHANGE,
 )
 QUERY_AS: Final = _views(

@@ -47,6 +47,9 @@ _RULES: Final = {
     422: "A record violates a zone rule; see `rule`, `record` and `line`.",
     413: "The request contains too many records.",
 }
+PUBLISH: Final = Parameter(
+    "publish", "Allow showing private records to a wider audience.", bool, default=False
+)
 _ONLY_NAME: Final = Parameter("name", "Select one owner name. It is relative unless it ends in a dot.")
 
 _zones: Final = partial(Operation, tag="zones", right=Permission.ALL_ZONES)
@@ -87,6 +90,7 @@ CREATE: Final = _zones(
     answer=_TYPES + "ZoneDetails",
     errors={409: "The zone already exists.", **_RULES},
     body=Body(_ROUTES + "NewZone"),
+    parameters=(PUBLISH,),
     status=201,
     idempotency=Idempotency.ONE_CHANGE,
 )
@@ -105,7 +109,7 @@ CONFIGURE: Final = _zone(
     answer=_TYPES + "ZoneDetails",
     errors={**_NO_ZONE, 422: "A setting is invalid."},
     body=Body(_TYPES + "SettingsChange"),
-    parameters=(IF_UNCHANGED,),
+    parameters=(PUBLISH, IF_UNCHANGED),
     idempotency=Idempotency.ONE_CHANGE,
 )
 DELETE: Final = _zone_or_variant(
@@ -114,7 +118,7 @@ DELETE: Final = _zone_or_variant(
     "The zone was deleted.",
     answer=_TYPES + "ZoneDeleted",
     errors=_NO_ZONE,
-    parameters=(IF_UNCHANGED,),
+    parameters=(PUBLISH, IF_UNCHANGED),
     idempotency=Idempotency.ONE_CHANGE,
 )
 RECORDS: Final = _zone_or_variant(
@@ -182,9 +186,6 @@ IMPORTS: Final = _zone_or_variant(
     "The progress of each import.",
     answer=_TYPES + "ImportList",
 )
-PUBLISH: Final = Parameter(
-    "publish", "Allow showing private records to a wider audience.", bool, default=False
-)
 IMPORT: Final = _zone_or_variant(
     "POST /v1/zones/{zone}/import",
     "Import a zone from a zone file or from another server",
@@ -237,7 +238,7 @@ MAKE_SECONDARY: Final = _cluster_wide_zone(
         424: "The zone couldn't be transferred from any primary; `reason` explains why.",
     },
     body=Body(_TYPES + "Primaries"),
-    parameters=(IF_UNCHANGED,),
+    parameters=(PUBLISH, IF_UNCHANGED),
     idempotency=Idempotency.SEVERAL_CHANGES,
 )
 PROMOTE_SECONDARY: Final = _cluster_wide_zone(
@@ -272,7 +273,7 @@ CONSUME_CATALOG: Final = _cluster_wide_zone(
         424: "The zone couldn't be transferred from any primary; `reason` explains why.",
     },
     body=Body(_TYPES + "CatalogPrimaries"),
-    parameters=(IF_UNCHANGED,),
+    parameters=(PUBLISH, IF_UNCHANGED),
     idempotency=Idempotency.SEVERAL_CHANGES,
 )
 STOP_CONSUMING: Final = _cluster_wide_zone(
@@ -299,6 +300,7 @@ CATALOG: Final = _cluster_wide_zone(
     answer=_TYPES + "ZoneDetails",
     errors={409: "A catalog zone, or a zone with this name, already exists.", 422: "A setting is invalid."},
     body=Body(_TYPES + "SettingsChange", required=False, empty=b'{"settings": {}}'),
+    parameters=(PUBLISH,),
     status=201,
     idempotency=Idempotency.ONE_CHANGE,
 )
@@ -363,6 +365,7 @@ UNDO: Final = _zone_or_variant(
         422: "The zone is read-only, or the restored records would violate a zone rule.",
     },
     body=Body(_HISTORY + "Undo"),
+    parameters=(PUBLISH,),
     response_bytes=limits.RESPONSE_PAGE_BYTES,  # It decodes the same entries as a read of the history.
     idempotency=Idempotency.ONE_CHANGE,
 )
@@ -388,7 +391,7 @@ SECURE: Final = _zone(
     "have cached its records, so the DS record can be submitted without the usual wait. `ds-seen` confirms "
     "that the parent zone publishes the DS record. `key-seen` confirms that the zone's other DNS providers "
     "publish the new key.",
-    parameters=(IF_UNCHANGED,),
+    parameters=(PUBLISH, IF_UNCHANGED),
     idempotency=Idempotency.SEVERAL_CHANGES,
 )
 UNSECURE: Final = _zone(

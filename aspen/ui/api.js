@@ -4,7 +4,9 @@
 // If the node requires a token, the user is prompted for one. The token is sent in a header, never in a URL.
 // Paths such as "/v1/zones" are relative to the node, which a proxy may serve under a sub-path.
 
-import { summaryOf } from "./format.js";
+import { dialog } from "./dialog.js";
+import { h } from "./dom.js";
+import { summaryOf, toSentence } from "./format.js";
 import { NODE_URL, hasSessionEnded, loadToken, noteRejectedToken, storeToken } from "./session.js";
 import { promptForToken } from "./token.js";
 
@@ -176,8 +178,26 @@ export async function json(path, options) {
  * The request is retried during a leader election. If its outcome is unknown, it is retried only if it is
  * `repeatable` or a key-value write. Both get an idempotency key, so that a retry can't overwrite a later
  * change. A `repeatable` write does without it if the cluster has no room. The other options are those of `get`.
+ *
+ * If the node refuses to publish private records, the user is asked, and the write is sent again with
+ * `publish`. A preview doesn't ask, because it publishes nothing.
  */
-export async function send(method, path, body, { repeatable = false, ...options } = {}) {
+export async function send(method, path, body, options) {
+  try {
+    return await sendWrite(method, path, body, options);
+  } catch (error) {
+    if (error.body?.rule !== "private") throw error;
+    if (!CHANGES_NOTHING.test(path) && !(await confirmPublishing(error))) throw error;
+    return sendWrite(method, `${path}${path.includes("?") ? "&" : "?"}publish=true`, body, options);
+  }
+}
+
+function confirmPublishing({ summary }) {
+  const effect = h("p", null, toSentence(summary));
+  return dialog("Publish private records?", effect, { action: "Publish", danger: true });
+}
+
+async function sendWrite(method, path, body, { repeatable = false, ...options } = {}) {
   const isJson = body?.constructor === Object;
   const needsKey = /^\/v1\/kv\b/.test(path);
   const hasAutomaticKey = repeatable && !needsKey && !CHANGES_NOTHING.test(path);

@@ -53,10 +53,10 @@ class User(NamedTuple):
     require_record_access: PermissionCheck | None = None
     may_change_ptr: Callable[[bytes, bytes], bool] = lambda _apex, _owner: True
 
-    def ptr_records(self, zones: LmdbZones, *, publish: bool = False) -> PtrRecords:
+    def ptr_records(self, zones: LmdbZones) -> PtrRecords:
         """Return the PTR records as far as the user may read and change them."""
         may_read = self.reader.may_read
-        return PtrRecords(zones, lambda apex: may_read(ZoneName(apex)), self.may_change_ptr, publish=publish)
+        return PtrRecords(zones, lambda apex: may_read(ZoneName(apex)), self.may_change_ptr)
 
 
 class ImportOptions(TypedDict):
@@ -137,15 +137,14 @@ class ZoneAdmin:
     async def delete(self, name: ZoneName) -> Outcome:
         await self._catch_up()
         variants = self._review.variant_records(name)
-        async with self._review.of_deletion(name) as findings:
+        async with self._review.of_zone(name) as findings:
             result = await self._editor.delete(name)
         return _with_variants(result, findings, variants)
 
     async def undo(self, name: ZoneName, entry: Entry, *, since: bool) -> Outcome:
         deletes = entry.kind in (Kind.CREATED, Kind.RESTORED)
         deleted = self._review.variant_records(name) if deletes else {}
-        review = self._review.of_deletion(name) if deletes else self._review.of_zone(name)
-        async with review as findings:
+        async with self._review.of_zone(name) as findings:
             result = await undo(self._editor, name, entry, since=since)
         variants = self._review.variant_records(name) if entry.kind is Kind.DELETED else deleted
         return _with_variants(result, findings, variants)
@@ -157,9 +156,7 @@ class ZoneAdmin:
 
     # --- records ------------------------------------------------------------------------------
 
-    async def change(
-        self, name: ZoneName, changes: Sequence[RecordChange], *, ptr: bool = False, publish: bool = False
-    ) -> Outcome:
+    async def change(self, name: ZoneName, changes: Sequence[RecordChange], *, ptr: bool = False) -> Outcome:
         """Apply record changes atomically. With `ptr`, then change the addresses' PTR records to match."""
         if ptr and name.view:
             raise InputError(
@@ -170,7 +167,7 @@ class ZoneAdmin:
         async with self._review.of_records(name, changes) as findings:
             if ptr:
                 await self._catch_up()
-                ptr_records = self._user.ptr_records(self._changes.zones, publish=publish)
+                ptr_records = self._user.ptr_records(self._changes.zones)
                 result, offers = await ptr_records.along_with(self._editor, name.apex, changes, commit)
             else:
                 result = await commit()
@@ -203,13 +200,10 @@ class ZoneAdmin:
         options: ImportOptions,
         *,
         disabled: bool = False,
-        publish: bool = False,
     ) -> ImportResult:
         settings = ZoneSettings(enabled=False) if disabled else None
         async with self._review.of_zone(name) as findings:
-            result = await self._editor.import_zone(
-                name, chunks, settings=settings, publish=publish, **options
-            )
+            result = await self._editor.import_zone(name, chunks, settings=settings, **options)
         return _with_remarks(result, findings, name.apex)
 
     async def transfer(

@@ -340,7 +340,7 @@ async def test_a_private_export_needs_publish(site: Site) -> None:
     site.write(VIEW + ZONE)
     with pytest.raises(ConfigError, match="--publish"):
         await site.apply()
-    assert "more clients will see a.test." in (await site.apply(publish=True)).warnings
+    assert (await site.apply(publish=True)).steps
     assert await site.converge() == []
 
 
@@ -349,7 +349,7 @@ async def test_an_omitted_key_publishes_nothing(site: Site) -> None:
         site.write(f"{VIEW}{ZONE}{key} = {private}", a=HEAD)
         await site.converge()
         site.write(VIEW + ZONE)
-        with pytest.raises(ConfigError, match=f"line 3: .* would become public: add {key}"):
+        with pytest.raises(ConfigError, match=r"line 3: .* visible to everybody: add --publish"):
             await site.apply()
         site.write(f"{VIEW}{ZONE}{key} = []")
         assert len(await site.converge()) == 1
@@ -448,7 +448,7 @@ async def test_records_that_a_child_hides_stay_hidden(site: Site) -> None:
     await site.converge()
     site.write(two_views(2, 1))
     await assert_refused()
-    await site.zones.configure("a.test", {"query_acl": []})
+    await site.zones.configure("a.test", {"query_acl": []}, publish=True)
     assert await site.converge()
 
 

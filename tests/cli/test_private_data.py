@@ -1,4 +1,4 @@
-"""A command and its dry run refuse or warn if they would publish private data or break a view."""
+"""A command and its dry run warn if they would break a view, and keep private data private."""
 
 import json
 import shlex
@@ -8,7 +8,6 @@ import pytest
 import requests
 from structlog.testing import capture_logs
 
-from aspen.api.views import ViewClient
 from aspen.api.zones import RecordChange, ZoneClient
 from tests.support.cli.runner import aspen
 from tests.support.real_node import node_in_thread, set_limit, url_of
@@ -111,41 +110,16 @@ def test_review_says_if_it_is_incomplete(monkeypatch):
 
 
 @pytest.mark.parametrize("rule", ["--update-key {}", "--update-acl 10.0.0.0/8#{}", "--update-self {}"])
-def test_rotating_an_update_key_warns_until_the_view_has_it(rule):
+def test_update_key_leaves_its_view_only_after_the_zone_has_dropped_it(rule):
     old, new = "old.example.com", "new.example.com"
     sh(f"zone key add {old}")
     sh(f"zone key add {new}")
     sh(f"view set internal --key {old}")
-    assert warnings(f"zone configure example.com {rule.format(old)}") == ""
-    assert warnings(f"zone configure example.com {rule.format(new)}").count(f"{new} select no view") == 1
-    assert "public-updates" in sh("zone check example.com")
+    sh(f"zone configure example.com {rule.format(old)}")
+    sh(f"view set internal --key {new}", code=1, says="would leave its view")
+    sh(f"zone configure example.com {rule.format(new)}")
     sh(f"view set internal --key {new}")
     assert "0 warnings" in sh("zone check example.com")
-
-
-@pytest.mark.parametrize("command", ["view delete internal", "view set internal --key '' --secondary ''"])
-def test_updaters_that_leave_a_view_are_reported_even_without_a_variant(command):
-    sh(f"zone delete {VARIANT}")
-    sh("zone key add dhcp")
-    sh("view set internal --key dhcp --secondary 192.0.2.67")
-    sh("zone configure example.com --update-key dhcp --update-acl 192.0.2.67")
-    assert warnings(command).count("select no view") == 2
-
-
-def test_only_updaters_that_may_be_internal_are_reported():
-    sh("zone key add acme --only '_acme-challenge.* TXT'")
-    assert warnings("zone configure example.com --update-acl 192.0.2.0/24 --update-acl 0.0.0.0/0#acme") == ""
-    assert "192.0.2.0/24 without a key" in warnings("view set internal --network 192.0.2.0/25")
-
-
-def test_wider_audience_is_reported():
-    assert warnings(f"zone create office.lan {NS} --view internal") == ""
-    assert warnings("view set internal --network 10.0.0.0/8 --network '!10.9.0.0/16'") == ""
-    widened = warnings("view set internal --network 10.0.0.0/8")
-    assert f"in {VARIANT}: the private" in widened
-    assert "in office.lan: the private" in widened
-    assert warnings("zone configure office.lan --view '' --query-acl 10.1.0.0/16") == ""
-    assert "visible to everyone" in warnings("zone configure office.lan --query-acl ''")
 
 
 @pytest.mark.parametrize("rule", ["--transfer-acl", "--update-acl", "--notify"])
@@ -187,10 +161,8 @@ def test_python_api_returns_the_findings(running):
     zones = ZoneClient(running.node)
     result = running.run(zones.change("example.com", [RecordChange("add", "www", "AAAA", ("2001:db8::1",))]))
     assert [(finding.zone, finding.rule) for finding in result.warnings] == [(VARIANT, "inherited-address")]
-    _, findings = running.run(zones.configure_with_warnings("example.com", update_acl=["10.1.0.0/16"]))
-    assert [finding.rule for finding in findings] == ["public-updates"]
-    change = running.run(ViewClient(running.node).set_view("internal", networks=["0.0.0.0/0", "::/0"]))
-    assert change.warnings == (f"in {VARIANT}: the private records are now visible to everyone",)
+    _, findings = running.run(zones.configure_with_warnings("example.com", query_acl=["192.0.2.0/24"]))
+    assert [finding.rule for finding in findings] == ["unseen-variant"]
 
 
 def test_findings_are_limited_to_what_the_caller_may_read():
@@ -228,12 +200,6 @@ def test_ptr_of_a_private_name_needs_publish(command):
     assert "PTR gw.office.lan." in sh("record replace-address 192.0.2.44 192.0.2.45 --ptr --publish --yes")
 
 
-def test_ptr_of_a_name_behind_a_query_acl_warns():
-    sh(f"zone create office.lan {NS} --query-acl 10.0.0.0/8")
-    sh(f"zone create 192.0.2.0/24 {NS}")
-    assert_warns_once("record set gw.office.lan A 192.0.2.44 --ptr", "gw.office.lan. is private")
-
-
 def test_ptr_goes_into_the_reverse_zone_that_the_audience_sees():
     sh(f"zone create office.lan {NS} --view internal")
     sh(f"zone create 192.0.0.0/16 {NS}")
@@ -243,8 +209,7 @@ def test_ptr_goes_into_the_reverse_zone_that_the_audience_sees():
         assert (offer["zone"], offer["status"]) == (zone, "done")
 
 
-def test_copy_stays_private_or_warns():
-    assert_warns_once(f"zone copy {VARIANT} public.test", "shows the private records")
+def test_copy_stays_private():
     sh("view set lab --network 192.168.0.0/16")
     sh("zone configure example.com --view internal --view lab")
     sh("zone copy example.com both.test")
@@ -256,8 +221,8 @@ def test_copy_stays_private_or_warns():
 def test_private_export_stays_private():
     sh("view set lab --network 192.168.0.0/16")
     sh(f"zone export {VARIANT} variant.zone")
-    assert_warns_once("zone import example.com..lab variant.zone", "exported from a variant")
-    assert_warns_once("record paste example.com..lab variant.zone", "exported from a variant")
+    for command in ("zone import", "record paste"):
+        sh(f"{command} example.com..lab variant.zone", code=1, says="exported from a variant")
     sh("zone configure example.com --view internal")
     sh("zone export example.com private.zone")
     sh("zone import example.com private.zone")
@@ -313,7 +278,7 @@ def test_audit_log_explains_an_undo(is_signed):
 
 
 def test_audit_log_names_the_source_of_a_copy_to_its_readers():
-    sh(f"zone copy {VARIANT} copy.test")
+    sh(f"zone copy {VARIANT} copy.test --publish")
     assert summaries("--limit 1") == [f"zone created (4 records) as a copy of {VARIANT}"]
     token = document("token create copy --read zone:copy.test")["token"]
     assert summaries(f"--token {token}") == ["zone created (4 records) as a copy of another zone"]

@@ -97,7 +97,7 @@ def test_private_zone_guide_commands_succeed(request, empty_node):
     assert "only in internal and lab" in sh("zone list")
     assert "private zones\toffice.lan." in sh("view show lab")
     sh("view delete lab", code=1, says="first delete office.lan. or change its views")
-    assert "views" not in sh("zone configure office.lan --view ''")
+    assert "views" not in sh("zone configure office.lan --view '' --publish")
     assert "10.20.0.9" in sh("dig payroll.office.lan --as 10.9.0.7")
 
 
@@ -118,17 +118,6 @@ def test_grant_warns_about_a_group_that_cannot_match(empty_node):
     sh("grant set group:CN=dns,DC=example --read zone-only:example.com", says="can never match")
     assert "zone-only:example.com" in sh("grant list", says="can never match")
     sh("grant revoke group:CN=dns,DC=example")
-
-
-def test_dry_run_warns_before_a_zone_becomes_public(variant):
-    sh("zone secure example.com")
-    sh("zone create corp.example.com --ns dc1 --record 'dc1 A 10.20.0.1' --view internal")
-    before = sh("zone list --json")
-    sh("zone configure corp.example.com --view '' --dry-run", says="nothing was changed")
-    predicted = json.loads(sh("zone configure corp.example.com --view '' --dry-run --json"))["warnings"]
-    assert sh("zone list --json") == before
-    assert "wider-audience" in [warning["rule"] for warning in predicted]
-    assert json.loads(sh("zone configure corp.example.com --view '' --json"))["warnings"] == predicted
 
 
 def test_import_into_a_view_keeps_the_other_settings(variant):

@@ -119,7 +119,10 @@ def test_private_zone_is_created_and_made_public(page, ui_node):
     link(page, "Settings").click()
     page.get_by_label("Exists only in these views").fill("")
     look(page, "private-settings")
-    save(page, "1 change")
-    shows(page, "The private records are now visible to everyone.")
+    button(page, "Save 1 change").click()
+    shows(page, "would become visible to everybody.")
     look(page, "private-published")
+    assert not ui_node.dig(name, "SOA").answer
+    button(page, "Publish").click()
+    expect(button(page, "Save 1 change")).to_be_hidden()
     assert ui_node.dig(name, "SOA").answer

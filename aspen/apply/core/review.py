@@ -10,7 +10,6 @@ from aspen.apply.core import narrowing, records
 from aspen.apply.core.description import Kind, Layer, Zone, ZoneConfig, layer_name
 from aspen.apply.core.plan import Goal, senders_that_move
 from aspen.checks.core.config import ServiceCheck, validate_load
-from aspen.dns.zones.audience import audience
 from aspen.dns.zones.source import RRsets
 from aspen.dns.zones.tsig_keys import keys_named_by
 from aspen.dns.zones.variant_name import split_view
@@ -207,16 +206,6 @@ def large_deletions(goal: Goal) -> Iterator[str]:
                 yield f"deletes {lost} of the {total} records of {layer_name(name, view)}"
 
 
-def lifted_restrictions(old: ZoneConfig, new: ZoneConfig) -> Iterator[str]:
-    """Yield the settings whose change shows private names to everybody."""
-    if old.member_query_acl and new.catalog and not new.member_query_acl:
-        yield "member_query_acl"
-    if audience({}, old).is_public:
-        return
-    if audience({}, new).is_public and not new.is_own_catalog:
-        yield from (key for key in ("views", "query_acl") if getattr(old, key))
-
-
 def known_views(goal: Goal) -> dict[str, ViewDefinition]:
     """Return the final views. If the caller may not read them, each is assumed to have clients of its own."""
     if "view" in goal.objects:
@@ -258,7 +247,7 @@ def _missing_keys(name: str, config: ZoneConfig, objects: Mapping[Kind, Collecti
 
 
 def find_warnings(goal: Goal) -> Iterator[str]:
-    """Describe the keys that go missing, the zones that stop being signed, and those that gain clients."""
+    """Describe the keys that go missing, and the zones that stop being signed."""
     for name, zone in goal.wanted.zones.items():
         current = goal.current.zones.get(name, Zone(ZoneConfig()))
         known = _missing_keys(name, current.config, goal.current.objects)
@@ -268,12 +257,3 @@ def find_warnings(goal: Goal) -> Iterator[str]:
                 f"{name} will stop being signed, and will ask its parent to remove the DS record: "
                 "to keep DNSSEC, write dnssec = true"
             )
-    views = known_views(goal)
-    old_views = goal.current.objects.get("view", views)
-    for name, zone in final_zones(goal).items():
-        old = goal.current.zones.get(name)
-        if old is None or not old.config.enabled or (old.config == zone.config and old_views == views):
-            continue
-        for view in ("", *_kept_variants(goal, name)):
-            if not audience(old_views, old.config, view).includes(audience(views, zone.config, view)):
-                yield f"more clients will see {layer_name(name, view)}"

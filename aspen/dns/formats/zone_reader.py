@@ -35,7 +35,7 @@ from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.annotation import Comment
 from aspen.dns.zones.dormant_marks import DORMANT_MARKER, DormantMarks
 from aspen.dns.zones.encoding import ZoneFileDecoder, has_invalid_utf8, read_as_windows_1252
-from aspen.dns.zones.export_marker import MARKER_PREFIX, Destination
+from aspen.dns.zones.export_marker import MARKER_PREFIX
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone_file import (
@@ -112,10 +112,8 @@ class ZoneFileReader:
         self.on_advice: Callable[[int, str], None] | None = None
         """Set this if a person will read the warnings. It is called like `on_warning`, for standard syntax
         that means something else to its author. Only then is Cloudflare's automatic TTL replaced."""
-        self.destination: Destination | None = None
-        """Set this to check that the records of a private export stay private."""
-        self.marker_warning = ""
-        """Says so if they are accepted, although they get a wider audience."""
+        self.on_marker: Callable[[str], None] | None = None
+        """Set this to be called with the line that marks an export as private."""
 
     def feed(self, data_untrusted: bytes | bytearray | memoryview) -> Iterator[ZoneFileRecord]:
         """Parse the next chunk. Raises `MasterFileError` if parsing can't continue."""
@@ -159,8 +157,8 @@ class ZoneFileReader:
                     self._parse_entry(words, self._line_number, line.startswith(_BLANKS)) if words else None
                 )
             self._dialects.note_comment(line)
-            if line.startswith(MARKER_PREFIX) and self.destination is not None:
-                self._check_marker(self.destination, line)
+            if line.startswith(MARKER_PREFIX) and self.on_marker is not None:
+                self.on_marker(line)
             if DORMANT_MARKER in line and self.aliases is not None:
                 self.dormant.note_line(self._line_number, line)
             if line.startswith(ALIAS_PREFIX) and self.aliases is not None:
@@ -194,12 +192,6 @@ class ZoneFileReader:
             tuple(self._entry_comments),
             self._entry_is_disabled,
         )
-
-    def _check_marker(self, destination: Destination, line: str) -> None:
-        try:
-            self.marker_warning = destination.check_marker(line)
-        except ZoneRuleError as error:
-            self._on_error(MasterFileError(self._line_number, error.message, error.rule))
 
     def _collect(self, annotation: ZoneFileAnnotation) -> None:
         # The comments in an SOA record of several lines only label its fields: "; serial", "; refresh".

@@ -1,11 +1,7 @@
 """The *audience* of a zone or variant: the clients that may see it.
 
-Three things narrow an audience: the zone's `views`, its `query_acl`, and the view of a variant. Whatever
-copies data from one place to another asks one question, whether everyone who sees the destination also sees
-the source::
-
-    if not audience(views, source.settings).includes(audience(views, destination.settings)):
-        ...  # The copy would publish private data.
+Three things narrow an audience: the zone's `views`, its `query_acl`, and the view of a variant.
+`aspen.zones.privacy` keeps changes from widening it by accident.
 """
 
 from __future__ import annotations

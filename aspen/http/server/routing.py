@@ -46,7 +46,7 @@ from aspen.operations import (
     idempotency,
 )
 from aspen.operations.conditions import IF_UNCHANGED
-from aspen.state.audit.actor import acting_as
+from aspen.state.audit.actor import acting_as, allow_publishing
 from aspen.state.audit.commands import Actor
 from aspen.state.ports import Consistency, Proposer, require_data
 from aspen.state.zones.commands import ChangeChannel
@@ -221,6 +221,8 @@ def _attributed(operation: Operation, handler: Handler) -> Handler:
 
     async def handle(call: Call, *arguments: Any) -> object:
         with acting_as(Actor(call.caller.author_name, channel_name), call.caller.may_read):
+            if call.query.get("publish"):
+                allow_publishing()
             return await handler(call, *arguments)
 
     return handle

@@ -24,11 +24,12 @@ THIS_PROCESS: Final = Actor("this process", ChangeChannel.PYTHON.value)
 class _Scope:
     """Every write enters one of these. A `contextmanager` generator would be slower."""
 
-    __slots__ = ("_token", "actor", "may_read")
+    __slots__ = ("_token", "actor", "may_publish", "may_read")
 
     def __init__(self, actor: Actor, may_read: Callable[[str], bool] | None) -> None:
         self.actor = actor
         self.may_read = may_read
+        self.may_publish = False
 
     def __enter__(self) -> None:
         self._token = _SCOPE.set(self)
@@ -56,6 +57,19 @@ def acting_as(
 def actor_may_read(resource: str) -> bool:
     scope = _SCOPE.get()
     return scope is None or scope.may_read is None or scope.may_read(resource)
+
+
+def allow_publishing() -> None:
+    """Let the changes in the rest of the enclosing `acting_as` block show private records to more clients."""
+    scope = _SCOPE.get()
+    assert scope is not None
+    scope.may_publish = True
+
+
+def may_publish() -> bool:
+    """Return True if the current request has `publish` (see `aspen.zones.privacy`)."""
+    scope = _SCOPE.get()
+    return scope is not None and scope.may_publish
 
 
 def current_actor() -> Actor:

@@ -88,6 +88,12 @@ class ViewReader:
         self.end()
         return views[0] if views else ""
 
+    def network_view(self, client: bytes) -> str:
+        """Return the view with the longest network that holds an address, or an empty string."""
+        views = self.begin().for_address(client)
+        self.end()
+        return views[0] if views else ""
+
     def transferring(self, apex: bytes, client: bytes, key: bytes) -> AbstractContextManager[LmdbZone | None]:
         """Like `LmdbZones.reading`, but give the zone as a secondary gets it. It outlasts the snapshot."""
         views = self.begin().for_transfer(client, key)

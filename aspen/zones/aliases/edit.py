@@ -69,6 +69,7 @@ class AliasEdit:
         *,
         renews_approvals: bool = True,
         dormant: tuple[str, ...] = (),
+        earlier: tuple[str, ...] | None = None,
     ) -> None:
         """Add or replace an ALIAS. Raises `InputError` if it would form a loop, or its name is too long."""
         if len(alias_setting(self._apex, owner, self._view).encode()) > limits.SETTING_NAME_BYTES:
@@ -80,6 +81,8 @@ class AliasEdit:
         approved = approvals(self._clients, alias, old)
         if not renews_approvals and old and (old.view, old.canonical_target) == (self._view, target.lower()):
             approved = old.approved
+        if earlier is not None:
+            approved = tuple(zone for zone in approved if zone in earlier)
         alias = replace(alias, approved=tuple(zone for zone in approved if zone not in dormant))
         check_no_loop(owner, alias, lambda link: self.after.get(link.canonical_target) or self._find(link))
         self.after[owner] = alias
@@ -131,6 +134,7 @@ class AliasEdit:
                     entry.ttl,
                     renews_approvals=entry.renews_approvals,
                     dormant=entry.dormant,
+                    earlier=entry.earlier,
                 )
 
     def new_owners(self) -> list[bytes]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 import msgspec
@@ -16,18 +16,23 @@ from aspen.dns.wire.name import ROOT, label_offsets, name_from_text, name_to_tex
 from aspen.dns.wire.rdata import REST, read_rdata
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import Annotation, annotated_type, is_annotation
+from aspen.dns.zones.dormant_marks import DORMANT_MARKER
 from aspen.dns.zones.entry_checks import DNSSEC_TYPES, ZONEMD
 from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, WILDCARD, Node, ZoneSettings
 from aspen.dns.zones.zone_file import write_zone_file
-from aspen.errors import ZoneError, with_advice
+from aspen.errors import ZoneError
 from aspen.state.audit.purpose import copy_of
+from aspen.state.zones.aliases import Alias
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import in_view
+from aspen.zones.aliases.resolution import approvals
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.importing import ImportResult
+from aspen.zones.lookup.audiences import Clients
+from aspen.zones.privacy import check_copy
 from aspen.zones.user_zone import UserZone
 from aspen.zones.variants.stage import require_view
 
@@ -55,8 +60,8 @@ async def copy_zone(
     with editor.zones.existing(name.apex) as zone:
         if zone.secondary_status is not None and zone.secondary_status.awaits_first_transfer:
             raise ZoneError.RuleBroken(f"{name} hasn't been transferred yet", rule="secondary")
-        copy = _ZoneCopy(in_view(zone, name.view), apex, keep_targets=keep_targets)
-        settings, published = _copy_settings(Audiences(editor.zones), name, zone.settings)
+        copy = _ZoneCopy(in_view(zone, name.view), apex, Clients(editor.zones), keep_targets=keep_targets)
+        settings = _copy_settings(Audiences(editor.zones), name, zone.settings)
         if not name.view and any(may_read(ZoneName(name.apex, each.view)) for each in zone.variants):
             reason = f"the variants of {str(name).removesuffix('.')} for views were not copied"
             copy.warnings.append(ImportRemark(0, reason))
@@ -65,37 +70,28 @@ async def copy_zone(
             result = await editor.import_zone(ZoneName(apex), chunks, replace=False, settings=settings)
     # The user has no file to which line numbers could refer.
     warnings = [msgspec.structs.replace(warning, line=0) for warning in result.warnings]
-    return msgspec.structs.replace(result, warnings=(*published, *copy.warnings, *warnings))
+    return msgspec.structs.replace(result, warnings=(*copy.warnings, *warnings))
 
 
-def _copy_settings(
-    audiences: Audiences, source: ZoneName, original: ZoneSettings
-) -> tuple[ZoneSettings, list[ImportRemark]]:
-    """Return the settings of the copy, and a warning if they give it a wider audience than its source."""
+def _copy_settings(audiences: Audiences, source: ZoneName, original: ZoneSettings) -> ZoneSettings:
     settings = ZoneSettings(**{field: getattr(original, field) for field in _COPIED_SETTINGS})
-    candidates = [settings]
+    clients = audiences.of(source)
     if original.views and source.view:
-        candidates.insert(0, msgspec.structs.replace(settings, views=(source.view,)))
-    for candidate in candidates:
-        if audiences.of(source).includes(audiences.with_settings(candidate)):
-            return candidate, []
-    if original.views:
-        summary = f"no view has exactly the clients of {source}, so a copy would show its records to others"
-        advice = ": export it, and import the file with --view or --publish"
-        raise ZoneError.RuleBroken(with_advice(summary, advice), rule="private")
-    return settings, list(_published_variant(source))
-
-
-def _published_variant(source: ZoneName) -> Iterator[ImportRemark]:
-    summary = f"the copy shows the private records of {source} to clients outside that view"
-    advice = f": to prevent that, configure the copy with --view {source.view}"
-    yield ImportRemark.of(0, with_advice(summary, advice), "wider-audience")
+        narrowed = msgspec.structs.replace(settings, views=(source.view,))
+        if clients.includes(audiences.with_settings(narrowed)):
+            return narrowed
+    summary = f"the copy would show the private records of {source} to other clients"
+    check_copy(
+        clients, audiences.with_settings(settings), summary, "export them, and import them with --view"
+    )
+    return settings
 
 
 class _ZoneCopy:
     """Writes the records of a zone as the zone file of another."""
 
-    def __init__(self, source: LmdbZone, apex: bytes, *, keep_targets: bool) -> None:
+    def __init__(self, source: LmdbZone, apex: bytes, clients: Clients, *, keep_targets: bool) -> None:
+        self._clients = clients
         self._source = source
         self._apex = apex
         self._keeps_targets = keep_targets or source.apex == ROOT
@@ -104,13 +100,19 @@ class _ZoneCopy:
         self.warnings: list[ImportRemark] = []
 
     async def chunks(self) -> AsyncGenerator[bytes, None]:
-        aliases = [
-            (self._move(owner), alias.ttl, name_to_text(self._target(name_from_text(alias.target))))
-            for owner, alias in self._user_zone.aliases.items()
-        ]
-        lines = write_zone_file(self._apex, self._nodes(), aliases)
+        lines = chain(write_zone_file(self._apex, self._nodes()), self._alias_lines())
         while batch := list(islice(lines, limits.ZONE_EXPORT_LINES)):  # The import paces the work.
             yield "".join(batch).encode()
+
+    def _alias_lines(self) -> Iterator[str]:
+        """A copied ALIAS gets no approval that the original lacks, whoever copies it."""
+        for owner, alias in self._user_zone.aliases.items():
+            target = name_to_text(self._target(name_from_text(alias.target)))
+            copied = Alias(self._apex, self._move(owner), target, alias.ttl)
+            approved = (name_to_text(self._source.apex), *alias.approved)
+            dormant = [zone for zone in approvals(self._clients, copied, old=None) if zone not in approved]
+            mark = f"{DORMANT_MARKER} {' '.join(dormant)}\n" if dormant else ""
+            yield from write_zone_file(self._apex, (), [(copied.owner, copied.ttl, target)], mark)
 
     def _nodes(self) -> Iterator[tuple[bytes, Node]]:
         for owner, node in self._user_zone.nodes():

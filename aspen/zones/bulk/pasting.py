@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, NamedTuple
 
 from aspen import limits
@@ -18,7 +19,6 @@ from aspen.dns.wire.message import ALIAS, SOA
 from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
 from aspen.dns.zones.annotation import Comment, read_annotation
 from aspen.dns.zones.entry_checks import DNSSEC_TYPES, check_placement
-from aspen.dns.zones.export_marker import Destination
 from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.record_input import SYNTAX, RecordChange
 from aspen.dns.zones.rules import ZoneRecord, check_record
@@ -27,6 +27,7 @@ from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileRecord
 from aspen.errors import InputError, MasterFileError, ZoneError, ZoneRuleError
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone
+from aspen.zones.privacy import check_export
 
 _WHOLE_TEXT: Final = 0
 """The line number of a remark that isn't about a particular line."""
@@ -48,25 +49,22 @@ class _PastedRRset:
     comments: list[Comment] = field(default_factory=list)
 
 
-async def read_paste(
-    zone: LmdbZone, audiences: Audiences, text_untrusted: bytes, *, replace: bool, publish: bool
-) -> Paste:
+async def read_paste(zone: LmdbZone, audiences: Audiences, text_untrusted: bytes, *, replace: bool) -> Paste:
     """Parse pasted text. Raises `ZoneError`, whose `mistakes` lists the invalid lines.
 
     With `replace`, the pasted records replace those with the same name and type. Otherwise they join them.
-    Without `publish`, a private export must stay private.
     """
     if len(text_untrusted) > limits.PASTE_BYTES:
         raise ZoneError.Limit(f"the text is longer than {limits.PASTE_BYTES} bytes: import it as a zone file")
-    destination = Destination(ZoneName(zone.apex, zone.view), zone.settings, audiences.views)
-    parser = _PasteParser(zone, None if publish else destination)
+    check_marker = partial(check_export, audiences.views, ZoneName(zone.apex, zone.view), zone.settings)
+    parser = _PasteParser(zone, check_marker)
     try:
         await parser.run(parser.parse(text_untrusted))
     except ZoneError.RuleBroken as error:
         file_format = recognize(text_untrusted) if error.rule == SYNTAX else None
         if file_format is None:
             raise
-        parser = _PasteParser(zone, destination=None)
+        parser = _PasteParser(zone, check_marker)
         await parser.run(parser.convert(file_format, text_untrusted))
     changes = [
         _to_change(zone, owner, rrtype, rrset, replace=replace)
@@ -104,9 +102,9 @@ def _to_change(
 class _PasteParser:
     """Groups the records of a text into RRsets, and collects its errors and warnings."""
 
-    def __init__(self, zone: LmdbZone, destination: Destination | None) -> None:
+    def __init__(self, zone: LmdbZone, check_marker: Callable[[str], None]) -> None:
         self._zone = zone
-        self._destination = destination
+        self._check_marker = check_marker
         self._errors: list[ImportRemark] = []
         self._record_count = 0
         self._pasted_names: set[str] = set()
@@ -147,7 +145,7 @@ class _PasteParser:
         reader = PastedTextReader(apex, qualifier, self._add_parse_error)
         reader.on_warning = self._warn
         reader.on_advice = self._warn
-        reader.destination = self._destination
+        reader.on_marker = self._check_marker
         aliases = reader.aliases = []
         annotations = reader.annotations = []
         try:
@@ -174,8 +172,6 @@ class _PasteParser:
             self._add_parse_error(error)
         for mark in reader.dormant.by_owner.values():
             reader.dormant.report(mark.line, "a pasted ALIAS can't be dormant, but an imported one can")
-        if reader.marker_warning:
-            self._warn(_WHOLE_TEXT, reader.marker_warning)
         self.warnings += reader.dormant.warnings()
 
     def _exists(self, name: str) -> bool:

@@ -7,8 +7,7 @@ are ready. An offer that is ready never removes the PTR record of another name.
 The PTR record of an address is wherever a resolver would find it, which may be behind a CNAME (RFC 2317).
 Zones change independently, so the PTR records follow in a separate change for each reverse zone.
 
-A PTR record shows a name to the audience of the reverse zone. If the name's own zone exists only in some
-views, a wider audience needs `publish`. If it has a query ACL, the offer has a warning.
+A PTR record shows a name to the audience of the reverse zone, so it counts as a copy (`aspen.zones.privacy`).
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ from aspen.dns.zones.audience import Audience
 from aspen.dns.zones.record_input import RecordChange, owner_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import WILDCARD, ZoneSettings
-from aspen.errors import InputError, OutcomeUnknown, ProposalError, ZoneError, with_advice
+from aspen.errors import InputError, OutcomeUnknown, ProposalError, ZoneError
 from aspen.state.idempotency.attempt import note_partial_failure
 from aspen.state.idempotency.continuation import Continuation
 from aspen.state.zones.audiences import Audiences
@@ -45,6 +44,7 @@ from aspen.zones.aliases.edit import AliasEdit
 from aspen.zones.draft.draft import ZoneDraft
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.record_changes import add_changes
+from aspen.zones.privacy import may_copy, refusal
 
 _PREVIOUS_ADDRESSES: Final = Continuation("previous addresses", list[tuple[bytes, bytes]])
 
@@ -87,8 +87,6 @@ class PtrOffer(msgspec.Struct, frozen=True):
     """The hosts that the PTR records of the address point to."""
     after: tuple[str, ...] = ()
     """The hosts that they point to after the change."""
-    warning: str | msgspec.UnsetType = msgspec.UNSET
-    """Present if the change shows a private name to other clients."""
 
 
 class _Move(NamedTuple):
@@ -127,10 +125,7 @@ class PtrRecords:
         zones: LmdbZones,
         may_read: Callable[[bytes], bool] = lambda _apex: True,
         may_change: Callable[[bytes, bytes], bool] = lambda _apex, _owner: True,
-        *,
-        publish: bool = False,
     ) -> None:
-        self._publishes = publish
         self._audiences = Audiences(zones)
         self._views_by_zone: dict[bytes, tuple[str, ...]] = {}
         self._zones = zones
@@ -173,7 +168,7 @@ class PtrRecords:
                 f"a change with PTR records may involve {limits.PTR_OFFERS} addresses at most"
             )
         apexes = dict.fromkeys(owners, apex)
-        if self._settings(apex).views:
+        if not self._audience(apex).is_public:
             _, new = _mentioned_addresses(
                 apex, (each for each in changes if each.op in ("set", "add", "enable"))
             )
@@ -191,8 +186,7 @@ class PtrRecords:
         """Raise `ZoneError.RuleBroken` if a PTR record for these addresses needs `publish`."""
         for offer in (await self._plan(_moves(set(), added, apexes))).values():
             if offer.status == "private":
-                advice = ": set the PTR record in a private reverse zone or a variant, or add --publish"
-                raise ZoneError.RuleBroken(with_advice(offer.reason, advice), rule="private")
+                raise refusal(offer.reason, "set the PTR record in a private reverse zone or a variant")
 
     async def make(
         self, editor: ZoneEditor, removed: Addresses, added: Addresses, apexes: Apexes
@@ -287,11 +281,9 @@ class PtrRecords:
             return PtrOffer(address, host, "read-only", f"{name_to_text(apex)} is {kind}")
         if not self._may_change(apex, owner):
             return forbidden
-        warning = ""
-        if lacks_host and not (self._publishes or self._audience(source).includes(self._audience(apex))):
-            warning = f"{host} is private, but {name_to_text(apex)} shows its PTR record to other clients"
-            if self._settings(source).views:
-                return PtrOffer(address, host, "private", warning)
+        if lacks_host and not may_copy(self._audience(source), self._audience(apex)):
+            reason = f"{host} is private, but {name_to_text(apex)} shows its PTR record to other clients"
+            return PtrOffer(address, host, "private", reason)
         is_taken = bool(before) and kept == before
         old_hosts = tuple(map(name_to_text, before))
         after = [] if is_taken else kept
@@ -307,7 +299,6 @@ class PtrRecords:
             ttl=ttl,
             before=old_hosts,
             after=tuple(map(name_to_text, after)),
-            warning=warning or msgspec.UNSET,
         )
 
     def _settings(self, apex: bytes) -> ZoneSettings:

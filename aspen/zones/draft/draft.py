@@ -65,6 +65,8 @@ class AliasEntry(NamedTuple):
     """If False, an ALIAS that keeps its target may follow no more private zones than before."""
     dormant: tuple[str, ...] = ()
     """The zones for which the ALIAS gets no approval."""
+    earlier: tuple[str, ...] | None = None
+    """For an undo, the approvals that the ALIAS had. It gets no others, whoever restores it."""
 
 
 DraftEntry = RecordEntry | AliasEntry

@@ -12,7 +12,6 @@ import structlog
 from aspen.dns.text.lenient import is_network
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.acl import stored_acl
-from aspen.dns.zones.export_marker import Destination
 from aspen.dns.zones.import_checks import ImportValidator
 from aspen.dns.zones.record_input import (
     NewZone,
@@ -51,6 +50,7 @@ from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.importing import ImportResult, ZoneImport
 from aspen.zones.edit.record_changes import add_changes, with_user_count
 from aspen.zones.edit.serials import FIRST_SERIAL, continue_serial, deleted_serial, raise_serial_to
+from aspen.zones.privacy import check_export
 from aspen.zones.variants.importing import check_variant_import
 
 log = structlog.get_logger("aspen.dns.updates")
@@ -170,14 +170,13 @@ class ZoneEditor:
         presigned: bool = False,
         settings: ZoneSettings | None = None,
         views: Sequence[str] = (),
-        publish: bool = False,
         check_aliases: Callable[[Sequence[RecordChange]], None] | None = None,
         annotate: Sequence[RecordChange] | None = None,
     ) -> ImportResult:
         """Import a zone file that arrives in `chunks`, creating the zone or replacing its records.
 
         With `presigned`, the signatures in the file are served too. If `views` are given, the zone exists
-        only in those from now on. Without `publish`, a private export must stay private.
+        only in those from now on.
 
         If `check_aliases` is given, it is called with the file's ALIAS records and may reject them. Passing
         it also makes the import strict: it fails instead of skipping an alias, and the zone keeps none of its
@@ -193,11 +192,11 @@ class ZoneEditor:
         )
         settings = await self._with_views(name, settings, views)
         async with await self._start_import(name, replace, validator, settings) as zone_import:
-            destination = None if publish else self._destination(name, settings)
+            check_marker = self._marker_check(name, settings)
             if exact:
-                await zone_import.read(chunks, destination)
+                await zone_import.read(chunks, check_marker)
             else:
-                await zone_import.read_any_format(chunks, destination, self.zones, name)
+                await zone_import.read_any_format(chunks, check_marker, self.zones, name)
             if annotate is not None:
                 await asyncio.to_thread(zone_import.annotations.add_changes, annotate)
             await self._proposer.barrier(Consistency.CONSISTENT)
@@ -236,10 +235,10 @@ class ZoneEditor:
         settings = settings or (ZoneSettings() if existing is None else existing.settings)
         return apply_setting_changes(settings, {"views": views})
 
-    def _destination(self, name: ZoneName, settings: ZoneSettings | None) -> Destination:
+    def _marker_check(self, name: ZoneName, settings: ZoneSettings | None) -> Callable[[str], None]:
         existing = self.zones.info(name.apex)
         settings = settings or (ZoneSettings() if existing is None else existing.settings)
-        return Destination(name, settings, Audiences(self.zones).views)
+        return partial(check_export, Audiences(self.zones).views, name, settings)
 
     async def _start_import(
         self, name: ZoneName, replace: bool, validator: ImportValidator, settings: ZoneSettings | None

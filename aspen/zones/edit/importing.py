@@ -6,7 +6,7 @@ zone's content. A record that breaks a rule is skipped, so that all errors can b
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Iterator, Sequence
+from collections.abc import AsyncIterable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from itertools import islice
 from typing import Final, NamedTuple
@@ -19,7 +19,6 @@ from aspen.dns.dnssec.nsec3 import RECOMMENDED_NSEC3PARAM
 from aspen.dns.dnssec.records import ZonePart
 from aspen.dns.formats.conversion import Conversion
 from aspen.dns.formats.zone_reader import ZoneFileReader
-from aspen.dns.zones.export_marker import Destination
 from aspen.dns.zones.import_checks import ImportValidator
 from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.record_input import RecordChange
@@ -108,12 +107,14 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         """The comments and disabled records of the file."""
         self._intake = ImportIntake(apex, validator)
 
-    async def read(self, chunks: AsyncIterable[bytes], destination: Destination | None = None) -> None:
+    async def read(
+        self, chunks: AsyncIterable[bytes], check_marker: Callable[[str], None] | None = None
+    ) -> None:
         """Parse and stage a zone file. Raises `ZoneError` if it has errors, or `ProposalError`.
 
-        If the file is a private export, it must stay private in `destination`.
+        `check_marker` gets the line that marks an export as private.
         """
-        self._reader.destination = destination
+        self._reader.on_marker = check_marker
         try:
             async for chunk in chunks:
                 for start in range(0, len(chunk), limits.ZONE_FILE_BATCH_BYTES):
@@ -126,14 +127,18 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         await self._finish(may_be_unsigned=False)
 
     async def read_any_format(
-        self, chunks: AsyncIterable[bytes], destination: Destination | None, zones: LmdbZones, name: ZoneName
+        self,
+        chunks: AsyncIterable[bytes],
+        check_marker: Callable[[str], None],
+        zones: LmdbZones,
+        name: ZoneName,
     ) -> None:
         """Like `read`, but for a file that a person has brought, which needn't be a zone file."""
         file = UploadedFile(chunks)
         file_format = await file.detect_format(name, self._validator.add_parse_warning)
         if file_format is None:
             self._reader.on_advice = self._validator.add_parse_warning
-            await self.read(file.chunks(), destination)
+            await self.read(file.chunks(), check_marker)
             return
         conversion = Conversion(self._apex, self._default_ttl_s, self._validator.add_parse_error)
         steps = conversion.run(file_format, await file.read_beyond(limits.CONVERTED_BYTES))
@@ -218,8 +223,6 @@ class ZoneImport(AbstractAsyncContextManager["ZoneImport"]):
         )
         warnings += alias_warnings
         warnings += self._reader.dormant.warnings()
-        if self._reader.marker_warning:
-            warnings.append(ImportRemark(0, self._reader.marker_warning, "wider-audience"))
         alias_records: list[ZoneRecord] = []
         if self.staged.signatures is None:  # A presigned zone can't take additional records.
             alias_records = await stage_alias_records(zones, name.apex, upload, aliases, keeps_addresses=True)

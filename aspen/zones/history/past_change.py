@@ -29,6 +29,7 @@ from aspen.state.zones.history import Entry, Kind, ZoneHistory
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.aliases.edit import AliasEdit
+from aspen.zones.aliases.stage import earlier_approvals
 from aspen.zones.draft.draft import AliasEntry, DraftEntry, RecordEntry
 from aspen.zones.user_zone import RecordedZone
 
@@ -198,6 +199,8 @@ class PastChange:
         """The child zones whose delegations the cluster maintains in this zone."""
         self._affected_owners: set[bytes] | None = set()
         """The names that the change affects, or None if it may affect any name."""
+        self.approvals: dict[bytes, tuple[str, ...]] = {}
+        """The approvals that the ALIAS records had before the change, by owner."""
         self._later_changes: dict[tuple[bytes, int], Entry] = {}
         """The RRsets changed by later entries that list their records."""
         self._later_imports: list[tuple[Entry, LmdbZone, _Version]] = []
@@ -225,6 +228,7 @@ class PastChange:
                 self._note_later_change(entry)
             else:
                 _check_still_present(entry, version)
+                self.approvals |= earlier_approvals(entry, self._history.view)
                 if self._affected_owners is not None:
                     self._affected_owners.update(record.owner for record in (*entry.removed, *entry.added))
             version.revert(entry)
@@ -321,7 +325,8 @@ class PastChange:
         owner = rrset.owner
         removed, added = changed_records(rrset)
         if rrset.rrtype == ALIAS and removed:
-            return [AliasEntry(owner, record.rdata, record.ttl) for record in removed]
+            earlier = self.approvals.get(owner, ())
+            return [AliasEntry(owner, record.rdata, record.ttl, earlier=earlier) for record in removed]
         entries: list[DraftEntry] = []
         if rrset.rrtype == ALIAS:
             entries.append(AliasEntry(owner))  # This also deletes the name's addresses.

@@ -82,7 +82,9 @@ def _revert(
             if rrset.before is not None:
                 reverted[rrset.rrtype] = rrset.before
         elif rrset.before is not None:
-            aliases.set(owner, rrset.before.rdatas[0], rrset.before.ttl)
+            aliases.set(
+                owner, rrset.before.rdatas[0], rrset.before.ttl, earlier=change.approvals.get(owner, ())
+            )
         else:
             aliases.after.pop(owner, None)
             reverted = {**without_derived_records(reverted), **change.earlier_addresses(owner)}

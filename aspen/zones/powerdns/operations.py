@@ -19,6 +19,7 @@ from aspen.operations import (
     PathParameter,
     Permission,
 )
+from aspen.operations.zones import PUBLISH
 from aspen.zones.powerdns.representations import SERVER_PATH
 from aspen.zones.powerdns.requests import (
     PowerDnsChanges,
@@ -133,7 +134,7 @@ CREATE: Final = _operation(
     "The new zone.",
     _OBJECT,
     errors={409: "A zone with this name already exists.", **_INVALID_REQUEST},
-    parameters=(_WITH_RRSETS,),
+    parameters=(_WITH_RRSETS, PUBLISH),
     body=_ZONE_BODY,
     status=201,
     idempotency=Idempotency.ONE_CHANGE,
@@ -166,6 +167,7 @@ CONFIGURE: Final = _zone_operation(
     body=_ZONE_BODY,
     status=204,
     idempotency=Idempotency.SEVERAL_CHANGES,
+    parameters=(PUBLISH,),
 )
 DELETE: Final = _zone_operation(
     f"DELETE {_ZONE}",
@@ -173,6 +175,7 @@ DELETE: Final = _zone_operation(
     "The zone was deleted.",
     status=204,
     idempotency=Idempotency.ONE_CHANGE,
+    parameters=(PUBLISH,),
 )
 NOTIFY: Final = _zone_operation(
     f"PUT {_ZONE}/notify",
@@ -213,6 +216,7 @@ ADD_KEY: Final = _zone_operation(
     body=_KEY_BODY,
     status=201,
     idempotency=Idempotency.SEVERAL_CHANGES,
+    parameters=(PUBLISH,),
 )
 KEY: Final = _key_operation(f"GET {_KEY}", "Get a signing key", "The public key.", _OBJECT)
 CONFIRM_KEY: Final = _key_operation(
@@ -310,6 +314,7 @@ DELETE_VIEW: Final = _view_operation(
     "The view was deleted.",
     status=204,
     idempotency=Idempotency.ONE_CHANGE,
+    parameters=(PUBLISH,),
 )
 REMOVE_FROM_VIEW: Final = _view_operation(
     f"DELETE {_VIEWS}/{{view}}/{{zone}}",
@@ -318,6 +323,7 @@ REMOVE_FROM_VIEW: Final = _view_operation(
     in_path=(_VIEW_NAME, _ZONE_ID),
     status=204,
     idempotency=Idempotency.ONE_CHANGE,
+    parameters=(PUBLISH,),
 )
 NETWORKS: Final = _operation(f"GET {_NETWORKS}", "List networks", "Each network with its view.", _OBJECT)
 NETWORK: Final = _network_operation(f"GET {_NETWORK}", "Get a network", "The network's view.", _OBJECT)
@@ -328,6 +334,7 @@ SET_NETWORK: Final = _network_operation(
     body=Body({JSON: PowerDnsNetwork}, limits.HTTP_CONTROL_BYTES),
     status=204,
     idempotency=Idempotency.ONE_CHANGE,
+    parameters=(PUBLISH,),
 )
 
 

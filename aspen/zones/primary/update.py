@@ -78,6 +78,7 @@ from aspen.zones.draft.proposing import NotApplied
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.primary.request import NOT_AUTHORITATIVE, DnsRequest, Outcome, RefusalLog
 from aspen.zones.primary.update_access import find_forbidden_name, narrow_name_deletions, policy_for
+from aspen.zones.privacy import check_update
 
 log = structlog.get_logger("aspen.dns.updates")
 
@@ -314,7 +315,7 @@ class Updates:
                 self._refusals.record("update_refused", zone=apex, client=client, key=key)
                 reason = f"the key {key} may not make this change at {name_to_text(forbidden)}"
                 return Outcome(Rcode.REFUSED, EDE_PROHIBITED, reason)
-        refusal = _check_added_records(command, client)
+        refusal = _check_added_records(command, client) or self._check_privacy(request, command)
         if refusal is not None:
             return refusal
         changes = [change for change in command.changes if not _is_always_ignored(change, command.apex)]
@@ -345,6 +346,22 @@ class Updates:
             return Outcome(Rcode.REFUSED, EDE_OTHER, str(error))
         log.info("zone_updated", zone=apex, client=client, serial=result.serial, status=result.status.value)
         return Outcome(Rcode(result.rcode), EDE_OTHER if result.reason else None, result.reason)
+
+    def _check_privacy(self, request: DnsRequest, update: ZoneUpdate) -> Outcome | None:
+        """Networks select no view for an update, so one from a view's network may reach other clients."""
+        view = self._views.network_view(request.address)
+        if not view or self._views.transfer_view(request.address, request.key_name):
+            return None
+        remedy = f"add the sender to the view with --key or --secondary of `aspen view set {view}`"
+        try:
+            check_update(self._changes.zones, update.apex, view, update.changes, remedy)
+        except ZoneError as error:
+            zone = name_to_text(update.apex)
+            self._refusals.record(
+                "update_not_private", zone=zone, client=request.client_text, reason=str(error)
+            )
+            return Outcome(Rcode.REFUSED, EDE_PROHIBITED, error.message.summary)
+        return None
 
     async def _select_view(self, request: DnsRequest, apex: bytes) -> str:
         """Return the view that an update changes, or an empty string for the zone itself.

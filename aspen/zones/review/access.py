@@ -1,19 +1,16 @@
 """Checks that a zone's settings and the views fit together.
 
 The two are separate lists. A zone's rules admit a server, but only a view's key or secondary gives its
-transfers and updates a view. If the lists drift apart, updates become public or stop working.
+transfers and updates a view. If the lists drift apart, those stop working.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from ipaddress import ip_address
-from typing import Final, NamedTuple
 
-from aspen.base.networks import networks
 from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.dns.wire.name import name_from_text, name_to_text
-from aspen.dns.zones.audience import Audience
+from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.update_rules import has_self_rule
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
@@ -23,9 +20,7 @@ from aspen.state.zones.tsig_keys import TsigKeys
 from aspen.zones.review.peers import Peer, allowed_peers, key_holder, notified_peers
 from aspen.zones.review.subject import Subject
 
-_ACME_LABEL: Final = "_acme-challenge."
-
-# --- updates ------------------------------------------------------------------------------------
+# --- zones that exist only in some views --------------------------------------------------------
 
 
 def _updaters(subject: Subject, settings: ZoneSettings) -> Iterator[Peer]:
@@ -34,44 +29,6 @@ def _updaters(subject: Subject, settings: ZoneSettings) -> Iterator[Peer]:
         for key in TsigKeys(LmdbSettings(subject.zones.store)).all():
             if has_self_rule(settings, subject.zone.apex, key.name):
                 yield key_holder(name_to_text(key.name))
-
-
-def _is_for_acme(subject: Subject, peer: Peer) -> bool:
-    """Return True for a key that may change only ACME challenges, which have to be public."""
-    key = TsigKeys(LmdbSettings(subject.zones.store)).get(name_from_text(peer.key)) if peer.key else None
-    rules = () if key is None else key.update_rules
-    return all(name.startswith(_ACME_LABEL) for name in rules or [peer.key])
-
-
-def _public_updates(subject: Subject, peer: Peer) -> ZoneFinding:
-    summary = f"updates by {peer.description} select no view, so they change the zone for all of its clients"
-    option = "--key" if peer.key else "--key or --secondary"
-    advice = f": to keep them private, add the sender to a view with {option} of `aspen view set`"
-    return subject.warning("public-updates", summary, advice)
-
-
-def check_updaters(subject: Subject) -> Iterator[ZoneFinding | None]:
-    """Report the updaters that change the zone itself, although they may be meant for one of its variants."""
-    zone = subject.zone
-    variants = [
-        each.view for each in zone.variants if subject.reader.may_read(ZoneName(zone.apex, each.view))
-    ]
-    if zone.view or zone.settings.views or not variants:
-        return
-    views = subject.audiences.views
-    inside = [networks(views[name].networks) for name in variants if name in views]
-    for peer in _updaters(subject, zone.settings):
-        addresses = peer.selected_views(views).get("")
-        if (
-            addresses
-            and (peer.key or any(map(addresses.overlaps, inside)))
-            and not _is_for_acme(subject, peer)
-        ):
-            yield _public_updates(subject, peer)
-        yield None
-
-
-# --- zones that exist only in some views --------------------------------------------------------
 
 
 def _selects_zone(subject: Subject, peer: Peer) -> bool:
@@ -189,57 +146,3 @@ def _left_out(audiences: Audiences, catalog: ZoneSettings, member: ZoneSettings)
     outside = [peer for peer in peers if not peer.is_in(audience, audiences.views)]
     serves_view = bool(member.views) and len(outside) < len(peers)
     return outside[0] if outside and not serves_view else None
-
-
-# --- what only a comparison reveals -------------------------------------------------------------
-
-
-class EarlierAccess(NamedTuple):
-    """The zones' settings and the views before a change."""
-
-    settings: Mapping[bytes, ZoneSettings]
-    audiences: Audiences
-
-    def check_audience(self, subject: Subject) -> Iterator[ZoneFinding]:
-        old = self.settings.get(subject.zone.apex)
-        if old is None:
-            return
-        earlier = self.audiences.with_settings(old, subject.zone.view)
-        has_new_servers = earlier.views is not None and bool(
-            _servers(subject.audience, subject.audiences) - _servers(earlier, self.audiences)
-        )
-        if earlier.includes(subject.audience) and not has_new_servers:
-            return
-        clients = "everyone" if subject.audience.addresses.admits_everybody else "more clients than before"
-        yield subject.warning("wider-audience", f"the private records are now visible to {clients}")
-
-    def check_updaters(self, subject: Subject) -> Iterator[ZoneFinding | None]:
-        """Report the updaters that have left a view, or that join a zone whose updaters use one.
-
-        The zone needn't have a variant, because only the first update creates it.
-        """
-        zone = subject.zone
-        old = self.settings.get(zone.apex)
-        if old is None or zone.view or zone.settings.views:
-            return
-        earlier = {
-            peer.description: peer.selected_views(self.audiences.views) for peer in _updaters(subject, old)
-        }
-        used_views = {view for selected in earlier.values() for view in selected if view}
-        if not any(subject.reader.may_read(ZoneName(zone.apex, view)) for view in used_views):
-            return
-        for peer in _updaters(subject, zone.settings):
-            public = peer.selected_views(subject.audiences.views).get("")
-            public_before = earlier.get(peer.description, {}).get("")
-            if (
-                public
-                and not (public_before and public_before.includes(public))
-                and not _is_for_acme(subject, peer)
-            ):
-                yield _public_updates(subject, peer)
-            yield None
-
-
-def _servers(audience: Audience, audiences: Audiences) -> set[str]:
-    """Describe the keys and secondaries of an audience's views."""
-    return {server for name in audience.views or () for server in audiences.views[name].transfer_selectors()}

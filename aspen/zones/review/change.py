@@ -29,12 +29,9 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import InputError, Message, with_advice
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
-from aspen.state.zones.tables import ZoneInfo
 from aspen.state.zones.variant_reader import VariantZone, in_view
 from aspen.zones.aliases.reader import TYPE as ALIAS
-from aspen.zones.review.access import EarlierAccess
 from aspen.zones.review.checks import RECORD_CHECKS, SETTINGS_CHECKS, run_checks
-from aspen.zones.review.origins import check_deletion
 from aspen.zones.review.subject import ADMINISTRATOR, Check, Reader, Subject
 from aspen.zones.review.variants import (
     check_combined_records,
@@ -104,14 +101,6 @@ class Review:
         """Review any change to a zone or variant, including its creation and its deletion."""
         return self._of_zone(name, _Scope(name, _RECORD_CHECKS))
 
-    @asynccontextmanager
-    async def of_deletion(self, name: ZoneName) -> AsyncIterator[list[ZoneFinding]]:
-        """Like `of_zone`, but also report what the zone has protected until now."""
-        exposed, _ = await self._collect([_Scope(name, (check_deletion,))])
-        async with self.of_zone(name) as findings:
-            yield findings
-        findings.extend(finding for _, finding in exposed)
-
     def of_settings(self, apex: bytes) -> PendingFindings:
         """Review a change of a zone's settings. The replica must be up to date."""
         return self._of_zone(ZoneName(apex), _Scope(ZoneName(apex), RECORD_CHECKS))
@@ -119,12 +108,9 @@ class Review:
     def of_views(self) -> PendingFindings:
         """Review a change of the views. The replica must be up to date."""
         catalog = self._zones.catalog()  # Its findings repeat those of its members.
-        apexes = [
-            apex for apex, info in self._zones.infos().items() if _depends_on_views(info) and apex != catalog
-        ]
-        return self._compare(
-            None, [_Scope(ZoneName(apex), SETTINGS_CHECKS) for apex in apexes], self._comparisons(apexes)
-        )
+        infos = self._zones.infos().items()
+        apexes = [apex for apex, info in infos if (info.variants or info.settings.views) and apex != catalog]
+        return self._compare(None, [_Scope(ZoneName(apex), SETTINGS_CHECKS) for apex in apexes])
 
     def variant_records(self, name: ZoneName) -> dict[str, int]:
         """Return the number of records in each variant that would be deleted with a zone, by view."""
@@ -140,14 +126,14 @@ class Review:
         parents = filter(self._zones.has, (apex[offset:] for offset in label_offsets(apex)[1:]))
         in_parents = [_Scope(ZoneName(parent), RECORD_CHECKS, {apex}) for parent in parents]
         scopes = [_Scope(ZoneName(apex), SETTINGS_CHECKS), *in_parents, records]
-        return self._compare(name, scopes, self._comparisons([apex]))
+        return self._compare(name, scopes)
 
     @asynccontextmanager
     async def _compare(
         self,
         changed: ZoneName | None,
         scopes: Iterable[_Scope],
-        afterwards: Iterable[_Scope],
+        afterwards: Iterable[_Scope] = (),
         scanned_names: int = limits.VARIANT_RECORDS,
     ) -> AsyncIterator[list[ZoneFinding]]:
         """Report the new findings of `scopes`, and all findings of `afterwards`."""
@@ -164,15 +150,6 @@ class Review:
             reason, summary = _INCOMPLETE
             apex = name_to_text(stopped_at.apex)
             findings.append(ZoneFinding("warning", apex, "", "incomplete", reason, summary=summary))
-
-    def _comparisons(self, apexes: Collection[bytes]) -> list[_Scope]:
-        settings = {apex: info.settings for apex in apexes if (info := self._zones.info(apex))}
-        if not settings:
-            return []
-        audiences = Audiences(self._zones)
-        _ = audiences.views  # Read them before they change.
-        earlier = EarlierAccess(settings, audiences)
-        return [_Scope(ZoneName(apex), (earlier.check_audience, earlier.check_updaters)) for apex in settings]
 
     async def _with_dependents(self, scope: _Scope, limit: int) -> _Scope:
         """Add the names of variants that depend on the scope's names. At most `limit` names are scanned."""
@@ -227,12 +204,6 @@ class Review:
             for view in [only_view] if only_view else ["", *(variant.view for variant in zone.variants)]:
                 if self._reader.may_read(ZoneName(zone.apex, view)):
                     yield in_view(zone, view)
-
-
-def _depends_on_views(info: ZoneInfo) -> bool:
-    settings = info.settings
-    updaters = (settings.update_acl, settings.update_keys, settings.update_self, settings.update_selfsub)
-    return any((info.variants, settings.views, *updaters))
 
 
 def _introduced(before: Collection[_Found], after: Iterable[_Found]) -> list[_Found]:

@@ -10,7 +10,6 @@ from aspen.zones.review import access, aliases, chain, delegations, denial, orig
 from aspen.zones.review.subject import Check, Subject
 
 SETTINGS_CHECKS: Final[tuple[Check, ...]] = (
-    access.check_updaters,
     access.check_views_exist,
     access.check_rules_select_view,
     access.check_notify_targets,

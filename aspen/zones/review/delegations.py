@@ -43,9 +43,7 @@ def check_published_name(subject: Subject) -> Iterator[ZoneFinding]:
     summary = f"the delegation in {name_to_text(parent.apex)} shows the zone's {published} to other clients"
     if not placement.exists_throughout(child.settings, parent.settings):
         yield subject.warning("public-delegation", summary, ": delete it, unless other servers answer them")
-    elif parent.signatures_id or has_private_glue:
-        if not has_private_glue and any(map(is_private_glue, delegation_records(child.apex, child.node))):
-            summary += ", and leaves out the private addresses of its nameservers"
+    elif has_private_glue:
         advice = f": to hide it, run `aspen zone configure {name_to_text(child.apex)} --view VIEW`"
         yield subject.warning("public-delegation", summary, advice)
 

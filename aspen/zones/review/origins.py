@@ -56,11 +56,3 @@ def _check_other_origins(subject: Subject) -> Iterator[ZoneFinding]:
 def _is_restricted(subject: Subject, origin: bytes) -> bool:
     info = subject.zones.info(origin)
     return info is not None and not subject.audiences.with_settings(info.settings).is_public
-
-
-def check_deletion(subject: Subject) -> Iterator[ZoneFinding]:
-    """Examine a zone that is about to be deleted. Its origin will remain."""
-    zone = subject.zone
-    if zone.apex in subject.origins and not zone.view and not subject.audience.is_public:
-        summary = "without the zone, the pkarr, service and member names below it are visible to everyone"
-        yield subject.warning("wider-audience", summary)

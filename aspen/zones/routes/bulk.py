@@ -20,6 +20,7 @@ from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.routing import Call, Caller, Router
 from aspen.operations import bulk as operations
 from aspen.operations.zones import CHANGE, DRY_RUNS
+from aspen.state.audit.actor import allow_publishing
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZones
@@ -64,16 +65,12 @@ class BulkRoutes:
     async def paste(self, call: Call, name: ZoneName, text_untrusted: bytes) -> Pasted:
         paste = await self._read_paste(call, name, text_untrusted)
         findings = await self._new_findings(call, name, paste.changes)
-        changed = await self._change(
-            call, name, _request(paste.changes, ptr=call.query["ptr"], publish=call.query["publish"])
-        )
+        changed = await self._change(call, name, _request(paste.changes, ptr=call.query["ptr"]))
         return _paste_response(paste, cast(RecordsChanged, changed), findings)
 
     async def dry_run_paste(self, call: Call, name: ZoneName, text_untrusted: bytes) -> DryRun:
         paste = await self._read_paste(call, name, text_untrusted)
-        report = await self._dry_run(
-            call, name, _request(paste.changes, ptr=call.query["ptr"], publish=call.query["publish"])
-        )
+        report = await self._dry_run(call, name, _request(paste.changes, ptr=call.query["ptr"]))
         report.answer = _paste_response(paste, report.answer, report.warnings)
         return report
 
@@ -85,7 +82,6 @@ class BulkRoutes:
                 Audiences(self._zones),
                 text_untrusted,
                 replace=call.query["replace"],
-                publish=call.query["publish"],
             )
 
     async def replace_address(self, call: Call, request: AddressChange) -> AddressReplaced:
@@ -106,7 +102,9 @@ class BulkRoutes:
                 caller.require_access(ALL_ZONES, write=True)
             caller.require_record_access(name.apex, changed, view=name.view)
 
-        ptr = user_for(caller).ptr_records(self._zones, publish=request.publish)
+        if request.publish:
+            allow_publishing()
+        ptr = user_for(caller).ptr_records(self._zones)
         replacement = AddressReplacement(self._zones, request, ptr, Access(may_read, require_change))
         await self._proposer.barrier(Consistency.CONSISTENT)
         return replacement
@@ -122,8 +120,8 @@ class BulkRoutes:
         return cast(DryRun, await self._dry_run_change(inner_call, name, request))
 
 
-def _request(changes: Sequence[RecordChange], *, ptr: bool, publish: bool = False) -> RecordChanges:
-    return RecordChanges(tuple(Change(**asdict(change)) for change in changes), ptr, publish and ptr)
+def _request(changes: Sequence[RecordChange], *, ptr: bool) -> RecordChanges:
+    return RecordChanges(tuple(Change(**asdict(change)) for change in changes), ptr)
 
 
 def _paste_response(paste: Paste, changed: RecordsChanged, findings: Sequence[ZoneFinding]) -> Pasted:

@@ -21,6 +21,7 @@ import structlog
 from aiohttp import web
 
 from aspen import limits
+from aspen.base.networks import packed_address
 from aspen.base.ratelimit import Rate, RateLimiter, rate_limit_key, retry_after
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.message import AAAA, CNAME, MX, A
@@ -39,13 +40,15 @@ from aspen.operations import TEXT, Body, Exempt, Operation, Permission
 from aspen.state.audit.actor import acting_as
 from aspen.state.audit.commands import Actor
 from aspen.state.ports import Consistency
-from aspen.state.zones.commands import Author, ChangeChannel
+from aspen.state.zones.commands import Author, ChangeChannel, ChangeKind, RecordUpdate
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import in_view
+from aspen.state.zones.view_reader import ViewReader
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.draft.proposing import check_editable
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
+from aspen.zones.privacy import check_update
 from aspen.zones.routes.dyndns_request import (
     PARAMETERS,
     DynDnsRequest,
@@ -113,6 +116,7 @@ class DynDns:
         self._aliases = aliases
         self._find_token = find_token
         self._client_addresses = clients
+        self._views = ViewReader(self._zones)
         self._limiter = RateLimiter(Rate(limits.DYNDNS_PER_S, limits.DYNDNS_BURST))
         self._ignored_log = IgnoredInputLog("dyndns")
 
@@ -141,7 +145,7 @@ class DynDns:
         if len(request.names) > limits.DYNDNS_NAMES:
             return respond("numhost")
         ignored = list(request.ignored)
-        lines = await self._update_names(caller, request, ignored)
+        lines = await self._update_names(caller, client, request, ignored)
         if ignored:
             call.headers[REASON_HEADER] = "; ".join(dict.fromkeys(ignored))
             self._ignored_log.record(caller, ignored)
@@ -161,7 +165,9 @@ class DynDns:
             reason = f"too many updates from your address: the limit is {limits.DYNDNS_PER_S} per second"
             raise HttpError(503, "rate_limited", reason, headers={"Retry-After": retry_after(wait_s)})
 
-    async def _update_names(self, caller: Caller, request: DynDnsRequest, ignored: list[str]) -> list[str]:
+    async def _update_names(
+        self, caller: Caller, client: str, request: DynDnsRequest, ignored: list[str]
+    ) -> list[str]:
         """Update the names, using one atomic change for each zone. Return the response line for each name.
 
         The reasons for leaving out any records are appended to `ignored`.
@@ -176,6 +182,7 @@ class DynDns:
                 owner = parse_host_name(host)
                 zone_name = self._zone_for(caller, owner, view)
                 changes = self._changes_for_name(caller, zone_name, owner, request, ignored)
+                self._check_privacy(client, zone_name, owner, request)
             except InputError:
                 lines[index] = "notfqdn"
             except (HttpError, ZoneError) as error:
@@ -195,6 +202,18 @@ class DynDns:
             for index in indexes:
                 lines[index] = line
         return lines
+
+    def _check_privacy(self, client: str, name: ZoneName, owner: bytes, request: DynDnsRequest) -> None:
+        """A sender in a view's network must name the view to set a private address. Raises `ZoneError`."""
+        if name.view or self._zones.existing(name.apex).settings.views:
+            return
+        if view := self._views.network_view(packed_address((client, 0))):
+            changes = (
+                RecordUpdate(ChangeKind.ADD, owner, rrtype, rdata=address.packed)
+                for rrtype, addresses in request.addresses.items()
+                for address in addresses
+            )
+            check_update(self._zones, name.apex, view, changes, f"write the name as NAME..{view}")
 
     def _zone_for(self, caller: Caller, owner: bytes, view: str) -> ZoneName:
         """Return the zone or variant that an update changes. Raises `ZoneError`.

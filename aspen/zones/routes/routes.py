@@ -33,6 +33,7 @@ from aspen.http.server.request import bad_query, freshness_headers
 from aspen.http.server.routing import Call, Caller, Handler, Router
 from aspen.operations import Operation, Permission, bulk
 from aspen.operations import zones as operations
+from aspen.state.audit.actor import allow_publishing
 from aspen.state.audit.commands import DNSSEC, Note
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.reader import LmdbZone, LmdbZones, SecondaryZone, ZoneSummary
@@ -241,7 +242,9 @@ class ZoneRoutes:
         apex = name.apex
         rrsets = ((read_owner(change.name, apex), change.type) for change in body.changes)
         call.caller.require_record_access(apex, rrsets, name.view)
-        outcome = await self._admin_for(call).change(name, body.changes, ptr=body.ptr, publish=body.publish)
+        if body.publish:
+            allow_publishing()
+        outcome = await self._admin_for(call).change(name, body.changes, ptr=body.ptr)
         result = outcome.result
         ptr = outcome.ptr if body.ptr else msgspec.UNSET
         return types.RecordsChanged(
@@ -279,9 +282,7 @@ class ZoneRoutes:
         chunks = call.upload
         assert chunks is not None  # for the type checker
         try:
-            result = await admin.import_zone(
-                name, chunks, options, disabled=query["disabled"], publish=query["publish"]
-            )
+            result = await admin.import_zone(name, chunks, options, disabled=query["disabled"])
         except ZoneError:
             # Drain the body. A client that is still sending would otherwise never read the error.
             async for _ in chunks:
@@ -548,8 +549,6 @@ def _import_options(call: Call) -> ImportOptions:
         raise bad_query("drop_dnssec and presigned exclude each other")
     if query["disabled"] and (query["replace"] or "from" in query):
         raise bad_query("disabled requires replace=false and a zone file")
-    if query["publish"] and "from" in query:
-        raise bad_query("publish applies only to a zone file")
     return ImportOptions(
         replace=query["replace"],
         drop_dnssec=query["drop_dnssec"],

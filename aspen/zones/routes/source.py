@@ -66,7 +66,7 @@ class SourceChanged(msgspec.Struct, frozen=True):
     zone: str
     serial: int
     warnings: tuple[ZoneFinding, ...]
-    """How the change may publish private data or break a view."""
+    """How the change may break a view."""
 
 
 class DeletedZone(msgspec.Struct, frozen=True):

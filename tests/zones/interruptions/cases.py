@@ -42,7 +42,7 @@ def create(zone: str, **settings: Any) -> Request:
 
 
 def configure(zone: str, **settings: Any) -> Request:
-    return Request("PATCH", f"/v1/zones/{zone}", {"settings": settings})
+    return Request("PATCH", f"/v1/zones/{zone}?publish=true", {"settings": settings})
 
 
 def sign(zone: str, **policy: Any) -> Request:
@@ -59,7 +59,9 @@ def set_view(name: str, *networks: str, **more: Any) -> Request:
 
 
 def follow(zone: str, **settings: Any) -> Request:
-    return post(f"{zone}/primaries", {"primaries": [PRIMARY], "replace": True, "settings": settings})
+    return post(
+        f"{zone}/primaries?publish=true", {"primaries": [PRIMARY], "replace": True, "settings": settings}
+    )
 
 
 def powerdns(method: str, path: str, **body: Any) -> Request:

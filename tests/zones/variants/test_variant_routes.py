@@ -364,7 +364,6 @@ async def test_delegation_at_a_hidden_name_is_a_warning(view_node):
         (("corp.eu", "CNAME", "www"), {"views": ["internal"]}, "hidden-delegation"),
         (("eu", "DNAME", "example.net."), {}, "hidden-delegation"),
         (("wiki", "A", "10.0.0.6"), {"views": ["office"]}, "not-delegated"),
-        (("wiki", "A", "10.0.0.6"), {"query_acl": ["10.0.0.0/8"]}, "public-delegation"),
     ],
 )
 async def test_creating_a_child_warns_about_its_delegation(view_node, record, settings, rule):

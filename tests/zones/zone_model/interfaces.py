@@ -89,7 +89,7 @@ class Http:
         return self.send("POST", f"{target}/undo", {"number": number, "since": since}).json
 
     def restrict(self, target: Target, views: tuple[str, ...], query_acl: tuple[str, ...]) -> None:
-        self.send("PATCH", str(target), {"settings": {"views": views, "query_acl": query_acl}})
+        self.send("PATCH", f"{target}?publish=true", {"settings": {"views": views, "query_acl": query_acl}})
 
     def sign(self, target: Target, nsec3param: str) -> None:
         policy = {"nsec3param": nsec3param} if nsec3param else {"denial": "nsec"}
@@ -136,7 +136,7 @@ class Embedded:
         self._run(self._zones.delete(str(target)))
 
     def restrict(self, target: Target, views: tuple[str, ...], query_acl: tuple[str, ...]) -> None:
-        self._run(self._zones.configure(str(target), views=views, query_acl=query_acl))
+        self._run(self._zones.configure(str(target), views=views, query_acl=query_acl, publish=True))
 
     def rrsets(self, target: Target) -> list[dict[str, Any]]:
         return json.loads(msgspec.json.encode(self._run(self._zones.records(str(target), inactive=True))))
@@ -185,7 +185,7 @@ class CommandLine:
     def restrict(self, target: Target, views: tuple[str, ...], query_acl: tuple[str, ...]) -> None:
         options = [f"--view={view}" for view in views or [""]]
         options += [f"--query-acl={network}" for network in query_acl or [""]]
-        self.run("zone", "configure", target, *options)
+        self.run("zone", "configure", target, "--publish", *options)
 
     def sign(self, target: Target, nsec3param: str) -> None:
         self.run("zone", "secure", target, f"--nsec3param={nsec3param}" if nsec3param else "--denial=nsec")
