@@ -286,7 +286,8 @@ class PacketExpiry:
         packets_ms, tombstones_ms = self._lifetimes_ms()
         self._set_interval(min(packets_ms, tombstones_ms))
         packet_cutoff_ms = self._compute_cutoff_ms(packets_ms)
-        tombstone_cutoff_ms = self._compute_cutoff_ms(tombstones_ms)
+        # If a tombstone went sooner than a packet, an old copy of the deleted one could be published again.
+        tombstone_cutoff_ms = self._compute_cutoff_ms(max(tombstones_ms, packets_ms))
         if not self._packets.has_expired(packet_cutoff_ms, tombstone_cutoff_ms):
             return False
         result = await self._proposer.propose(PacketsExpire(packet_cutoff_ms, tombstone_cutoff_ms))

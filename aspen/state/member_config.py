@@ -133,8 +133,7 @@ class MemberConfigs:
 
     @cached_property
     def tombstone_secs(self) -> int:
-        """At least the retention, or else an old copy of a deleted packet could be published again."""
-        return max(self.retention_secs, *(member.tombstone_secs for member in self.possible_leaders))
+        return max(member.tombstone_secs for member in self.possible_leaders)
 
     @cached_property
     def max_packets(self) -> int:

@@ -120,11 +120,6 @@ def test_leader_hands_over_only_to_a_voter_and_for_a_setting_in_use(setting, nee
     assert MemberConfigs(member(), other_learners=other).better_leaders(needs) == []
 
 
-def test_tombstones_last_at_least_as_long_as_packets():
-    assert MemberConfigs(member(), {2: member(retention_secs=10**8)}).tombstone_secs == 10**8
-    assert MemberConfigs(member(retention_secs=60, tombstone_secs=90), {}).tombstone_secs == 90
-
-
 def test_no_limit_is_the_highest_limit():
     members = MemberConfigs(member(max_packets=5, max_mib=5), {2: member(max_packets=0, max_mib=9)})
     assert (members.max_packets, members.max_mib) == (0, 9)

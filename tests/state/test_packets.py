@@ -151,6 +151,16 @@ async def test_leader_expires_due_packets_in_batches():
         assert state.expiry(packets_ms, WEEK_MS).interval_ms == interval_ms
 
 
+async def test_leader_keeps_a_tombstone_as_long_as_a_packet():
+    state = State()
+    duty = state.expiry(packets_ms=5_000, tombstones_ms=1_000)
+    state.do(put(1, A), 10)
+    state.do(DELETE, 10)
+    for state.now_ms, is_kept in ((5_010, True), (5_011, False)):
+        await duty.run(state.now_ms, 0)
+        assert (state.packets.get(KEY) is not None) is is_kept
+
+
 # --- how long a packet is served --------------------------------------------------------------
 
 
