@@ -11,6 +11,8 @@ export const NODE_URL = new URL("..", import.meta.url).href.slice(0, -1);
 // Several clusters can share an origin under different sub-paths, and with it the browser's storage.
 const SUB_PATH = NODE_URL.slice(location.origin.length);
 const TOKEN_KEY = `aspen-token${SUB_PATH}`;
+/** Every sign-in copies this random value from the shared storage into its tab. Signing out deletes it. */
+const STAMP_KEY = `aspen-token-stamp${SUB_PATH}`;
 const DRAFT_PREFIX = `aspen-draft${SUB_PATH} `;
 const STORAGE_AREAS = ["localStorage", "sessionStorage"];
 /** Earlier versions stored drafts without an owner, under keys of this form. */
@@ -63,6 +65,8 @@ export function storeToken(token, staysSignedIn) {
   try {
     sessionStorage.removeItem(TOKEN_KEY);
     (staysSignedIn ? localStorage : sessionStorage).setItem(TOKEN_KEY, token);
+    const stamp = localStorage.getItem(STAMP_KEY) ?? String(Math.random());
+    forEachStorage((storage) => storage.setItem(STAMP_KEY, stamp));
   } catch {
     // Storage is unavailable, so the token lasts until the page is reloaded.
   }
@@ -136,25 +140,29 @@ function adoptUnownedDrafts() {
 
 /** Resolve to true if signing out would discard unsaved changes, in this tab or another. */
 export async function hasDrafts() {
-  let isFound = isUnsavedInTab();
-  forEachStorage((storage) => (isFound ||= Object.keys(storage).some(isOwnDraft)));
-  if (isFound) return true;
+  if (hasOwnDrafts()) return true;
   const signal = AbortSignal.timeout(TAB_REPLY_MS);
   return new Promise((resolve) => {
-    const onMessage = ({ data }) => data.owner === ownerPrefix && data.kind === "unsaved" && resolve(true);
+    const onMessage = ({ data }) => data === "unsaved" && resolve(true);
     otherTabs.addEventListener("message", onMessage, { signal });
     signal.addEventListener("abort", () => resolve(false));
-    otherTabs.postMessage({ owner: ownerPrefix, kind: "ask" });
+    otherTabs.postMessage("ask");
   });
+}
+
+function hasOwnDrafts() {
+  let isFound = isUnsavedInTab();
+  forEachStorage((storage) => (isFound ||= Object.keys(storage).some(isOwnDraft)));
+  return isFound;
 }
 
 function isOwnDraft(key) {
   return ownerPrefix !== null && key.startsWith(ownerPrefix);
 }
 
-/** Delete the user's token and drafts in all tabs. Then go to `url` or, without one, just say so. */
+/** Delete the token and drafts of every tab, whoever uses it. Then go to `url` or, without one, just say so. */
 export function endSession(url) {
-  otherTabs.postMessage({ owner: ownerPrefix, kind: "end" });
+  otherTabs.postMessage("end");
   forgetUser();
   if (url) leave(url);
   else showSignedOut("You are still signed in to the proxy in front of this node. Sign out there too.");
@@ -180,7 +188,18 @@ export function hasSessionEnded() {
 }
 
 function forgetUser() {
-  removeKeys((key) => key === TOKEN_KEY || isOwnDraft(key));
+  removeKeys((key) => key === TOKEN_KEY || key === STAMP_KEY || isOwnDraft(key));
+}
+
+/** A tab that was closed, unloaded or on another site keeps its storage, but hears of no sign-out. */
+function forgetIfSignedOut() {
+  forEachStorage((storage) => {
+    const stamp = storage.getItem(STAMP_KEY);
+    if (stamp === null || stamp === localStorage.getItem(STAMP_KEY)) return;
+    for (const key of Object.keys(storage)) {
+      if (key === TOKEN_KEY || key === STAMP_KEY || key.startsWith(DRAFT_PREFIX)) storage.removeItem(key);
+    }
+  });
 }
 
 /** Blank the page, and replace it with `url`. By default, reload it. */
@@ -192,10 +211,10 @@ function leave(url) {
   else location.reload();
 }
 
-otherTabs.addEventListener("message", ({ data: { owner, kind } }) => {
-  if (owner !== ownerPrefix) return;
-  if (kind === "ask" && isUnsavedInTab()) otherTabs.postMessage({ owner, kind: "unsaved" });
-  if (kind === "end") {
+forgetIfSignedOut();
+otherTabs.addEventListener("message", ({ data }) => {
+  if (data === "ask" && !isLeaving && hasOwnDrafts()) otherTabs.postMessage("unsaved");
+  if (data === "end") {
     forgetUser();
     showSignedOut();
   }
