@@ -13,6 +13,6 @@ cat <<'HEADER'
 HEADER
 # The manifest is public, so it refers to Secrets instead of containing them. Blank lines vary between Helm's versions.
 helm template aspen deploy/helm/aspen --namespace default \
-  --set existingSecret=aspen,tls.existingSecret=aspen-tls,backup.enabled=true |
+  --set existingSecret=aspen,tls.existingSecret=aspen-tls |
   grep --invert-match --regexp '^# Source: ' --regexp '^$' |
   sed 's/ *$//'

@@ -232,7 +232,7 @@ def test_manifest_serves_other_pods(request, site):
 
 @needs("helm")
 def test_chart_serves_other_pods(request, site):
-    """The generated Secrets work, and the ServiceMonitor describes a scrape that succeeds."""
+    """The generated certificate works, and the ServiceMonitor describes a scrape that succeeds."""
     install, monitor = blocks_for(request)[KUBERNETES_GUIDE]
     (connect,) = (
         block.code for block in blocks(ROOT / "docs" / KUBERNETES_GUIDE) if "get secret" in block.code

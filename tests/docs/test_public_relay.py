@@ -151,7 +151,7 @@ def test_relay_on_a_machine(request, internet, assert_endpoints_connect):
     server.run(create_zone)
     internet.delegate(ipv6=True)
 
-    server.write("/etc/aspen/aspen.toml", with_redirect(config) + https_config)
+    server.write("/etc/aspen/aspen.toml", with_redirect(config).replace("init = true\n", "") + https_config)
     node.stop()
     internet.start_node(NODE_COMMAND, **internet.ca_settings)
     internet.assert_serves_only_public_routes(ADMIN_TOKEN)

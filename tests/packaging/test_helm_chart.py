@@ -1,6 +1,7 @@
 """Lints and renders the Helm chart. tests/docs/test_containers.py runs nodes from its output."""
 
 import subprocess
+from base64 import b64encode
 from pathlib import Path
 
 import pytest
@@ -24,6 +25,7 @@ LOAD_BALANCER = {
     "loadBalancerSourceRanges": ["192.0.2.0/24"],
 }
 PUBLIC = {"publicService": {"enabled": True}, "adminAccess": "http"}
+LOCAL = {"adminAccess": "local", "backup": {"enabled": False}}
 EVERYTHING = {
     "image": {"digest": "sha256:" + "0" * 64, "pullPolicy": "IfNotPresent"},
     "imagePullSecrets": [{"name": "registry"}],
@@ -50,6 +52,7 @@ EVERYTHING = {
 
 def helm(*arguments: str | Path, **values) -> subprocess.CompletedProcess[str]:
     command = ["helm", *arguments, "--values", "-"]
+    values = {"existingSecret": "aspen"} | values
     return subprocess.run(command, input=yaml.safe_dump(values), capture_output=True, text=True)
 
 
@@ -59,8 +62,16 @@ def render(release: str = "aspen", **values) -> Objects:
     return by_kind_and_name(result.stdout)
 
 
+def with_secret(objects: Objects) -> Objects:
+    """Add the Secret that the operator creates."""
+    data = {
+        key: b64encode(f"the {key} of these tests".encode()).decode() for key in ("cookie", "admin-token")
+    }
+    return objects | {("Secret", "aspen"): {"data": data}}
+
+
 def node_config(**values):
-    objects = render(**values)
+    objects = with_secret(render(**values))
     container = pod_container(objects["StatefulSet", "aspen"]["spec"]["template"]["spec"], objects)
     loaded = load_config(config_file=None, environment=container.variables, flags={}, defaults=NODE_DEFAULTS)
     loaded.validate()
@@ -113,7 +124,7 @@ def test_image_tag_may_be_a_number():
 
 
 def test_local_access_keeps_the_admin_routes_on_loopback():
-    config = node_config(adminAccess="local")
+    config = node_config(**LOCAL)
     assert config.admin_listen == ("127.0.0.1", 8081)
     assert config.admin_token is None
 
@@ -125,7 +136,8 @@ def test_http_access_needs_a_token_but_no_certificate():
     assert config.dns_server.https_config is None
 
 
-def test_existing_secrets_replace_the_generated_ones():
+def test_only_the_certificate_is_ever_generated():
+    assert [name for kind, name in render() if kind == "Secret"] == ["aspen-tls"]
     objects = render(existingSecret="mine", tls={"existingSecret": "my-tls"})
     assert "Secret" not in {kind for kind, _name in objects}
     pod = objects["StatefulSet", "aspen"]["spec"]["template"]["spec"]
@@ -148,7 +160,7 @@ def test_dns_service_publishes_only_dns():
 
 
 def test_public_relay_keeps_backups_and_metrics_on_the_admin_port():
-    objects = render(**PUBLIC, backup={"enabled": True}, serviceMonitor={"enabled": True})
+    objects = with_secret(render(**PUBLIC, serviceMonitor={"enabled": True}))
 
     def ports(service: str) -> dict[str, int]:
         return {port["name"]: port["port"] for port in objects["Service", service]["spec"]["ports"]}
@@ -161,7 +173,7 @@ def test_public_relay_keeps_backups_and_metrics_on_the_admin_port():
 
 
 def test_public_relay_works_with_local_access():
-    config = node_config(**PUBLIC | {"adminAccess": "local"})
+    config = node_config(**PUBLIC | LOCAL)
     assert (config.admin_listen, config.dns_server.https_config.port) == (("127.0.0.1", 8081), 8443)
 
 
@@ -178,6 +190,7 @@ def test_prometheus_rule_has_the_shipped_alerts():
 @pytest.mark.parametrize(
     ("values", "reason"),
     [
+        ({"existingSecret": ""}, "--set existingSecret=aspen"),
         ({"replicaCount": 3}, "replicaCount"),
         ({"image": {"tag": 1.10}}, "tag"),
         (PUBLIC | {"adminAccess": "https"}, "would publish the admin routes"),
@@ -191,8 +204,8 @@ def test_prometheus_rule_has_the_shipped_alerts():
         *(({"settings": {name: "plain"}}, "as plain text") for name in sorted(SECRET_SETTINGS)),
         ({"settings": {"iroh": {"secret_key": "plain"}}}, "as plain text"),
         ({"settings": {"admin-token": "plain"}}, "as plain text"),
-        ({"adminAccess": "local", "backup": {"enabled": True}}, "needs the admin routes"),
-        ({"adminAccess": "local", "serviceMonitor": {"enabled": True}}, "needs the admin routes"),
+        ({"adminAccess": "local"}, "needs the admin routes"),
+        (LOCAL | {"serviceMonitor": {"enabled": True}}, "needs the admin routes"),
     ],
 )
 def test_invalid_values_are_rejected(values, reason):

@@ -17,14 +17,13 @@ imagePullSecrets: []
 # The number of voters. Three tolerate one failure, and five tolerate two.
 replicas: 3
 
-# A Secret with the keys `cookie` (the cluster secret) and `admin-token`. If this is empty, the chart generates one.
-# Set it if you deploy with `helm template` or Argo CD, which would generate new secrets every time.
+# Required: a Secret with the keys `cookie` (the cluster secret) and `admin-token`.
 existingSecret: ""
 
 # How clients reach the admin routes: the HTTP API, /metrics and the dashboard.
 #   https  With a token, over HTTPS.
 #   http   With a token, over plain HTTP. Use this only if the network is private or encrypted.
-#   local  Only through `kubectl exec`. There is no admin token, and no backups or metrics.
+#   local  Only through `kubectl exec`. There is no admin token and no metrics, and backup.enabled must be false.
 adminAccess: https
 
 # The certificate for `adminAccess: https`.
@@ -63,6 +62,7 @@ resources:
 
 # Each node's data directory. Kubernetes doesn't allow changing these values after the installation.
 persistence:
+  # A relay that anybody can reach needs 32Gi, because its packets alone may take three times pkarr.max_mib.
   size: 10Gi
   # An empty string selects the cluster's default class.
   storageClass: ""
@@ -99,12 +99,13 @@ publicService:
 
 # A CronJob that writes backups to a volume of its own. The volume is kept when you uninstall the chart.
 backup:
-  enabled: false
+  enabled: true
   schedule: "0 3 * * *"
   # An empty string selects the time zone of the Kubernetes control plane.
   timeZone: ""
   # After a successful backup, delete the backups that are older than this.
   keepDays: 14
+  # This must hold keepDays + 2 backups.
   size: 20Gi
   storageClass: ""
   # Use this PersistentVolumeClaim instead of creating one.

@@ -30,7 +30,7 @@ imagePullPolicy: {{ . }}
 {{- end }}
 
 {{- define "aspen.secretName" -}}
-{{ .Values.existingSecret | default (include "aspen.name" .) }}
+{{ required (printf "set existingSecret to a Secret with the keys cookie and admin-token (docs/how-to/kubernetes.md). If an earlier chart has generated one for this release, use --set existingSecret=%s" (include "aspen.name" .)) .Values.existingSecret }}
 {{- end }}
 
 {{- define "aspen.tlsSecretName" -}}

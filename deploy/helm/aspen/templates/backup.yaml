@@ -1,6 +1,6 @@
 {{- if .Values.backup.enabled }}
 {{- if eq .Values.adminAccess "local" }}
-  {{- fail "backup.enabled needs the admin routes: set adminAccess to https or http" }}
+  {{- fail "backup.enabled needs the admin routes: set adminAccess to https or http, or backup.enabled to false" }}
 {{- end }}
 {{- $name := printf "%s-backup" (include "aspen.name" .) }}
 {{- $hasOwnCa := and (eq .Values.adminAccess "https") .Values.tls.caKey -}}

@@ -1,24 +1,4 @@
-{{- /*
-Generated Secrets are read back on every upgrade, so they never change. They also outlive the release, as the nodes'
-volumes do, because the private keys in those volumes are encrypted with the cluster secret.
-*/}}
-{{- if not .Values.existingSecret }}
-{{- $name := include "aspen.secretName" . }}
-{{- $stored := (lookup "v1" "Secret" .Release.Namespace $name).data | default dict }}
----
-apiVersion: v1
-kind: Secret
-metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "aspen.labels" . | nindent 4 }}
-  annotations:
-    helm.sh/resource-policy: keep
-data:
-  {{- range list "cookie" "admin-token" }}
-  {{ . }}: {{ get $stored . | default (randAlphaNum 48 | b64enc) | quote }}
-  {{- end }}
-{{- end }}
+{{- /* The generated certificate is read back on every upgrade, so it never changes. It also outlives the release. */}}
 {{- if and (eq .Values.adminAccess "https") (not .Values.tls.existingSecret) }}
 {{- $name := include "aspen.tlsSecretName" . }}
 {{- $data := (lookup "v1" "Secret" .Release.Namespace $name).data }}
