@@ -8,6 +8,7 @@ separate admission check. For example, a node may take part in gossip before it 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
@@ -134,6 +135,8 @@ class Endpoint(Driver[NodeConnection]):
         self._idle_s = limits.NET_IDLE_MS / 1000
         self._loopback_datagram_bytes = limits.NET_LOOPBACK_DATAGRAM_BYTES
         self._keepalive: asyncio.TimerHandle | None = None
+        self.on_caller: Callable[[SocketAddress], None] = lambda _: None
+        """Called with the unverified sender of a packet that belongs to no current connection."""
 
     def serve(self, service: Service) -> Channel:
         """Register a protocol and return its channel."""
@@ -251,7 +254,12 @@ class Endpoint(Driver[NodeConnection]):
         connection.check_duplicate = self._duplicates.check
         return self.connect(connection)
 
+    def _handle_unknown_id(self, datagram: Datagram, now: float) -> NodeConnection | None:
+        self.on_caller(datagram.sender)
+        return super()._handle_unknown_id(datagram, now)
+
     def _accept(self, address: SocketAddress, now: float, ids: tuple[bytes, bytes | None]) -> NodeConnection:
+        self.on_caller(address)
         certificate, key = self._certificate_and_key
         quic = self._create_pipe(list(self._channels), address, ids, certificate=certificate, private_key=key)
         connection = NodeConnection(quic, address, now, self._credentials, self.mark_dirty)

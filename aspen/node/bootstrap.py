@@ -9,13 +9,16 @@ they know.
 
 One node proposes the initial membership, and the others promise to wait for that proposal. A node persists
 its promise in `<data_dir>/founding.json`, so it can be restarted at any time.
+
+`ClusterSearch` keeps a node with `init` that has lost its data from creating a second cluster beside its own.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -24,6 +27,7 @@ import structlog
 
 from aspen import limits
 from aspen.base.files import DECODE_ERRORS, read_bounded, replace_file
+from aspen.base.tasks import Tasks
 from aspen.base.z32 import encode_key
 from aspen.cluster.rejoin import find_archived_data
 from aspen.cluster.replacement import was_replaced
@@ -39,13 +43,15 @@ from aspen.discovery.core.bootstrap import (
     encode,
 )
 from aspen.discovery.core.gossip import Peer
+from aspen.discovery.core.join import Ticket
 from aspen.discovery.sources import Sources, create_dht_client
 from aspen.errors import ConfigError, InputError
 from aspen.identity import ClusterSecrets, Identity
 from aspen.net.address_book import AddressBook
 from aspen.net.channel import Service
-from aspen.net.endpoint import ALPN_BOOTSTRAP
+from aspen.net.endpoint import ALPN_BOOTSTRAP, Endpoint
 from aspen.net.handshake import AuthenticatedPeer
+from aspen.net.udp import SocketAddress, host_and_port
 from aspen.node.join import (
     Admission,
     JoinClient,
@@ -198,6 +204,70 @@ class AutoCluster:
         )
 
 
+class ClusterSearch:
+    """Looks for a cluster that has this node's secret, by dialling whomever discovery finds or who calls.
+
+    Members keep calling a missing node at its address. They expect its lost key, so their calls fail, and
+    prove nothing. But a node calls from the port on which it listens, so it can be called back. The handshake
+    then proves that it has the secret, and names its cluster.
+    """
+
+    def __init__(self, endpoint: Endpoint) -> None:
+        self._endpoint = endpoint
+        self._cluster_id = NO_CLUSTER
+        self._callers: set[SocketAddress] = set()
+        self._probes = Tasks()
+        self._deadline_ms = _now_ms() + limits.INIT_SEARCH_MS
+
+    async def run(self) -> bytes:
+        """Return the ID of the cluster, or `NO_CLUSTER` if none has appeared in time."""
+        endpoint = self._endpoint
+        channel = endpoint.serve(
+            Service(alpn=ALPN_BOOTSTRAP, hello=clusterless_hello_factory(), admit=self._admit)
+        )
+        endpoint.on_caller = self._on_caller
+        try:
+            while self._cluster_id == NO_CLUSTER and _now_ms() < self._deadline_ms:
+                for endpoint_id in endpoint.address_book.peers():
+                    channel.dial(endpoint_id)
+                await asyncio.sleep(limits.NET_RECONNECT_MIN_MS / 1000)
+        finally:
+            endpoint.on_caller = lambda _: None
+            await self._probes.stop()
+        return self._cluster_id
+
+    def _admit(self, peer: AuthenticatedPeer) -> None:
+        if peer.cluster_id != NO_CLUSTER:
+            self._cluster_id = peer.cluster_id
+
+    def _on_caller(self, address: SocketAddress) -> None:
+        if address not in self._callers and len(self._callers) < limits.LOOKUP_PROBES:
+            self._callers.add(address)
+            self._deadline_ms = max(self._deadline_ms, _now_ms() + limits.NET_DIAL_MS)
+            self._probes.start(self._learn_key(address))
+
+    async def _learn_key(self, address: SocketAddress) -> None:
+        if (endpoint_id := await self._endpoint.probe_key(address)) is not None:
+            self._endpoint.address_book.add(endpoint_id, host_and_port(address), "inbound")
+
+
+async def _refuse_second_cluster(config: ClusterBootstrapConfig, identity: Identity) -> None:
+    """Raise `ConfigError` if a cluster with this node's secret turns up."""
+    iroh = config.iroh
+    has_discovery = iroh.enable_mdns or iroh.bootstrap_nodes or iroh.dns_discovery is not None
+    if not config.quic_port and not has_discovery:
+        return  # No member knows where to call this node, and it can't find one.
+    async with _discovering(config, identity, None, report=lambda _: None) as peering:
+        cluster_id = await ClusterSearch(peering.endpoint).run()
+    if cluster_id != NO_CLUSTER:
+        raise ConfigError(
+            f"init would create a second cluster, because cluster {cluster_id.hex()} is running with this "
+            "cluster secret. If this node was a member and has lost its data, remove init from its settings, "
+            "run `aspen cluster remove` on a member, and join with a ticket from `aspen cluster ticket`. "
+            "For a separate cluster, use another cluster secret"
+        )
+
+
 def _read_record(file: Path) -> BootstrapRecord:
     try:
         return msgspec.json.decode(read_bounded(file, limits.STATE_FILE_BYTES), type=BootstrapRecord)
@@ -223,7 +293,7 @@ async def join_or_bootstrap(
     If the node has to wait for other nodes, this starts `http`, which the caller must close.
 
     Raises `JoinError` if joining fails. Raises `ConfigError` if the ticket can't be used with these settings,
-    or if `joined.toml` and the data belong to different clusters.
+    if `joined.toml` and the data belong to different clusters, or if `init` would create a second cluster.
     """
     storage = RaftStorage(store)
     _check_cluster(config.data_path, storage.roster)
@@ -233,6 +303,8 @@ async def join_or_bootstrap(
     if not is_new and storage.node is not None and not config.node_id:
         # Earlier versions required the node ID in the settings. If it has been dropped, use the stored one.
         return config.replace(node_id=storage.node.node_id, data_dir=config.data_path)
+    if is_new and config.init and not config.peers:  # With peers, a second cluster would have no quorum.
+        await _refuse_second_cluster(config, identity)
     should_join_or_bootstrap = is_new and (config.ticket or config.auto_cluster or bootstraps_alone)
     if not should_join_or_bootstrap:
         return config
@@ -265,6 +337,24 @@ async def find_cluster(
 ) -> tuple[Admission, int]:
     """Use the ticket or `auto_cluster`. Return this node's membership and the port that its peers know."""
     ticket, ticket_text = check_ticket(config, config.ticket) if config.ticket else (None, "")
+    async with _discovering(config, identity, ticket, report) as peering:
+        with http.showing(peering.failures):
+            if ticket is None:
+                admission = await AutoCluster(peering, report, http.set_progress).run()
+            else:
+                peering.add_ticket(ticket)
+                client = JoinClient(peering, report, http.set_progress)
+                members = [node.endpoint_id for node in ticket.nodes]
+                admission = await client.join(ticket.cluster_id, members, ticket_text)
+    _host, port = peering.endpoint.bound_address
+    return admission, port
+
+
+@asynccontextmanager
+async def _discovering(
+    config: ClusterBootstrapConfig, identity: Identity, ticket: Ticket | None, report: Report
+) -> AsyncIterator[Peering]:
+    """Open the QUIC port of a node that has no cluster yet, and look for the addresses of other nodes."""
     topics = gossip_topics(config) if ticket is None else [ticket.topic]
     expected = [node.endpoint_id for node in (config.manual_peers if ticket is None else ticket.nodes)]
     secrets = ClusterSecrets.of(config.all_cluster_secrets) if config.cluster_secret else None
@@ -278,7 +368,6 @@ async def find_cluster(
             await dht.start()
             resources.push_async_callback(dht.close)
         await peering.start(resources, on_failure=lambda failure: report(str(failure)))
-        resources.enter_context(http.showing(peering.failures))
         sources = Sources(
             config=config,
             endpoint=peering.endpoint,
@@ -288,14 +377,7 @@ async def find_cluster(
             is_alone=lambda: True,
         )
         await sources.start(resources)
-        if ticket is None:
-            admission = await AutoCluster(peering, report, http.set_progress).run()
-        else:
-            peering.add_ticket(ticket)
-            client = JoinClient(peering, report, http.set_progress)
-            admission = await client.join(ticket.cluster_id, expected, ticket_text)
-    _host, port = peering.endpoint.bound_address
-    return admission, port
+        yield peering
 
 
 def joined_cluster(data_dir: Path) -> bytes:

@@ -43,6 +43,7 @@ from aspen.cli.node.run import PARENT_VARIABLE, PID_FILE, remove_pid, write_pid
 from aspen.cli.ports import bind_error
 from aspen.client import NodeClient
 from aspen.config.forwarding import forwarding_errors
+from aspen.config.joined import Joined, write_joined
 from aspen.config.sections import DnsServerConfig
 from aspen.config.sources import read_secrets
 from aspen.errors import AspenError, ConfigError
@@ -217,6 +218,9 @@ def prepare(
     peers = {}
     for node in dev_nodes:
         node.directory.mkdir(mode=0o700, exist_ok=True)
+        if node_count == 1 and not existing:
+            # No cluster has this directory's secret yet, so the node needn't spend time looking for one.
+            write_joined(node.directory, Joined(node_id=1, init=True))
         endpoint_id = Identity.load_or_create(node.directory / "identity.key").z32
         peers[node] = f"{node.node_id}@{endpoint_id}@{HOST}:{node.quic_port}"
     for node in dev_nodes:

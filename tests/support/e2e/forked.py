@@ -1,7 +1,7 @@
 """Runs Aspen commands in processes forked from a server that has already imported their modules.
 
 Imports account for most of a node's startup CPU time, and nearly all of a short command's. In every other
-respect, a fork behaves like `python -m aspen.cli.main`.
+respect, a fork behaves like `python -m aspen.cli.main`, except that `init` doesn't look for a cluster first.
 """
 
 import ctypes
@@ -150,6 +150,7 @@ def _run(arguments: list[str], environment: dict[str, str], streams: tuple, new_
     faulthandler.enable()
     sys.argv = [ASPEN[-1], *arguments]
     sys.orig_argv = [*ASPEN, *arguments]  # a node uses these to restart itself
+    _set_limits({"INIT_SEARCH_MS": 0})  # The tests' clusters share a secret, and most don't lose a node.
     if enter is not None:
         enter()
 
