@@ -206,17 +206,16 @@ def networks(texts: tuple[str, ...]) -> Networks:
 NO_ADDRESS: Final = Networks()
 EVERY_ADDRESS: Final = Networks(ALL_NETWORKS)
 LOOPBACK: Final = Networks(("127.0.0.0/8", "::1"))
-PRIVATE_NETWORKS: Final = LOOPBACK.union(
-    Networks(
-        (
-            "10.0.0.0/8",
-            "172.16.0.0/12",
-            "192.168.0.0/16",
-            "100.64.0.0/10",
-            "169.254.0.0/16",
-            "fc00::/7",
-            "fe80::/10",
-        )
-    )
+PRIVATE_NETWORK_LIST: Final = (
+    "127.0.0.0/8",
+    "10.0.0.0/8",
+    "172.16.0.0/12",
+    "192.168.0.0/16",
+    "100.64.0.0/10",
+    "169.254.0.0/16",
+    "::1",
+    "fc00::/7",
+    "fe80::/10",
 )
+PRIVATE_NETWORKS: Final = Networks(PRIVATE_NETWORK_LIST)
 """The loopback, private, shared and link-local addresses (RFC 6890), which the internet doesn't route."""

@@ -22,7 +22,7 @@ from aspen.base.z32 import encode_key
 from aspen.config import format_address
 from aspen.discovery.core import gossip
 from aspen.discovery.core.gossip import KINDS
-from aspen.discovery.core.join import NONCE_BYTES, SignedTicket, Ticket, parse_ticket
+from aspen.discovery.core.join import NONCE_BYTES, SignedTicket, Ticket, parse_ticket, setup_nonce
 from aspen.discovery.lookups import SOURCE as CACHE_SOURCE
 from aspen.discovery.lookups import AddressCache
 from aspen.discovery.sources import Sources
@@ -131,9 +131,11 @@ class Discovery(Part):
         sign = self._identity.sign
         own_id = self._identity.endpoint_id
         plain = self._build_ticket(max_nodes=1) if is_setup else self._build_ticket()
-        ticket = plain.sign(
-            own_id, sign, int(self.node.now_s()), os.urandom(NONCE_BYTES), life_s, is_setup=is_setup
+        now_s = int(self.node.now_s())
+        nonce = (
+            setup_nonce(sign, now_s, self.node.config.admin_tokens) if is_setup else os.urandom(NONCE_BYTES)
         )
+        ticket = plain.sign(own_id, sign, now_s, nonce, life_s, is_setup=is_setup)
         log.info("signed_ticket_issued", expires_at_s=ticket.expires_at_s)
         return ticket.encode(), ticket.expires_at_s
 

@@ -45,18 +45,21 @@ _WRONG_SECRET: Final = "wrong_cookie"  # noqa: S105  the error code for a wrong 
 Report = Callable[[str], None]
 """A callback that receives each progress message."""
 
-_INHERITED_WITH_ANY_TICKET: Final = frozenset(
+_OPENING_SETTINGS: Final = frozenset(
     {
-        "dns_server.origins",
-        "pkarr.retention_secs",
-        "pkarr.tombstone_secs",
-        "pkarr.strict_ttl",
-        "pkarr.max_packets",
-        "pkarr.max_mib",
+        "dns_server.alias_outside",
+        "dns_server.enable_dht_fallback",
+        "dns_server.enable_dht_publish",
+        "dns_server.forward_for",
+        "dns_server.kv_prefix",
+        "dns_server.resolvers",
+        "dns_server.store_dht_results",
     }
 )
-"""The others need a setup ticket, because they decide whom a node serves, what it reveals or whom it asks.
-A public node that joins through an internal one must not take its `query_acl` or `kv_prefix` unasked."""
+"""The settings that make a node reveal more, or ask other servers. Only a setup ticket turns them on.
+
+Every ticket passes on the other settings, so that a new member has the cluster's restrictions.
+"""
 
 
 class Admission(NamedTuple):
@@ -172,7 +175,9 @@ class JoinClient:
         ticket = protocol.parse_ticket(self._config.ticket) if self._config.ticket else None
         offered = {} if ticket is None else admitted.own_settings
         if not (isinstance(ticket, SignedTicket) and ticket.is_setup):
-            offered = {name: value for name, value in offered.items() if name in _INHERITED_WITH_ANY_TICKET}
+            offered = {
+                name: value for name, value in offered.items() if not (value and name in _OPENING_SETTINGS)
+            }
         local = local_sources(self._config)
         inherited = {name: value for name, value in offered.items() if name not in local}
         if inherited:

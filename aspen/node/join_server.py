@@ -216,8 +216,8 @@ class JoinServer(Part):
             ticket = join.check_signed_ticket(
                 request.ticket, consensus.cluster_id, verify, int(self.node.now_s())
             )
-            if ticket.is_setup and ticket.issuer != self.node.identity.endpoint_id:
-                raise TicketError("forged", "only the member that issued a setup ticket accepts it")
+            if ticket.is_setup:
+                self._admin_token_for(ticket)
             await consensus.read_barrier()  # The issuer may have become a member only a moment ago.
             members = {member.endpoint_id for member in consensus.roster.members}
             join.check_ticket_members(ticket, members, consensus.roster.has_removed)
@@ -226,6 +226,17 @@ class JoinServer(Part):
             self._paused_until_s = now_s + pause_s
             raise
         return ticket
+
+    def _admin_token_for(self, ticket: join.SignedTicket) -> str:
+        """Return the token that a setup ticket was issued for. Raises `TicketError` if it has changed."""
+        identity = self.node.identity
+        config = self.node.config
+        if ticket.issuer != identity.endpoint_id:
+            raise TicketError("forged", "only the member that issued a setup ticket accepts it")
+        if ticket.nonce != join.setup_nonce(identity.sign, ticket.issued_at_s, config.admin_tokens):
+            reason = "the ticket wasn't issued for the current admin token"
+            raise TicketError("expired", f"{reason}; create a new one with `aspen cluster ticket --setup`")
+        return config.admin_token or ""
 
     async def _add_member(
         self, endpoint_id: bytes, request: join.JoinRequest, ticket: join.SignedTicket | None
@@ -278,25 +289,30 @@ class JoinServer(Part):
         )
         config = self.node.config
         cluster_secret = "" if ticket is None else config.cluster_secret
-        admin_token = config.admin_token if ticket is not None and ticket.is_setup else None
+        admin_token = self._admin_token_for(ticket) if ticket is not None and ticket.is_setup else ""
         live_config = self.node.live_config
         return join.Admitted(
             roster.cluster_id,
             node_id,
             cluster_secret,
             members,
-            admin_token or "",
+            admin_token,
             own_settings=_within_limit(live_config.unshared_values()),
             shared_settings=dict(live_config.shared_values),
         )
 
 
 def _within_limit(values: dict[str, Any]) -> dict[str, Any]:
-    """Leave out the largest settings if necessary, because their size must not make a join fail."""
+    """Leave out the largest settings if necessary, because their size must not make a join fail.
+
+    Without one of the relay's lists of keys, the new node accepts packets only for the cluster's allow list.
+    """
     kept = dict(sorted(values.items(), key=lambda item: len(msgspec.json.encode(item))))
     while len(msgspec.json.encode(kept)) > limits.JOIN_INHERITED_BYTES:
         name, _value = kept.popitem()
         log.warning("setting_too_large_to_inherit", setting=name)
+    if not {"pkarr.allowed_keys", "pkarr.denied_keys"}.isdisjoint(values.keys() - kept.keys()):
+        kept["pkarr.open_publishing"] = False
     return kept
 
 

@@ -103,10 +103,11 @@ def test_a_member_resumes_with_its_saved_answers_or_an_expired_ticket(machine):
     with pytest.raises(AspenError, match="secret is missing"):
         plan(machine)
     machine.add_variables({"ASPEN_CLUSTER_SECRET": SECRET})
-    assert plan(machine).new_cluster is None
+    assert plan(machine).is_repeated
     assert plan(machine, ticket(age_s=200_000)).is_member
     machine.pending_file.write_text('{"origin": "keys.example", "open_publishing": true}')
     assert plan(machine).new_cluster == ClusterChoices("keys.example", open_publishing=True)
+    assert not plan(machine).is_repeated
 
 
 def test_a_member_that_was_given_auto_cluster_can_run_the_command_again(machine):

@@ -339,6 +339,18 @@ async def test_only_a_members_own_setup_ticket_gives_its_admin_token(nodes, memb
     assert (await request_join(client, own)).admin_token == member.config.admin_token
 
 
+async def test_every_change_of_the_admin_tokens_voids_setup_tickets(member, stranger):
+    old, new = "the-admin-token-that-has-leaked", "the-admin-token-that-replaces-it"
+    client = await stranger()
+    for token, accepted in ((old, []), (new, [old]), (new, [])):
+        ticket, _expiry = member.discovery.signed_ticket(3_600, is_setup=True)
+        member.config = member.config.replace(admin_token=token, admin_token_accepted=accepted)
+        declined = await request_join(client, ticket)
+        assert declined.code == "expired"
+        assert "aspen cluster ticket --setup" in declined.reason
+    assert len(member.consensus.roster.members) == 1
+
+
 async def test_ticket_clients_are_limited_and_time_out_independently(member, stranger, monkeypatch):
     """One client's timeout doesn't disconnect clients that connected at another time."""
     monkeypatch.setattr(limits, "JOIN_REQUEST_TIMEOUT_MS", 120_000)

@@ -187,7 +187,8 @@ def test_the_remedies_for_mistakes_work(lab, boot):
     set_up(second, "--public-address 203.0.113.2")  # The operator forgets --join.
     second.block(refusal(second, f"--join {ticket}").splitlines()[-1])
     assert "aspen setup --public-address" in refusal(second, f"--join {ticket}")
-    ticket = set_up(first, "--public-address 203.0.113.1")["ticket"]
+    set_up(first, "--public-address 203.0.113.1")
+    ticket = first.block("aspen cluster ticket --setup")
     second.block("""sed -i '3i http_addr = "127.0.0.1:8081"' /etc/aspen/aspen.toml""")
     assert set_up(second, f"--join {ticket}")["voters"] == 2
     second.systemctl("start aspen-backup.service")
@@ -212,4 +213,4 @@ def test_without_systemd_it_prints_the_command_that_runs_the_node(lab, boot):
         result = set_up(server)
         assert result["voters"] == voters
         assert ORIGIN in server.block(f"dig +short @{server.host.address} {ORIGIN} SOA")
-        options = f"--join {result['ticket']}"
+        options = f"--join {server.block('aspen cluster ticket --setup')}"

@@ -34,3 +34,8 @@ def test_the_printed_command_adds_a_member_with_the_same_token_and_settings(mach
     client = {"SSL_CERT_FILE": "/root/aspen.crt", "ASPEN_TOKEN": fields["Token"]}
     listed = first.block("aspen config list open_publishing --json --addr https://192.0.2.2:8443", **client)
     assert [setting["value"] for setting in json.loads(listed)["settings"]] == [False]
+    assert "200" in second.block("aspen config list rrl_rate")
+
+    for repeated in (first.block("aspen setup"), first.block("aspen setup --json")):
+        assert fields["Token"] not in repeated
+        assert "aspensetup" not in repeated

@@ -75,4 +75,5 @@ def setup(
     if dry_run:
         summary.show_plan(output, machine, plan)
     else:
-        summary.show_result(output, machine, asyncio.run(steps.run(machine, plan, questions, output.note)))
+        node = asyncio.run(steps.run(machine, plan, questions, output.note))
+        summary.show_result(output, machine, plan, node)

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import secrets
 from contextlib import AsyncExitStack
+from typing import Final
 
 from msgspec.structs import replace
 
+from aspen.base.networks import PRIVATE_NETWORK_LIST
 from aspen.base.systemd import NO_SOCKETS
 from aspen.cli.common import warn
 from aspen.cli.setup.files import SECRET_VARIABLE, TOKEN_VARIABLE
@@ -28,6 +30,9 @@ from aspen.node.join import Report
 from aspen.node.joining_http import JoiningHttp
 from aspen.node.node import start_node
 from aspen.raft.node.storage import RaftStorage
+
+_RRL_RATE: Final = 200
+"""Resolvers cache, so they stay far below this many similar responses per second."""
 
 
 def missing_secrets(config: ClusterBootstrapConfig) -> list[str]:
@@ -55,7 +60,12 @@ async def create_cluster(machine: Machine, choices: ClusterChoices) -> None:
             async with NodeClient(url, token=config.admin_token) as client:
                 await wait_for_member(client)
                 await client.set_config(
-                    {"dns_server.origins": [choices.origin], "pkarr.open_publishing": choices.open_publishing}
+                    {
+                        "dns_server.origins": [choices.origin],
+                        "dns_server.rrl_rate": _RRL_RATE,
+                        "dns_server.rrl_exempt": list(PRIVATE_NETWORK_LIST),
+                        "pkarr.open_publishing": choices.open_publishing,
+                    }
                 )
 
 
@@ -100,5 +110,6 @@ def _with_remedy(error: JoinError) -> JoinError:
         f"{error}\n"
         "  Check that this member is running and has a quorum, and that its UDP port is open. Then run this "
         "command again.\n"
-        "  If it is behind NAT, run `aspen setup --public-address ADDRESS` there, and use the new ticket.",
+        "  If it is behind NAT, run `aspen setup --public-address ADDRESS` there, and get a new ticket with "
+        "`aspen cluster ticket --setup`.",
     )

@@ -31,6 +31,11 @@ class Plan:
     new_cluster: ClusterChoices | None
     """The settings of the cluster that is still to be created."""
 
+    @property
+    def is_repeated(self) -> bool:
+        """Whether an earlier run has created or joined the cluster. Only that run prints secrets."""
+        return self.is_member and self.new_cluster is None
+
 
 def parse_setup_ticket(text_untrusted: str) -> SignedTicket:
     if not text_untrusted.strip().startswith(SETUP_PREFIX):

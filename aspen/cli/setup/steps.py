@@ -34,7 +34,7 @@ class RunningNode(NamedTuple):
     dashboard: str
     fingerprint: str | None
     ticket: str | None
-    """A ticket for further machines. A run with --join creates none."""
+    """A ticket for further machines. Only the run that creates the cluster has one."""
 
 
 async def run(machine: Machine, plan: Plan, questions: Questions, report: Report) -> RunningNode | None:
@@ -129,7 +129,7 @@ async def _verify(machine: Machine, plan: Plan, questions: Questions, report: Re
             await _check_cluster_flags(client, questions)
         await _warn_about_publishing(client, status["node_id"])
         dashboard, fingerprint = await _verify_dashboard(client, machine)
-        ticket = (await client.ticket(setup=True))["ticket"] if plan.ticket is None else None
+        ticket = (await client.ticket(setup=True))["ticket"] if plan.new_cluster is not None else None
         status = await client.status()  # By now, a new node has heard from the other members.
     if (dns := status["dns"]) and dns["origins"]:
         report(verification.query_origin((_connectable(dns["host"]), dns["port"]), dns["origins"][0]))

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import msgspec
 
 from aspen.cli.common import Output
+from aspen.cli.setup.files import TOKEN_VARIABLE
 from aspen.cli.setup.machine import BACKUP_TIMER, SERVICE, Machine, read_text
 from aspen.cli.setup.membership import missing_secrets
 from aspen.cli.setup.plan import Plan
@@ -39,26 +40,27 @@ def show_plan(output: Output, machine: Machine, plan: Plan) -> None:
     output.show(document, "\n".join(lines))
 
 
-def show_result(output: Output, machine: Machine, node: RunningNode | None) -> None:
+def show_result(output: Output, machine: Machine, plan: Plan, node: RunningNode | None) -> None:
     """`node` is None if the operator has yet to start it."""
     config = machine.config()
+    token = None if plan.is_repeated else config.admin_token
     document = {
         "node_id": config.node_id,
-        "token": config.admin_token,
+        "token": token,
         "dashboard": node and node.dashboard,
         "fingerprint": node and node.fingerprint,
         "ticket": node and node.ticket,
         "voters": node and len(voter_ids(node.status)),
         "run_command": None if machine.has_service else machine.run_command(),
     }
-    lines = _how_to_run(machine) if node is None else _describe(machine, node, config.admin_token)
+    lines = _how_to_run(machine) if node is None else _describe(machine, node, token)
     output.show(document, "\n".join(["", *lines]))
 
 
 def _how_to_run(machine: Machine) -> Iterator[str]:
     yield f"systemd doesn't manage {SERVICE} on this machine, so run the node with this command:"
     yield f"\n  {machine.run_command()}\n"
-    yield "Once it is running, `aspen setup` checks it, and prints the dashboard's URL, a token and a ticket."
+    yield "Once it is running, `aspen setup` checks it, and prints the dashboard's URL."
     yield from _describe_backups(machine)
 
 
@@ -66,12 +68,14 @@ def _describe(machine: Machine, node: RunningNode, token: str | None) -> Iterato
     yield f"Dashboard:    {node.dashboard}"
     if node.fingerprint is not None:
         yield f"Fingerprint:  {node.fingerprint}"
-    yield f"Token:        {token}\n"
+    yield f"Token:        {token or f'see {TOKEN_VARIABLE} in {machine.environment_file}'}\n"
     yield from _describe_backups(machine)
     yield from _describe_members(node.status)
     if node.ticket is not None:
         yield "\nRun this on each further machine. The ticket gives full access for a day, so keep it secret."
         yield f"\n  aspen setup --join {node.ticket}"
+    else:
+        yield "\nTo add a machine, pass the output of `aspen cluster ticket --setup` to `aspen setup --join`."
 
 
 def _describe_backups(machine: Machine) -> Iterator[str]:

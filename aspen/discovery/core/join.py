@@ -11,7 +11,8 @@ protected like a password.
 
 A setup ticket (`aspensetup…`) is a signed ticket whose holder also receives the admin token. Its signature
 has its own context, so changing a ticket's prefix doesn't change its kind. It lists only its issuer, and no
-other member accepts it. Otherwise, any member could obtain the others' tokens by signing a ticket.
+other member accepts it. Otherwise, any member could obtain the others' tokens by signing a ticket. Its
+nonce is derived from the issuer's admin tokens (`setup_nonce`), so any change of those voids it.
 
 A ticket is encoded as its prefix, followed by the base32 encoding (RFC 4648 §6, lower case, unpadded) of::
 
@@ -31,6 +32,7 @@ side gets the same response.
 from __future__ import annotations
 
 import base64
+import hashlib
 import struct
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
@@ -57,6 +59,7 @@ _VERSION: Final = 1
 _VALIDITY: Final = struct.Struct(">QQ16s32s")  # issue time, expiry time, nonce, issuer
 _SIGNATURE_CONTEXT: Final = b"aspen 2026 signed ticket v1\0"
 _SETUP_SIGNATURE_CONTEXT: Final = b"aspen 2027 setup ticket v1\0"
+_SETUP_NONCE_CONTEXT: Final = b"aspen 2027 setup ticket nonce v1\0"
 
 
 def _malformed(reason: str) -> TicketError:
@@ -169,6 +172,16 @@ class SignedTicket:
     def _body(self) -> bytes:
         validity = _VALIDITY.pack(self.issued_at_s, self.expires_at_s, self.nonce, self.issuer)
         return self.ticket._body() + validity
+
+
+def setup_nonce(sign: Sign, issued_at_s: int, admin_tokens: Iterable[str]) -> bytes:
+    """Return the nonce that binds a setup ticket to its issuer's admin tokens.
+
+    Ed25519 signatures are deterministic, so the issuer can compute it again. Nobody else can, so a ticket
+    doesn't help to guess a token.
+    """
+    bound = _SETUP_NONCE_CONTEXT + msgspec.msgpack.encode((issued_at_s, *admin_tokens))
+    return hashlib.blake2b(sign(bound), digest_size=NONCE_BYTES).digest()
 
 
 def parse_ticket(text_untrusted: str) -> Ticket | SignedTicket:
