@@ -488,7 +488,9 @@ app.add_group(
 app.add_group(
     "allow",
     key_list_commands(
-        "allowed", "While any key is allowed, no other key can publish, or is looked up in the DHT."
+        "allowed",
+        "While any key is allowed, no other key can publish, or is looked up in the DHT. "
+        "Changing the list turns open_publishing off.",
     ),
 )
 

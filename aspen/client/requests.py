@@ -128,7 +128,7 @@ class Defaults(TypedDict):
 class TsigKeyInput(TypedDict):
     algorithm: NotRequired[str]
     secret: NotRequired[bytes | str | None]
-    only: NotRequired[Sequence[str]]
+    only: NotRequired[Sequence[str] | None]
     allow_short_secret: NotRequired[bool]
 
 

@@ -6,7 +6,8 @@ from collections.abc import Iterator, Sequence
 from ipaddress import IPv6Network, ip_network
 from typing import Final
 
-from aspen.base.networks import NEGATION, Networks, has_only_negations, is_negated
+from aspen.base.exclusions import exclusions_error
+from aspen.base.networks import NEGATION, Networks, is_negated
 from aspen.config.values import short_repr, shortened
 from aspen.limits import CONFIG_TEXT_CHARS
 
@@ -31,8 +32,8 @@ def own_network_errors(setting: str, entries: Sequence[str], danger: str) -> Ite
 
 
 def only_negations_errors(setting: str, entries: Sequence[str]) -> Iterator[str]:
-    if has_only_negations(entries):
-        yield f"{setting} has only negated networks, and would trust everybody else: add your own networks"
+    if error := exclusions_error(entries):
+        yield f"{setting} {error}"
 
 
 def _own_network_error(text: str, danger: str) -> str | None:

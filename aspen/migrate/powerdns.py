@@ -13,7 +13,7 @@ import msgspec
 from yarl import URL
 
 from aspen.base.bodies import read_body
-from aspen.client.calls import check_header_value
+from aspen.client.calls import check_header_value, with_scheme
 from aspen.dns.client import parse_server
 from aspen.dns.dnssec.records import KEY_TYPES
 from aspen.dns.text.presentation import format_rdata, type_number
@@ -159,7 +159,7 @@ async def read_powerdns(
 
 def _parse_url(text: str) -> URL:
     with suppress(ValueError):
-        url = URL(text if "://" in text else f"http://{text}")
+        url = URL(with_scheme(text))
         if url.scheme in ("http", "https") and url.host and not (url.user or url.password or url.query):
             return url
     raise ConfigError("the URL of PowerDNS must look like http://127.0.0.1:8081, without credentials")

@@ -9,6 +9,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 
 import structlog
 from prometheus_client.metrics_core import Metric
@@ -17,6 +18,7 @@ from aspen import limits
 from aspen.base.ratelimit import Rate
 from aspen.base.tasks import start_task
 from aspen.base.z32 import decode_key
+from aspen.cluster.config_changes import close_publishing
 from aspen.cluster.duties import LeaderTask, PacketExpiry
 from aspen.config import ClusterBootstrapConfig, format_address
 from aspen.discovery.sources import create_dht_client, open_pkarr_targets, uses_dht
@@ -103,8 +105,9 @@ class Pkarr(Part):
         node = self.node
         Relay(node.proposer, node.packets, self.intake).add_routes(http.router)
         self._watch.add_routes(http.router)
+        close = partial(close_publishing, node.proposer, node.settings)
         add_packet_admin(
-            http.router, node.proposer, node.packets, node.settings, self._retention, node.packet_clock
+            http.router, node.proposer, node.packets, node.settings, self._retention, node.packet_clock, close
         )
 
     def leader_tasks(self) -> Iterator[LeaderTask]:

@@ -8,6 +8,7 @@ import base64
 import random
 from typing import Any
 
+from aspen.base.networks import ALL_NETWORKS, has_only_negations
 from tests.zones.interruptions.site import PRIMARY, PRIMARY_PORT, Request, Site
 
 ZONES = ("shop.example.", "lan.shop.example.", "other.example.", "copy.example.")
@@ -78,7 +79,8 @@ class Builder:
         return "10.{}.{}.{}".format(*self._random.randbytes(3))
 
     def _acl(self) -> list[str]:
-        return ["!" * self._chance(0.2) + network for network in self._some(NETWORKS, 0.4)]
+        acl = ["!" * self._chance(0.2) + network for network in self._some(NETWORKS, 0.4)]
+        return [*acl, *ALL_NETWORKS] if has_only_negations(acl) else acl
 
     async def _add_keys_and_views(self) -> None:
         self._keys = self._some(KEYS, 0.7)

@@ -62,7 +62,7 @@ async def test_a_plan_has_the_warnings_that_its_change_introduces(site: Site) ->
         ({"old": "www A 192.0.2.80\n"}, "inside.zone, line 1", "no such name"),
         ({"inside": "db 60 CNAME db.example.net"}, "inside.zone, line 1", "trailing dot"),
         ({"toml": toml + 'update_acl = ["10.0.0.1"]\nviews = ["inside"]'}, "a.test.", "NOTAUTH"),
-        ({"toml": toml + 'transfer_acl = ["!10.0.0.1"]'}, "a.test.", "everybody else"),
+        ({"toml": toml + 'update_acl = ["0.0.0.0/0"]'}, "a.test.", "anybody can change"),
         ({"toml": toml + 'transfer_keys = ["k"]\n' + RULE.format("a.test")}, "a.test.", "no effect"),
         ({"toml": VIEW + ZONE + VARIANT + "dnssec = false"}, "a.test.", "stop being signed"),
     ]

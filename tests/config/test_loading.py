@@ -35,6 +35,9 @@ CLUSTER_SECRET = "correct horse battery"
 TOKEN = "a-token-of-sixteen-and-more"
 HTTPS = "[dns_server.https_config]\n"
 FILE = Path("aspen.toml")
+ONLY_NEGATED = (
+    "has only negated networks: also list those that it includes, or 0.0.0.0/0 and ::/0 for everybody"
+)
 
 
 @pytest.fixture(autouse=True)
@@ -241,8 +244,10 @@ INVALID = {
     'peers = ["2@short"]': "peers: '2@short': a z-base-32 key has 52 characters, not 5",
     'peers = ["2@KEY@host"]': "peers: 'host' is not host:port (or [v6]:port)",
     'peers = ["2@KEY", "2@KEY2"]': "peers: node 2 is listed with two different endpoint IDs",
-    'trusted_proxies = ["!10.0.0.1"]': "trusted_proxies has only negated networks, and would trust everybody else: add your own networks",
-    'proxy_from = ["!10.0.0.1"]': "proxy_from has only negated networks, and would trust everybody else: add your own networks",
+    'trusted_proxies = ["!10.0.0.1"]': f"trusted_proxies {ONLY_NEGATED}",
+    '[dns_server]\nquery_acl = ["!10.0.0.1"]': f"dns_server.query_acl {ONLY_NEGATED}",
+    '[dns_server]\nrrl_exempt = ["!10.0.0.1"]': f"dns_server.rrl_exempt {ONLY_NEGATED}",
+    'proxy_from = ["!10.0.0.1"]': f"proxy_from {ONLY_NEGATED}",
     'trusted_proxies = ["10.0.0.1/8"]': "trusted_proxies: 10.0.0.1/8 has host bits set",
     '[iroh]\nsecret_key = "abcd"': "iroh.secret_key must be 64 hexadecimal digits",
     "[iroh]\nenable_pkarr = true\npkarr_republish_delay_secs = 0": "iroh.pkarr_republish_delay_secs must be greater than 0",

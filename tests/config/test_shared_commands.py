@@ -48,6 +48,8 @@ def test_documented_commands(running, request):
     ("arguments", "message"),
     [
         ("forward_for 0.0.0.0/0 resolvers 192.0.2.53", "open resolver"),
+        ("query_acl !10.0.0.0/8", "only negated"),
+        ("rrl_exempt !10.0.0.0/8", "only negated"),
         ("forward_for !10.0.0.0/8 resolvers 192.0.2.53", "only negated"),
         ("forward_for 10.0.0.0/8", "requires shared dns_server.resolvers"),
         ("forward_for 10.0.0.0/8 resolvers dns.test", "must be an IP address"),

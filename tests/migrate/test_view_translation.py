@@ -95,13 +95,13 @@ def test_zone_in_two_views_with_keys_needs_no_acl():
 def test_denied_key_stays_denied_in_a_view_that_resolves_the_zone():
     inside = view("in", f"!key a; {INSIDE}", body="recursion yes; allow-recursion { any; };")
     (merged,) = merge(inside, view("out", body=zone("out", "allow-query { !key a; any; };"))).zones
-    assert merged.settings.query_acl == ("!0.0.0.0/0#a.", "!::/0#a.")
+    assert merged.settings.query_acl == ("0.0.0.0/0", "::/0", "!0.0.0.0/0#a.", "!::/0#a.")
 
 
 def test_key_that_is_denied_recursion_does_not_get_the_zone():
     inside = view("in", INSIDE, body="recursion yes; allow-recursion { !key a; any; };")
     (merged,) = merge(inside, view("out")).zones
-    assert merged.settings.query_acl == ("!10.0.0.0/8#a.",)
+    assert merged.settings.query_acl == ("0.0.0.0/0", "::/0", "!10.0.0.0/8#a.")
 
 
 def test_key_of_a_view_that_resolves_the_zone_gets_it_from_any_address():

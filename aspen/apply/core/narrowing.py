@@ -17,7 +17,6 @@ from aspen.base.networks import (
     ALL_NETWORKS,
     NO_CLIENT,
     Entry,
-    has_only_negations,
     is_negated,
     nested_entries,
     networks,
@@ -39,7 +38,7 @@ def _common(old: Texts, new: Texts) -> Texts:
 
 
 def _with_negations(admitting: Sequence[str], old: Texts, new: Texts) -> Texts:
-    """Negations without any other entry would admit everybody else, so the result is then empty."""
+    """Negations without any other entry would be refused, so the result is then empty."""
     entries = tuple(dict.fromkeys((*admitting, *filter(is_negated, new + old)))) if admitting else ()
     return next((texts for texts in (new, old) if set(texts) == set(entries)), entries)
 
@@ -70,8 +69,7 @@ def _common_acl(old: Texts, new: Texts) -> Texts:
     """For transfers and updates, whose entries may have keys."""
     if old in (new, _NOBODY):
         return old
-    first, second = (_spelled_out(acl) if has_only_negations(acl) else acl for acl in (old, new))
-    return _with_negations([entry for entry in _common(first, second) if not is_negated(entry)], old, new)
+    return _with_negations([entry for entry in _common(old, new) if not is_negated(entry)], old, new)
 
 
 def narrow_view(old: ViewDefinition, new: ViewDefinition, taken: Collection[str]) -> ViewDefinition:

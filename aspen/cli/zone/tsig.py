@@ -56,7 +56,7 @@ def add(
         option(
             "'NAME TYPE'",
             "Restrict the key's dynamic updates to matching records, such as '_acme-challenge.* TXT' or "
-            "'*.dyn.example.com A,AAAA'. Repeatable. By default there is no restriction.",
+            "'*.dyn.example.com A,AAAA'. Repeatable. A replaced key keeps its rules, and '' removes them.",
             parser=rule_argument,
         ),
     ] = None,
@@ -74,7 +74,7 @@ def add(
     if allow_short_secret and not secret_stdin:
         raise ConfigError("--allow-short-secret needs --secret-stdin")
     secret, file_algorithm = _read_secret() if secret_stdin else (None, "")
-    rules = only or ()
+    rules = None if only is None else [rule for rule in only if rule]
     added = nodes.call(
         lambda client: client.tsig_key_put(
             name,

@@ -6,6 +6,8 @@ requires a signature with that TSIG key. In addition to each ACL, a zone has a k
 the key list.
 
 The entries without a key and those with the request's key form one address list (see `aspen.base.networks`).
+If it has only negated entries, it admits nobody to transfers and updates, as in BIND. For queries, which are
+open by default, it admits everybody else.
 
 A query ACL admits clients by address, so its entries with a key must be negated. A signed query therefore
 never sees more than an unsigned one, and a zone's audience is a set of addresses.
@@ -27,7 +29,6 @@ from aspen.errors import ConfigError, InputError
 from aspen.limits import ZONE_ACLS_CACHED
 
 OPEN_UPDATES: Final = "open-updates"
-OPEN_TRANSFERS: Final = "open-transfers"
 ADDRESS_OR_KEY: Final = "address-or-key"
 _ALL_IPV4: Final = Networks(["0.0.0.0/0"])
 _GLOBAL_IPV6: Final = Networks(["2000::/3"])
@@ -43,9 +44,6 @@ class Acl:
         for entry in entries:
             network, separator, key = entry.partition("#")
             by_key.setdefault(_parse_key_name(key, entry) if separator else None, []).append(network)
-        if has_only_negations(entries):
-            for texts in by_key.values():
-                texts += ALL_NETWORKS
         keyless = by_key.get(None, [])
         self.unsigned = _listed_networks(keyless)
         """The addresses that are allowed without a key."""
@@ -135,7 +133,7 @@ class AclWarning(msgspec.Struct, frozen=True):
     setting: str
     """It is empty for a finding of the zone check."""
     rule: str
-    """`open-updates`, `open-transfers`, `address-or-key`, or the rule of a finding."""
+    """`open-updates`, `address-or-key`, or the rule of a finding."""
     reason: str
     summary: str = ""
     """`reason` without the names that the settings have in the API and on the command line."""
@@ -159,21 +157,8 @@ def acl_warnings(settings: ZoneSettings) -> tuple[AclWarning, ...]:
         warnings.append(_open_updates_warning(updates))
     else:
         warnings += _address_or_key_warnings(updates)
-    # Some zones are meant to be transferred by anybody, so an explicit `0.0.0.0/0` gets no warning.
-    if transfers.acl.is_open and has_only_negations(settings.transfer_acl):
-        warnings.append(_open_transfers_warning())
     warnings += _address_or_key_warnings(transfers)
     return tuple(warnings)
-
-
-def _open_transfers_warning() -> AclWarning:
-    explanation = (
-        "only excludes networks, so everybody else can transfer this zone without a key. "
-        "Add the networks that may transfer it, or 0.0.0.0/0 and ::/0 if you mean everybody"
-    )
-    return AclWarning(
-        "transfer_acl", OPEN_TRANSFERS, f"transfer_acl {explanation}", f"the list for transfers {explanation}"
-    )
 
 
 def _open_updates_warning(updates: _AccessLists) -> AclWarning:

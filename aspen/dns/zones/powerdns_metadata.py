@@ -17,7 +17,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from aspen.base.networks import Networks, has_only_negations
+from aspen.base.exclusions import exclusions_error
+from aspen.base.networks import Networks
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.dns.wire.notification import parse_target
@@ -199,9 +200,8 @@ def _check_values(kind: str, values: Sequence[str]) -> None:
     max_count = 1 if kind in (PRIMARY_KEY, *_CHOICES) else ZONE_SETTING_ENTRIES
     if len(values) > max_count:
         raise InputError(f"{kind} has {len(values)} values, but the limit is {max_count}")
-    if kind in (TRANSFER_NETWORKS, UPDATE_NETWORKS) and has_only_negations(values):
-        # Such a list admits nobody in PowerDNS, but would admit everybody else here.
-        raise InputError(f"{kind} has only negated networks: add the networks to allow, or delete the list")
+    if kind in (TRANSFER_NETWORKS, UPDATE_NETWORKS) and (reason := exclusions_error(values)):
+        raise InputError(f"{kind} {reason}")
     for value in values:
         try:
             _check_value(kind, value)

@@ -11,6 +11,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from aspen.base.exclusions import exclusions_error
 from aspen.dns.text.presentation import format_rdata, parse_rdata, type_name, type_number
 from aspen.dns.text.tokens import parse_name, strip_origin_label
 from aspen.dns.text.user_input import split_user_data
@@ -69,8 +70,8 @@ class RecordChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     data: tuple[str, ...] = ()
     """Record data in zone file syntax. The text of TXT, SPF and CAA records needs no quotes."""
     ttl: int | None = None
-    """The TTL in seconds. If it is omitted, `add` keeps the TTL of an existing RRset, and a new RRset gets
-    the zone's default."""
+    """The TTL in seconds. If it is omitted, an existing RRset keeps its TTL, and a new one gets the zone's
+    default."""
     comments: tuple[Comment, ...] | None = None
     """Replaces the RRset's comments. If it is omitted, they are kept."""
     disabled: tuple[str, ...] | None = None
@@ -429,15 +430,22 @@ def apply_setting_changes(settings: ZoneSettings, changes: dict[str, Any]) -> Zo
         changed = msgspec.convert({**msgspec.to_builtins(settings), **changes}, ZoneSettings)
     except msgspec.ValidationError as error:
         raise ZoneError.RuleBroken(f"invalid setting: {error}", rule="setting") from None
-    return validate_zone_settings(changed)
+    return validate_zone_settings(changed, settings)
 
 
 def _invalid_setting(field: str, summary: str) -> ZoneError:
     return ZoneError.RuleBroken(Message(f"{field}: {summary}", summary), rule="setting", field=field)
 
 
-def validate_zone_settings(settings: ZoneSettings) -> ZoneSettings:
-    """Validate the settings and return them with normalized key names. Raises `ZoneError.RuleBroken`."""
+def validate_zone_settings(settings: ZoneSettings, stored: ZoneSettings | None = None) -> ZoneSettings:
+    """Validate the settings and return them with normalized key names. Raises `ZoneError.RuleBroken`.
+
+    An ACL that has only negated entries passes if it is the same in `stored`.
+    """
+    for field in ("query_acl", "transfer_acl", "update_acl"):
+        acl = getattr(settings, field)
+        if (stored is None or acl != getattr(stored, field)) and (reason := exclusions_error(acl)):
+            raise _invalid_setting(field, f"the list {reason}")
     if not 0 <= settings.default_ttl_s <= TTL_MAX_S:
         rule_text = f"must be 0 to {TTL_MAX_S} seconds, not {settings.default_ttl_s}"
         message = Message(f"default_ttl_s {rule_text}", summary=f"the TTL {rule_text}")

@@ -12,7 +12,8 @@ from typing import Final
 
 import msgspec
 
-from aspen.base.networks import NEGATION, has_only_negations, is_negated
+from aspen.base.exclusions import exclusions_error
+from aspen.base.networks import NEGATION, is_negated
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.errors import InputError, ViewError
@@ -54,12 +55,8 @@ def normalize_view(definition_untrusted: ViewDefinition) -> ViewDefinition:
     _check_count(len(definition.keys), VIEW_KEYS, "keys")
     _check_count(len(definition.secondaries), VIEW_SECONDARIES, "secondaries")
     networks = tuple(dict.fromkeys(map(_normalize_entry, definition.networks)))
-    if has_only_negations(networks):
-        # Setting a list replaces it, so an attempt to add an exception would otherwise publish the view.
-        raise InputError(
-            "a view can't have only negated networks: also list those that it includes, "
-            "or 0.0.0.0/0 and ::/0 for everybody else"
-        )
+    if error := exclusions_error(networks):
+        raise InputError(f"the view {error}")
     return ViewDefinition(
         networks=networks,
         keys=tuple(dict.fromkeys(map(_parse_key_name, definition.keys))),

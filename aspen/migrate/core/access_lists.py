@@ -18,9 +18,10 @@ def to_query_acl(access: Access, findings: list[Finding]) -> tuple[str, ...]:
     networks = access.unsigned.to_query_acl()
     if not access.unsigned:
         return networks
-    # A list with nothing but negations admits everybody else.
     admitting = [entry for entry in networks or ALL_NETWORKS if not is_negated(entry)]
     exceptions = [entry for network in admitting for entry in _exceptions(network, wanted)]
+    if exceptions and not networks:
+        networks = ALL_NETWORKS
     acl = tuple(dict.fromkeys((*networks, *exceptions)))
     if len(acl) > ZONE_SETTING_ENTRIES:
         acl = (*networks, *_refusals_of_whole_networks(admitting, wanted))[:ZONE_SETTING_ENTRIES]

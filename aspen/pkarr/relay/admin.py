@@ -6,6 +6,7 @@ node.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 import msgspec
@@ -17,9 +18,10 @@ from aspen.operations import pkarr
 from aspen.pkarr.core.explain import explain
 from aspen.pkarr.relay.listing import PacketListing
 from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
+from aspen.state.idempotency.attempt import part_of
 from aspen.state.packets.commands import PacketDelete, PacketOutcome, PacketResult
 from aspen.state.packets.table import LmdbPackets, PacketClock, PacketRetention
-from aspen.state.ports import Proposer, propose_setting, require_data
+from aspen.state.ports import Consistency, Proposer, propose_setting, require_data
 from aspen.state.setting_kinds import SettingKind
 from aspen.state.settings import LmdbSettings
 
@@ -58,6 +60,7 @@ def add_packet_admin(
     settings: LmdbSettings,
     retention: PacketRetention,
     clock: PacketClock,
+    close_publishing: Callable[[], Awaitable[None]],
 ) -> None:
     async def show(call: Call, public_key: bytes) -> PacketInfo:
         require_data(proposer)
@@ -85,14 +88,25 @@ def add_packet_admin(
         require_data(proposer)
         return pkarr.ListedKeys(key_list.all(settings))
 
+    async def stay_closed() -> None:
+        with part_of(None):  # This only prepares the requested change.
+            await close_publishing()
+
     async def add_key(key_list: SettingKind[str], _call: Call, public_key: bytes, reason: bytes) -> None:
         try:
             text = reason.decode("utf-8")
         except UnicodeDecodeError:
             raise HttpError(400, "bad_reason", "the reason must be UTF-8 text") from None
+        if key_list is ALLOWED:
+            await proposer.barrier(Consistency.CONSISTENT)
+            await stay_closed()
         await proposer.propose(key_list.put(encode_key(public_key), text))
 
     async def remove_key(key_list: SettingKind[str], _call: Call, public_key: bytes) -> None:
+        if key_list is ALLOWED:  # The list may be older than this rule, or the setting may have changed.
+            await proposer.barrier(Consistency.CONSISTENT)
+            if ALLOWED.exists(settings, encode_key(public_key)):
+                await stay_closed()
         if not await propose_setting(proposer, key_list.delete(encode_key(public_key))):
             raise HttpError(404, "not_found", "the key is not on the list")
 

@@ -27,7 +27,6 @@ const SELF_HINT = "Key names with optional types, separated by semicolons. “* 
 const RULE_LISTS = ["update_self", "update_selfsub"];
 const WARNINGS = {
   "open-updates": ["bad", "Anyone can change this zone."],
-  "open-transfers": ["warn", "Almost anyone can transfer this zone."],
   "address-or-key": ["warn", "Either the address or the key grants access."],
 };
 /** For each setting: its label, its hint, and the meaning of an empty list. */

@@ -91,7 +91,7 @@ class MetadataRoutes:
             added = [value for value in values if value not in kept]
             new = metadata.apply_metadata(old, {kind: (*kept, *added)})
             require_permission(call.caller, old, new)
-            return validate_zone_settings(new)
+            return validate_zone_settings(new, old)
 
         return _metadata_entry(metadata.read_metadata(await self._editor.reconfigure(apex, change)), kind)
 

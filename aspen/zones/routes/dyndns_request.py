@@ -36,7 +36,10 @@ PARAMETERS: Final = (
     Parameter("wildcard", "`ON` makes `*.NAME` a CNAME for the name, and `OFF` deletes that CNAME."),
     Parameter("mx", "A host name that replaces the name's MX records."),
     Parameter("backmx", "`YES` makes the name its own primary MX, and `mx` the backup."),
-    Parameter("ttl", f"The TTL of the records, in seconds. Defaults to {limits.DYNDNS_TTL_S}."),
+    Parameter(
+        "ttl",
+        f"The TTL in seconds. Defaults to {limits.DYNDNS_TTL_S}, or the current one if lower.",
+    ),
     Parameter("system", "`dyndns`, `statdns` or `custom`, which all mean the same."),
 )
 

@@ -13,7 +13,7 @@ async def kinds(site, client, name):
 
 
 async def test_each_source_has_its_step(tmp_path):
-    async with split_site(tmp_path, kv_prefix="dns/", query_acl=[f"!{GUEST}"]) as site:
+    async with split_site(tmp_path, kv_prefix="dns/", query_acl=["0.0.0.0/0", f"!{GUEST}"]) as site:
         publish(site.directory, "app.ad.lan. CNAME web.example.com.")
         await site.forward("ad.lan", "internal")
         await site.create("example.com")
