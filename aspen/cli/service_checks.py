@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple
 
 from aspen import limits
 from aspen.cli.command import argument, option
@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from aspen.operations.registry import ListedInstance
 
 Name = Annotated[str, argument("SERVICE", "Name of the service. May contain a-z, 0-9 and -.")]
-_AUDIENCE_RULES: Final = ("public-service", "alias-publishes")
-"""The findings about who sees the addresses. Others may only mean that the service doesn't exist yet."""
 
 
 class _NewAlias(NamedTuple):
@@ -227,7 +225,8 @@ async def _plan_alias(name: str, preview: CheckWritten, client: NodeCalls) -> _N
     await zones.change(zone, changes)
     # Unlike the warnings of the change, the check also has the findings about an ALIAS that exists already.
     findings = (await zones.check())["findings"]
-    warnings = [finding["reason"] for finding in findings if finding["rule"] in _AUDIENCE_RULES]
+    # Other findings may only mean that the service doesn't exist yet.
+    warnings = [finding["reason"] for finding in findings if finding["rule"] == "alias-publishes"]
     is_linked = any(target in preview.names for target in rrsets.get("ALIAS", ()))
     current = [*rrsets.get("A", ()), *rrsets.get("AAAA", ())]
     listed = {*config.addresses, *config.backups}

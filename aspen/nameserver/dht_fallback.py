@@ -12,7 +12,7 @@ packet. This module never writes lookup results to the replica.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Container
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -93,6 +93,8 @@ class FallbackPacketSource:
 
     _records: PacketSource
     _source: ExternalSource
+    _member_keys: Container[bytes] = ()
+    """The keys that the cluster answers for even without a packet, and which therefore need no lookup."""
     defers_overdue: bool = False
     """True if the reader answers `UnknownKey` with `answer_with_lookups`, as the transports do. Other readers
     get an overdue packet at once, while it is refreshed in the background."""
@@ -100,6 +102,8 @@ class FallbackPacketSource:
     def packet_answers(self, public_key: bytes) -> bytes | None:
         """Raises `UnknownKey` if the key must be looked up first, and `NetworkError` if the lookup failed."""
         block = self._records.packet_answers(public_key)
+        if block is None and public_key in self._member_keys:
+            return None
         choice = self._source.choose(public_key, is_stored=block is not None)
         if choice is Choice.REPLICA:
             return block

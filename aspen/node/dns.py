@@ -26,7 +26,7 @@ from aspen.base.networks import packed_address
 from aspen.cluster.duties import LeaderTask
 from aspen.cluster.early_start import bind_dns_sockets, dns_settings
 from aspen.cluster.lag import LagCause
-from aspen.dns.answer.cluster_records import MemberRecords, PacketSource, PacketsWithMembers, PublishedNode
+from aspen.dns.answer.cluster_records import MemberRecords, PacketSource, PublishedNode
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.response_stats import LATENCY_BOUNDS_NS, ResponseTally
 from aspen.dns.answer.settings import CookiePolicy, Staleness
@@ -110,8 +110,7 @@ class NodeDns(Part):
             node.store, node.packet_clock, strict_ttl=node.config.pkarr.strict_ttl
         )
         if dht is not None and dht.performs_lookups:
-            # Add the members' records before the DHT fallback, so that their keys skip the DHT.
-            records = FallbackPacketSource(PacketsWithMembers(records, self._member_records), dht.chooser)
+            records = FallbackPacketSource(records, dht.chooser, self._member_records.blocks)
         kv_texts = LmdbKvSource(node.store)
         context = AnswerContext.build(
             records,

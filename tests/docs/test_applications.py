@@ -72,7 +72,8 @@ def test_keys_are_denied(request, site):
 
 def test_instance_is_registered_and_drained(request, site):
     """The unit's command runs without systemd."""
-    unit, check, maintenance = blocks_for(request)["how-to/services.md"]
+    set_view, unit, check, maintenance = blocks_for(request)["how-to/services.md"]
+    site.node.run(set_view)
     listing, lookup = check.splitlines()
     drain, undrain = maintenance.splitlines()
     client = site.client

@@ -97,6 +97,7 @@ def test_production_guide(request, site):
     monitor = monitor.replace(*AFTER_MAKE_INSTALL).replace(*SCRAPE_FASTER)
     client.block(fill_placeholders(monitor, prometheus_token=prometheus_token))
     web_token = first.block("aspen token create web --write keys:aspen/services/web/")
+    first.block(block_with("services.md", "view set"))
     register_service(client, web_token, *blocks["how-to/services.md"])
     check_access_is_limited(first, client, web_token)
 

@@ -47,6 +47,7 @@ aspen zone create corp.example.com --ns ns1 --record 'ns1 A 192.0.2.1' --record 
   --record 'docs CNAME {OUTSIDE_NAME}.'
 aspen zone create home.arpa --ns ns1.corp.example.com. --record 'nas A 192.168.1.20'
 aspen zone create 1.168.192.in-addr.arpa --ns ns1.corp.example.com. --record '20 PTR nas.home.arpa.'
+aspen view set resolvers --network {RESOLVER_ADDRESS}
 """
 PACKET = sign("from=pkarr", more=("@ A 192.168.1.40",))
 OUTSIDE_ALIAS = "docs.corp.example.com A"

@@ -69,6 +69,7 @@ QUESTIONS = {
     "service": ("web.service.aspen.local", "A"),
     "service with ports": ("web.service.aspen.local", "SRV"),
 }
+INSIDER = "10.9.0.1"
 each_signing = pytest.mark.parametrize("site", ["unsigned", "nsec", "nsec3"], indirect=True)
 
 
@@ -79,10 +80,10 @@ def registration(count):
 
 @pytest.fixture
 async def site(request, tmp_path):
-    with closing(Site(tmp_path, subnet_from=("192.0.2.1",))) as site:
+    with closing(Site(tmp_path, subnet_from=(INSIDER,))) as site:
         await site.bring_in(FILE_HEAD + RECORDS)
         await site.bring_in(FILE_HEAD + RECORDS, "closed.test")
-        site.configure("closed.test", query_acl=("192.0.2.0/24",))
+        site.configure("closed.test", query_acl=("192.0.2.0/24", INSIDER))
         site.apply(publication(IROH_AND_OTHERS), registration(1))
         denial = getattr(request, "param", "unsigned")
         if denial != "unsigned":
@@ -96,7 +97,8 @@ def kinds_that_need_the_pipeline(process, case=str.lower, transport="udp", **opt
     return [
         kind
         for kind, (name, rrtype) in QUESTIONS.items()
-        if process.ask(query_for(case(name), rrtype, want_dnssec=True, **options), transport) == "pipeline"
+        if process.ask(query_for(case(name), rrtype, want_dnssec=True, **options), transport, INSIDER)
+        == "pipeline"
     ]
 
 
@@ -119,7 +121,7 @@ async def test_ordinary_answers_are_reused_in_another_letter_case(site, transpor
 
 async def test_cookies_and_subnets_share_the_entries(site):
     kinds_that_need_the_pipeline(site.worker)
-    for option in (GenericOption(10, bytes(8)), ECSOption("10.1.0.0", 24), ECSOption("2001:db8::", 56)):
+    for option in (GenericOption(10, bytes(8)), ECSOption("10.1.0.0", 24), ECSOption("fd00::", 56)):
         assert kinds_that_need_the_pipeline(site.worker, options=[option]) == []
 
 
@@ -127,7 +129,7 @@ async def test_each_order_of_a_service_is_built_once(site):
     site.apply(registration(5))
     site.notify()
     query = query_for("web.service.aspen.local", "SRV", use_edns=0)
-    assert [site.worker.ask(query) for _ in range(50)].count("pipeline") == 5
+    assert [site.worker.ask(query, address=INSIDER) for _ in range(50)].count("pipeline") == 5
 
 
 @each_signing

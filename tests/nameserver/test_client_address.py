@@ -358,7 +358,7 @@ def echoed(reply: dns.message.Message) -> list[str]:
     [
         ("10.1.2.0/24", "internal", 8),
         ("11.0.0.0/24", "public", 8),
-        ("203.0.113.0/24", "public", 1),
+        ("203.0.113.0/24", "public", 5),
         ("10.0.0.0/7", "public", 8),
         ("0.0.0.0/0", "public", 5),
         ("2001:db8:1:200::/56", "internal", 48),

@@ -18,6 +18,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from structlog.testing import capture_logs
 
+from aspen.base.networks import UNKNOWN_ADDRESS
 from aspen.config import HttpsConfig
 from aspen.dns.wire.message import matches_query, parse_query
 from aspen.dns.wire.splice import (
@@ -241,7 +242,7 @@ def test_forwarding_needs_data_but_no_leader(origin, staleness, is_forwarded):
     served = Served(origins=(origin,), forward_for=(INSIDE,))
     served.become(staleness)
     worker = Worker(served, forwards=True)
-    assert worker.ask(query_for("www.public.")).rcode() != dns.rcode.NOERROR
+    assert worker.ask(query_for("www.public."), UNKNOWN_ADDRESS).rcode() != dns.rcode.NOERROR
     assert (worker.ask(query_for("www.public."), served.client) is None) == is_forwarded
 
 

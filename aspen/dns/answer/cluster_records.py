@@ -10,18 +10,19 @@ These names exist under every pkarr origin, unless a packet or a zone already de
 - `ns1`, the origin's nameserver, has the addresses of all members. A resolver with a stub zone needs them. If
   the origin is a stored zone, that zone defines its own nameservers, and this name is not added.
 
-The records are not replicated. Each node builds them from its own list of members.
+The records are not replicated. Each node builds them from its own list of members. Outside clients get them
+without the private addresses (see `inside`).
 """
 
 from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final, Protocol
 
 import msgspec
 
+from aspen.base.networks import PRIVATE_NETWORKS
 from aspen.base.z32 import encode_key
 from aspen.dns.answer.origin import DEFAULT_NAMESERVER, child_name
 from aspen.dns.answer.packet_answers import SplitRRset, add_record, pack_answers
@@ -56,6 +57,10 @@ class PublishedNode(msgspec.Struct, frozen=True, array_like=True):
             if not address.is_unspecified:
                 yield address, port
 
+    def without_private_addresses(self) -> PublishedNode:
+        public = [(str(ip), port) for ip, port in self.socket_addresses if ip.packed not in PRIVATE_NETWORKS]
+        return PublishedNode(self.node_id, self.public_key, tuple(public))
+
 
 class PacketSource(Protocol):
     """Read access to the stored pkarr packets."""
@@ -71,10 +76,12 @@ class PacketSource(Protocol):
 class MemberRecords:
     """The current cluster members and their synthesized records. All copies of a view share this object."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_public: bool = False) -> None:
+        self.public: MemberRecords = self if is_public else MemberRecords(is_public=True)
+        """The same members, with only their public addresses."""
         self.nodes: tuple[PublishedNode, ...] = ()
         self.blocks: dict[bytes, bytes] = {}
-        """Precomputed answers by endpoint ID. `ReplyCache` holds a reference, so update this in place."""
+        """Precomputed answers by endpoint ID. The DHT fallback holds a reference, so update it in place."""
         self._names: dict[bytes, dict[bytes, Node]] = {}
 
     def replace(self, nodes: Iterable[PublishedNode]) -> bool:
@@ -88,6 +95,8 @@ class MemberRecords:
             (node.public_key, _iroh_block(node)) for node in sorted_nodes if any(node.socket_addresses)
         )
         self._names = {}
+        if self.public is not self:
+            self.public.replace(node.without_private_addresses() for node in sorted_nodes)
         return True
 
     def names(self, origin: bytes) -> Mapping[bytes, Node]:
@@ -103,21 +112,6 @@ class MemberRecords:
         if is_stored_zone and owner == child_name(DEFAULT_NAMESERVER, zone.apex):
             return node
         return node or self.names(zone.apex).get(owner, node)
-
-
-@dataclass(slots=True)
-class PacketsWithMembers:
-    """A `PacketSource` that also answers for cluster members.
-
-    A member's key then counts as found, which prevents a needless lookup in the DHT.
-    """
-
-    records: PacketSource
-    members: MemberRecords
-
-    def packet_answers(self, public_key: bytes) -> bytes | None:
-        block = self.records.packet_answers(public_key)
-        return self.members.blocks.get(public_key) if block is None else block
 
 
 def _address_texts(node: PublishedNode) -> list[bytes]:

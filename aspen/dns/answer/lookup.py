@@ -34,7 +34,7 @@ from aspen.dns.answer.rotation import Rotation
 from aspen.dns.answer.service_names import Registry, ServiceNames, is_service_name
 from aspen.dns.answer.settings import DnsSettings, Policy, ReplicaStatus, compile_policy
 from aspen.dns.answer.validity import Reach, Validity
-from aspen.dns.answer.views import NO_VIEWS, ViewNames, ViewSource, ViewTable
+from aspen.dns.answer.views import NO_VIEWS, Subnet, ViewNames, ViewSource, ViewTable
 from aspen.dns.dnssec.online import OnlineSigning, OnlineZone
 from aspen.dns.dnssec.proofs import Proofs
 from aspen.dns.dnssec.records import GENERATED_TYPES, NSEC, RRSIG, original_ttl
@@ -104,7 +104,8 @@ _SERVICE_TYPES: Final = frozenset({A, AAAA, SRV})
 class AnswerContext(NamedTuple):
     """All data and settings needed to answer queries. Copies share its mutable fields.
 
-    The views of split-horizon DNS (see `aspen.dns.answer.views`) each get such a copy, from `seen_by`.
+    The views of split-horizon DNS (see `aspen.dns.answer.views`) each get such a copy, from `seen_by`. So do
+    the clients that aren't inside (see `aspen.dns.answer.inside`).
     """
 
     packets: PacketSource
@@ -128,6 +129,8 @@ class AnswerContext(NamedTuple):
     views: ViewNames = ()
     """The views that this copy is for."""
     forward_rules: RuleTable = NO_RULES
+    is_inside: bool = True
+    """False in the copy for outside clients. The cluster's own lookups are inside."""
 
     @classmethod
     def build(
@@ -186,6 +189,18 @@ class AnswerContext(NamedTuple):
         base_zones = self.view_source.zones_in(None)
         return self._replace(
             zones=zones, base_zones=base_zones, view_source=None, views=views, forward_rules=rules
+        )
+
+    def seen_from_outside(self) -> AnswerContext:
+        """Return a copy without the services and the members' private addresses."""
+        return self._replace(services=None, members=self.members.public, is_inside=False)
+
+    def for_query(self, table: ViewTable, client: bytes, subnet: Subnet | None, key: bytes) -> AnswerContext:
+        """Like `seen_by`, but for the client of a query. The arguments are those of `table.for_query`."""
+        views = table.for_query(client, subnet, key)
+        context = self.seen_by(views)
+        return (
+            context if self.policy.inside.has(table, views, client, subnet) else context.seen_from_outside()
         )
 
     def read_views(self) -> ViewTable:
@@ -367,6 +382,14 @@ def is_hidden_by_rule(context: AnswerContext, zone: ServedZone, name: bytes, qty
 def is_root_origin(context: AnswerContext, zone: ServedZone) -> bool:
     """Return True for the pkarr origin `.`, unless a stored root zone provides its records."""
     return zone.apex == ROOT and not context.zones.has(ROOT)
+
+
+def differs_outside(context: AnswerContext, name: bytes, source: PacketLocation | ServedZone) -> bool:
+    """Return True if a lower-cased name is a service's or a member's. `context` must be inside."""
+    if isinstance(source, PacketLocation):
+        return source.public_key in context.members.blocks
+    apex = source.apex
+    return apex in context.origins and (is_service_name(name, apex) or name in context.members.names(apex))
 
 
 def has_query_acl(zone: ZoneReader) -> bool:

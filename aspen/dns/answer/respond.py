@@ -5,7 +5,8 @@ address, class and type, in that order. It then finds the source of the data, lo
 much of the result as fits. No input makes it raise an exception or exceed the client's size limit.
 
 Before all that, it selects the zones that the client sees (see `aspen.dns.answer.views`). The rest of the
-pipeline doesn't know about views, so aliases and additional records always come from the same one.
+pipeline doesn't know about views, so aliases and additional records always come from the same one. The same
+goes for what only inside clients see (see `aspen.dns.answer.inside`).
 
 The resulting `Reply` tells the caller for which other queries the message holds too. It also says
 whether the zone requires consistent reads. In that case, the caller must wait for a read barrier and then
@@ -237,13 +238,13 @@ def answer(
         request.key = key
         request.is_large = is_large
         limit = size_limit(request.query.edns, transport)
-        reply = answer_request(request, context.seen_by(table.for_query(client, subnet, key)))
+        reply = answer_request(request, context.for_query(table, client, subnet, key))
     finally:
         if source is not None:
             source.end()
     if client_subnet is None:
         return reply
-    echo = client_subnet.encode(table.scope_bits(client_subnet.subnet))
+    echo = client_subnet.encode(context.policy.inside.scope_bits(table, client_subnet.subnet))
     return reply._replace(
         message=add_subnet(reply.message, echo, limit), subnet_option=client_subnet.encode()
     )

@@ -13,6 +13,7 @@ from typing import NamedTuple
 import msgspec
 
 from aspen.base.networks import Networks
+from aspen.dns.answer.inside import Inside
 from aspen.dns.wire.name import name_from_text
 from aspen.errors import ConfigError
 from aspen.limits import DNS_NEGATIVE_TTL_S, DNS_STRING_BYTES
@@ -132,6 +133,8 @@ class Policy(NamedTuple):
     """The clients whose queries for other names go to a resolver, or None if forwarding is off."""
     subnet_clients: Networks | None = None
     """The resolvers whose EDNS Client Subnet option counts, or None if nobody's does."""
+    inside: Inside = Inside()
+    """The clients that get services and the members' private addresses."""
 
 
 def compile_policy(settings: DnsSettings) -> Policy:
@@ -148,7 +151,8 @@ def compile_policy(settings: DnsSettings) -> Policy:
     upstream_clients = Networks(settings.forward_for) if settings.forward_for else None
     subnet_clients = Networks(settings.subnet_from) if settings.subnet_from else None
     nsid = _encode_string(settings.nsid)
-    return Policy(nsid, chaos, settings.minimal_responses, clients, upstream_clients, subnet_clients)
+    inside = Inside(settings.forward_for)
+    return Policy(nsid, chaos, settings.minimal_responses, clients, upstream_clients, subnet_clients, inside)
 
 
 def _encode_string(text: str) -> bytes:

@@ -20,7 +20,7 @@ from collections.abc import Mapping
 from ipaddress import ip_address
 from typing import Final, NamedTuple, Protocol
 
-from aspen.base.networks import Entry, Networks, from_ranges, nested_entries, position, unmapped
+from aspen.base.networks import ALL_NETWORKS, Entry, Networks, from_ranges, nested_entries, position, unmapped
 from aspen.dns.answer.forward_rules import RuleTable
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.views import ViewDefinition
@@ -115,6 +115,8 @@ class ViewTable:
 
     def __init__(self, views: Mapping[str, ViewDefinition]) -> None:
         self.is_empty = not views
+        self.catch_all = {name for name, view in views.items() if set(view.networks) & set(ALL_NETWORKS)}
+        """The views that list all addresses of a family, with or without exceptions."""
         self._by_key: dict[bytes, ViewNames] = {}
         self._by_secondary: dict[bytes, ViewNames] = {}
         networks: dict[Entry, str] = {}

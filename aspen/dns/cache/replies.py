@@ -4,8 +4,8 @@ Theory of operation
 -------------------
 
 A query consists of a name and a *shape*, which is everything else that the reply depends on: the type, a few
-flags, the size limit and the client's views. An entry is a reply without its ID and question, which are
-copied from each query::
+flags, the size limit, the client's views, and whether it is inside. An entry is a reply without its ID and
+question, which are copied from each query::
 
     ID (query) + flags and counts (entry) + question (query) + records and OPT record (entry)
 
@@ -82,7 +82,6 @@ class ReplyCache:
         self._origins = context.origins
         self._packets = context.packets
         self._read_packet = context.packets.packet_answers
-        self._member_blocks = context.members.blocks
         labels = [label for origin in context.origins for label in split_labels(origin)]
         self._has_plain_origins = all(len(label) != KEY_CHARS for label in labels)
         """False if an origin has a label that could be taken for a public key."""
@@ -172,7 +171,7 @@ class ReplyCache:
         except IdentityError:
             return None
         published = self._read_packet(public_key)
-        block = self._member_blocks.get(public_key) if published is None else published
+        block = lookup.groups.context.members.blocks.get(public_key) if published is None else published
         answer = find_in_packet(block, name[:key_offset], lookup.query.qtype)
         if answer is None or answer.outcome is Outcome.CNAME:
             return None

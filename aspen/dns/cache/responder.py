@@ -16,7 +16,7 @@ from aspen.dns.answer.client_subnet import SUBNET_OPTION, add_subnet, parse_subn
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.respond import DnsTransport, Reply, Request, answer, answer_request, size_limit
 from aspen.dns.answer.service_names import ServiceNames
-from aspen.dns.answer.views import NO_VIEWS
+from aspen.dns.answer.views import NO_VIEWS, Subnet
 from aspen.dns.cache.dependencies import Changes, Reads, TrackedKeys, TrackedPackets, TrackedRegistry
 from aspen.dns.cache.groups import Landmarks, NameGroups
 from aspen.dns.cache.replies import Lookup, ReplyCache
@@ -59,12 +59,13 @@ class Responder:
         self._is_in_batch = False
         self._allowed_clients = context.policy.allowed_clients
         self._subnet_clients = context.policy.subnet_clients
+        self._inside = context.policy.inside
         self._reads: Reads = {}
         self._groups: dict[int, NameGroups] = {}
-        """Keyed by the numbers that `view_table` gives to the combinations of views."""
+        """Keyed by the numbers from `_number_of`."""
         self._landmarks = Landmarks(context)
         self._subnets: dict[bytes, tuple[int, bytes]] = {}
-        """The number of the views and the option to echo, for each recent Client Subnet option."""
+        """The number from `_number_of` and the option to echo, for each recent Client Subnet option."""
         self._last_shape_number: i64 = 0
         self._last_shape = b""
         self._circumstances: object = None
@@ -78,6 +79,7 @@ class Responder:
         self.cache = ReplyCache(context, self.changes)
         self._allowed_clients = context.policy.allowed_clients
         self._subnet_clients = context.policy.subnet_clients
+        self._inside = context.policy.inside
         self._zones_version = None
         self._circumstances = None  # This makes the next batch clear the rest.
 
@@ -183,25 +185,31 @@ class Responder:
         return add_subnet(reply, subnet_option, limit) if subnet_option else reply
 
     def _select_views(self, query: Query, client: bytes) -> tuple[int, bytes]:
-        """Return the number of a query's views, and the option to echo if its subnet has selected them.
+        """Return `_number_of` a query's client, and the option to echo if its subnet has selected them.
 
         Raises `DnsWireError` if that option is malformed.
         """
-        table = self.view_table
         trusted = self._subnet_clients
         data = None if trusted is None or query.edns is None else query.edns.option(SUBNET_OPTION)
         if data is None or trusted is None or client not in trusted:
-            return table.number_of(client), b""
+            return self._number_of(client, None), b""
         if data not in self._subnets:
             if len(self._subnets) >= limits.DNS_CACHED_SUBNETS:
                 self._subnets.clear()
             client_subnet = parse_subnet(data)
             subnet = client_subnet.subnet
             self._subnets[data] = (
-                table.number_of_subnet(subnet),
-                client_subnet.encode(table.scope_bits(subnet)),
+                self._number_of(client, subnet),
+                client_subnet.encode(self._inside.scope_bits(self.view_table, subnet)),
             )
         return self._subnets[data]
+
+    def _number_of(self, client: bytes, subnet: Subnet | None) -> int:
+        """Return the number of a client's views, followed by a bit that is set if the client is inside."""
+        table = self.view_table
+        number = table.number_of(client) if subnet is None else table.number_of_subnet(subnet)
+        is_inside = self._inside.has(table, table.selections[number], client, subnet)
+        return 2 * number + (1 if is_inside else 0)
 
     def _shape(self, message: bytes, query: Query, views: i64, limit: i64, has_upstream: bool) -> bytes:
         """Encode everything that a reply depends on, apart from the name and the client's address."""
@@ -221,7 +229,9 @@ class Responder:
             self._forget_names()
         groups = self._groups.get(views)
         if groups is None:
-            context = self._tracked(self.context.seen_by(self.view_table.selections[views]))
+            number, is_inside = divmod(views, 2)
+            context = self.context.seen_by(self.view_table.selections[number])
+            context = self._tracked(context if is_inside else context.seen_from_outside())
             groups = NameGroups(context, self.context.view_source, self._landmarks, self.changes)
             self._groups[views] = groups
         return groups

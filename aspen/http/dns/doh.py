@@ -22,6 +22,14 @@ import lmdb
 from aiohttp import web
 
 from aspen.base.networks import packed_address
+from aspen.dns.answer.lookup import (
+    AnswerContext,
+    PacketLocation,
+    differs_outside,
+    find_governor,
+    has_query_acl,
+    locate,
+)
 from aspen.dns.text.presentation import format_rdata, type_number
 from aspen.dns.wire import message as wire
 from aspen.dns.wire.name import HEADER_BYTES, name_from_text, name_to_text, read_name
@@ -174,7 +182,7 @@ class DohRoutes:
         if reply is None:
             raise HttpError(400, "bad_message", "the message is not a DNS query")
         # The first view may have been created, or the last one deleted, while the query was being answered.
-        cache_control = _cache_control(reply, has_views=had_views or self._has_views())
+        cache_control = _cache_control(reply, depends_on_client=had_views or self._depends_on_client(reply))
         headers |= {"Cache-Control": cache_control, "Vary": "Accept", "Content-Type": media_type}
         if media_type == DNS_MESSAGE:
             return web.Response(body=reply, headers=headers)
@@ -195,6 +203,33 @@ class DohRoutes:
             return not self._answers.context.read_views().is_empty
         except (StorageError, lmdb.Error):
             return True  # The replica is unreadable, so there may be views.
+
+    def _depends_on_client(self, reply: bytes) -> bool:
+        """Return True if views, an ACL or being inside may decide on the answer for a name in the reply."""
+        context = self._answers.context
+        try:
+            return self._has_views() or any(_is_restricted(context, name) for name in _names_in(reply))
+        except (StorageError, lmdb.Error):
+            return True
+
+
+def _names_in(reply: bytes) -> set[bytes]:
+    """Return the queried name, the owners of the addresses and the targets of the aliases, in lower case."""
+    names = {read_name(reply, HEADER_BYTES)[0]} if wire.section_counts(reply)[0] else set()
+    for record in wire.read_records(reply, sections=3):
+        if record.rrtype == wire.CNAME:
+            names.add(wire.uncompressed_rdata(reply, record))
+        elif record.rrtype in (wire.A, wire.AAAA):
+            names.add(record.owner)
+    return {name.lower() for name in names}
+
+
+def _is_restricted(context: AnswerContext, name: bytes) -> bool:
+    source = locate(context, name, qtype=0)
+    if source is None:
+        return False
+    zone = find_governor(context, source.origin) if isinstance(source, PacketLocation) else source.governor
+    return differs_outside(context, name, source) or (zone is not None and has_query_acl(zone))
 
 
 def decode_dns_parameter(text_untrusted: bytes) -> bytes:
@@ -246,12 +281,12 @@ def _parse_flag(parameters: Query, name: str) -> bool:
     return text in ("", "1", "true")
 
 
-def _cache_control(reply: bytes, *, has_views: bool) -> str:
+def _cache_control(reply: bytes, *, depends_on_client: bool) -> str:
     """Return the `Cache-Control` value for a DNS response (RFC 8484 §5.1).
 
     A positive answer is cacheable for the lowest TTL of its records, and a negative answer for the negative
     TTL (RFC 2308 §5). Failures are not cacheable. A response with RA is meant only for the clients in
-    `forward_for`, so shared caches must not store it. The same goes for every response while views exist.
+    `forward_for`, so shared caches must not store it. The same goes for one that `depends_on_client`.
     """
     rcode = reply[3] & _RCODE_MASK
     if rcode not in _CACHEABLE_RCODES:
@@ -269,7 +304,7 @@ def _cache_control(reply: bytes, *, has_views: bool) -> str:
     if not ttls:
         return "no-store"
     max_age = f"max-age={min(*ttls, DOH_MAX_AGE_S)}"
-    is_private = has_views or reply[wire.RCODE_OFFSET] & wire.FLAG_RA
+    is_private = depends_on_client or reply[wire.RCODE_OFFSET] & wire.FLAG_RA
     return f"private, {max_age}" if is_private else max_age
 
 

@@ -20,6 +20,7 @@ from aspen.dns.answer.lookup import (
     PacketLocation,
     Upstream,
     Verdict,
+    differs_outside,
     find_rule,
     has_query_acl,
     is_hidden_by_rule,
@@ -88,9 +89,10 @@ def describe_query(
     source = served.view_source
     assert source is not None  # A node always has one.
     subnet = echoed_subnet(reply)
-    views = source.begin().for_query(client, subnet, key)
+    table = source.begin()
     try:
-        narrator = _Narrator(served.seen_by(views), parse_query(query).qtype, client, key, resolvers)
+        context = served.for_query(table, client, subnet, key)
+        narrator = _Narrator(context, served, parse_query(query).qtype, client, key, resolvers)
         return list(narrator.steps(query, reply))
     finally:
         source.end()
@@ -102,6 +104,8 @@ def _at(name: bytes, described: _Described) -> Iterator[LookupStep]:
 
 class _Narrator(NamedTuple):
     context: AnswerContext
+    served: AnswerContext
+    """The same data, including what the client doesn't see."""
     qtype: int
     client: bytes
     key: bytes
@@ -188,6 +192,9 @@ class _Narrator(NamedTuple):
                 return
             if has_query_acl(governor):
                 yield "acl", apex, f"the query ACL of {apex} admits the client"
+        if not self.context.is_inside and differs_outside(self.served, hop.name, source):
+            reason = "the client isn't in a private network, a view of its own, or dns_server.forward_for"
+            yield "acl", "", f"services and the members' private addresses are hidden, because {reason}"
         if isinstance(source, ServedZone):
             yield from self._in_zone(source, hop.name)
 

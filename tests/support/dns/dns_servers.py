@@ -16,7 +16,6 @@ import dns.message
 import dns.rcode
 import msgspec
 
-from aspen.base.networks import UNKNOWN_ADDRESS
 from aspen.base.z32 import encode_key
 from aspen.dns.answer.cluster_records import MemberRecords, PublishedNode
 from aspen.dns.answer.lookup import AnswerContext, DnsSettings
@@ -179,13 +178,14 @@ class Worker:
         self.tick = self.answers.tick
         self.cached = self.responder.cache.entries.by_key
 
-    def ask_wire(self, query: bytes, client: bytes = UNKNOWN_ADDRESS) -> bytes | None:
+    def ask_wire(self, query: bytes, client: bytes | None = None) -> bytes | None:
+        client = self.served.client if client is None else client
         reply = self.answers.reply_to(query, client)
         if self.limiter.rate:
             self.limiter.sample(client)
         return reply
 
-    def ask(self, query: bytes, client: bytes = UNKNOWN_ADDRESS) -> dns.message.Message | None:
+    def ask(self, query: bytes, client: bytes | None = None) -> dns.message.Message | None:
         reply = self.ask_wire(query, client)
         return None if reply is None else dns.message.from_wire(reply)
 
