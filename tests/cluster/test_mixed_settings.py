@@ -162,19 +162,35 @@ async def test_joining_node_inherits_from_the_issuer_below_shared_and_local_valu
     assert (dns.origins, dns.rrl_rate, dns.rrl_slip) == ([ORIGIN], 7, 2)
 
 
-async def test_signed_ticket_passes_on_the_origins_but_not_whom_the_issuer_serves(members, monkeypatch):
-    set_limit(monkeypatch, "JOIN_ISSUER_HEAD_START_MS", 60_000)
-    internal = {
+@pytest.mark.parametrize("kind", ["plain", "signed"])
+async def test_every_ticket_passes_on_restrictions_but_opens_nothing(members, kind):
+    restrictions = {
+        "origins": [ORIGIN],
         "query_acl": ["10.0.0.0/8"],
+        "rrl_rate": 7,
+        "enable_dht_publish": False,
+    }
+    closed = PkarrConfig(open_publishing=False, denied_keys=[somebody(1).z32])
+    internal = {
         "forward_for": ["10.0.0.0/8"],
         "resolvers": ["127.0.0.1:9"],
         "kv_prefix": "internal/",
     }
-    issuer = await members.second(await members.first(), dns={"origins": [ORIGIN], **internal})
+    issuer = await members.first(dns=restrictions | internal, pkarr=closed)
+    ticket = issuer.discovery.ticket() if kind == "plain" else issuer.discovery.signed_ticket(3_600)[0]
+    secret = issuer.config.cluster_secret if kind == "plain" else ""
+    config = (await members.start("ns2", ticket=ticket, cluster_secret=secret, learner=True)).config
+    assert {name: getattr(config.dns_server, name) for name in restrictions} == restrictions
+    assert config.pkarr == closed
+    assert not [name for name in internal if getattr(config.dns_server, name)]
+
+
+async def test_public_node_overrides_the_restrictions(members):
+    issuer = await members.first(dns={"query_acl": ["10.0.0.0/8"]})
     ticket, _expiry = issuer.discovery.signed_ticket(3_600)
-    dns = (await members.start("ns3", ticket=ticket, learner=True)).config.dns_server
-    assert dns.origins == [ORIGIN]
-    assert not [name for name in internal if getattr(dns, name)]
+    everybody = ["0.0.0.0/0", "::/0"]
+    public = await members.start("ns2", ticket=ticket, learner=True, dns={"query_acl": everybody})
+    assert public.config.dns_server.query_acl == everybody
 
 
 async def test_removing_an_origin_that_an_alias_needs_takes_force(members):
@@ -208,3 +224,4 @@ async def test_join_survives_settings_that_are_too_large_or_unusable(members, mo
     config = joined.config
     assert config.dns_server.origins == [ORIGIN]
     assert (config.dns_server.forward_for, config.pkarr.denied_keys) == ([], [])
+    assert not config.pkarr.open_publishing, "the denied keys must not get in"

@@ -102,8 +102,10 @@ match sys.argv[1:]:
         execute(pod, command)
     case ["helm", "install", release, chart, *options]:
         apply(render(release, chart, options))
+        (STATE / "helm-options").write_text("\n".join(options))
     case ["helm", "upgrade", release, chart, *given]:
-        options = [option for option in given if option != "--reuse-values"]
+        reused = (STATE / "helm-options").read_text().splitlines() if "--reuse-values" in given else []
+        options = [*reused, *(option for option in given if option != "--reuse-values")]
         # Without a cluster to look them up in, Helm generates new Secrets.
         apply([manifest for manifest in render(release, chart, options) if manifest["kind"] != "Secret"])
     case typed:
