@@ -26,6 +26,7 @@ from aspen.errors import ClientError
 from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.routing import Caller
 from aspen.operations.source import EDIT_SOURCE
+from aspen.operations.zones import SECURE
 from aspen.zones.routes.source import SourceChange
 
 
@@ -119,12 +120,22 @@ async def _delete_variant(cluster: Cluster, step: Step) -> object:
         return await cluster.zones.delete(step.name)
 
 
+def resumes_signing(cluster: Cluster, step: Step) -> bool:
+    """Return True if the step signs a zone that is created again, with the keys that it had."""
+    return step.kind == "signing" and step.before is None and cluster.has_deleted_keys(step.name)
+
+
 async def _change_signing(cluster: Cluster, step: Step) -> object:
     fingerprint = await cluster.client.fingerprint("signing", step.name)
     _require((await cluster.source(step.name, records=False)).signing == step.before)
+    status: Mapping[str, Any]
     with if_unchanged(fingerprint):
         if step.after is None:  # Without `force`, the zone stays signed for as long as validators need that.
             status = await cluster.zones.unsecure(step.name)
+        elif resumes_signing(cluster, step):
+            body = {"step": "resume", "policy": step.after}
+            timeout_ms = limits.DNSSEC_SIGN_MS + limits.CLIENT_REQUEST_MS
+            status = await cluster.client.perform(SECURE, Json, step.name, body=body, timeout_ms=timeout_ms)
         else:
             fields = changed_fields(step.before or UNCHANGED, step.after)
             status = await cluster.zones.secure(

@@ -58,7 +58,9 @@ def apply(
     ] = False,
     force: Annotated[
         bool,
-        option("--force", "Allow a revoked secret, or deleting a zone, a variant or over a third of a zone."),
+        option(
+            "--force", "Allow unsigning, a revoked secret, or deleting a zone, a variant or many records."
+        ),
     ] = False,
     publish: Annotated[
         bool, option("--publish", "Allow showing private records to a wider audience.")

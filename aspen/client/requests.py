@@ -106,7 +106,7 @@ class PolicyChange(TypedDict):
 
 
 class SigningStep(TypedDict):
-    step: NotRequired[Literal["check-parent", "ds-seen", "key-seen", "look", "rollover", "secure"]]
+    step: NotRequired[Literal["check-parent", "ds-seen", "key-seen", "look", "resume", "rollover", "secure"]]
     policy: NotRequired[PolicyChange]
     role: NotRequired[Literal["csk", "ksk", "zsk"]]
 

@@ -26,7 +26,7 @@ SOURCE: Final = _source(
 APPLY_CONTEXT: Final = Operation(
     "GET /v1/apply-context",
     "Get what a plan of `aspen apply` needs to know besides the zones",
-    "Where this node finds the targets of ALIAS records, and the deleted zones that can be restored.",
+    "Where this node finds the targets of ALIAS records, and the deleted zones that the history has.",
     answer=_TYPES + "ApplyContext",
     parameters=(CONSISTENCY,),
     right=Permission.ANY_ZONE,

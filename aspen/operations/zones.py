@@ -385,7 +385,8 @@ SECURE: Final = _zone(
     errors={**_NO_ZONE, 422: "The step is not possible yet; `reason` explains what to do first."},
     body=Body(_TYPES + "SigningStep"),
     description="The body names one of these steps. `secure` signs the zone and returns when it is fully "
-    "signed. The zone is served and can be edited in the meantime. `rollover` publishes a new key. "
+    "signed. The zone is served and can be edited in the meantime. `resume` does the same with the keys "
+    "of the deleted zone of that name, while the history has them. `rollover` publishes a new key. "
     "`check-parent` queries the parent zone immediately, even for an unsigned zone. "
     "If the domain is not delegated yet, no resolver can "
     "have cached its records, so the DS record can be submitted without the usual wait. `ds-seen` confirms "

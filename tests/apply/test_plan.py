@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
-from aspen.apply import apply, applying, validate
+from aspen.apply import apply, validate
 from aspen.client import NodeClient
 from aspen.dns.zones.record_input import DEFAULT_SOA_TIMERS
 from aspen.errors import ClientError, ConfigError, InputError
@@ -64,7 +64,6 @@ async def test_a_plan_has_the_warnings_that_its_change_introduces(site: Site) ->
         ({"toml": toml + 'update_acl = ["10.0.0.1"]\nviews = ["inside"]'}, "a.test.", "NOTAUTH"),
         ({"toml": toml + 'update_acl = ["0.0.0.0/0"]'}, "a.test.", "anybody can change"),
         ({"toml": toml + 'transfer_keys = ["k"]\n' + RULE.format("a.test")}, "a.test.", "no effect"),
-        ({"toml": VIEW + ZONE + VARIANT + "dnssec = false"}, "a.test.", "stop being signed"),
     ]
     harmless: list[dict[str, str]] = [
         {"new": "lax TXT verification"},
@@ -339,64 +338,37 @@ async def keys_and_serial(site: Site) -> tuple[list[int], int]:
     return tags, (await site.zones.show("a.test"))["serial"]
 
 
-async def test_reverting_a_removal_restores_the_keys_and_the_serial(site: Site) -> None:
-    toml = VIEW + ZONE + VARIANT + 'views = ["inside"]\n' + SIGNED
+@pytest.mark.parametrize("settings", ["", 'views = ["inside"]\n', 'ignore = ["ftp.a.test"]\n'])
+async def test_reverting_a_removal_restores_only_the_keys_and_the_serial(site: Site, settings: str) -> None:
+    toml = VIEW + ZONE + VARIANT + SIGNED
     tags, serial = await remove_signed_zone(site, toml)
-    site.write(toml, a=HEAD + "www A 192.0.2.3")
+    site.write(toml + settings, a=HEAD + "www A 192.0.2.3")
     report = await site.apply(dry_run=True)
-    assert "create zone a.test. (from the history, with its keys and serial)" in map(str, report.changes)
-    assert await site.zones.list_all() == []
+    assert "sign a.test. (with the keys of the deleted zone)" in map(str, report.changes)
     await site.converge(strict=True)
-    assert await keys_and_serial(site) == (tags, serial + 1)
+    new_tags, new_serial = await keys_and_serial(site)
+    assert new_tags == tags
+    assert new_serial > serial
     assert (await site.data("www"), await site.data("ftp", "CNAME")) == (["192.0.2.3"], [])
-
-
-@pytest.mark.parametrize("is_refused", [False, True])
-async def test_a_zone_that_gets_new_keys_has_a_warning(
-    site: Site, monkeypatch: Any, is_refused: bool
-) -> None:
-    await remove_signed_zone(site, ZONE + SIGNED)
-    if is_refused:
-        monkeypatch.setattr(applying, "restore", AsyncMock(return_value=["a.test."]))
-    site.write(ZONE + SIGNED + ("" if is_refused else 'query_acl = ["10.0.0.0/8"]'))
-    with pytest.raises(ClientError, match="aspen zone undo"):
-        await site.apply(strict=True)
-    assert any("aspen zone undo" in text for text in (await site.apply()).warnings)
     assert "restored" not in [each["kind"] for each in (await site.zones.history("a.test"))["changes"]]
 
 
-@pytest.mark.parametrize(
-    ("old", "new", "is_restored"),
-    [
-        ('transfer_acl = ["0.0.0.0/0"]\n', 'transfer_acl = ["192.0.2.9"]\n', False),
-        ('update_acl = ["127.0.0.1"]\n', "", False),
-        ("", "enabled = false\n", False),
-        ("enabled = false\n", 'ignore = ["*.a.test"]\n', False),
-        ('notify = ["127.0.0.1:5398"]\n', 'notify = ["127.0.0.1:5397", "127.0.0.1:5398"]\n', True),
-    ],
-)
-async def test_a_restored_zone_admits_nobody_whom_the_file_excludes(
-    site: Site, old: str, new: str, is_restored: bool
-) -> None:
-    await remove_signed_zone(site, ZONE + SIGNED + old)
-    site.write(ZONE + SIGNED + new)
-    report = await site.apply(dry_run=True)
-    assert bool(report.changes[0].note) == is_restored
-    assert any("aspen zone undo" in text for text in report.new_warnings) != is_restored
-
-
-@pytest.mark.parametrize("is_dormant", [False, True])
-async def test_restoring_a_zone_wakes_no_dormant_alias(site: Site, is_dormant: bool) -> None:
-    private = VIEW + SECOND + 'views = ["inside"]\n'
-    mark = ";aspen-dormant b.test.\n" if is_dormant else ""
-    site.write(private + ZONE, a=f"{HEAD}{mark}@ ALIAS db.b.test.\n", b=HEAD + "db A 10.0.0.1")
-    await site.apply()
-    site.write(private)
-    await site.apply(prune=True, force=True)
-    site.write(private + ZONE)
+async def test_the_keys_of_a_deleted_zone_wait_for_a_later_run(site: Site) -> None:
+    tags, _ = await remove_signed_zone(site, ZONE + SIGNED)
+    site.write(ZONE)
+    assert any("dnssec = true" in text for text in (await site.apply()).new_warnings)
+    site.write(ZONE + SIGNED)
     await site.converge()
-    changes = (await site.zones.history("a.test"))["changes"]
-    assert ("restored" in [each["kind"] for each in changes]) != is_dormant
+    assert (await keys_and_serial(site))[0] == tags
+
+
+async def test_a_deleted_zone_gets_another_algorithm_by_a_rollover(site: Site) -> None:
+    (tag,), _ = await remove_signed_zone(site, ZONE + SIGNED)
+    site.write(ZONE + SIGNED + "dnssec.algorithm = 15")
+    await site.converge()
+    keys = (await site.zones.dnssec("a.test"))["keys"]
+    assert {key["algorithm"] for key in keys} == {13, 15}
+    assert keys[0]["tag"] == tag
 
 
 @pytest.mark.parametrize(("in_file", "served"), [(7, 9), (8, 9), (2027010301, 2027010301)])

@@ -180,8 +180,8 @@ def _is_unfinished_catalog(name: str, zone: Zone) -> bool:
     return len(rrsets) == _EMPTY_CATALOG_RRSETS and (f"version.{name}", "TXT") in rrsets
 
 
-def large_deletions(goal: Goal) -> Iterator[str]:
-    """Describe each zone or view that would lose over a third of its records, and each emptied variant."""
+def destructive_changes(goal: Goal) -> Iterator[str]:
+    """Describe each zone or variant that would lose its signatures, or over a third of its records."""
     if goal.deleted_zones and not (goal.wanted.zones or any(goal.wanted.objects.values())):
         yield "deletes everything, as the file is empty"
     elif goal.deleted_zones:
@@ -189,6 +189,8 @@ def large_deletions(goal: Goal) -> Iterator[str]:
         yield f"deletes the zone {first}" + (f" and {len(others)} more" if others else "")
     for name in sorted(goal.wanted.zones.keys() & goal.current.zones.keys()):
         current = goal.current.zones[name]
+        if current.signing is not None and goal.wanted.zones[name].signing is None:
+            yield f"stops signing {name} and asks its parent to remove the DS record (dnssec = false)"
         if goal.wanted.zones[name].config.primaries and not current.config.primaries:
             yield f"replaces all records of {name} with those of its primaries"
         for view, (old, new) in goal.layers[name].items():
@@ -247,13 +249,8 @@ def _missing_keys(name: str, config: ZoneConfig, objects: Mapping[Kind, Collecti
 
 
 def find_warnings(goal: Goal) -> Iterator[str]:
-    """Describe the keys that go missing, and the zones that stop being signed."""
+    """Describe the keys that go missing."""
     for name, zone in goal.wanted.zones.items():
         current = goal.current.zones.get(name, Zone(ZoneConfig()))
         known = _missing_keys(name, current.config, goal.current.objects)
         yield from (text for text in _missing_keys(name, zone.config, goal.objects) if text not in known)
-        if current.signing is not None and zone.signing is None:
-            yield (
-                f"{name} will stop being signed, and will ask its parent to remove the DS record: "
-                "to keep DNSSEC, write dnssec = true"
-            )

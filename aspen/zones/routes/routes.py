@@ -389,6 +389,8 @@ class ZoneRoutes:
             return await self._dnssec_admin.roll_over(apex, Role[body.role.upper()])
         if body.step in ("check-parent", "look"):
             return await self._dnssec_admin.check_parent(apex)
+        if body.step == "resume":
+            return await self._dnssec_admin.resume(apex, body.policy)
         if body.step == "ds-seen":
             return await self._dnssec_admin.ds_seen(apex)
         if body.step == "key-seen":

@@ -114,7 +114,7 @@ class SourceRoutes:
             }
         for apex, (entry, serial, info) in latest.items():
             is_ordinary = not info.primaries and info.presigned is None
-            if is_ordinary and may_read(ZoneName(apex)) and not self._zones.has(apex):
+            if is_ordinary and may_read(ZoneName(apex)):
                 variants = tuple(each.view for each in info.variants if may_read(ZoneName(apex, each.view)))
                 aliases = read_aliases((name, value) for name, value, _ in entry.aliases if value)
                 targets = {name_to_text(each.owner): each.target for each in aliases if not each.view}
