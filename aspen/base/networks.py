@@ -5,7 +5,7 @@ An entry is an address or a network in CIDR notation (RFC 4632). A leading `!` n
     10.0.0.0/8   !10.9.0.0/16   10.9.1.1
 
 The longest matching prefix decides, so the order doesn't matter, and a tie denies. A list that has only
-negated entries admits everybody else.
+negated entries is refused where it enters (see `exclusions_error`). A stored one admits everybody else.
 
 A list is stored as the sorted *edges* at which membership changes, on one number line that has the IPv4
 addresses followed by the IPv6 addresses. An address is in the list if an odd number of edges are at or before
@@ -175,6 +175,16 @@ def is_negated(text: str) -> bool:
 def has_only_negations(texts: Sequence[str]) -> bool:
     """Return True if a list means "everybody except"."""
     return bool(texts) and all(map(is_negated, texts))
+
+
+def exclusions_error(texts: Sequence[str]) -> str:
+    """Return the reason to refuse a list that has only negated entries, or an empty string.
+
+    Setting a list replaces it, so an attempt to add an exception would otherwise admit everybody else.
+    """
+    if not has_only_negations(texts):
+        return ""
+    return "has only negated networks: also list those that it includes, or 0.0.0.0/0 and ::/0 for everybody"
 
 
 def unmapped(address: bytes) -> bytes:

@@ -6,8 +6,7 @@ from collections.abc import Iterator, Sequence
 from ipaddress import IPv6Network, ip_network
 from typing import Final
 
-from aspen.base.exclusions import exclusions_error
-from aspen.base.networks import NEGATION, Networks, is_negated
+from aspen.base.networks import NEGATION, Networks, exclusions_error, is_negated
 from aspen.config.values import short_repr, shortened
 from aspen.limits import CONFIG_TEXT_CHARS
 

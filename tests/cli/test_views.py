@@ -294,7 +294,7 @@ def test_node_without_views_is_named_as_the_cause(fake_node, line):
 
 
 def test_risky_settings_and_records_warn_without_failing(variant):
-    sh("zone configure example.com --transfer-acl !10.9.0.0/16", says="everybody else can transfer")
+    sh("zone configure example.com --update-acl 0.0.0.0/0", says="anybody can change")
     sh("record set *.example.com A 192.0.2.1")
     sh(
         f"record set _443._tcp.shop.example.com TLSA '3 1 1 {'ab' * 32}'",
@@ -304,7 +304,7 @@ def test_risky_settings_and_records_warn_without_failing(variant):
     sh("zone secure example.com --nsec3param '1 0 1 ab'", says=remedy)
     sh("zone dnssec example.com", says="iteration count is 1")
     report = sh("zone check example.com")
-    for rule in ("open-transfers", "hidden-wildcard", "nsec3-iterations"):
+    for rule in ("open-updates", "hidden-wildcard", "nsec3-iterations"):
         assert report.count(rule) == 1
     sh(remedy)
     assert "iteration" not in sh("zone check example.com") + sh("zone dnssec example.com --json")

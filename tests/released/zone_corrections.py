@@ -41,6 +41,9 @@ CORRECTIONS = (
 def switch_off() -> None:
     for function in CORRECTIONS:
         patch(function, lambda *_: ()).start()
+    patch("aspen.zones.aliases.stage.check_edited_addresses", AsyncMock()).start()
+    patch("aspen.zones.aliases.importing.check_imported_addresses").start()
+    patch("aspen.zones.edit.record_changes._with_current_ttl", lambda _zone, edit: edit).start()
     _revert_displaced_by_edit()
     _revert_displaced_by_import()
     _revert_displaced_in_variant()

@@ -17,8 +17,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from aspen.base.exclusions import exclusions_error
-from aspen.base.networks import Networks
+from aspen.base.networks import Networks, exclusions_error
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.dns.wire.notification import parse_target

@@ -11,7 +11,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from aspen.base.exclusions import exclusions_error
+from aspen.base.networks import exclusions_error
 from aspen.dns.text.presentation import format_rdata, parse_rdata, type_name, type_number
 from aspen.dns.text.tokens import parse_name, strip_origin_label
 from aspen.dns.text.user_input import split_user_data

@@ -12,8 +12,7 @@ from typing import Final
 
 import msgspec
 
-from aspen.base.exclusions import exclusions_error
-from aspen.base.networks import NEGATION, is_negated
+from aspen.base.networks import NEGATION, exclusions_error, is_negated
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.errors import InputError, ViewError

@@ -294,7 +294,9 @@ def _record_changes(zone: LmdbZone, rrsets: _RRsets, ttl: int | None) -> list[Re
         has_other_ttl = bool(rdatas) and ttl not in (None, current_ttl)
         if has_other_ttl or set(rdatas) != set(current):
             data = tuple(format_rdata(rrtype, rdata) for rdata in rdatas)
-            new_ttl = limits.DYNDNS_TTL_S if ttl is None else ttl
+            new_ttl = ttl
+            if new_ttl is None and (current_ttl is None or current_ttl > limits.DYNDNS_TTL_S):
+                new_ttl = limits.DYNDNS_TTL_S
             changes.append(
                 RecordChange(
                     "set" if data else "delete", name_to_text(name), type_name(rrtype), data, new_ttl

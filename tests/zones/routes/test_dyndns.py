@@ -144,6 +144,12 @@ async def test_mx_and_backmx_set_mx_records(dyndns_node, update):
     assert await stored(dyndns_node, "home", "MX") == ["60 10 mail.test."]
 
 
+async def test_a_lower_ttl_is_kept(dyndns_node, update):
+    assert await update("ttl=30") == "good"
+    await dyndns_node.update("myip=192.0.2.2")
+    assert await stored(dyndns_node, "home", "A") == ["30 192.0.2.2"]
+
+
 async def test_ttl_takes_effect(dyndns_node, update):
     assert await update("ttl=120") == "good"
     assert await stored(dyndns_node, "home", "A") == ["120 192.0.2.1"]
