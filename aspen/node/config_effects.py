@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from aspen import limits
-from aspen.base.networks import Networks, is_negated
+from aspen.base.networks import Networks
 from aspen.base.tasks import Pace
 from aspen.config import ClusterBootstrapConfig
 from aspen.dns.wire.name import name_from_text, name_to_text
@@ -18,11 +18,12 @@ from aspen.dns.zones.audience import EVERYONE, Audience
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import FieldError, with_advice
 from aspen.node.base import NodeBase
-from aspen.operations.config import ConfigChange
 from aspen.pkarr.eviction import packets_over_limit
+from aspen.state.audit.actor import may_publish
 from aspen.state.kv.reader import LmdbKvSource
 from aspen.state.member_config import highest_limit
 from aspen.state.zones.audiences import Audiences
+from aspen.zones.privacy import named_clients, refusal
 
 CHECKED_SETTINGS: Final = frozenset(
     {
@@ -46,23 +47,23 @@ class MemberChange(NamedTuple):
 
 
 async def check_effects(
-    node: NodeBase, change: ConfigChange, members: Sequence[MemberChange], alias_origins: Collection[bytes]
+    node: NodeBase, members: Sequence[MemberChange], alias_origins: Collection[bytes], *, force: bool
 ) -> None:
-    """Raise `InputError` if the change is unsafe. ALIAS records need `alias_origins`."""
+    """Raise `InputError` or `ZoneError` if the change is unsafe. ALIAS records need `alias_origins`."""
     old_origins = _origins_of(member.before for member in members)
     new_origins = _origins_of(member.after for member in members)
     node.dnssec.origins.check_change(old_origins, new_origins)
-    if not change.publish:
+    if not may_publish():
         for member in members:
             for effect in _publications(node, member):
-                raise FieldError("publish", with_advice(effect, ": to allow that, add --publish"))
-    if not change.force:
+                raise refusal(effect)
+    if not force:
         # The leader applies the most generous value among the voters.
         voters = [member for member in members if member.is_voter]
         needed = (old_origins - new_origins).intersection(alias_origins)
         loss = _evictions(node, voters) or await _expiries(node, voters) or _orphaned_aliases(needed)
         if loss:
-            raise FieldError("force", with_advice(loss, ": to do that anyway, add --force"))
+            raise FieldError("force", with_advice(loss, ": add --force to allow that"))
 
 
 def _origins_of(configs: Iterable[ClusterBootstrapConfig]) -> set[bytes]:
@@ -109,8 +110,7 @@ def _published_keys(store: LmdbKvSource, old_prefix: str | None, new_prefix: str
 
 def _admits_unnamed(old: Sequence[str], new: Sequence[str]) -> bool:
     """Return True if an address list gains clients other than through a new entry for them."""
-    added = [entry for entry in new if not is_negated(entry) and entry not in old]
-    return not Networks(old).union(Networks(added)).includes(Networks(new))
+    return not Networks(old).union(named_clients(old, new)).includes(Networks(new))
 
 
 def _audience(node: NodeBase, origin: bytes) -> Audience:

@@ -8,7 +8,8 @@ from typing import Any, Final, Literal
 import msgspec
 
 from aspen import limits
-from aspen.operations import Body, Idempotency, Operation
+from aspen.operations import Body, Idempotency, Operation, Parameter
+from aspen.operations.zones import PUBLISH
 
 SettingSource = Literal["default", "inherited", "cluster", "local"]
 
@@ -55,14 +56,10 @@ class ClusterConfig(msgspec.Struct, frozen=True):
     """Probable mistakes in the shared values."""
 
 
-class ConfigChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+class ConfigChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     set: dict[str, Any] = {}
     """Values by name. A string is read like an environment variable, with commas between a list's items."""
     unset: list[str] = []
-    publish: bool = False
-    """Allow showing stored keys or private records to more clients."""
-    force: bool = False
-    """Allow deleting packets, and removing an origin that ALIAS records need."""
 
 
 _config: Final = partial(Operation, tag="config", answer=ClusterConfig)
@@ -76,6 +73,12 @@ CHANGE_CONFIG: Final = _config(
     "PATCH /v1/config",
     "Set and unset shared settings, all or none",
     "The named settings, after the reachable members have applied the change.",
+    parameters=(
+        PUBLISH,
+        Parameter(
+            "force", "Allow deleting packets, or an origin that ALIAS records need.", bool, default=False
+        ),
+    ),
     errors={409: "Other clients are changing the settings, or the other members report other values."},
     body=Body(
         ConfigChange,

@@ -244,7 +244,7 @@ async def find_exposures(
 def check_member_acl(catalog: bytes, old: Sequence[str], new: Sequence[str]) -> None:
     """Check a change of the query ACL that the members of a consumed catalog get."""
     before, after = (audience({}, ZoneSettings(query_acl=tuple(acl))).addresses for acl in (old, new))
-    if not (may_publish() or before.union(_named(old, new)).includes(after)):
+    if not (may_publish() or before.union(named_clients(old, new)).includes(after)):
         raise _wider(f"the members of {name_to_text(catalog)}", after)
 
 
@@ -264,7 +264,7 @@ class _Comparison:
         self._origins = origins
         self._has_same_views = before.views == after.views
         self._named_in_view = {
-            name: _named(before.views.get(name, ViewDefinition()).networks, view.networks)
+            name: named_clients(before.views.get(name, ViewDefinition()).networks, view.networks)
             for name, view in after.views.items()
             if view != before.views.get(name)
         }
@@ -288,7 +288,7 @@ class _Comparison:
             return EVERY_ADDRESS
         new = self._after.zones[layer.apex].settings
         old = self._before.zones.get(layer.apex, Zone(new)).settings
-        named = [_named(old.query_acl, new.query_acl)]
+        named = [named_clients(old.query_acl, new.query_acl)]
         named += (self._named_in_view.get(view, NO_ADDRESS) for view in (layer.view, *new.views))
         if added := tuple(view for view in new.views if view not in old.views):
             named.append(audience(self._after.views, ZoneSettings(views=added)).addresses)
@@ -368,7 +368,7 @@ def _is_delegated(zones: LmdbZones, apex: bytes) -> bool:
     return False
 
 
-def _named(old: Sequence[str], new: Sequence[str]) -> Networks:
+def named_clients(old: Sequence[str], new: Sequence[str]) -> Networks:
     """Return the clients that a list names anew. Only an equal or longer prefix ends an exclusion."""
     added = [text for text in sorted({*new} - {*old}) if not is_negated(text) and "#" not in text]
     excluded = [text for text in old if is_negated(text) and text.removeprefix(NEGATION) not in new]

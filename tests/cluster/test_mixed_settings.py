@@ -79,7 +79,7 @@ async def test_leader_keeps_the_packets_that_another_voter_would(members, task_n
     await task.run(0, 0)
     assert first.packets.count() == 3
 
-    await NodeHandle(first).send("PATCH", "/v1/config", {"set": strict, "force": True})
+    await NodeHandle(first).send("PATCH", "/v1/config?force=true", {"set": strict})
     await eventually(lambda: first.member_configs().other_voters[2] == first.member_configs().own)
     await task.run(0, 0)
     assert first.packets.count() == strict.get("max_packets", 0)
@@ -197,8 +197,8 @@ async def test_removing_an_origin_that_an_alias_needs_takes_force(members):
     node = await members.first()
     client = NodeHandle(node)
 
-    async def set_origins(*origins, **consent):
-        return await client.send("PATCH", "/v1/config", {"set": {"origins": origins}, **consent})
+    async def set_origins(*origins, query=""):
+        return await client.send("PATCH", f"/v1/config{query}", {"set": {"origins": origins}})
 
     await set_origins(ORIGIN, "unused.example")
     await client.send("PUT", "/v1/services/web/one", {"addresses": ["192.0.2.1"]})
@@ -210,7 +210,7 @@ async def test_removing_an_origin_that_an_alias_needs_takes_force(members):
     assert refusal["field"] == "force"
     assert refusal["reason"].startswith(f"without the origin {ORIGIN}., failover names")
     assert ORIGIN in node.config.dns_server.origins
-    assert (await set_origins("new.example", force=True)).status == 200
+    assert (await set_origins("new.example", query="?force=true")).status == 200
 
 
 async def test_join_survives_settings_that_are_too_large_or_unusable(members, monkeypatch):

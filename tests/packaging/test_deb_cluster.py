@@ -290,7 +290,7 @@ def test_queries_guide(site):
     shell(site.first, limit)
     shell(site.first, refuse.replace("203.0.113.9", CLIENT))
     site.wait_for_answer("www.example.com")
-    shell(site.first, "aspen config unset query_acl")
+    shell(site.first, "aspen config unset query_acl --publish")
     site.assert_serves_everything()
 
 

@@ -4,7 +4,7 @@ import { json, send } from "../api.js";
 import { button, notify } from "../changes.js";
 import { dialog } from "../dialog.js";
 import { aside, badge, emptyState, h, loadingState, note, redraw, setText, show, table } from "../dom.js";
-import { field, fieldError, input, labelledCheck, select } from "../form.js";
+import { field, fieldError, input, select } from "../form.js";
 import { toSentence } from "../format.js";
 import { live } from "../live.js";
 import { memberName } from "./changes.js";
@@ -37,15 +37,13 @@ const REFRESH_MS = 5_000;
 const PURPOSE =
   "A cluster value applies to all members, including those that join later. " +
   "A member’s own configuration overrides it.";
+const FORCE = { action: "Change anyway", danger: true };
 const COLUMNS = [
   ["Setting", "strong"],
   ["Cluster value", "named"],
   ["In effect", "wrap"],
   ["Actions", "act"],
 ];
-
-/** @type {Record<string, string>} */
-const CONSENTS = { publish: "Publish anyway", force: "Delete anyway" };
 
 /** @param {Value} value */
 const toText = (value) => (Array.isArray(value) ? value.join(", ") : String(value ?? ""));
@@ -115,27 +113,19 @@ function caveats({ settings: [setting], members, warnings }) {
   ].filter(Boolean);
 }
 
-/** Send a dialog's change. If the node wants consent for it, `box` gets a checkbox for the next attempt. */
-function consentingChange() {
-  const box = h("div");
-  const checkbox = h("input", { type: "checkbox" });
-  /** @type {Map<string, object>} The consents that have been given, by change. */
-  const given = new Map();
-  let refused = { text: "", consent: "" };
-  /** @param {object} change */
-  async function submit(change) {
-    const text = JSON.stringify(change);
-    if (checkbox.checked) given.set(refused.text, { ...given.get(refused.text), [refused.consent]: true });
-    try {
-      return await send("PATCH", ROUTE, { ...change, ...given.get(text) }, { repeatable: true });
-    } catch (error) {
-      refused = { text, consent: /** @type {any} */ (error).body?.field };
-      checkbox.checked = false;
-      show(box, refused.consent in CONSENTS && labelledCheck(CONSENTS[refused.consent], checkbox));
-      throw error;
-    }
+/**
+ * Send a change. If the node refuses it because it deletes something, ask, and send it again with `force`.
+ * @param {object} change
+ */
+async function submit(change) {
+  try {
+    return await send("PATCH", ROUTE, change, { repeatable: true });
+  } catch (error) {
+    const { body, summary } = /** @type {any} */ (error);
+    const ask = () => dialog("Change it anyway?", h("p", null, toSentence(summary)), FORCE);
+    if (body?.field !== "force" || !(await ask())) throw error;
+    return send("PATCH", `${ROUTE}?force=true`, change, { repeatable: true });
   }
-  return { box, submit };
 }
 
 /**
@@ -231,13 +221,12 @@ export async function mount(root, { signal }) {
       field("Value", control, [toSentence(format), " Default: ", showValue(setting.default), "."]),
       note(setting.needs_restart ? "Each member applies it at its next start." : "No restart is needed."),
     ];
-    const { box, submit } = consentingChange();
     const run = () =>
       submit({ set: { [name]: control.value } }).catch((error) => {
         throw error.status === 400 ? fieldError(control, `The value was rejected: ${error.message}`) : error;
       });
     const options = { action: "Set for the cluster", run, signal };
-    const changed = await dialog(`Set ${name}`, [content, box], options);
+    const changed = await dialog(`Set ${name}`, content, options);
     if (changed) await finish(`Set ${name}.`, changed);
   }
 
@@ -248,10 +237,9 @@ export async function mount(root, { signal }) {
       showValue(fallback),
       ".",
     ];
-    const { box, submit } = consentingChange();
     const run = () => submit({ unset: [name] });
     const options = { action: "Unset", danger: true, run, signal };
-    const changed = await dialog(`Unset ${name}?`, [h("p", null, effect), box], options);
+    const changed = await dialog(`Unset ${name}?`, h("p", null, effect), options);
     if (changed) await finish(`Unset ${name}.`, changed);
   }
 }

@@ -56,7 +56,7 @@ class OriginChains:
             return
         delegations = self._changes.delegations
         new = [OriginSigner(self._signers, apex) for apex in origins if self._is_denied(apex)]
-        names = {name for name in (*origins, *await delegations.children(())) if not self._zones.has(name)}
+        names = [name for name in await delegations.children(()) if not self._zones.has(name)]
         with part_of(None):  # These commands are safe to repeat.
             for signer in new:
                 if not self._has_children(signer.apex, origins):  # It couldn't delegate them.

@@ -9,17 +9,22 @@ from aspen import limits
 from aspen.dns.answer.lookup import get_parent_name
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.message import NS
-from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text, relative_to
+from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import dname_above
-from aspen.nameserver.origin_keys import SIGNED_ORIGINS
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.forward_rules import FORWARD_RULES
 from aspen.state.zones.history import has_history
 from aspen.state.zones.variant_reader import VariantZone, without_view
 from aspen.zones.edit.delegation_plan import Plan, read_child
 from aspen.zones.review.subject import Subject
-from aspen.zones.signing.delegation import delegation_records, is_private_glue, is_signed_here, points_to
+from aspen.zones.signing.delegation import (
+    delegation_records,
+    is_private_glue,
+    is_signed_here,
+    points_to,
+    signed_origin_above,
+)
 from aspen.zones.signing.placement import Placement, delegates, parent_records, stores_delegation
 
 
@@ -107,21 +112,10 @@ def check_delegated_in_views(subject: Subject) -> Iterator[ZoneFinding]:
         if parent.presigned is not None and not delegates(parent, child.apex):
             summary = f"{rejected}, because another server signs {name_to_text(apex)} without its delegation"
             yield subject.warning("not-delegated", summary)
-    if origin := _origin_without_zone(subject):
+    if above := signed_origin_above(subject.zones, child.apex, subject.origins):
+        origin = name_to_text(above)
         summary = f"{rejected}, because the signed origin {origin} has no zone to hold its delegation"
         yield subject.warning("not-delegated", summary, f": run `aspen zone create {origin} --ns <server>`")
-
-
-def _origin_without_zone(subject: Subject) -> str:
-    """Return the name of the parent if it is a signed pkarr origin that has no stored zone."""
-    apex = subject.zone.apex
-    for offset in label_offsets(apex)[1:]:
-        if subject.zones.has(apex[offset:]):
-            break
-        name = name_to_text(apex[offset:])
-        if SIGNED_ORIGINS.exists(LmdbSettings(subject.zones.store), name):
-            return name
-    return ""
 
 
 def check_shadowing(subject: Subject) -> Iterator[ZoneFinding]:

@@ -116,6 +116,28 @@ async def test_zone_of_a_signed_origin_stays_signed_without_the_origin(site):
     assert await site.verdict("child.example.com", "SOA") == INSECURE
 
 
+async def test_signing_a_zone_delegates_the_origin_below_it(site):
+    await site.set_origins("aspen.example.com")
+    await site.sign()
+    assert await site.verdict("web.service.aspen.example.com") == INSECURE
+
+
+async def test_zone_below_a_signed_origin_needs_the_zone_of_the_origin(site):
+    await site.sign()
+    await site.set_origins("aspen.example.com")
+    refusal = await create_zone(site.http, "child.aspen.example.com")
+    assert refusal.json["rule"] == "not-delegated"
+    with pytest.raises(ClientError, match="has no zone to hold its delegation"):
+        await site.set_origins("aspen.example.com,keys.aspen.example.com")
+
+    for name in ("aspen.example.com", "child.aspen.example.com"):
+        assert (await create_zone(site.http, name)).status == 201
+    await site.set_origins("aspen.example.com,keys.aspen.example.com")
+    assert await site.verdict("child.aspen.example.com", "SOA") == INSECURE
+    for origin in ("aspen.example.com", "keys.aspen.example.com"):
+        assert await site.verdict(f"web.service.{origin}") == SECURE
+
+
 async def test_origin_that_cannot_be_valid_is_refused(site):
     await change_records(
         site.http,
