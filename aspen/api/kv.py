@@ -12,7 +12,15 @@ from msgspec.structs import replace
 from aspen.base.home_loop import home_loop_of, runs_in_home_loop
 from aspen.base.text import Pairs as Pairs
 from aspen.base.text import keys_to_bytes, pairs_to_bytes, to_bytes, to_optional_bytes
-from aspen.errors import CommandError, KeyValueStoreError, NoLeader, NotLeader, OutcomeUnknown, ProposalError
+from aspen.errors import (
+    CommandError,
+    KeyValueStoreError,
+    NoLeader,
+    NotLeader,
+    NotReady,
+    OutcomeUnknown,
+    ProposalError,
+)
 from aspen.kv.folders import Folders
 from aspen.kv.lease_keeper import LeaseKeeper
 from aspen.limits import KV_SCAN_BYTES, KV_SCAN_DEFAULT, KV_SCAN_MAX, KV_WATCH_BYTES, KV_WATCH_EVENTS
@@ -24,7 +32,7 @@ from aspen.state.kv import commands
 from aspen.state.kv.commands import Compare, KvPlainCommand, KvResult, KvTxnResult, LeaseResult, TxnOp
 from aspen.state.kv.leases import LmdbLeases
 from aspen.state.kv.reader import KvEvent, KvPage, KvRange, LmdbKv, prefix_range
-from aspen.state.ports import Consistency, Proposer, propose_kv
+from aspen.state.ports import QUARANTINED, Consistency, Proposer, propose_kv
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.variants.intermediaries import Intermediaries
 
@@ -312,6 +320,8 @@ class KvClient:
             key_range = KvRange(key, key + b"\0")
         last_revision = self._node.kv.revision() if after is None else after
         while True:
+            if self._node.proposer.freshness().is_quarantined:
+                raise _to_kv_error(NotReady(QUARANTINED))
             events = self._node.kv.events(last_revision, key_range.has, KV_WATCH_EVENTS, KV_WATCH_BYTES)
             for revision, changes in events.batches:
                 yield revision, changes

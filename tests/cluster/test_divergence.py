@@ -12,6 +12,7 @@ import dns.message
 import dns.rcode
 import pytest
 
+from aspen.api import KvClient
 from aspen.base.systemd import NO_SOCKETS
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
@@ -19,7 +20,7 @@ from aspen.cluster.damage import UNVERIFIED_FILE
 from aspen.cluster.early_start import EarlyStart
 from aspen.config.sso import SsoConfig
 from aspen.dns.answer.settings import Staleness
-from aspen.errors import ClientError, NotReady
+from aspen.errors import ClientError, KeyValueStoreError, NotReady
 from aspen.node import Node
 from aspen.state.settings import SettingPut
 from aspen.zones.dnssec.verification import SignatureVerification
@@ -413,6 +414,18 @@ async def test_a_quarantined_node_reads_no_data_for_any_route(nodes):
         "/v1/zones/{zone}/import",  # The progress of this node's own work.
     }
     assert not [path for path in served if "/localhost" in path and "/zones" in path]
+
+
+async def test_the_verdict_ends_watches(nodes, no_periodic_checks):
+    [node] = await start_cluster(nodes, 1)
+    assert await status_of(node, "PUT", "/v1/kv/k", b"v") == 200
+    async with aiohttp.ClientSession(url_of(node)) as session:
+        stream = await session.get("/v1/watch?consistency=stale")
+        assert stream.status == 200
+        await find_flipped_bit(node)
+        assert "aspen cluster accept-damage" in await stream.text()
+    with pytest.raises(KeyValueStoreError, match="aspen cluster accept-damage"):
+        await anext(KvClient(node).watch(after=0))
 
 
 async def test_a_quarantined_node_sends_no_transfer(nodes, no_periodic_checks):

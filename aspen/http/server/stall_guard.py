@@ -6,6 +6,7 @@ the clients that come straight back.
 
 A request with `consistency=stale` has asked for the local replica as it is, and is left alone. So is a long
 poll without `END_IF_STALLED`. Its client may give up after an error, and its wait is bounded anyway.
+Only a quarantine ends those too.
 """
 
 from __future__ import annotations
@@ -42,6 +43,8 @@ class StallGuard:
         """Why the node isn't current, or empty if it is."""
         self._started_at: dict[Callable[[str], None], float] = {}
         """When each waiting request began, by the function that ends it."""
+        self._left_alone: set[Callable[[str], None]] = set()
+        """The functions that end the requests that outlast a stall."""
 
     def end_waits(self) -> None:
         """If the node isn't current, end the requests that were held long enough. Call this periodically."""
@@ -53,22 +56,31 @@ class StallGuard:
                 del self._started_at[end]
                 end(self.reason)
 
+    def end_all(self, reason: str) -> None:
+        ends = [*self._started_at, *self._left_alone]
+        self._started_at.clear()
+        self._left_alone.clear()
+        for end in ends:
+            end(reason)
+
     @contextmanager
-    def waiting(self, call: Call, end: Callable[[str], None]) -> Iterator[None]:
+    def waiting(
+        self, call: Call, end: Callable[[str], None], *, outlasts_stall: bool = False
+    ) -> Iterator[None]:
         """If the node stalls during the block, call `end` once with the reason."""
-        if call.query.get("consistency") != Consistency.STALE:
+        if outlasts_stall or call.query.get("consistency") == Consistency.STALE:
+            self._left_alone.add(end)
+        else:
             self._started_at[end] = time.monotonic()
         try:
             yield
         finally:
             self._started_at.pop(end, None)
+            self._left_alone.discard(end)
 
     @asynccontextmanager
     async def long_poll(self, call: Call) -> AsyncIterator[None]:
         """If the node stalls, cancel the block and raise `NotReady`, provided that the client wants that."""
-        if not asks_for_end(call):
-            yield
-            return
         stalled = ""
 
         def end(reason: str) -> None:
@@ -78,7 +90,7 @@ class StallGuard:
 
         try:
             async with asyncio.timeout(None) as timeout:
-                with self.waiting(call, end):
+                with self.waiting(call, end, outlasts_stall=not asks_for_end(call)):
                     yield
         except TimeoutError:
             if not stalled:
