@@ -31,7 +31,8 @@ from aspen.apply.core.review import Problem
 from aspen.apply.core.toml_text import KeyPath, format_key, key_lines
 from aspen.apply.core.zone_text import FileWarning, ParsedZoneFile
 from aspen.apply.kinds import KINDS, KindWithSecret
-from aspen.base.files import decode_text, describe_os_error, read_bounded
+from aspen.base.decoding import NotText, decode_text
+from aspen.base.files import describe_os_error, read_bounded
 from aspen.dns.client import parse_server
 from aspen.dns.dnssec.records import NSEC3PARAM
 from aspen.dns.dnssec.rollover import KeyPolicy, PolicyChange
@@ -53,7 +54,7 @@ from aspen.zones.signing.denial import parse_nsec3param
 
 FILE_NAME: Final = "dns.toml"
 ZONES: Final = "zones"
-_INVISIBLE: Final = re.compile(r"[^\S \t]|[\0\u200b\ufeff]")
+_INVISIBLE: Final = re.compile(r"[^\S \t]|[\u200b\ufeff]")
 _VARIABLE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _HEX_SECRET: Final = re.compile(r"[0-9A-Fa-f]{32,}")
 _CATALOG_QUERY_ACL: Final = ("127.0.0.0/8", "::1/128")
@@ -377,13 +378,12 @@ def _read_toml(directory: Path) -> tuple[str, dict[str, Any]]:
         raise ConfigError(f"{directory} is a file: give the directory that contains {FILE_NAME}") from None
     except OSError as error:
         raise ConfigError(f"can't read {file}: {describe_os_error(error)}") from None
-    except UnicodeDecodeError as error:
-        line = error.object.count(b"\n", 0, error.start) + 1
-        raise ConfigError(f"{file}, line {line}: the text is not UTF-8") from None
+    except NotText as error:
+        raise ConfigError(f"{file}, {error}") from None
     except (ValueError, RecursionError) as error:
         match = re.fullmatch(r"(.*) \(at line (\d+), column \d+\)", str(error), re.DOTALL)
         reason, number = match.groups() if match else (error, text.rstrip().count("\n") + 1)
-        if invisible := _INVISIBLE.search(text.split("\n")[int(number) - 1].rstrip("\r")):
+        if invisible := _INVISIBLE.search(text.split("\n")[int(number) - 1]):
             reason = f"{reason}; the line contains the invisible character {invisible[0]!a}"
         raise ConfigError(f"{file}, line {number}: invalid TOML: {reason}") from None
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 from urllib.parse import quote
 
 import msgspec
+import tomli_w
 from msgspec.structs import replace
 
 from aspen.apply.cluster import Cluster, open_directory
@@ -24,7 +25,6 @@ from aspen.apply.core.description import (
     without_ignored,
 )
 from aspen.apply.core.plan import Goal, plan
-from aspen.apply.core.toml_text import format_table
 from aspen.apply.core.zone_text import name_order, zone_file_lines
 from aspen.apply.directory import (
     FILE_NAME,
@@ -114,7 +114,7 @@ class _Files:
         """What the new files change in a directory that somebody has written by hand."""
         self._files = {name: self._zone_files(name, zone) for name, zone in self.zones.items()}
         if not self._is_toml_current():
-            self.texts[FILE_NAME] = "\n".join([_HEADER, *self._tables()])
+            self.texts[FILE_NAME] = f"{_HEADER}\n{tomli_w.dumps(self._document())}"
             self.side_effects += self._toml_side_effects()
 
     def _toml_side_effects(self) -> Iterator[str]:
@@ -198,7 +198,8 @@ class _Files:
             stem = f"{stem[: _STEM_CHARS // 2]}@{hashlib.sha256(stem.encode()).hexdigest()[:_DIGEST_CHARS]}"
         return f"{ZONES}/{stem}.zone"
 
-    def _tables(self) -> Iterator[str]:
+    def _document(self) -> dict[str, dict[str, Any]]:
+        document: dict[str, dict[str, Any]] = {}
         for kind, handler in KINDS.items():
             objects = self._current.objects.get(kind, self._previous.description.of(kind))
             for name, value in sorted(objects.items()):
@@ -206,9 +207,10 @@ class _Files:
                 if isinstance(handler, KindWithSecret):
                     table |= non_defaults(self._secret_place(kind, name, handler.variable_prefix))
                 key = _domain_key(name) if kind == "forward" else _without_dot(name)
-                yield format_table((handler.section, name if kind == "grant" else key), table)
+                document.setdefault(handler.section, {})[name if kind == "grant" else key] = table
         for name in sorted(self.zones, key=name_order):
-            yield format_table((ZONES, _domain_key(name)), self._zone_table(name))
+            document.setdefault(ZONES, {})[_domain_key(name)] = self._zone_table(name)
+        return document
 
     def _zone_table(self, name: str) -> dict[str, Any]:
         zone = self.zones[name]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import errno
 import os
 import pwd
@@ -11,6 +10,9 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+
+from aspen.base.decoding import NotText, decode_text
+from aspen.errors import InputError
 
 # msgspec raises `UnicodeDecodeError` for invalid UTF-8 before version 0.23, and `RecursionError` for input
 # that is nested too deeply.
@@ -27,6 +29,14 @@ def read_bounded(file: Path, limit: int) -> bytes:
     if len(data) > limit:
         raise OSError(errno.EFBIG, f"it is longer than {limit} bytes", str(file))
     return data
+
+
+def read_text(file: Path, limit: int) -> str:
+    """Return the text of a file that a user has saved. Raises `InputError` or `OSError`."""
+    try:
+        return decode_text(read_bounded(file, limit))
+    except NotText as error:
+        raise InputError(f"{file}, {error}") from None
 
 
 def describe_os_error(error: OSError) -> str:
@@ -67,15 +77,6 @@ def directory_contents(directory: Path) -> set[str]:
         return set(os.listdir(directory)) - _FILE_SYSTEM_ENTRIES
     except FileNotFoundError:
         return set()
-
-
-def decode_text(data: bytes) -> str:
-    """Decode UTF-8 text, or UTF-16 text with a byte-order mark, as written by some Windows editors.
-
-    Any byte-order mark is removed. Raises `UnicodeDecodeError`.
-    """
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return data.decode("utf-16" if is_utf16 else "utf-8-sig")
 
 
 def sync_directory(path: Path) -> None:

@@ -24,7 +24,7 @@ from typing import IO, TYPE_CHECKING, Annotated, Any, ClassVar, Literal, TypeVar
 
 import typer
 
-from aspen.base.files import decode_text
+from aspen.base.decoding import NotText, decode_text
 from aspen.base.text import split_list
 from aspen.cli.command import Options, option
 from aspen.cli.failures import report_errors
@@ -356,14 +356,14 @@ def warn(text: str) -> None:
 
 
 def read_stdin(limit: int) -> str:
-    """Read standard input as text. Raises `InputError` if it is not UTF-8 or exceeds `limit` bytes."""
+    """Read standard input as text. Raises `InputError` if it is not text or exceeds `limit` bytes."""
     data = sys.stdin.buffer.read(limit + 1)
     if len(data) > limit:
         raise InputError(f"standard input is longer than {limit} bytes")
     try:
         return decode_text(data)
-    except UnicodeDecodeError:
-        raise InputError("standard input is not UTF-8 text") from None
+    except NotText as error:
+        raise InputError(f"standard input, {error}") from None
 
 
 @contextmanager

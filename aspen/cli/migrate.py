@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
-from aspen.base.files import decode_text, read_bounded
+from aspen.base.files import read_text
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, print_table, printable, read_stdin
 from aspen.cli.dry_run import DryRun
@@ -194,12 +194,7 @@ def _read_api_key(file: Path | None) -> str:
 
 
 def _read_text(file: Path, limit: int) -> str:
-    if file == Path("-"):
-        return read_stdin(limit)
-    try:
-        return decode_text(read_bounded(file, limit))
-    except UnicodeDecodeError:
-        raise InputError(f"{file} is not UTF-8 text") from None
+    return read_stdin(limit) if file == Path("-") else read_text(file, limit)
 
 
 def _run(

@@ -10,11 +10,12 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
 
 from aspen import errors
+from aspen.base.decoding import NotText, decode_text
 from aspen.base.z32 import encode_key
 from aspen.cli.command import Group, Options, argument, option
 from aspen.cli.common import Nodes, Output, print_json, printable, warn
@@ -256,6 +257,12 @@ def _read_file(file: Path, max_bytes: int = _MAX_READ_BYTES) -> bytes:
         raise errors.InputError(f"can't read {file}: {error.strerror or error}") from None
 
 
+def _is_key_file(data: bytes) -> bool:
+    with suppress(NotText):
+        data = decode_text(data).encode()
+    return len(data.strip()) <= _KEY_FILE_BYTES
+
+
 def _print_fields(fields: list[Field]) -> None:
     for field in fields:
         prefix = f"{field.offset:>5} {field.size:>5}  {field.name}"
@@ -312,8 +319,7 @@ def show(
     from aspen.identity import Identity, parse_endpoint_id
 
     data = _read_file(file)
-    is_key_file = key is None and len(data.strip()) <= _KEY_FILE_BYTES and str(file) != "-"
-    if is_key_file:
+    if key is None and str(file) != "-" and _is_key_file(data):
         _show_key(output, Identity.load(file))
         return
     from aspen.pkarr.core.explain import explain

@@ -8,7 +8,6 @@ secret, set it in the configuration instead of editing this file.
 
 from __future__ import annotations
 
-import json
 import re
 from pathlib import Path
 from typing import Final
@@ -66,9 +65,9 @@ def read_joined(data_dir: Path) -> Joined | None:
 
 def write_joined(data_dir: Path, joined: Joined) -> None:
     """Write the file atomically and durably. Raises `OSError` on failure."""
-    values = msgspec.structs.asdict(joined)
-    text = "".join(f"{name} = {json.dumps(value, ensure_ascii=False)}\n" for name, value in values.items())
-    text = text.replace("\x7f", "\\u007f")  # unlike JSON, TOML requires DEL to be escaped
+    import tomli_w  # Most commands only read the configuration.
+
+    text = tomli_w.dumps(msgspec.structs.asdict(joined))
     replace_file(data_dir / JOINED_FILE, (_HEADER + text).encode())
 
 

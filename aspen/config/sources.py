@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from aspen.base.decoding import NotText, decode_text
 from aspen.base.files import describe_os_error, read_bounded
 from aspen.config.cluster import TIMINGS, ClusterBootstrapConfig, check, setting_types
 from aspen.config.joined import JOINED_FILE, JOINED_SETTINGS, with_joined
@@ -233,15 +234,23 @@ def read_secrets(setting: str, file: Path) -> list[str]:
     Raises `ConfigError`, prefixed with `setting`, if the file is unreadable or empty.
     """
     try:
-        text = read_bounded(file, SECRET_FILE_BYTES).decode()
+        text = _decode_secrets(read_bounded(file, SECRET_FILE_BYTES))
     except OSError as error:
         raise ConfigError(f"{setting}: can't read {file}: {describe_os_error(error)}") from None
-    except UnicodeDecodeError:
-        raise ConfigError(f"{setting}: {file} is not UTF-8 text") from None
+    except NotText as error:
+        raise ConfigError(f"{setting}: {file}, {error}") from None
     secrets = [line.strip() for line in text.splitlines() if line.strip()]
     if not secrets:
         raise ConfigError(f"{setting}: {file} is empty")
     return secrets
+
+
+def _decode_secrets(data: bytes) -> str:
+    """Take UTF-8 as it is. Without its byte-order mark, a secret would not decrypt the stored keys."""
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return decode_text(data)
 
 
 def _alias_conflicts(layer: Layer, aliases: frozenset[str]) -> Iterator[tuple[str, str]]:

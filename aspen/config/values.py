@@ -29,7 +29,8 @@ import msgspec
 
 from aspen import limits
 from aspen.base.addresses import split_host_port
-from aspen.base.files import decode_text, read_bounded
+from aspen.base.decoding import NotText, decode_text
+from aspen.base.files import read_bounded
 from aspen.errors import ConfigError, IdentityError
 from aspen.identity import EndpointId, parse_endpoint_id
 
@@ -296,10 +297,8 @@ def read_toml(file: Path) -> dict[str, Any]:
     data = read_bounded(file, limits.CONFIG_FILE_BYTES)
     try:
         text = decode_text(data)
-    except UnicodeDecodeError:
-        raise TomlError("the file is not UTF-8 text") from None
-    if "\0" in text:
-        raise TomlError("the file contains NUL characters and may be UTF-16: save it as UTF-8")
+    except NotText as error:
+        raise TomlError(str(error)) from None
     if match := _OVERLONG_KEY.search(text):
         line = text.count("\n", 0, match.start()) + 1
         raise TomlError(f"a dotted key has more than {limits.CONFIG_KEY_PARTS} parts (at line {line})")

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import IO, Final
 
-from aspen.dns.zones.encoding import ZoneFileDecoder
+from aspen.base.decoding import NotText, TextDecoder
 from aspen.errors import ConfigError, InputError
 from aspen.limits import CLIENT_IMPORT_BYTES, FORMAT_DETECTION_BYTES, ZONE_FILE_INCLUDE_DEPTH
 
@@ -82,7 +82,7 @@ class IncludeExpander:
         return file, first_line + line - self._segment_starts[segment]
 
     def _read(self, file: Path, stream: IO[bytes], depth: int) -> Iterator[str]:
-        decoder = ZoneFileDecoder()
+        decoder = TextDecoder(keep_bytes=True)
         file_line = 1
         pending = ""
         at_eof = False
@@ -92,8 +92,8 @@ class IncludeExpander:
             at_eof = not data
             try:
                 pending += decoder.decode(data, at_eof)
-            except InputError as error:
-                raise ConfigError(f"{file}: {error}") from None
+            except NotText as error:
+                raise ConfigError(f"{file}, {error}") from None
             # Process only complete lines, so that a directive is never split between two reads.
             end = len(pending) if at_eof else pending.rfind("\n") + 1
             complete_lines = pending[:end]

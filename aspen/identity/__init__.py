@@ -21,6 +21,7 @@ import blake3
 import nacl.exceptions
 import nacl.signing
 
+from aspen.base.decoding import NotText, decode_text
 from aspen.base.files import create_file, read_bounded, sync_directory
 from aspen.base.z32 import decode_key, encode_key
 from aspen.errors import ConfigError, IdentityError
@@ -98,10 +99,10 @@ class Identity:
     def load(cls, path: Path) -> Identity:
         """Load a key file that contains 64 hexadecimal digits. Raises `IdentityError`."""
         try:
-            return cls.from_hex(read_bounded(path, SECRET_FILE_BYTES).decode("ascii", "replace"))
+            return cls.from_hex(decode_text(read_bounded(path, SECRET_FILE_BYTES)))
         except OSError as error:
             raise IdentityError(f"can't read the key file {path}: {error.strerror}") from None
-        except IdentityError as error:
+        except (IdentityError, NotText) as error:
             raise IdentityError(f"{path}: {error}") from None
 
     def save(self, path: Path) -> None:

@@ -16,6 +16,7 @@ from pathlib import Path, PurePath
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from aspen.base.decoding import NotText, decode_text
 from aspen.base.files import describe_os_error, read_bounded
 from aspen.base.text import printable
 from aspen.errors import ConfigError
@@ -53,7 +54,10 @@ class Stage:
 
     def add_configuration(self, path: PurePath) -> Path:
         """Return the stand-in for a configuration file."""
-        return self._add(path, lambda text: _PATH_STATEMENT.sub(self._rewrite_statement, text))
+        try:
+            return self._add(path, self._rewrite_configuration)
+        except NotText as error:
+            raise ConfigError(f"{path}, {error}") from None
 
     def add_zone_file(self, path: PurePath) -> Path:
         """Return the stand-in for a zone file in text format."""
@@ -86,6 +90,10 @@ class Stage:
             raise ConfigError(f"more than {MIGRATE_INCLUDED_FILES} files are included")
         self._originals.append(path)
         return self._folder / str(len(self._originals) - 1)
+
+    def _rewrite_configuration(self, data: bytes) -> bytes:
+        text = decode_text(data, keep_bytes=True).encode(errors="surrogateescape")
+        return _PATH_STATEMENT.sub(self._rewrite_statement, text)
 
     def _rewrite_statement(self, match: re.Match[bytes]) -> bytes:
         if match["keyword"] is None:

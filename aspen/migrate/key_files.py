@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from aspen.base.files import decode_text, read_bounded
+from aspen.base.files import read_text
 from aspen.errors import ConfigError, InputError
 from aspen.limits import MIGRATE_KEY_FILE_BYTES, TSIG_FILE_BYTES
 from aspen.migrate.core.content import PrivateKeys, read_private_keys
@@ -23,8 +23,8 @@ def read_tsig_key(file: Path) -> KeyDescription:
     Raises `InputError` or `OSError`. No error quotes the file.
     """
     keys: list[KeyDescription] = []
-    with suppress(UnicodeDecodeError, ConfigError):
-        text = decode_text(read_bounded(file, TSIG_FILE_BYTES))
+    text = read_text(file, TSIG_FILE_BYTES)
+    with suppress(ConfigError):
         keys = list(read_keys(parse_configuration(text)).values()) if "{" in text else _parse_triple(text)
     if len(keys) != 1:
         raise InputError(f"{file} must have one TSIG key, as BIND's `key` clause or as ALGORITHM:NAME:SECRET")
@@ -52,4 +52,8 @@ def read_key_directory(directory: Path | None, root: Root = OUR_ROOT) -> Private
 
 
 def read_key_text(file: Path) -> str:
-    return read_bounded(file, MIGRATE_KEY_FILE_BYTES).decode(errors="replace")
+    """A file that isn't text has no key. `check_zone` reports the keys that are missing."""
+    try:
+        return read_text(file, MIGRATE_KEY_FILE_BYTES)
+    except InputError:
+        return ""

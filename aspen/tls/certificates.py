@@ -30,6 +30,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
+from aspen.base.decoding import NotText, decode_text
 from aspen.base.files import DECODE_ERRORS, replace_file
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.tasks import Tasks
@@ -371,7 +372,11 @@ def _read_bounded(file: Path) -> bytes:
         content = stream.read(limits.TLS_FILE_BYTES + 1)
     if len(content) > limits.TLS_FILE_BYTES:
         raise CertificateError(f"{file} is longer than {limits.TLS_FILE_BYTES} bytes")
-    return content
+    try:
+        # PEM allows any bytes between its blocks.
+        return decode_text(content, keep_bytes=True).encode(errors="surrogateescape")
+    except NotText as error:
+        raise CertificateError(f"{file} is not PEM: {error}") from None
 
 
 CERTIFICATE: Final = "tls/certificate"

@@ -13,7 +13,7 @@ from aspen.apply.core.description import ZoneConfig, changed_fields
 from aspen.apply.core.narrowing import narrow_view, narrow_zone
 from aspen.apply.core.plan import Goal, plan
 from aspen.apply.core.report import describe_step
-from aspen.apply.core.toml_text import format_table, key_lines
+from aspen.apply.core.toml_text import format_key, key_lines
 from aspen.apply.directory import Directory
 from aspen.base.networks import ALL_NETWORKS, NO_CLIENT, Networks
 from aspen.dns.zones.acl import Acl, parse_query_acl
@@ -158,10 +158,9 @@ def test_the_directory_may_be_hidden_or_a_config_map(tmp_path: Path) -> None:
     assert list(read(tmp_path / ".dns", ZONE).zone_files) == ["a.test."]
 
 
-def test_any_text_survives_the_writer_and_the_search_for_lines() -> None:
+def test_any_text_survives_as_a_key_and_in_the_search_for_lines() -> None:
     text = 'a.b "c" \\ \n\x7f\0 é 🌲'
-    table = {text: [text] * 9, "nested": {text: True}}
-    assert tomllib.loads(format_table((text,), table)) == {text: table}
+    assert tomllib.loads(f"{format_key('a', text)} = 1") == {"a": {text: 1}}
     assert key_lines('a = """\n[b]\n"""\r\n[b] # c = 1\r\nc = 1') == {("a",): 1, ("b",): 4, ("b", "c"): 5}
 
 

@@ -97,11 +97,44 @@ def test_paste_reads_lines_as_the_command_line_does(server):
 
 def test_paste_accepts_other_encodings_and_line_ends(server):
     create("a.test")
-    for number, (encoding, line_end) in enumerate(
-        (("utf-8-sig", "\r\n"), ("utf-16", "\r"), ("cp1252", "\n"))
-    ):
+    for number, (encoding, line_end) in enumerate((("utf-8-sig", "\r\n"), ("utf-16", "\r"), ("utf-8", "\n"))):
         sh("record paste a.test -", f't{number} TXT "é"{line_end}t{number} TXT é{line_end}'.encode(encoding))
     assert records("a.test") == {f't{number}.a.test. 3600 IN TXT "\\195\\169"' for number in range(3)}
+
+
+SAVED_FILES = {
+    "zone": f"{HEAD}bücher A 192.0.2.1 ; Büro\n",
+    "hosts": "# Büro\n192.0.2.1 bücher\n",
+    "csv": "name,type,value,comment\nbücher,A,192.0.2.1,Büro\n",
+    "json": '[{"Name": "bücher.a.test.", "Type": "A", "TTL": 60,\n'
+    '"ResourceRecords": [{"Value": "192.0.2.1"}]}]',
+}
+
+
+@pytest.mark.parametrize("command", ["zone import", "record paste"])
+@pytest.mark.parametrize("kind", SAVED_FILES)
+def test_every_format_is_read_as_utf16(server, kind, command):
+    create("a.test")
+    text = SAVED_FILES[kind].replace("\n", "\r\n")
+    if kind == "zone":
+        text = text.replace("bücher", "xn--bcher-kva")
+    sh(f"{command} a.test -", text.encode("utf-16"))
+    assert any(
+        line.startswith("xn--bcher-kva.a.test. ") and "192.0.2.1" in line for line in records("a.test")
+    )
+
+
+@pytest.mark.parametrize("command", ["zone import", "record paste"])
+@pytest.mark.parametrize("kind", ["hosts", "csv", "json"])
+def test_other_encodings_are_refused(server, kind, command):
+    create("a.test")
+    sh(f"{command} a.test -", SAVED_FILES[kind].encode("cp1252"), code=1, says="save it as UTF-8")
+    assert records("a.test") == set()
+
+
+def test_record_data_of_a_zone_file_is_stored_as_bytes(server):
+    sh("zone import a.test -", f'{HEAD}t TXT "Büro"\n'.encode("cp1252"))
+    assert 't.a.test. 300 IN TXT "B\\252ro"' in records("a.test")
 
 
 def test_pasted_zone_file_keeps_its_meaning(server):

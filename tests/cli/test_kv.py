@@ -64,8 +64,8 @@ def test_invalid_input_is_rejected(kv, tmp_path):
     kv("lease", "grant", "inf", code=Exit.USAGE)
     for transaction in (b'{"compare":3}', b'{"compare":null}'):
         assert "is not a list" in kv("txn", "-", stdin=transaction, code=Exit.USAGE).stderr
-    lines = '{"key": "k", "value": "1"}\n{"key": "b", "value": "2"}\n'
-    assert "iconv -f UTF-16" in kv("import", "-", stdin=lines.encode("utf-16"), code=Exit.USAGE).stderr
+    for nothing in (b"", b"\n \n", "\r\n".encode("utf-16")):
+        assert "the input has no keys" in kv("import", "-", stdin=nothing, code=Exit.USAGE).stderr
     kv("import", str(tmp_path / "missing"), code=Exit.USAGE)
     assert kv("get", "k").stdout == "v\n"
 
@@ -169,9 +169,23 @@ def test_export_and_import_keep_the_remaining_ttl(kv):
     assert kv.json("lease", "show", str(lease))["ttl_ms"] == session["ttl"] * 1_000
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16-le", "utf-16-be"])
+def test_files_are_read_as_editors_save_them(kv, encoding):
+    mark = "\ufeff" if "16" in encoding else ""
+    # In UTF-16, this character contains the byte of a line feed.
+    lines = '{"key": "room", "value": "Büro"}\r\n{"key": "b", "value": "\u010a\u2028"}\r\n'
+    assert kv("import", "-", stdin=(mark + lines).encode(encoding)).stdout == "imported 2 keys\n"
+    assert (kv.json("get", "room")["value"], kv.json("get", "b")["value"]) == ("Büro", "\u010a\u2028")
+    kv("txn", "-", stdin=(mark + '{"success": [{"op": "put", "key": "t", "value": "ü"}]}').encode(encoding))
+    assert kv.json("get", "t")["value"] == "ü"
+
+
 def test_invalid_import_line_is_reported_by_number(kv):
     for line, says in (
         ({"key": "a"}, ""),
+        ({"key": "", "value": "1"}, "the key is empty"),
+        ({"key": "app/" + "ä" * 300, "value": "1"}, f"the key 'app/{'ä' * 55}…' is 604 bytes; at most 500"),
+        ({"key": "a", "value": "x" * 1_048_577}, "the value of 'a' is 1048577 bytes"),
         ({"key": "a", "value": None}, "is not text"),
         ({"key": "a", "value": {"a": 1}}, "is not text"),
         ({"key": 5, "value": "v"}, "is not text"),

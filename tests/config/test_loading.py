@@ -292,7 +292,7 @@ LONGEST = "x" * limits.CONFIG_TEXT_CHARS
 SHORT_ERRORS = {
     '[iroh]\nrelay_mode = "custom"': "relay_urls",
     HTTPS + 'cert_mode = "lets_encrypt"\ndomains = ["*.example.com"]': "wildcard domains require",
-    "node_id = 7\n".encode("utf-16-le"): "may be UTF-16: save it as UTF-8",
+    "node_id = 7\n".encode("utf-16-le"): "line 1: the text is not UTF-8: save it as UTF-8",
     # Configuration files of other programs
     '[dependencies]\niroh-dns-server = { version = "0.x" }': "aspen.toml: no such setting: dependencies; this looks like a",
     "[features]\ndefault = []": "aspen.toml: no such setting: features; this looks like a Cargo.toml",
@@ -504,7 +504,15 @@ def test_secret_file_lists_current_and_accepted_secrets():
     assert "other users on this machine can read" in str(loaded.validate())
     file.write_bytes("the cookie of now".encode("utf-8-sig"))
     assert "cookie begins with a byte-order mark" in str(load(toml).validate())
-    wrong = {b" \n": "is empty", b"\xff\xfe": "is not UTF-8", b"x" * 5_000: "is longer than"}
+    assert load(toml).config.cluster_secret == "\ufeffthe cookie of now"
+    file.write_bytes("the cookie of now\r\n".encode("utf-16"))
+    assert load(toml).config.cluster_secret == "the cookie of now"
+    file.write_text("the cookie#of now")
+    assert "comment" not in str(load(toml).validate())
+    for name, setting in (("cookie", "cluster_secret"), ("token", "admin_token")):
+        Path(name).write_text(f"the {name} of now\t# the same on all nodes")
+        assert f"{setting} includes what looks like a comment" in str(load(toml).validate())
+    wrong = {b" \n": "is empty", b"caf\xe9": "is not UTF-8", b"x" * 5_000: "is longer than"}
     for content, says in wrong.items():
         file.write_bytes(content)
         with pytest.raises(ConfigError, match=f"^cluster_secret_file: .*{says}"):

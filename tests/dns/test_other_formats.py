@@ -197,7 +197,7 @@ def test_table():
     assert subjects(result) == [(2, "Rack"), (2, "mail.eu.example.com.")]
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("delimiter", ",;\t")
 def test_table_as_spreadsheets_save_it(delimiter, encoding):
     text = 'sep=,\r\nOur hosts,,\r\n,,\r\n,"IP Address", Hostname\r\n,192.0.2.1 ,bücher\r\n,,\r\n'

@@ -292,7 +292,7 @@ def test_all_errors_are_reported_and_parsing_continues():
 
 
 def test_non_text_input_is_reported(tmp_path):
-    cases = {HEAD.encode("utf-16-le"): "UTF-16 without a byte-order mark", f"{HEAD}\0": "contains a NUL byte"}
+    cases = {HEAD.encode("utf-16-le"): "is not UTF-8", f"{HEAD}\0": "is not UTF-8"}
     if found("named-compilezone"):
         (file := tmp_path / "zone").write_text(HEAD)
         cases[by_bind(file, form="raw")] = "BIND's raw format"

@@ -169,7 +169,7 @@ def test_international_zone_shows_both_forms(page, ui_node):
 def test_spreadsheet_becomes_a_zone(page, ui_node):
     name = f"sheet{page.viewport_size['width']}.example"
     visit(page, "zones/new/file")
-    table = "Name;IP address;TTL;Rack\r\nbücher;192.0.2.7;60;7\r\n".encode("cp1252")
+    table = "Name;IP address;TTL;Rack\r\nbücher;192.0.2.7;60;7\r\n".encode("utf-16")
     file = {"name": f"{name}.csv", "mimeType": "text/csv", "buffer": table}
     page.get_by_label("Zone file").set_input_files(file)
     shows(page, "columns were ignored: Rack")

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from aspen.apply.core.description import Kind, Layer, Step, changed_fields, layer_name, non_defaults
 from aspen.apply.core.records import changed_keys, count
-from aspen.apply.core.toml_text import format_value
 from aspen.apply.core.zone_text import name_order
 from aspen.dns.text.presentation import type_name
 from aspen.dns.zones.annotation import comment_to_text
@@ -173,12 +172,16 @@ def _setting_diff(step: Step) -> Iterator[str]:
     if step.before is None:
         for name, value in non_defaults(step.after).items():
             if step.kind != "signing" or value or value is False:
-                yield f"+ {name} = {format_value(value)}"
+                yield f"+ {name} = {_one_line(value)}"
         return
     for name in changed_fields(step.before, step.after):
         for sign, value in (("-", getattr(step.before, name)), ("+", getattr(step.after, name))):
             if value not in (None, ()):
-                yield f"{sign} {name} = {format_value(value)}"
+                yield f"{sign} {name} = {_one_line(value)}"
+
+
+def _one_line(value: object) -> str:
+    return msgspec.json.format(msgspec.json.encode(value), indent=0).decode()
 
 
 def _record_diff(before: RRsets, after: RRsets) -> Iterator[str]:

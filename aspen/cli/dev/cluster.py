@@ -19,7 +19,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import fcntl
-import json
 import os
 import re
 import secrets
@@ -34,7 +33,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
+
+import tomli_w
 
 from aspen.base.tasks import start_task
 from aspen.cli.dev.quiet_log import quiet_line
@@ -240,6 +241,7 @@ def _render_node_toml(node: DevNode, peers: list[str], settings: Mapping[str, ob
         "quic_port": node.quic_port,
         "peers": peers,
         "init": node.node_id == 1,
+        "iroh.enable_mdns": False,  # `peers` already lists all nodes.
         **settings,
     }
     if node.is_exposed:
@@ -247,12 +249,13 @@ def _render_node_toml(node: DevNode, peers: list[str], settings: Mapping[str, ob
         values["http_addr"] = [format_address((host, node.http_port)) for host in node.hosts]
     if node.token_file:
         values["admin_token_file"] = str(node.token_file)
-    # JSON strings, numbers, booleans and lists of strings are also valid TOML.
-    lines = "".join(f"{name} = {json.dumps(value)}\n" for name, value in values.items())
-    return (
-        "# Written by `aspen dev` at every start. The cluster secret comes from ASPEN_CLUSTER_SECRET.\n"
-        f"{lines}\n[iroh]\n# `peers` already lists all nodes.\nenable_mdns = false\n"
-    )
+    document: dict[str, Any] = {}
+    for path, value in values.items():
+        section, _, name = path.rpartition(".")
+        table = document.setdefault(section, {}) if section else document
+        table[name] = value
+    header = "# Written by `aspen dev` at every start. The cluster secret comes from ASPEN_CLUSTER_SECRET.\n"
+    return header + tomli_w.dumps(document)
 
 
 def _check_overlaps(nodes: list[DevNode]) -> None:

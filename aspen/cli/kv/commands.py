@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import IO, TYPE_CHECKING, Annotated, Any, Final
 
 from aspen import limits
+from aspen.base.decoding import decode_text
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import (
     Consistency,
@@ -391,11 +392,9 @@ def _read_txn(file: str) -> list[list[dict[str, Any]]]:
     if len(data) > limits.KV_JSON_BYTES:
         raise InputError(f"the transaction is longer than {limits.KV_JSON_BYTES} bytes")
     try:
-        transaction = json.loads(data)
+        transaction = json.loads(decode_text(data))
     except RecursionError:
         raise InputError("the transaction is nested too deeply") from None
-    except UnicodeDecodeError:
-        raise InputError("the transaction is not JSON: it is not UTF-8 text") from None
     except ValueError as error:
         raise InputError(f"the transaction is not JSON: {error}") from None
     if not isinstance(transaction, dict) or transaction.keys() - _TXN_FIELDS:
@@ -559,10 +558,16 @@ def import_(nodes: WritingNodes, file: File) -> None:
         key_count = 0
         size = None if file == "-" else os.stat(file).st_size
         with _open_input(file) as source, progress("imported", size) as advance:
-            for pairs, ttl_ms, input_size in read_batches(source):
+
+            def chunks() -> Iterator[bytes]:
+                while chunk := source.read(limits.KV_IMPORT_BYTES):
+                    yield chunk
+                    advance(len(chunk), key_count)
+
+            for pairs, ttl_ms in read_batches(chunks()):
                 await client.kv_batch(pairs.items(), ttl_ms=ttl_ms)
                 key_count += len(pairs)
-                advance(input_size, key_count)
+                advance(0, key_count)
         return key_count
 
     key_count = nodes.call_kv_async(action)

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Iterator
-from typing import IO, TYPE_CHECKING, Any, Final
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Any, Final
 
 from aspen import limits
+from aspen.base.decoding import TextDecoder
 from aspen.base.text import bytes_to_json as bytes_to_json
-from aspen.cli.table import truncate
+from aspen.cli.table import text_or_escaped, truncate
 from aspen.errors import InputError
 
 if TYPE_CHECKING:
@@ -61,27 +62,24 @@ _IGNORED_FIELDS: Final = frozenset(
 """The --json output of `get`, `scan` and `watch` has these extra fields. They are ignored, so that such
 output can be imported."""
 
+_SHOWN_KEY_CHARS: Final = 60
 _FORMAT_HINT: Final = (
     'expected one key per line, as in {"key": "a", "value": "1"}, or with key_base64 and value_base64, and '
     "an optional ttl (to migrate from Consul or etcd, see docs/how-to/migrate-consul-etcd.md)"
 )
 
 
-def read_batches(source: IO[bytes]) -> Iterator[tuple[dict[bytes, bytes], int, int]]:
+def read_batches(chunks: Iterable[bytes]) -> Iterator[tuple[dict[bytes, bytes], int]]:
     """Split an import file into batches that each fit into one write and share a TTL.
 
-    Yields the pairs, their TTL in milliseconds, and the number of input bytes consumed. Raises an
-    `InputError` that includes the line number.
+    Yields the pairs and their TTL in milliseconds. Raises `InputError` for an invalid line, and for a file
+    without keys, which is what a failed command leaves in a pipe.
     """
     pairs: dict[bytes, bytes] = {}
     batch_bytes = 0
-    consumed_bytes = 0
     batch_ttl_ms = 0
-    # Limit each read, so that an overlong line is detected without loading all of it.
-    lines = iter(lambda: source.readline(limits.KV_JSON_BYTES + 1), b"")
-    for number, line in enumerate(lines, 1):
-        consumed_bytes += len(line)
-        if not line.strip():
+    for number, line in enumerate(_read_lines(chunks), 1):
+        if not line.strip() and len(line) <= limits.KV_JSON_BYTES:
             continue
         try:
             key, value, ttl_ms = _parse_line(line)
@@ -91,19 +89,31 @@ def read_batches(source: IO[bytes]) -> Iterator[tuple[dict[bytes, bytes], int, i
             len(pairs) == limits.KV_BATCH_KEYS or batch_bytes + len(key) + len(value) > limits.KV_IMPORT_BYTES
         )
         if pairs and (is_full or ttl_ms != batch_ttl_ms):
-            # The current line belongs to the next batch, and so do its bytes.
-            yield pairs, batch_ttl_ms, consumed_bytes - len(line)
+            yield pairs, batch_ttl_ms
             pairs = {}
             batch_bytes = 0
-            consumed_bytes = len(line)
         pairs[key] = value
         batch_ttl_ms = ttl_ms
         batch_bytes += len(key) + len(value)
-    if pairs:
-        yield pairs, batch_ttl_ms, consumed_bytes
+    if not pairs:
+        raise InputError(f"the input has no keys; {_FORMAT_HINT}")
+    yield pairs, batch_ttl_ms
 
 
-def _parse_line(line: bytes) -> tuple[bytes, bytes, int]:
+def _read_lines(chunks: Iterable[bytes]) -> Iterator[str]:
+    """Yield the lines of a file. This stops at an overlong line, of which it yields only the start."""
+    decoder = TextDecoder()
+    partial = ""
+    for chunk in chunks:
+        *lines, partial = (partial + decoder.decode(chunk)).split("\n")
+        yield from lines
+        if len(partial) > limits.KV_JSON_BYTES:
+            yield partial
+            return
+    yield partial + decoder.decode(b"", final=True)
+
+
+def _parse_line(line: str) -> tuple[bytes, bytes, int]:
     """Parse a line into its key, value and TTL in milliseconds. Raises `InputError`."""
     if len(line) > limits.KV_JSON_BYTES:
         raise InputError(f"longer than {limits.KV_JSON_BYTES} bytes")
@@ -111,8 +121,6 @@ def _parse_line(line: bytes) -> tuple[bytes, bytes, int]:
         item = json.loads(line)
     except RecursionError:
         raise InputError("nested too deeply") from None
-    except UnicodeDecodeError:
-        raise InputError("not UTF-8 text: save it as UTF-8, or run iconv -f UTF-16 -t UTF-8") from None
     except json.JSONDecodeError as error:
         raise InputError(f"not JSON: {error.msg} at column {error.colno}; {_FORMAT_HINT}") from None
     except ValueError as error:
@@ -127,7 +135,20 @@ def _parse_line(line: bytes) -> tuple[bytes, bytes, int]:
         raise InputError(f"unknown field {truncate(unknown[0])!r}; {_FORMAT_HINT}")
     if item.get("lease"):
         raise InputError("leases can't be imported: replace lease with ttl, in seconds")
-    return json_to_bytes(item, "key"), json_to_bytes(item, "value"), _ttl_ms(item.get("ttl", 0))
+    key = json_to_bytes(item, "key")
+    value = json_to_bytes(item, "value")
+    _check_sizes(key, value)
+    return key, value, _ttl_ms(item.get("ttl", 0))
+
+
+def _check_sizes(key: bytes, value: bytes) -> None:
+    """The node checks them too, but it refuses a whole batch, and doesn't know the line."""
+    if not key:
+        raise InputError("the key is empty")
+    for what, data, limit in (("key", key, limits.KV_KEY_BYTES), ("value of", value, limits.KV_VALUE_BYTES)):
+        if len(data) > limit:
+            start = truncate(text_or_escaped(key), _SHOWN_KEY_CHARS)
+            raise InputError(f"the {what} {start!r} is {len(data)} bytes; at most {limit} are allowed")
 
 
 def _ttl_ms(ttl_s: Any) -> int:

@@ -16,9 +16,10 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from aspen.base import systemd
-from aspen.base.files import describe_os_error
+from aspen.base.files import describe_os_error, read_text
 from aspen.cli.command import build_command
 from aspen.errors import AspenError
+from aspen.limits import CONFIG_FILE_BYTES
 
 _ROOT_UID: Final = 0
 _SYSTEMCTL_TIMEOUT_S: Final = 10
@@ -165,7 +166,7 @@ def _read_unit_files(unit: str) -> dict[str, list[str]]:
         for file in Path(directory).glob(f"{template}.d/*.conf"):
             drop_ins[file.name] = file
     files += [drop_ins[name] for name in sorted(drop_ins)]
-    text = "\n".join(file.read_text("utf-8") for file in files)
+    text = "\n".join(read_text(file, CONFIG_FILE_BYTES) for file in files)
     text = text.replace("\\\n", " ")  # Join continuation lines.
     return _parse_properties(text.replace("%i", instance))
 
@@ -191,9 +192,7 @@ def _environment(unit: str, properties: dict[str, list[str]]) -> dict[str, str]:
         # and as `-/etc/aspen/aspen.env` in a unit file.
         file = value.partition(" (")[0].removeprefix("-")
         try:
-            environment |= parse_environment_file(Path(file).read_text("utf-8"))
-        except UnicodeDecodeError:
-            raise AspenError(f"{file} is not UTF-8 text") from None
+            environment |= parse_environment_file(read_text(Path(file), CONFIG_FILE_BYTES))
         except FileNotFoundError:
             is_optional = value.startswith("-") or "ignore_errors=yes" in value
             if not is_optional:

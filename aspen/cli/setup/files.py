@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import re
 import tomllib
 from collections.abc import Mapping
 from typing import Final, NamedTuple
+
+import tomli_w
 
 SECRET_VARIABLE: Final = "ASPEN_CLUSTER_SECRET"  # noqa: S105  only the name
 TOKEN_VARIABLE: Final = "ASPEN_ADMIN_TOKEN"  # noqa: S105  only the name
@@ -17,7 +18,7 @@ _CONFIG: Final = """\
 # These settings belong to this node. To change one for the whole cluster, use `aspen config set`.
 
 # DNS and cluster traffic. Unlike a wildcard, these addresses leave systemd-resolved its own port 53.
-host = {hosts}
+{host}
 dns_port = 53
 {nat}
 [dns_server]
@@ -26,15 +27,15 @@ query_log_every = 100
 
 # The dashboard, the HTTP API and the pkarr relay on port 8443, and DNS over TLS and QUIC on port 8853.
 [dns_server.https_config]
-host = {hosts}
+{host}
 # `aspen setup` creates and renews this certificate for these addresses. Give your own files other names.
-domains = {names}
+{domains}
 cert_file = "/etc/aspen/self-signed.pem"
 key_file = "/etc/aspen/self-signed.key"
 """
 _NAT: Final = """
 # The address at which other machines reach this one through NAT.
-advertise_addr = {address}
+{setting}
 """
 
 
@@ -48,10 +49,14 @@ def render_config(addresses: Addresses) -> str:
     names = [addresses.public, *addresses.local] if addresses.public else addresses.local
     return _CONFIG.format(
         signature=_SIGNATURE,
-        hosts=json.dumps(addresses.local if len(addresses.local) > 1 else addresses.local[0]),
-        nat=_NAT.format(address=json.dumps(addresses.public)) if addresses.public else "",
-        names=json.dumps(names),
+        host=_assignment("host", addresses.local if len(addresses.local) > 1 else addresses.local[0]),
+        nat=_NAT.format(setting=_assignment("advertise_addr", addresses.public)) if addresses.public else "",
+        domains=_assignment("domains", names),
     )
+
+
+def _assignment(name: str, value: object) -> str:
+    return tomli_w.dumps({name: value}).rstrip()
 
 
 def is_from_setup(config_text: str) -> bool:

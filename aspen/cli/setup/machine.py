@@ -14,13 +14,14 @@ from pathlib import Path
 from typing import Any, Final
 
 from aspen import limits
-from aspen.base.files import create_file, decode_text, sync_directory
+from aspen.base.files import create_file, sync_directory
+from aspen.base.files import read_text as read_saved_text
 from aspen.cli.doctor.machine import lock_holder
 from aspen.cli.node.installed import Unit, as_unit_user, find_unit, parse_environment_file
 from aspen.cli.setup.files import with_variables
 from aspen.config import ClusterBootstrapConfig
 from aspen.config.sources import NODE_DEFAULTS, load_config
-from aspen.errors import AspenError, ConfigError
+from aspen.errors import AspenError
 from aspen.tls.certificates import SelfSigned
 
 SERVICE: Final = "aspen.service"
@@ -145,11 +146,9 @@ class Machine:
 def read_text(file: Path) -> str:
     """Return a file's text, which is empty if the file doesn't exist."""
     try:
-        return decode_text(file.read_bytes())
+        return read_saved_text(file, limits.CONFIG_FILE_BYTES)
     except FileNotFoundError:
         return ""
-    except UnicodeDecodeError:
-        raise ConfigError(f"{file} is not UTF-8 text") from None
 
 
 def systemctl(*arguments: str) -> None:

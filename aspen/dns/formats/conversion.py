@@ -9,6 +9,7 @@ from itertools import pairwise
 from typing import Final
 
 from aspen import limits
+from aspen.base.decoding import NotText, decode_text
 from aspen.dns.formats.pasted_text import check_quotes
 from aspen.dns.formats.rows import Format, Notice, Row
 from aspen.dns.text.lenient import NameQualifier, ascii_data, domain_name
@@ -18,7 +19,6 @@ from aspen.dns.text.user_input import split_user_data
 from aspen.dns.wire.message import AAAA, ALIAS, CNAME, A
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
 from aspen.dns.zones.annotation import Comment
-from aspen.dns.zones.encoding import ZoneFileDecoder, has_invalid_utf8, read_as_windows_1252
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileRecord
@@ -114,13 +114,10 @@ class Conversion:
 
     def _decode(self, data_untrusted: bytes) -> Generator[None, None, str]:
         try:
-            text = ZoneFileDecoder().decode(data_untrusted, final=True)
-        except InputError as error:
-            raise MasterFileError(0, error.message) from None
+            text = decode_text(data_untrusted)
+        except NotText as error:
+            raise MasterFileError(error.line, error.reason) from None
         yield None
-        if not text.isascii() and has_invalid_utf8(text):
-            self._add_notice(Notice(0, "the text is not UTF-8", "it was read as Windows-1252"))
-            return read_as_windows_1252(text)
         return text
 
     def _add_row(self, row: Row) -> None:

@@ -10,12 +10,12 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from aspen.base.decoding import NotText, TextDecoder
 from aspen.dns.formats import hosts, route53_json, table, tinydns
 from aspen.dns.formats.rows import Format, Item
 from aspen.dns.formats.zone_reader import ZoneFileReader
 from aspen.dns.wire.name import ROOT
-from aspen.dns.zones.encoding import ZoneFileDecoder
-from aspen.errors import InputError, MasterFileError, Message
+from aspen.errors import MasterFileError, Message
 from aspen.limits import FORMAT_DETECTION_BYTES, ZONE_TTL_DEFAULT_S
 
 _ZONE_FILE_START: Final = re.compile(rb"(?:\s*+;.*+)*+\s*+(?:\$[A-Z]|[\w@.-]++[ \t][\w \t]*\bSOA\s)")
@@ -91,8 +91,8 @@ def starts_like_table(text: str) -> bool:
 def recognize(data_untrusted: bytes) -> Format | None:
     """Return the format that the start of a file resembles. If it is unsupported, its reader says so."""
     try:
-        text = ZoneFileDecoder().decode(data_untrusted[:FORMAT_DETECTION_BYTES])
-    except InputError:
+        text = TextDecoder(keep_bytes=True).decode(data_untrusted[:FORMAT_DETECTION_BYTES])
+    except NotText:
         return None  # The zone file parser reports this.
     if starts_like_zone_file(data_untrusted):
         return None

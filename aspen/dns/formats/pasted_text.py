@@ -14,13 +14,13 @@ import textwrap
 from collections.abc import Callable
 from typing import Final
 
+from aspen.base.decoding import decode_text
 from aspen.dns.formats.zone_reader import ZoneFileReader
-from aspen.dns.text.lenient import NameQualifier, Note
+from aspen.dns.text.lenient import NameQualifier
 from aspen.dns.text.presentation import type_number
 from aspen.dns.text.tokens import split_words
 from aspen.dns.text.user_input import split_user_data
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.encoding import ZoneFileDecoder, has_invalid_utf8, read_as_windows_1252
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone_file import ZoneFileRecord
 from aspen.errors import InputError, MasterFileError
@@ -41,16 +41,12 @@ _TERMINAL_COLOR: Final = re.compile(r"\x1b\[[\d;]*m")
 _TYPOGRAPHIC_QUOTES: Final = ("\u201c", "\u201d", "\u201e", "\u2018", "\u2019", "\u00ab")
 
 
-def pasted_lines(data_untrusted: bytes, warn: Note) -> list[str]:
-    """Decode pasted text into lines. Raises `InputError`.
+def pasted_lines(data_untrusted: bytes) -> list[str]:
+    """Decode pasted text into lines. Raises `NotText`.
 
     This removes what copying can add: a common indentation, no-break spaces between fields, and colors.
     """
-    text = ZoneFileDecoder().decode(data_untrusted, final=True)
-    if has_invalid_utf8(text):
-        warn("the text is not UTF-8, so it was read as Windows-1252")
-        text = read_as_windows_1252(text)
-    text = _TERMINAL_COLOR.sub("", text)
+    text = _TERMINAL_COLOR.sub("", decode_text(data_untrusted))
     text = _STRING_OR_UNICODE_SPACE.sub(lambda match: match[1] or " ", text)
     return textwrap.dedent(text).split("\n")
 

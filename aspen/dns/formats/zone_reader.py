@@ -24,6 +24,7 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from aspen.base.decoding import NotText, TextDecoder
 from aspen.dns.formats.dialects import Dialects
 from aspen.dns.formats.generate import expand_generate
 from aspen.dns.text.lenient import ROUTE_53_STAR
@@ -34,7 +35,6 @@ from aspen.dns.wire.message import ALIAS, NS, PTR, SOA, A
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.annotation import Comment
 from aspen.dns.zones.dormant_marks import DORMANT_MARKER, DormantMarks
-from aspen.dns.zones.encoding import ZoneFileDecoder, has_invalid_utf8, read_as_windows_1252
 from aspen.dns.zones.export_marker import MARKER_PREFIX
 from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
@@ -48,6 +48,8 @@ from aspen.dns.zones.zone_file import (
 from aspen.errors import InputError, MasterFileError, Message, ZoneRuleError
 from aspen.limits import ALIAS_TTL_S, ZONE_FILE_ENTRY_BYTES
 
+_NOT_UTF8: Final = re.compile(r"[\udc80-\udcff]")
+"""Matches what the decoder makes of a byte that isn't valid UTF-8."""
 _PLAIN_LINE: Final = re.compile(r"[\t\r !#-'*-:<-\[\]-~]*+")
 """Matches printable ASCII without quotes, parentheses, `;` or backslashes. Such a line needs no tokenizer."""
 _LOOKS_LIKE_TTL: Final = re.compile(r"\d+(?:[wdhmsWDHMS]\d*)*")
@@ -84,7 +86,7 @@ class ZoneFileReader:
         self._owner: bytes | None = None
         self._include_stack: list[tuple[bytes, bytes | None]] = []
         """The origin and owner to restore at the end of each included file."""
-        self._decoder = ZoneFileDecoder()
+        self._decoder = TextDecoder(keep_bytes=True)
         self._partial_line = ""
         self._line_number = 0
         self._has_warned_of_encoding = False
@@ -129,8 +131,8 @@ class ZoneFileReader:
     def _decode(self, data_untrusted: bytes, final: bool = False) -> str:
         try:
             return self._decoder.decode(data_untrusted, final)
-        except InputError as error:
-            raise MasterFileError(self._line_number + 1, str(error)) from None
+        except NotText as error:
+            raise MasterFileError(error.line, error.reason) from None
 
     def _parse_text(self, text: str) -> Iterator[ZoneFileRecord]:
         *lines, self._partial_line = (self._partial_line + text).split("\n")
@@ -225,11 +227,13 @@ class ZoneFileReader:
             self._owner, self._last_ttl, self._file_ttl = state
 
     def _parse_comment(self, text: str) -> Comment | None:
-        if has_invalid_utf8(text):
-            text = read_as_windows_1252(text)
-            if self.on_warning is not None and not self._has_warned_of_encoding:
-                self._has_warned_of_encoding = True
-                self.on_warning(self._line_number, "comments that are not UTF-8 were read as Windows-1252")
+        # Unlike record data, a comment is stored as text. BIND accepts any byte in it, so this is no error.
+        text, replaced = _NOT_UTF8.subn("\ufffd", text)
+        if replaced and self.on_warning is not None and not self._has_warned_of_encoding:
+            self._has_warned_of_encoding = True
+            self.on_warning(
+                self._line_number, "comments that are not UTF-8 lose characters: save the file as UTF-8"
+            )
         comment, is_disabled = self._dialects.read_comment(text)
         self._entry_is_disabled |= is_disabled
         return comment

@@ -73,6 +73,8 @@ def read_comments(zone: ZoneDescription, text_untrusted: bytes) -> None:
     reader.annotations = annotations
     list(reader.feed(text_untrusted))
     list(reader.finish())
+    if any("\ufffd" in comment.content for each in annotations for comment in each.comments):
+        zone.findings.append(Finding(Consequence.NOTE, "comments that are not UTF-8 lose characters"))
     served = {
         (record.owner, record.rrtype) for record in zone.records if not is_from_signer(record, zone.apex)
     }

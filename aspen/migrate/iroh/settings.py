@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from itertools import count
 from typing import Final
 
 import msgspec
+import tomli_w
 
 from aspen.limits import PKARR_FUTURE_MS
 from aspen.migrate.core.description import format_target
@@ -40,12 +40,9 @@ def translate(
         http_addr = format_target(_LOOPBACK, next(spare_ports))
     else:
         http_addr = format_target(config.http.bind_addr, config.http.port)
-    sections: dict[str, Section] = {
-        "": {"init": True, "http_addr": http_addr, "admin_addr": admin_addr},
-        "dns_server": _dns_section(config),
-    }
+    dns_server = _dns_section(config)
     if standby:
-        sections["dns_server"] |= {"host": _LOOPBACK, "dns_port": next(spare_ports)}
+        dns_server |= {"host": _LOOPBACK, "dns_port": next(spare_ports)}
     if (https := config.https) is not None:
         files = copied or (find_certificate(server) if https.cert_mode == "manual" else None)
         if standby:
@@ -54,11 +51,18 @@ def translate(
             section = _https_section(https, cert_mode, files) | {"host": _LOOPBACK, "port": next(spare_ports)}
         else:
             section = _https_section(https, https.cert_mode, files)
-        sections["dns_server.https_config"] = section
-    sections["pkarr"] = {"retention_secs": config.zone_store.eviction_s}
+        dns_server["https_config"] = section
+    pkarr: Section = {"retention_secs": config.zone_store.eviction_s}
     if config.pkarr_put_rate_limit == "disabled":
-        sections["pkarr"] |= {"puts_per_address": 0, "puts_per_key": 0, "gets_per_address": 0}
-    return Translation("".join(_toml_lines(sections)), list(_problems(server, admin_addr)))
+        pkarr |= {"puts_per_address": 0, "puts_per_key": 0, "gets_per_address": 0}
+    document = {
+        "init": True,
+        "http_addr": http_addr,
+        "admin_addr": admin_addr,
+        "dns_server": dns_server,
+        "pkarr": pkarr,
+    }
+    return Translation(tomli_w.dumps(document), list(_problems(server, admin_addr)))
 
 
 def _spare_ports(config: ServerConfig) -> Iterator[int]:
@@ -92,15 +96,6 @@ def _https_section(https: Https, cert_mode: str, files: CertificateFiles | None)
         if https.letsencrypt_contact is not None:
             section["letsencrypt_contact"] = https.letsencrypt_contact
     return section
-
-
-def _toml_lines(sections: Mapping[str, Section]) -> Iterator[str]:
-    for title, section in sections.items():
-        if title:
-            yield f"\n[{title}]\n"
-        for name, value in section.items():
-            text = json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")  # TOML also escapes DEL.
-            yield f"{name} = {text}\n"
 
 
 def _problems(server: IrohServer, admin_addr: str) -> Iterator[str]:

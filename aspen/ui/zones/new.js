@@ -58,7 +58,12 @@ function importForm(fields, source, go) {
 
 /** Guess the domain of a zone file from its SOA owner, its $ORIGIN, or its file name. */
 async function guessDomain(file) {
-  const start = (await file.slice(0, 65_536).text()).replace(/[\0\ufeff\ufffd]/g, ""); // Also handles UTF-16.
+  // Unlike `Blob.text`, a `FileReader` honors the byte-order mark of UTF-16.
+  const start = await new Promise((resolve) => {
+    const reader = new FileReader();
+    reader.addEventListener("loadend", () => resolve(reader.result ?? ""));
+    reader.readAsText(file.slice(0, 65_536));
+  });
   const match = /^([\w.-]+)\.\s[^;\r\n]*\bSOA\b/im.exec(start) ?? /^\$ORIGIN\s+([\w.-]+)\./im.exec(start);
   const fromFileName = file.name.replace(/^db\.|(\.(zone|db|txt|hosts|signed|csv|tsv|json|list|conf))+$/gi, "");
   return match?.[1] ?? (fromFileName.includes(".") ? stripDot(fromFileName) : "");

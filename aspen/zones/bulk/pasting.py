@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from aspen import limits
 from aspen.base.tasks import Pace
@@ -29,7 +29,6 @@ from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.privacy import check_export
 
-_WHOLE_TEXT: Final = 0
 """The line number of a remark that isn't about a particular line."""
 
 
@@ -149,7 +148,7 @@ class _PasteParser:
         aliases = reader.aliases = []
         annotations = reader.annotations = []
         try:
-            lines = pasted_lines(text_untrusted, lambda reason: self._warn(_WHOLE_TEXT, reason))
+            lines = pasted_lines(text_untrusted)
         except InputError as error:
             raise ZoneError.RuleBroken(str(error), rule=SYNTAX) from None
         for name in _first_words(lines):
