@@ -83,16 +83,13 @@ def _to_change(
         comments = tuple(dict.fromkeys([*kept, *pasted.comments]))
     if not (pasted.data or pasted.disabled):
         return RecordChange("comment", name, type_name(rrtype), comments=comments)
-    ttl = pasted.ttl
-    if ttl is None and replace and rrtype in node:
-        ttl = node[rrtype].ttl
     is_served_alias = rrtype == ALIAS and bool(pasted.data)  # A name can have only one.
     return RecordChange(
         "set" if replace or is_served_alias else "add",
         name,
         type_name(rrtype),
         data=tuple(dict.fromkeys(pasted.data)),
-        ttl=ttl,
+        ttl=pasted.ttl,
         comments=comments,
         disabled=tuple(dict.fromkeys(pasted.disabled)) or None,
     )
