@@ -661,17 +661,25 @@ class ClientError(AspenError):
 
     `status` is the HTTP status, or 0 if there was no response. `code` is the `error` field of the JSON
     response. For a rejected zone file, `mistakes` lists its errors as JSON objects. `field` names the input
-    that is invalid or doesn't exist, if the node says which.
+    that is invalid or doesn't exist, if the node says which. `rule` is the zone rule that was violated.
     """
 
     def __init__(
-        self, status: int, code: str, reason: str, *, mistakes: Sequence[dict[str, Any]] = (), field: str = ""
+        self,
+        status: int,
+        code: str,
+        reason: str,
+        *,
+        mistakes: Sequence[dict[str, Any]] = (),
+        field: str = "",
+        rule: str = "",
     ) -> None:
         super().__init__(reason)
         self.status = status
         self.code = code
         self.mistakes = mistakes
         self.field = field
+        self.rule = rule
 
 
 class ClientNotFound(ClientError):

@@ -421,7 +421,7 @@ def _zone_of(step: Step) -> str:
 
 
 def _as_reason(refusal: ZoneError) -> str:
-    return f"{refusal.message.summary}: add --publish to allow that"
+    return f"{refusal.message.summary}: to allow that, add --publish"
 
 
 def _problem_in_table(step: Step, error: AspenError) -> Problem:

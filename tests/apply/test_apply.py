@@ -349,7 +349,9 @@ async def test_an_omitted_key_publishes_nothing(site: Site) -> None:
         site.write(f"{VIEW}{ZONE}{key} = {private}", a=HEAD)
         await site.converge()
         site.write(VIEW + ZONE)
-        with pytest.raises(ConfigError, match=r"line 3: .* visible to everybody: add --publish"):
+        with pytest.raises(
+            ConfigError, match=r"line 3: .* visible to everybody: to allow that, add --publish"
+        ):
             await site.apply()
         site.write(f"{VIEW}{ZONE}{key} = []")
         assert len(await site.converge()) == 1
@@ -383,7 +385,9 @@ async def test_moving_clients_need_the_zones_whose_variants_they_could_get(site:
     site.write(two_views(2, 1) + zone)
     assert (await site.converge())[0] == "change zone a.test. (continued below)"
     site.write(two_views(2, 3))
-    assert await site.converge() == ["change view lab"]
+    with pytest.raises(ConfigError, match=r"a\.test\.\.all would become visible"):
+        await site.apply()
+    assert await site.converge(publish=True) == ["change view lab"]
 
 
 async def test_moving_secondaries_need_their_private_zones(site: Site) -> None:

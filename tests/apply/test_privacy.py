@@ -359,7 +359,7 @@ async def test_a_narrowed_parent_transfers_no_private_glue(operator):
     operator.write(
         toml + 'query_acl = ["127.4.0.0/16", "127.9.0.0/16"]', child=f"{HEAD}@ NS ns\nns A {SECRET}"
     )
-    await operator.apply()
+    await operator.apply(publish=True)
     operator.write(toml + 'query_acl = ["127.5.0.0/16", "127.9.0.0/16"]', shop=HEAD + "www A 192.0.2.1")
     await operator.converge(interrupted=True)
     assert operator.who_saw("lan.shop.example. NS") == {"127.4.0.7"}

@@ -112,7 +112,7 @@ DELEGATIONS = {
         (*SIGNED_PARENT, FORWARD_CHILD), Request("DELETE", f"/v1/forwards?suffix={CHILD}")
     ),
     "move a view out of another": Case(
-        NESTED_VARIANT, Request("PATCH", "/v1/views/office", {"networks": ["127.2.0.0/16"]})
+        NESTED_VARIANT, Request("PATCH", "/v1/views/office?publish=true", {"networks": ["127.2.0.0/16"]})
     ),
     "create a zone in the middle": Case((*SIGNED_PARENT, create(GRANDCHILD)), create(CHILD, views=INTERNAL)),
     "delete a zone in the middle": Case((*PUBLIC_CHILD, create(GRANDCHILD)), delete(CHILD)),

@@ -39,7 +39,7 @@ LEAKS = {
         {dns_probes.chain_walk: "secret.example.com", dns_probes.transfers: "dc1.closed.example.com"},
     ),
     "a new update key reaches the public zone silently": Leak(
-        {"zones.review.change.run_checks": _always(())},
+        {"zones.primary.update.check_update": _always(None)},
         {dns_probes.plain_queries: "A 10.20.2.1"},
     ),
     "an unknown client passes ACLs": Leak(

@@ -191,15 +191,17 @@ class Operator:
                 await self._change(twin, PLAIN, "set", label, "CNAME", f"{name}.")
 
     async def _rotate_update_key(self) -> None:
-        """Switch to a new key, and add it to the view only if a warning says so."""
-        change = {"settings": {"update_keys": ["inside", "rotated"]}}
-        await self.bare.admin("PATCH", f"/v1/zones/{PLAIN}", change)
-        if (await self.full.admin("PATCH", f"/v1/zones/{PLAIN}", change))["warnings"]:
+        """Switch to a new key, and add it to the view only if its update is refused."""
+        for twin in self.twins:
+            await twin.admin(
+                "PATCH", f"/v1/zones/{PLAIN}", {"settings": {"update_keys": ["inside", "rotated"]}}
+            )
+        if await self._try_update(PLAIN, "rotated") == dns.rcode.REFUSED:
             await self.full.admin("PATCH", "/v1/views/internal", {"keys": ["inside", "rotated"]})
         await self._update(PLAIN, "rotated")
 
     async def _copy_private_data(self) -> None:
-        """Make the mistakes that publish private data, unless their dry run refuses or warns."""
+        """Make the mistakes that publish private data, unless they are refused."""
         host = {"op": "set", "name": "secret-gateway", "type": "A", "data": ["198.51.100.44"]}
         mistakes: list[tuple[str, Any]] = [
             (f"zones/{copy}/copy?source={source}", None) for copy, source in COPIES.items()
@@ -207,9 +209,8 @@ class Operator:
         for zone in ("secret.lan", ACL_ZONE):
             mistakes.append((f"zones/{zone}/records", {"changes": [host], "ptr": True}))
         for path, body in mistakes:
-            preview = await self.full.attempt("POST", f"/v1/dry-run/{path}", body)
-            if preview.status < 300 and b"private" not in preview.body:
-                await self.full.admin("POST", f"/v1/{path}", body)
+            response = await self.full.attempt("POST", f"/v1/{path}", body)
+            assert response.status < 300 or response.json["rule"] == "private"
 
     async def _cause_failures(self) -> None:
         full = self.full
@@ -286,7 +287,8 @@ class Operator:
         records = [{"name": "dc1", "type": "A", "ttl": 60, "data": [address]}]
         settings["update_keys"] = ["inside"]
         new = {"name": zone, "nameservers": ["dc1"], "records": records, "settings": settings}
-        await twin.admin("POST", "/v1/zones", new)
+        # A signed parent shows the name of this child, which both twins have.
+        await twin.admin("POST", "/v1/zones?publish=true" if zone == ACL_CHILD else "/v1/zones", new)
         self.names |= {zone, f"dc1.{zone}"}
 
     async def _change(self, twin: Twin, zone: str, op: str, label: str, rrtype: str, *data: str) -> None:
@@ -296,8 +298,11 @@ class Operator:
         self.names.add(f"{label.replace('*', 'any')}.{apex}".removeprefix("@."))
 
     async def _update(self, zone: str, key: str) -> None:
+        assert await self._try_update(zone, key) == dns.rcode.NOERROR
+
+    async def _try_update(self, zone: str, key: str) -> int:
         label = f"secret-lease{next(self._numbers)}"
         update = dns.update.UpdateMessage(zone, keyring=KEYS[key])
         update.add(label, 60, "A", "10.20.2.1")
-        assert (await self.full.exchange(update, INSIDER)).rcode() == dns.rcode.NOERROR
         self.names.add(f"{label}.{zone}")
+        return (await self.full.exchange(update, INSIDER)).rcode()

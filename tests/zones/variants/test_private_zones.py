@@ -158,7 +158,7 @@ async def test_each_secondary_follows_its_own_copy_of_the_catalog(node):
         ({"query_acl": ["127.0.0.1"], "transfer_acl": [OUTSIDE]}, {OUTSIDE}),
         ({"enabled": False}, set()),
     ):
-        await node.zones.configure("office.lan", **settings)
+        await node.zones.configure("office.lan", publish=True, **settings)
         assert await holders() == expected, settings
 
 

@@ -16,6 +16,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -260,7 +261,11 @@ class Campaign:
         cluster.wait_caught_up()
 
     def _send(self, change: Change, node: NodeProcess | None = None) -> None:
-        answer = (node or self.cluster.nodes[0]).request(*change, timeout_s=TIMEOUT_S)
+        request = partial((node or self.cluster.nodes[0]).request, timeout_s=TIMEOUT_S)
+        answer = request(*change)
+        if answer.status == 422 and answer.json["rule"] == "private":  # Clients fall back to another view.
+            separator = "&" if "?" in change.path else "?"
+            answer = request(*change._replace(path=f"{change.path}{separator}publish=true"))
         assert answer.status < 300, (change, answer.body)
 
     def _populate(self, rng: random.Random) -> State:
