@@ -515,7 +515,9 @@ async def test_unsigning_is_explicit_and_waits_for_the_parent(site: Site) -> Non
     with pytest.raises(ConfigError, match="add dnssec = true"):
         await site.apply()
     site.write(ZONE + "dnssec = false")
-    assert "stop signing a.test." in await site.converge()
+    with pytest.raises(ClientError, match=r"stops signing a\.test\..*: add --force"):
+        await site.apply()
+    assert "stop signing a.test." in await site.converge(force=True)
     assert (await site.zones.show("a.test"))["signed"]
 
 
