@@ -46,7 +46,7 @@ def running(tmp_path_factory):
 
 
 @pytest.fixture(autouse=True)
-def site(running, monkeypatch):
+def site(running, empty_folder_and_environment, monkeypatch):
     """Private records in a variant, a zone with a view, and a zone with a query ACL."""
     monkeypatch.setenv("ASPEN_ADDR", url_of(running.node))
     sh(f"view set internal {NETWORKS}")
