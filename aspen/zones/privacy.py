@@ -169,17 +169,19 @@ class Layout:
             return NO_ADDRESS
         return audience(self.views, ZoneSettings(views=zone.settings.views)).addresses
 
-    def served(self, layer: ZoneName) -> Networks:
-        """Return the clients that get a zone or variant, and not the variant of a narrower view."""
+    def selecting(self, layer: ZoneName) -> Networks:
+        """Return the clients whose views select a zone or variant, and not the variant of a narrower view."""
         zone = self.zones.get(layer.apex)
         if zone is None or not zone.variants:
-            return NO_ADDRESS if layer.view else self.admitted(layer.apex)
-        groups = (
+            return NO_ADDRESS if layer.view else EVERY_ADDRESS
+        return _union(
             addresses
             for views, addresses in self._groups.items()
             if next(filter(zone.variants.__contains__, views), "") == layer.view
         )
-        return self.admitted(layer.apex).intersection(_union(groups))
+
+    def served(self, layer: ZoneName) -> Networks:
+        return self.admitted(layer.apex).intersection(self.selecting(layer))
 
     def parents(self, apex: bytes) -> list[bytes]:
         """Return the enabled zones above a name, starting with the closest."""
@@ -304,7 +306,7 @@ class _Comparison:
         for view in sorted(old.variants & new.variants):
             layer = ZoneName(apex, view)
             clients = self._after.served(layer)
-            if self._before.served(layer).union(self._named_for(layer)).includes(clients):
+            if self._before.selecting(layer).union(self._named_for(layer)).includes(clients):
                 continue
             # The cluster moves its own delegations to where they stay private.
             if Placement(self._zones).has_own_records(VariantZone(self._zones.existing(apex), view)):
@@ -370,7 +372,8 @@ def _is_delegated(zones: LmdbZones, apex: bytes) -> bool:
 
 def named_clients(old: Sequence[str], new: Sequence[str]) -> Networks:
     """Return the clients that a list names anew. Only an equal or longer prefix ends an exclusion."""
-    added = [text for text in sorted({*new} - {*old}) if not is_negated(text) and "#" not in text]
+    old, new = ([text for text in texts if "#" not in text] for texts in (old, new))  # Keys name no networks.
+    added = [text for text in sorted({*new} - {*old}) if not is_negated(text)]
     excluded = [text for text in old if is_negated(text) and text.removeprefix(NEGATION) not in new]
     return networks((*added, *excluded)) if added else NO_ADDRESS
 
