@@ -213,6 +213,11 @@ def test_naming_the_new_clients_needs_no_flag(line, leak):
     assert leak.secret in answer(leak.question, leak.client)
 
 
+def test_entries_with_keys_name_no_networks():
+    sh(f"zone configure acl.lan {ACL} --query-acl 0.0.0.0/0#office --query-acl !10.0.0.0/8#office")
+    sh("zone configure acl.lan --query-acl 127.0.1.0/24 --query-acl 127.0.3.0/24", code=1, says="--publish")
+
+
 def test_dry_run_is_refused_too():
     sh("zone configure office.lan --view '' --dry-run", code=1, says="--publish")
     sh("zone configure office.lan --view '' --dry-run --publish")

@@ -83,10 +83,10 @@ class Http:
     create = load
 
     def delete(self, target: Target) -> Any:
-        return self.send("DELETE", str(target)).json
+        return self.send("DELETE", f"{target}?publish=true").json
 
     def undo(self, target: Target, number: int, since: bool) -> Any:
-        return self.send("POST", f"{target}/undo", {"number": number, "since": since}).json
+        return self.send("POST", f"{target}/undo?publish=true", {"number": number, "since": since}).json
 
     def restrict(self, target: Target, views: tuple[str, ...], query_acl: tuple[str, ...]) -> None:
         self.send("PATCH", f"{target}?publish=true", {"settings": {"views": views, "query_acl": query_acl}})
@@ -133,7 +133,7 @@ class Embedded:
     create = load
 
     def delete(self, target: Target) -> None:
-        self._run(self._zones.delete(str(target)))
+        self._run(self._zones.delete(str(target), publish=True))
 
     def restrict(self, target: Target, views: tuple[str, ...], query_acl: tuple[str, ...]) -> None:
         self._run(self._zones.configure(str(target), views=views, query_acl=query_acl, publish=True))
@@ -177,10 +177,10 @@ class CommandLine:
     create = load
 
     def delete(self, target: Target) -> None:
-        self.run("zone", "delete", target)
+        self.run("zone", "delete", target, "--publish")
 
     def undo(self, target: Target, number: int, since: bool) -> None:
-        self.run("zone", "undo", target, "--number", number, *(["--since"] if since else []))
+        self.run("zone", "undo", target, "--publish", "--number", number, *(["--since"] if since else []))
 
     def restrict(self, target: Target, views: tuple[str, ...], query_acl: tuple[str, ...]) -> None:
         options = [f"--view={view}" for view in views or [""]]
@@ -218,7 +218,7 @@ class PowerDns:
         self._send("PUT", f"/zones/{target}", {"zone": text})
 
     def delete(self, target: Target) -> None:
-        self._send("DELETE", f"/zones/{target}")
+        self._send("DELETE", f"/zones/{target}?publish=true")
 
     def sign(self, target: Target, nsec3param: str) -> None:
         self._send("PUT", f"/zones/{target}", {"dnssec": True, "nsec3param": nsec3param})

@@ -141,14 +141,14 @@ class ResolutionWalk:
         zone = self._rng.choice((CHILD, OFFICE))
         self._views[zone] = views = self._rng.choice(_AUDIENCES)
         print(zone, "views", views)
-        await self._site.send("PATCH", f"zones/{zone}", {"settings": {"views": views}})
+        await self._site.send("PATCH", f"zones/{zone}?publish=true", {"settings": {"views": views}})
 
     async def _renest(self) -> None:
         """Take `dev` out of `internal`, or put it back."""
         widest, *exceptions = self._networks["internal"]
         self._networks["internal"] = networks = (widest,) if exceptions else (widest, f"!{NETWORKS['dev']}")
         print("internal", networks)
-        await self._site.send("PATCH", "views/internal", {"networks": networks})
+        await self._site.send("PATCH", "views/internal?publish=true", {"networks": networks})
 
     # --- aliases ------------------------------------------------------------------------------
 

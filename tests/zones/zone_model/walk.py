@@ -296,7 +296,7 @@ class Walk(ExitStack):
         for view, (widest, *others) in access.NETWORKS.items():
             networks = (widest, *self._rng.sample(others, self._rng.randint(0, len(others))))
             self._access.networks[view] = networks
-            request(self._handle, "PATCH", f"/v1/views/{view}", {"networks": networks})
+            request(self._handle, "PATCH", f"/v1/views/{view}?publish=true", {"networks": networks})
         suffix, view = self._rng.choice(
             [(self._rng.choice(access.SUFFIXES), target.view), *sorted(self._access.rules)]
         )
