@@ -184,8 +184,8 @@ async def test_a_run_warns_of_settings_that_its_plan_could_not_review(
         answer_context(monkeypatch, None)
     async with NodeClient(url_of(site.node), token=token) as client:
         report = await apply(client, site.path)
-    assert sum("query ACL doesn't cover" in text for text in report.warnings) == 1
-    assert not any("query ACL doesn't cover" in text for text in report.new_warnings)
+    assert sum("serves the same packets" in text for text in report.warnings) == 1
+    assert not any("serves the same packets" in text for text in report.new_warnings)
 
 
 async def test_a_run_warns_of_the_keys_that_its_plan_may_not_read(site: Site) -> None:
