@@ -1,7 +1,7 @@
-"""Follows docs/how-to/upgrade.md on a machine with systemd, and checks the tables of feature levels.
+"""Follows docs/how-to/upgrade.md on a machine with systemd, and checks the table of versions.
 
 The guide's commands act on `aspen.service`. Two instances of `aspen@.service` stand in for the other
-machines. tests/released/test_upgrade.py tests the upgrades from all releases, under load.
+machines. tests/released/test_upgrade.py tests a rolling upgrade under load.
 """
 
 import json
@@ -11,8 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from aspen.dns.zones.zone import SETTING_LEVELS
-from aspen.state.level import FIRST_LEVEL, LEVEL
+from aspen.state.level import LEVEL
 from tests.support.cli.documented import ROOT, blocks_for, fill_placeholders
 from tests.support.packaging.booted import (
     SYSTEM_PYTHON,
@@ -22,15 +21,13 @@ from tests.support.packaging.booted import (
     skip_unless_systemd_boots,
     wheels,
 )
-from tests.support.releases import RELEASES
+from tests.support.releases import PREVIOUS_RELEASE, RELEASES
 from tests.support.waiting import wait_until
 
 PAGE = "how-to/upgrade.md"
-TEXT = (ROOT / "docs" / PAGE).read_text("utf-8")
 LEVELS_PAGE = (ROOT / "docs/reference/feature-levels.md").read_text("utf-8")
-(PREVIOUS,) = (release for release in RELEASES if f"upgrades a cluster from {release.name} to" in TEXT)
 OLD_SOURCE = "/srv/old"
-OLD_VERSION = f"{PREVIOUS.name}+unknown"
+OLD_VERSION = f"{PREVIOUS_RELEASE.name}+unknown"
 PROGRAM = "/usr/local/lib/aspen"
 OTHERS = "aspen@two aspen@three"
 ADDRESSES = {"aspen": "192.0.2.1", "two": "192.0.2.2", "three": "192.0.2.3"}
@@ -77,7 +74,7 @@ class Site:
             return len(versions) == 3 and versions.count(OLD_VERSION) == old
 
         try:
-            wait_until(has_them, f"{old} of three voters run {PREVIOUS}", 60, 0.3)
+            wait_until(has_them, f"{old} of three voters run {PREVIOUS_RELEASE}", 60, 0.3)
         except AssertionError as error:
             # The machine's files are gone after the test.
             error.add_note(self.machine.journal())
@@ -98,7 +95,7 @@ def site(tmp_path) -> Iterator[Site]:
     """Yield a cluster that runs the previous release and has a signed zone."""
     skip_unless_systemd_boots()
     files = tmp_path / "files"
-    shutil.copytree(PREVIOUS.tree(), files / OLD_SOURCE.lstrip("/"))
+    shutil.copytree(PREVIOUS_RELEASE.tree(), files / OLD_SOURCE.lstrip("/"))
     (files / OLD_SOURCE.lstrip("/")).chmod(0o755)
     pip_arguments = wheels(files)
     with booted(tmp_path, files) as machine:
@@ -138,18 +135,20 @@ def test_upgrade_and_both_ways_back(request, site):
         systemctl start aspen {OTHERS}
     """)
     site.wait_for_voters(old=0)
-    site.wait_logged(f'"feature_level": ?{LEVEL}')
     site.run(check)
+    site.run("aspen record set www.example.org TXT upgraded")
 
-    # It is now too late to roll back.
+    # The feature level is still that of the previous release, so all members can go back with their data.
     site.run(f"""
         systemctl stop aspen {OTHERS}
         rm -r {PROGRAM}
         mv /srv/old-program {PROGRAM}
-        systemctl start --no-block aspen
+        systemctl start aspen {OTHERS}
     """)
-    site.wait_logged(f"this cluster is at feature level {LEVEL}")
+    site.wait_for_voters(old=3)
+    site.wait_served("upgraded")
 
+    site.run(f"systemctl stop {OTHERS}")
     site.run(move_aside)  # The instances have their data below the same directory.
     site.run(restore)
     site.run(f"systemctl start {OTHERS}")
@@ -185,11 +184,4 @@ def test_table_of_versions_matches_the_releases():
     documented = {(name, int(level), int(schema)) for name, level, schema in rows}
     assert documented >= {(each.name, each.level, each.schema) for each in RELEASES if "." in each.name}
     assert max(level for _, level, _ in documented) == LEVEL
-    assert f"`{PREVIOUS.commit[:7]}`" in LEVELS_PAGE
-
-
-def test_table_of_features_has_every_level_and_zone_setting():
-    rows = re.findall(r"^\| (\d+) \| ([^|]+) \|", LEVELS_PAGE, re.MULTILINE)
-    assert {int(level) for level, _ in rows} == set(range(FIRST_LEVEL + 1, LEVEL + 1))
-    for setting, needed in SETTING_LEVELS.items():
-        assert [int(level) for level, features in rows if f"`{setting}`" in features] == [needed]
+    assert f"`{PREVIOUS_RELEASE.commit[:7]}`" in LEVELS_PAGE

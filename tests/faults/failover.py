@@ -18,7 +18,6 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from aspen.state.level import LEVEL
 from tests.faults import failover_oracle as oracle
 from tests.support.failover.background import repeating
 from tests.support.failover.faults import FAULTS
@@ -26,7 +25,7 @@ from tests.support.failover.site import SERVERS, SETTINGS, Site
 from tests.support.faults import checker
 from tests.support.faults.namespaces import move_inside
 from tests.support.faults.testbed import Testbed
-from tests.support.releases import extract, last_release_below
+from tests.support.releases import PREVIOUS_RELEASE, extract
 
 LEAD_S = (-1.5, 3.0)
 """The range of the time by which a fault precedes the server's death. The checks need 2 s to notice that."""
@@ -62,9 +61,9 @@ def run(options: argparse.Namespace, no_namespaces: str | None, base: Path) -> b
     kinds = random.Random(options.seed).sample(options.faults, len(options.faults))
     first_tree = options.source
     if "upgrade" in kinds:
-        kinds.sort(key=lambda kind: kind != "upgrade")  # A cluster can't go back to the release.
+        kinds.sort(key=lambda kind: kind != "upgrade")  # The cluster starts as the release.
         first_tree = base / "release"
-        extract(last_release_below(LEVEL).commit, first_tree)
+        extract(PREVIOUS_RELEASE.commit, first_tree)
     bed = Testbed(base, 3, options.seed, no_namespaces, **SETTINGS)
     try:
         if bed.missing:

@@ -8,10 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from aspen.state.level import LEVEL
 from tests.support.failover.faults import FAULTS
 from tests.support.programs import require
-from tests.support.releases import RELEASES, last_release_below
+from tests.support.releases import PREVIOUS_RELEASE, RELEASES
 from tests.support.tiers import scaled, seeds
 
 RUNNER = Path(__file__).with_name("failover.py")
@@ -33,7 +32,7 @@ def run(folder: Path, faults: str, *options: str) -> subprocess.CompletedProcess
 @pytest.mark.parametrize("seed", seeds(1, nightly=4, first=1))
 @pytest.mark.root
 def test_names_follow_or_are_reported_within_30_seconds(tmp_path, seed):
-    last_release_below(LEVEL).tree()  # This skips the test if git doesn't have the release.
+    PREVIOUS_RELEASE.tree()  # This skips the test if git doesn't have the release.
     options = [f"--seed={seed}", *scaled([], nightly=["--hold"])]
     with ThreadPoolExecutor() as threads:
         runs = list(threads.map(lambda faults: run(tmp_path, faults, *options), FAULTS_BY_CLUSTER))

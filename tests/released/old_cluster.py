@@ -1,4 +1,4 @@
-"""A cluster of an earlier build that uses every feature of its level, and checks that nothing gets lost."""
+"""A cluster of a release that uses every feature of its level, and checks that nothing gets lost."""
 
 import threading
 from collections.abc import Iterator
@@ -16,27 +16,11 @@ import dns.rcode
 import dns.rdatatype
 import dns.rrset
 
-from aspen.dns.zones.zone import SETTING_LEVELS
-from aspen.state.audit.commands import Audited
-from aspen.state.idempotency.commands import Idempotent
-from aspen.state.level import (
-    CLUSTER_SETTING,
-    DELEGATION_LEVEL,
-    FIRST_LEVEL,
-    FORWARD_RULES_LEVEL,
-    LEVELS,
-    NOTIFICATIONS_LEVEL,
-    REVOKED_SECRETS_LEVEL,
-    SHARED_SETTINGS_LEVEL,
-    SUPPLIED_SECRETS_LEVEL,
-)
-from aspen.state.store.schema import SCHEMA_WITH_LOG
-from aspen.state.zones.commands import ZoneAttributed, ZoneLayers, ZoneNsec3Chunk, ZoneSign
-from tests.support.cli.runner import aspen
+from aspen.state.level import CLUSTER_SETTING
 from tests.support.e2e.clients import HOST, Answer, Published, texts
 from tests.support.e2e.cluster import Cluster, NodeProcess, started, wait_settled
 from tests.support.e2e.load import in_background, publish, repeated
-from tests.support.releases import Release
+from tests.support.releases import FIRST_RELEASE, Release
 from tests.support.waiting import wait_until
 
 ADMIN_TOKEN = "admin-token-of-this-test"
@@ -119,7 +103,7 @@ def shared_settings(node: NodeProcess) -> dict[str, Any]:
 
 
 def level_of(node: NodeProcess) -> int:
-    return int(node.tables()["settings"].get(CLUSTER_SETTING.encode(), FIRST_LEVEL))
+    return int(node.tables()["settings"].get(CLUSTER_SETTING.encode(), FIRST_RELEASE.level))
 
 
 class OldCluster(Cluster):
@@ -128,20 +112,14 @@ class OldCluster(Cluster):
     def __init__(self, base: Path, size: int, release: Release) -> None:
         super().__init__(base, size)
         self.release = release
-        self.has_dnssec = release.level >= LEVELS[ZoneSign]
-        self.has_tokens = release.level > FIRST_LEVEL
-        self.has_history = release.level >= LEVELS[ZoneAttributed]
-        self.has_views = release.level >= LEVELS[ZoneLayers]
-        self.has_audit_log = release.level >= LEVELS[Audited]
-        self.has_nsec3 = release.level >= LEVELS[ZoneNsec3Chunk]
-        self.has_private_zones = release.level >= SETTING_LEVELS["views"]
-        self.has_forward_rules = release.level >= FORWARD_RULES_LEVEL
-        self.has_delegation_entries = release.level >= DELEGATION_LEVEL
-        self.has_supplied_secrets = release.level >= SUPPLIED_SECRETS_LEVEL
-        self.has_idempotent_requests = release.level >= LEVELS[Idempotent]
-        self.has_shared_settings = release.level >= SHARED_SETTINGS_LEVEL
-        self.has_notifications = release.level >= NOTIFICATIONS_LEVEL
-        self.has_revoked_secrets = release.level >= REVOKED_SECRETS_LEVEL
+        self.has_tokens = release.level >= 2
+        self.has_dnssec = release.level >= 3
+        self.has_history = release.level >= 5
+        self.has_views = self.has_audit_log = release.level >= 7
+        self.has_nsec3 = self.has_private_zones = self.has_forward_rules = release.level >= 8
+        self.has_delegation_entries = release.level >= 9
+        self.has_supplied_secrets = self.has_idempotent_requests = release.level >= 9
+        self.has_shared_settings = self.has_notifications = self.has_revoked_secrets = release.level >= 10
         for node in self:
             node.tree = release.tree()
             make_admin(node)
@@ -248,8 +226,6 @@ class OldCluster(Cluster):
     def roll_back(self, node: NodeProcess) -> None:
         """Follow "Roll back" in docs/how-to/upgrade.md."""
         with self._stopped(node):
-            if self.release.schema == SCHEMA_WITH_LOG:
-                aspen("node", "compact", "--data-dir", node.data_dir)
             node.tree = self.release.tree()
 
     @contextmanager
@@ -359,7 +335,7 @@ class OldCluster(Cluster):
         self._check_tokens()
         report = call(self.leader(), "POST", "cluster/check", {})
         hashes = [member["hash"] for member in report["members"]]
-        assert report["alike"], report
+        assert report.get("consistent", report.get("alike")), report  # as older releases name it
         assert all(hashes), report
         assert hashes == hashes[:1] * len(self.nodes), report
 

@@ -1,11 +1,11 @@
-"""The delegations that a release has written are adopted, and both versions can take turns in moving them."""
+"""The delegations that a release has written before the history recorded them are adopted."""
 
 import pytest
 
-from aspen.state.level import DELEGATION_LEVEL, LEVEL
+from aspen.state.level import LEVEL
 from tests.released.old_cluster import OldCluster, call
 from tests.support.e2e.cluster import started
-from tests.support.releases import last_release_below
+from tests.support.releases import RELEASES
 
 pytestmark = pytest.mark.slow
 
@@ -29,42 +29,26 @@ def labels(node, layer):
     return {rrset["name"].split(".")[-4] for rrset in rrsets if rrset["name"] != f"{PARENT}."}
 
 
-def test_delegations_across_an_upgrade(tmp_path):
-    cluster = OldCluster(tmp_path, 2, last_release_below(DELEGATION_LEVEL))
+def test_delegations_of_0_3_0_are_adopted(tmp_path):
+    (release,) = (release for release in RELEASES if release.name == "0.3.0")
+    (node,) = cluster = OldCluster(tmp_path, 1, release)
+    with started(cluster):
+        cluster.wait_level(release.level)
+        call(node, "PUT", "views/inside", {"networks": ["10.0.0.0/8"]})
+        call(node, "POST", "zones", {"name": PARENT, "nameservers": ["ns.example."]})
+        call(node, "POST", f"zones/{PARENT}/dnssec")
+        by_operator = {"op": "set", "name": "ad", "type": "NS", "data": ["dc.example."]}
+        call(node, "POST", f"zones/{VARIANT}/records", {"changes": [by_operator]})
+        create(node, "ad", "inside")
+        create(node, "private", "inside")
+        create(node, "public")
 
-    def upgrade(node):
         assert node.stop() == 0
         node.tree = None
-        node.start()
-        cluster.wait_ready()
-
-    with started(cluster):
-        cluster.wait_level(cluster.release.level)
-        old, new = cluster.nodes
-        call(old, "PUT", "views/inside", {"networks": ["10.0.0.0/8"]})
-        call(old, "POST", "zones", {"name": PARENT, "nameservers": ["ns.example."]})
-        call(old, "POST", f"zones/{PARENT}/dnssec")
-        by_operator = {"op": "set", "name": "ad", "type": "NS", "data": ["dc.example."]}
-        call(old, "POST", f"zones/{VARIANT}/records", {"changes": [by_operator]})
-        create(old, "ad", "inside")
-        create(old, "private", "inside")
-        create(old, "public")
-
-        upgrade(new)
-        for first, second in ((old, new), (new, old)):
-            create(first, "both", "inside")
-            move(second, "both")
-            assert labels(first, PARENT) == {"public", "both"}
-            move(first, "both", "inside")
-            assert labels(second, VARIANT) - labels(second, PARENT) == {"ad", "private", "both"}
-            call(second, "DELETE", f"zones/both.{PARENT}")
-            assert labels(first, VARIANT) == {"ad", "private", "public"}
-        assert call(cluster.leader(), "POST", "cluster/check", {})["alike"]
-
-        upgrade(old)
+        cluster.restore()
         cluster.wait_level(LEVEL)
-        move(new, "public", "inside")
-        assert not labels(new, PARENT)
+        move(node, "public", "inside")
+        assert not labels(node, PARENT)
         for label in ("ad", "private", "public"):
-            call(new, "DELETE", f"zones/{label}.{PARENT}")
-        assert labels(new, VARIANT) == {"ad"}
+            call(node, "DELETE", f"zones/{label}.{PARENT}")
+        assert labels(node, VARIANT) == {"ad"}

@@ -8,7 +8,7 @@ import pytest
 from tests.support.cli.runner import aspen
 from tests.support.e2e.clients import HOST, sign
 from tests.support.e2e.cluster import Cluster, NodeProcess, started
-from tests.support.releases import last_release_below
+from tests.support.releases import PREVIOUS_RELEASE
 from tests.support.waiting import wait_until
 
 PACKET = sign("a=b")
@@ -79,7 +79,7 @@ def test_after_the_upgrade_steps_only_outsiders_get_other_answers(tmp_path):
     settings = {"ASPEN_DNS_SERVER_ORIGINS": ",".join(ORIGINS), "ASPEN_CHECK_LOCAL": "true"}
     cluster = Cluster(tmp_path, 3, workers=0, settings=settings)
     for node in cluster:
-        node.tree = last_release_below(11).tree()
+        node.tree = PREVIOUS_RELEASE.tree()
     first = cluster.nodes[0]
     with socket.create_server((HOST, 0), backlog=1_024) as server, started(cluster):
         assert first.put(PACKET).status == 204

@@ -6,7 +6,9 @@ from pathlib import Path
 import pytest
 
 from aspen.config import ClusterBootstrapConfig, RelayMode, setting_types
+from aspen.config.joined import JOINED_FILE
 from aspen.config.sources import LoadedConfig, load_config
+from aspen.errors import ConfigError
 from tests.support.cli.runner import aspen
 
 SECTIONS = {
@@ -80,6 +82,35 @@ def test_old_sections_keep_their_meaning():
     )
     assert client.dns_server.enable is False
     assert (client.iroh.relay_mode, len(client.iroh.relay_urls)) == (RelayMode.CUSTOM, 2)
+
+
+def test_cookie_sets_the_cluster_secret():
+    assert valid("").cluster_secret == ClusterBootstrapConfig(cookie=COOKIE).cluster_secret == COOKIE
+
+
+def test_later_source_wins_across_the_names_of_the_secret():
+    for variable, flag in ("ASPEN_COOKIE", "cluster_secret"), ("ASPEN_CLUSTER_SECRET", "cookie"):
+        loaded = load_config(config_file=None, environment={variable: "another secret"}, flags={flag: COOKIE})
+        assert loaded.config.all_cluster_secrets == (COOKIE,)
+
+
+def test_one_source_cannot_give_two_secrets():
+    with pytest.raises(ConfigError, match="different values") as raised:
+        load_config(config_file=None, environment={}, flags={"cookie": COOKIE, "cluster_secret": "another"})
+    assert COOKIE not in str(raised.value)
+
+
+def test_cookie_is_not_shown(monkeypatch):
+    monkeypatch.setenv("ASPEN_COOKIE", COOKIE)
+    shown = aspen("config", "show", "--json").stdout
+    assert "ASPEN_COOKIE" in shown
+    assert COOKIE not in shown + repr(ClusterBootstrapConfig(cookie=COOKIE))
+
+
+def test_cookie_in_a_joined_file_is_read():
+    Path(JOINED_FILE).write_text(f'node_id = 1\ncookie = "{COOKIE}"\n')
+    loaded = load_config(config_file=None, environment={}, flags={"data_dir": "."})
+    assert loaded.config.cluster_secret == COOKIE
 
 
 def test_aspen_node_needs_its_own_cluster_secret(refusal_of):

@@ -50,6 +50,8 @@ RELEASES = [
 ]
 """Oldest first. See "Make a release" in docs/contributing.md."""
 FIRST_RELEASE = RELEASES[0]
+PREVIOUS_RELEASE = RELEASES[-1]
+"""The only release whose members and clients must work with the current code."""
 
 
 def releases_with(*, level: int = 0, schema: int = 0) -> list[Release]:
@@ -62,24 +64,11 @@ def last_release_below(level: int) -> Release:
     return [release for release in RELEASES if release.level < level][-1]
 
 
-def previous_build() -> Release:
-    """Describe the build from before the last commit that changed `aspen/` as if it were a release."""
-    with _history_or_skip():
-        _fetch_history()
-        last = _git("rev-list", "-1", "HEAD", "--", "aspen").decode().strip()
-        commit = _git("rev-parse", f"{last}~1").decode().strip()
-        source = _git("show", f"{commit}:aspen/state/level.py").decode()
-    return Release(commit, commit[:8], _level_in(source), RELEASES[-1].schema)
-
-
 def level_of_tree(tree: Path | None) -> int:
     """Return the highest feature level that a source tree supports. None stands for the current code."""
     if tree is None:
         return LEVEL
-    return _level_in((tree / "aspen/state/level.py").read_text("utf-8"))
-
-
-def _level_in(source: str) -> int:
+    source = (tree / "aspen/state/level.py").read_text("utf-8")
     (level,) = re.findall(r"^LEVEL: Final = (\d+)$", source, re.M)
     return int(level)
 

@@ -4,8 +4,6 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
-from tests.support.releases import RELEASES, Release
-
 PROSE = "message error summary detail hint result reason warnings notes text"
 """Fields with wording for people."""
 OF_THE_RUN = """
@@ -19,23 +17,13 @@ LEASE_SKEW_S = 10
 """How much the remaining times of a lease may differ, because the two nodes are asked one after the other."""
 _VARYING = re.compile("|".join((PROSE + OF_THE_RUN).split()))
 _SOA_SERIAL = re.compile(r"\b\d+(?=( \d+){4}\b)")
-_OLD_DEFAULT_TIMERS = " 7200 900 1209600 300"
-_DEFAULT_TIMERS = " 7200 900 1209600 3"
-"""Both defaults for a new zone's negative TTL have been released. They appear in every listing of a zone."""
 
 
 class Accepted(NamedTuple):
-    """A difference that corrects a wrong result, or in which the releases contradict each other."""
+    """A deliberate break, for which the upgrade guide has a step."""
 
     pattern: str
     reason: str
-    since: str = ""
-    """The name of the first release that behaves as the current code does, if there is one."""
-
-    def covers(self, difference: str, release: Release) -> bool:
-        names = [each.name for each in RELEASES]
-        is_older = not self.since or names.index(release.name) < names.index(self.since)
-        return is_older and bool(re.search(self.pattern, difference))
 
 
 def differences(old: Any, new: Any, where: str, *, values: bool = True) -> Iterator[str]:
@@ -64,9 +52,9 @@ def differences(old: Any, new: Any, where: str, *, values: bool = True) -> Itera
         yield f"{where} was {old!r:.300}, is {new!r:.300}"
 
 
-def unexplained(found: Iterable[str], release: Release, accepted: Sequence[Accepted]) -> str:
-    """Return the differences from a release that aren't accepted, one per line."""
-    return "\n".join(each for each in found if not any(one.covers(each, release) for one in accepted))
+def unexplained(found: Iterable[str], accepted: Sequence[Accepted]) -> str:
+    """Return the differences that aren't accepted, one per line."""
+    return "\n".join(each for each in found if not any(re.search(one.pattern, each) for one in accepted))
 
 
 def _have_about_the_same_time_left(old: dict, new: dict) -> bool:
@@ -78,4 +66,4 @@ def _have_about_the_same_time_left(old: dict, new: dict) -> bool:
 def _comparable(value: Any) -> Any:
     if not isinstance(value, str):
         return value
-    return _SOA_SERIAL.sub("SERIAL", value).replace(_OLD_DEFAULT_TIMERS, _DEFAULT_TIMERS)
+    return _SOA_SERIAL.sub("SERIAL", value)

@@ -21,25 +21,24 @@ from tests.support.e2e.clients import HOST
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.lab.inside import inside
 from tests.support.lab.lab import Lab
-from tests.support.releases import FIRST_RELEASE, Release
+from tests.support.releases import Release
 
 ADMIN_TOKEN = "an-admin-token-only-for-these-tests"
 NAME_SERVER_PORT = 1053
 NAME_SERVER = f"{HOST}:{NAME_SERVER_PORT}"
 """A server that transfers any zone, and refuses queries for anything but the SOA record."""
-CHECKS_LEVEL = 7
-"""The feature level that came with checked addresses."""
 
 
 def node_of(release: Release | None, folder: Path, node_id: int = 1) -> NodeProcess:
     """Return a node that isn't started yet. It runs the current code if `release` is None."""
     node = NodeProcess(node_id, folder / f"{release or 'today'}-{node_id}")
     node.tree = release and release.tree()
-    node.settings = {"ASPEN_ADMIN_TOKEN": ADMIN_TOKEN, "ASPEN_IROH_ENABLE_MDNS": "false"}
-    if release != FIRST_RELEASE:  # which never asks a resolver
-        node.settings["ASPEN_DNS_SERVER_RESOLVERS"] = NAME_SERVER
-    if release is None or release.level >= CHECKS_LEVEL:
-        node.settings["ASPEN_CHECK_LOCAL"] = "true"  # the checked server is the test's own
+    node.settings = {
+        "ASPEN_ADMIN_TOKEN": ADMIN_TOKEN,
+        "ASPEN_IROH_ENABLE_MDNS": "false",
+        "ASPEN_DNS_SERVER_RESOLVERS": NAME_SERVER,
+        "ASPEN_CHECK_LOCAL": "true",  # the checked server is the test's own
+    }
     return node
 
 

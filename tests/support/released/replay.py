@@ -25,7 +25,6 @@ from tests.support.waiting import wait_until
 
 CAPTURED = "lease", "token", "id"
 """Fields of a response that later requests can refer to, as in `$lease`."""
-ALL = slice(None)
 CONNECTION_HEADERS = {"connection", "content-length", "transfer-encoding"}
 
 
@@ -172,8 +171,8 @@ class Replay:
         """The release's operations that it hasn't yet accepted a request for."""
         self._numbers = itertools.count()
 
-    def run(self, case: Case, share: slice = ALL) -> Iterator[str]:
-        """Send a request and a share of its variations. Yield the differences in those that succeeded."""
+    def run(self, case: Case) -> Iterator[str]:
+        """Send a request and its variations. Yield the differences in those that succeeded."""
         template = path_template(case.request.path, self.new_document)
         methods = self.old_document["paths"].get(template, {})
         method = case.request.method
@@ -185,7 +184,7 @@ class Replay:
             if other.lower() in methods and f"{other} {template}" in self.untested and method == "GET":
                 attempts.append((f"as {other}", lambda sent, other=other: replace(sent, method=other)))
         if case.varied and not case.status:
-            attempts += [*variations(self.old.fill(case.request), template, self.new_document)][share]
+            attempts += variations(self.old.fill(case.request), template, self.old_document)
         for attempt, (name, vary) in enumerate(attempts):
             events = case.events if attempt == 0 else 0
             sent = vary(self.old.fill(case.request))

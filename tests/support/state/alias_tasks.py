@@ -12,14 +12,12 @@ class AliasTasks:
         self.now_ms = 0
         self._node = node
         aliases = node.aliases.reader
-        # The zone transcript also runs this on released versions, which don't know the members' settings.
-        member_configs = [node.member_configs] if hasattr(node, "member_configs") else []
         self.watch = AliasWatch(
             aliases,
             node.zones,
             node.aliases.change_counters,
             lambda: self.term,
-            *member_configs,
+            node.member_configs,
             lambda: self.now_ms,
         )
         aliases.watch = self.watch
