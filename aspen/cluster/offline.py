@@ -36,6 +36,7 @@ from msgspec.structs import replace
 from aspen import limits
 from aspen.audit.membership import record_new_cluster
 from aspen.base.files import describe_denied_access, directory_contents
+from aspen.cluster.damage import UNVERIFIED_FILE
 from aspen.cluster.lost_serials import skip_lost_serials
 from aspen.cluster.numbering import Numbering, choose_numbering
 from aspen.cluster.store_check import open_intact
@@ -155,6 +156,7 @@ def restore(
                 raft_state = LocalRaftState(index, header.term, hard_state, roster)
                 put_local_state(txn, tables, NodeRecord(node_id, identity.endpoint_id), raft_state)
             environment.sync(True)
+        (data_dir / UNVERIFIED_FILE).touch(mode=0o600)  # The backup may come from a damaged node.
         # Record the node ID, since the settings may only describe how to join the old cluster.
         write_joined(data_dir, Joined(cluster_id=cluster_id.hex(), node_id=node_id))
         make_current(data_dir, _RESTORED_FOLDER)

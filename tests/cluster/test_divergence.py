@@ -1,6 +1,7 @@
 """A damaged node is found, stops serving, and returns after a repair or once its data is accepted."""
 
 import asyncio
+import io
 import json
 import os
 from collections import defaultdict
@@ -18,6 +19,7 @@ from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.cluster.damage import UNVERIFIED_FILE
 from aspen.cluster.early_start import EarlyStart
+from aspen.cluster.offline import restore
 from aspen.config.sso import SsoConfig
 from aspen.dns.answer.settings import Staleness
 from aspen.errors import ClientError, KeyValueStoreError, NotReady
@@ -391,6 +393,32 @@ async def test_a_single_node_stops_until_its_data_is_accepted(nodes, no_periodic
         txn.put(b"stray", b"bits")
     await node.check(30_000)
     assert await answer_of(node) == "SERVFAIL", "the acceptance doesn't cover later damage"
+
+
+async def test_a_restore_replaces_the_wrong_signatures_of_its_backup(nodes, no_periodic_checks):
+    [node] = await start_cluster(nodes, 1)
+    async with NodeClient(url_of(node)) as client:
+        await NodeZones(client).secure("example.com")
+        await find_flipped_bit(node)
+        backup = io.BytesIO(b"".join([chunk async for chunk in client.backup(allow_damaged=True)]))
+    await node.shutdown()
+    data_dir = node.store.data_dir.with_name("restored")
+    restore(backup, data_dir, 1, data_dir / "identity.key", (), lambda _: None, above=0)
+
+    node = await nodes.start("restored", node_id=1, **SETTINGS)
+    await answers_become([node], WRONG)
+    await signatures_verified(node)
+    assert await zone_problems(node) == 0
+
+
+async def test_the_dns_error_of_a_quarantined_node_names_the_way_out(nodes):
+    [node] = await start_cluster(nodes, 1)
+    await find_flipped_bit(node)
+    await answers_become([node], "SERVFAIL")
+    host, port = node.dns_address
+    query = dns.message.make_query("www.example.com", "A", use_edns=0)
+    [error] = (await dns.asyncquery.tcp(query, host, 30, port)).options
+    assert "aspen cluster accept-damage" in error.text
 
 
 async def test_a_quarantined_node_reads_no_data_for_any_route(nodes):

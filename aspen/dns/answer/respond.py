@@ -179,7 +179,10 @@ _EDE_INVALID_DATA: Final = extended_error(EDE_INVALID_DATA)
 _EDE_STALE: Final = extended_error(EDE_STALE_ANSWER)
 _EDE_STALE_NXDOMAIN: Final = extended_error(EDE_STALE_NXDOMAIN)
 _EDE_ISOLATED: Final = extended_error(EDE_NO_REACHABLE_AUTHORITY)
-_EDE_NOT_READY: Final = extended_error(EDE_NOT_READY)
+# One text covers both causes, so that it doesn't tell every client which node is damaged.
+_EDE_NOT_READY: Final = extended_error(
+    EDE_NOT_READY, "no data yet, or damaged data: see `aspen health` and `aspen cluster accept-damage`"
+)
 _EDE_BEHIND: Final = extended_error(EDE_NOT_READY, "this node is behind its cluster")
 _EDE_DHT_FAILED: Final = extended_error(EDE_NO_REACHABLE_AUTHORITY, "the DHT lookup failed")
 _EDE_CANNOT_SIGN: Final = extended_error(EDE_OTHER, "this node can't decrypt the origin's signing key")
