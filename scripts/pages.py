@@ -55,7 +55,6 @@ from aspen.client import Client, NodeClient, Session, exports, sync
 from aspen.client.calls import KvCalls
 from aspen.config import (
     FROM_PROFILE,
-    RENAMED_SETTINGS,
     SECRET_SETTINGS,
     ClusterBootstrapConfig,
     DnsServerConfig,
@@ -63,7 +62,7 @@ from aspen.config import (
     IrohConfig,
     LogLevel,
     SsoConfig,
-    expected,
+    describe_type,
 )
 from aspen.config.listen_addresses import LISTEN_SETTINGS
 from aspen.config.sections import PkarrConfig
@@ -246,8 +245,8 @@ def _setting_rows(section: str, struct: type[msgspec.Struct]) -> Iterator[tuple[
     types = struct_setting_types(struct, prefix)
     for field in msgspec.structs.fields(struct):
         path = prefix + field.name
-        if path in types and path not in RENAMED_SETTINGS:
-            value_type = re.sub(r"^an? ", "", expected(types[path]))
+        if path in types and path != "cookie":
+            value_type = re.sub(r"^an? ", "", describe_type(types[path]))
             value_type = _TYPE_NAMES.get(value_type, value_type)
             if path in LISTEN_SETTINGS:
                 value_type += " or [list](cluster.md#several-addresses)"
@@ -462,7 +461,7 @@ def _class_blocks(cls: type, described: dict[Any, str], level: int) -> Iterator[
 
 
 def _documented_methods(cls: type) -> dict[str, Any]:
-    """Return the public methods and properties of a class by name, without aliases for old names."""
+    """Return the public methods and properties of a class by name."""
     if cls in LISTED_METHODS:
         return {name: getattr(cls, name) for name in LISTED_METHODS[cls]}
     methods = {}
@@ -471,8 +470,7 @@ def _documented_methods(cls: type) -> dict[str, Any]:
             function = member.fget if isinstance(member, property) else member
             if not inspect.isfunction(function) or name.startswith("_"):
                 continue
-            is_alias = function.__name__ != name
-            if not is_alias and name not in HIDDEN_METHODS.get(cls, ()):
+            if name not in HIDDEN_METHODS.get(cls, ()):
                 methods.pop(name, None)  # An overridden method belongs with those of the subclass.
                 methods[name] = member
     return methods
@@ -687,8 +685,7 @@ def _class_stub(wrapper: Any, imports: Imports) -> str:
         members.append(_method_stub("__enter__", wrapped.__aenter__, imports))
         members.append(_method_stub("__exit__", wrapped.__aexit__, imports))
     for name, function in inspect.getmembers(wrapper, inspect.isfunction):
-        is_old_name = function.__name__ != name and wrapper is not sync.SyncClient
-        if not name.startswith("_") and not is_old_name and name not in SYNC_HIDDEN.get(wrapper, ("run",)):
+        if not name.startswith("_") and name not in SYNC_HIDDEN.get(wrapper, ("run",)):
             members.append(_method_stub(name, function, imports))
     stub = "\n".join([f"class {wrapper.__name__}:", f'"""{wrapper.__doc__}"""', *members])
     return stub.replace("\n", "\n    ")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -25,12 +26,15 @@ from aspen.errors import (
     RemovedError,
     StorageSetBack,
 )
+from aspen.operations import UNKNOWN_PARAMETER
 
 EXIT_CODES: Final = (
     "Exit codes: 0 success, 1 failed or rejected, 2 invalid usage or configuration, 3 not found, "
     "4 no reachable node or no leader (nothing was changed), "
     "5 a write was sent but its outcome is unknown, 6 a precondition failed (nothing was changed)."
 )
+_UNKNOWN_INPUT: Final = f"{UNKNOWN_PARAMETER}|unknown field|Invalid enum value"
+"""How a node rejects a query parameter, a field or a field's value that it doesn't know."""
 _MAX_VALUE_CHARS: Final = 60
 _EXIT_INTERRUPTED: Final = 130  # 128 + SIGINT, by shell convention
 
@@ -147,13 +151,8 @@ def _hint(error: AspenError) -> str:
                 "If this is the same command, its first attempt has run, and the data has changed since. "
                 "Check the result before you use a new key."
             )
-        case ClientError(status=400):
-            from aspen.client.calls import unknown_input  # Commands that send no request don't load this.
-
-            if unknown_input(error) is not None:
-                return (
-                    "The node probably runs an older version without this feature: upgrade all members first."
-                )
+        case ClientError(code="bad_query" | "bad_json") if re.search(_UNKNOWN_INPUT, str(error)):
+            return "The node probably runs an older version without this feature: upgrade all members first."
         case ClientError(code="certificate"):
             return "Aspen trusts the system CAs and those in the file named by SSL_CERT_FILE."
         case ClientError(code="no_right"):  # The token lacks a permission.

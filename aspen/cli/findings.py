@@ -57,7 +57,7 @@ async def lint_after_change(
     """
     try:
         findings = (await zones.check(zone, name=name, signatures=False))["findings"]
-    except ClientError:  # Older nodes cannot lint. Ignore the error, because the change itself succeeded.
+    except ClientError:  # The change itself has succeeded.
         return []
     return [
         finding_as_warning(finding)

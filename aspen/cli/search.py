@@ -24,6 +24,5 @@ def search(
         raise ClientNotFound(200, "not_found", f"nothing matches {text!r}")
     rows = [(hit["kind"], hit["within"], hit["name"], hit["type"], hit["value"]) for hit in answer["hits"]]
     nodes.show_table(answer, ("kind", "in", "name", "type", "value"), rows)
-    for source in answer["stopped"]:
-        reason = answer.get("stop_reasons", {}).get(source, "hits")  # An older node gives no reason.
+    for source, reason in answer["stop_reasons"].items():
         warn(f"the results in {source} may be incomplete: {_STOP_ADVICE[reason]}")

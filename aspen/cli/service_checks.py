@@ -448,7 +448,7 @@ async def read_check_status(services: Services, service: str, consistency: str) 
     try:
         return await services.check_status(service, consistency=consistency)
     except ClientError as error:
-        if error.status in (403, 404):  # An older node responds with 404 too.
+        if error.status in (403, 404):
             return None
         raise
 

@@ -68,17 +68,14 @@ class KeySequence:
                 if self._sent == position:  # The caller's own retry must not shift the later keys.
                     self._sent -= 1
                 raise
-            response = await self.send_without_key(request)
+            self._has_write_without_key = True
+            response = await request({})
         except ClientError as error:
             if not hides_outcome(error):
                 self._note_answer()
             raise
         self._note_answer()
         return response
-
-    async def send_without_key(self, request: Send[T]) -> T:
-        self._has_write_without_key = True
-        return await request({})
 
     def _note_answer(self) -> None:
         self.answered += 1
@@ -110,8 +107,8 @@ def idempotent_writes(key: str | None = None) -> Iterator[str]:
     tell, `ClientOutcomeUnknown.idempotency_key` is the `key` with which to run the block again. That is safe
     if it makes the same writes in the same order.
 
-    Without `key`, a random one is used, and a write goes ahead without it if the cluster can't honor it. With
-    `key`, such a write raises `ClientUnavailable`. Lease renewals, sessions and locks get no key.
+    Without `key`, a random one is used, and a write goes ahead without it if the cluster has no room for it.
+    With `key`, such a write raises `ClientUnavailable`. Lease renewals, sessions and locks get no key.
     """
     keys = KeySequence(key)
     token = _CURRENT.set(keys)
@@ -147,5 +144,5 @@ def refuses_automatic_key(error: ClientError, headers: Mapping[str, str]) -> boo
 
 def hides_outcome(error: ClientError) -> bool:
     """Return True if the refusal of a repeat doesn't tell what became of the earlier attempt."""
-    is_misdirected = error.code.startswith("http_") or error.code == "unknown_route"
+    is_misdirected = error.code.startswith("http_") or error.code in ("unknown_route", "no_admin_routes")
     return is_misdirected or error.status in (401, 403) or error.code == "request_reused"

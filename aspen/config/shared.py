@@ -123,4 +123,4 @@ def with_received(loaded: LoadedConfig) -> LoadedConfig:
     wanted = {name: value for name, value in received.adopted.items() if name not in overridden}
     values = adopt(wanted, {}, find_error).values
     sources = {name: "inherited" if received.is_inherited(name) else "cluster" for name in values}
-    return LoadedConfig(with_values(local, values), loaded.sources | sources, loaded.old_names)
+    return LoadedConfig(with_values(local, values), loaded.sources | sources)

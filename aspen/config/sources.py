@@ -28,7 +28,7 @@ from aspen.config.joined import JOINED_FILE, JOINED_SETTINGS, with_joined
 from aspen.config.listen_addresses import LISTEN_SETTINGS
 from aspen.config.sections import DnsServerConfig, HttpsConfig, IrohConfig, PkarrConfig
 from aspen.config.sso import SsoConfig
-from aspen.config.values import RENAMED_SETTINGS, TomlError, read_toml, shortened, wrong_type_message
+from aspen.config.values import COOKIE_DIFFERS, TomlError, read_toml, shortened, wrong_type_message
 from aspen.errors import ConfigError
 from aspen.limits import CONFIG_PROBLEMS_LISTED, CONFIG_SHOWN_CHARS, CONFIG_TEXT_CHARS, SECRET_FILE_BYTES
 
@@ -110,12 +110,9 @@ class LoadedConfig:
 
     config: ClusterBootstrapConfig
     sources: dict[str, str]
-    old_names: frozenset[str] = frozenset()
-    """The deprecated setting names that were used. `sources` always uses the current names."""
 
     def origin(self, path: str) -> str:
         """Describe where a setting's value comes from, for example "flag --host" or "default"."""
-        path = RENAMED_SETTINGS.get(path, path)
         if path in self.sources:
             return self.sources[path]
         for aliases in _ALIAS_GROUPS:
@@ -158,15 +155,13 @@ def load_config(
     if config_file is None and environment.get(CONFIG_VARIABLE):
         config_file = Path(environment[CONFIG_VARIABLE])
     merged: Layer = {}
-    old_names: set[str] = set()
     for layer in (
         {name: SourcedValue(value, "default") for name, value in (defaults or {}).items()},
         _read_environment(environment, errors),
         _read_toml(config_file, errors) if config_file is not None else {},
         _read_flags(flags, errors),
     ):
-        old_names |= RENAMED_SETTINGS.keys() & layer.keys()
-        _rename_old_settings(layer, errors)
+        _rename_cookie(layer, errors)
         # If this layer sets a secret or its file, discard the related settings from earlier layers.
         for secret, (file, accepted) in _SECRET_FILES.items():
             if secret in layer and file in layer:
@@ -194,23 +189,22 @@ def load_config(
         if getattr(joined_config, name) != getattr(config, name):
             sources[name] = str(joined_config.data_path / JOINED_FILE)
     joined_config.sources = sources
-    return LoadedConfig(joined_config, sources, frozenset(old_names))
+    return LoadedConfig(joined_config, sources)
 
 
-def _rename_old_settings(layer: Layer, errors: Problems) -> None:
-    """Move values from old setting names to the current ones, and report names that disagree.
+def _rename_cookie(layer: Layer, errors: Problems) -> None:
+    """Move the value of `cookie` to `cluster_secret`, and report if the two disagree.
 
     If one of the two names has an empty value, the other one wins. This is needed because the environment
     file that ships with Aspen sets the cluster secret to an empty string.
     """
-    for old, new in RENAMED_SETTINGS.items():
-        if old not in layer:
-            continue
-        old_value, source = layer.pop(old)
-        if new not in layer or not layer[new].value:
-            layer[new] = SourcedValue(old_value, source)
-        elif old_value and old_value != layer[new].value:
-            errors.append((new, f"{source}: {old} is the old name of {new}, but they have different values"))
+    cookie = layer.pop("cookie", None)
+    if cookie is None:
+        return
+    if "cluster_secret" not in layer or not layer["cluster_secret"].value:
+        layer["cluster_secret"] = cookie
+    elif cookie.value and cookie.value != layer["cluster_secret"].value:
+        errors.append(("cluster_secret", f"{cookie.source}: {COOKIE_DIFFERS}"))
 
 
 def with_secret_files(config: ClusterBootstrapConfig) -> ClusterBootstrapConfig:
@@ -430,6 +424,5 @@ def suggestion(name: str, known: Mapping[str, Any]) -> str:
 
     if len(name) > CONFIG_SHOWN_CHARS:
         return ""
-    old_names = {*RENAMED_SETTINGS, *map(variable_of, RENAMED_SETTINGS)}
-    close = difflib.get_close_matches(name, known.keys() - old_names, n=1)
+    close = difflib.get_close_matches(name, known.keys() - {"cookie", variable_of("cookie")}, n=1)
     return f" (did you mean {close[0]}?)" if close else ""

@@ -66,19 +66,12 @@ def _leading_setting_name(problem: str) -> str:
     return _SETTING_NAME_END.split(problem, maxsplit=1)[0]
 
 
-RENAMED_SETTINGS: Final = {
-    "cookie": "cluster_secret",
-    "cookie_file": "cluster_secret_file",
-    "cookie_accepted": "cluster_secret_accepted",
-}
-"""Maps the old name of a setting to its current name. Both work everywhere and always have the same value."""
+COOKIE_DIFFERS: Final = "cookie is another name for cluster_secret, but they have different values"
 
 SECRET_SETTINGS: Final = frozenset(
     {
         "cluster_secret",
         "cluster_secret_accepted",
-        "cookie",
-        "cookie_accepted",
         "admin_token",
         "admin_token_accepted",
         "ticket",
@@ -180,7 +173,7 @@ def settings(struct: msgspec.Struct, prefix: str = "") -> Iterator[tuple[str, An
         value = getattr(struct, field.name)
         if isinstance(value, msgspec.Struct):
             yield from settings(value, f"{prefix}{field.name}.")
-        else:
+        elif field.name != "cookie":  # It only repeats `cluster_secret`.
             default = field.default_factory() if field.default is msgspec.NODEFAULT else field.default
             yield prefix + field.name, value, default
 

@@ -21,7 +21,7 @@ async def move_forwards(
 ) -> list[ForwardReport]:
     """Create or update the server's rules. Raises `ClientError` if the cluster is unavailable."""
     if not server.forwards:
-        return []  # The cluster may be too old to have rules.
+        return []
     zones = NodeZones(client)
     existing = {(rule["suffix"], rule["view"]): rule for rule in await zones.forwards()}
     rule_count = len(existing)

@@ -34,7 +34,7 @@ async def move_views(
 ) -> list[ViewReport]:
     """Create or update the server's views. Raises `ClientError` if the cluster is unavailable."""
     if not server.views:
-        return []  # The cluster may be too old to have views.
+        return []
     zones = NodeZones(client)
     existing = {view["name"]: view for view in await zones.views()}
     migrated = {zone.name for zone in server.zones}

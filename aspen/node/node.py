@@ -17,7 +17,7 @@ from structlog.contextvars import bind_contextvars, bound_contextvars
 from aspen.base.home_loop import HomeLoop, runs_in_home_loop
 from aspen.base.systemd import NO_SOCKETS, ActivatedSockets
 from aspen.cluster.early_start import EarlyStart
-from aspen.config import RENAMED_SETTINGS, ClusterBootstrapConfig, ControlBackend, settings
+from aspen.config import ClusterBootstrapConfig, ControlBackend, settings
 from aspen.config.joined import with_joined
 from aspen.config.security import apply_security_defaults
 from aspen.config.sources import with_secret_files
@@ -314,7 +314,7 @@ def reload(node: Node, config: ClusterBootstrapConfig) -> Reloaded:
     warnings = config.validate()
     before = {path: value for path, value, _default in settings(node.live_config.remove_from(node.config))}
     after = {path: value for path, value, _default in settings(config)}
-    changed = [path for path in after if after[path] != before.get(path) and path not in RENAMED_SETTINGS]
+    changed = [path for path in after if after[path] != before.get(path)]
     secrets = [ClusterSecret(text) for text in config.all_cluster_secrets]
     node.http.guard.set_tokens(config.admin_tokens)
     if "cluster_secret" in changed or "cluster_secret_accepted" in changed:

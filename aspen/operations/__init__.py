@@ -28,6 +28,7 @@ API_KEY: Final = "X-API-Key"
 
 # Clients of all versions recognize a node that lacks a feature by these beginnings of an error's reason.
 # Unlike other messages, they are part of the protocol.
+NO_ADMIN_ROUTES: Final = "admin routes aren't served at this address"
 NO_SUCH_ROUTE: Final = "no such route"
 UNKNOWN_PATH: Final = "unknown path"
 UNKNOWN_PARAMETER: Final = "unknown parameter"

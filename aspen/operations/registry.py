@@ -219,7 +219,7 @@ class ListedInstance(OwnedInstance, frozen=True, kw_only=True, omit_defaults=Fal
     lease: int = 0
     drained: bool = False
     health: AddressState | None = None
-    """The result of the health check, whether or not the instance is in DNS. An older node omits it."""
+    """The result of the health check, whether or not the instance is in DNS."""
 
 
 def check_result(instance: OwnedInstance, lease: int) -> AddressState:
@@ -266,10 +266,10 @@ class ServiceSummary(msgspec.Struct, frozen=True):
     passing: int
     """The number of instances in DNS, which may include failing addresses."""
     tags: tuple[str, ...]
-    healthy: int | None = None
-    """The number of instances that pass their check and aren't drained. An older node omits it."""
-    failing: tuple[str, ...] | None = None
-    """The first address of each instance that fails its check and isn't drained. An older node omits it."""
+    healthy: int
+    """The number of instances that pass their check and aren't drained."""
+    failing: tuple[str, ...]
+    """The first address of each instance that fails its check and isn't drained."""
 
 
 def summarize(service: str, instances: Collection[ListedInstance]) -> ServiceSummary:

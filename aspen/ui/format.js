@@ -13,7 +13,7 @@ export function pluralize(number, singular, plural = `${singular}s`) {
   return `${formatCount(number)} ${number === 1 ? singular : plural}`;
 }
 
-/** Return the text of an error or finding. An older node behind the same proxy sends only `reason`. */
+/** Return the text of an error or finding. Not all of them have a `summary`. */
 export const summaryOf = ({ summary, reason }) => summary ?? reason;
 
 /** Turn an API message into a sentence. A leading DNS name or address is not capitalized. */

@@ -15,8 +15,6 @@ const TOKEN_KEY = `aspen-token${SUB_PATH}`;
 const STAMP_KEY = `aspen-token-stamp${SUB_PATH}`;
 const DRAFT_PREFIX = `aspen-draft${SUB_PATH} `;
 const STORAGE_AREAS = ["localStorage", "sessionStorage"];
-/** Earlier versions stored drafts without an owner, under keys of this form. */
-const UNOWNED_KEY = /^\/v1\/zones\/|^aspen-(?!theme|token|draft)(.*)/;
 /** How long to wait for other tabs to report their unsaved changes. */
 const TAB_REPLY_MS = 200;
 
@@ -93,7 +91,7 @@ function isUnsavedInTab() {
 }
 
 /** Make `identity` the owner of this page. If the page already belongs to someone else, reload it. */
-export function startSession({ principal, user, admin, created_s: createdS }) {
+export function startSession({ principal, user, created_s: createdS }) {
   // A revoked token's name can be given to someone else, so its creation time is part of the owner.
   const prefix = `${DRAFT_PREFIX}${JSON.stringify([principal, createdS])} `;
   const isRenewal = isOwnerTokenRejected;
@@ -109,7 +107,7 @@ export function startSession({ principal, user, admin, created_s: createdS }) {
   if (user) {
     // A browser has one session with the proxy, so any earlier user has left without using our Sign out.
     removeKeys((key) => key.startsWith(`${DRAFT_PREFIX}["user `) && !key.startsWith(prefix));
-  } else if (admin && !SUB_PATH) adoptUnownedDrafts();
+  }
   session.dispatchEvent(new Event("start"));
 }
 
@@ -125,17 +123,6 @@ function renewSession(prefix) {
   removeKeys(isOwnDraft);
   ownerPrefix = prefix;
   session.dispatchEvent(new Event("renew"));
-}
-
-function adoptUnownedDrafts() {
-  forEachStorage((storage) => {
-    for (const key of Object.keys(storage)) {
-      const match = UNOWNED_KEY.exec(key);
-      if (!match) continue;
-      storage.setItem(ownedKey(match[1] ?? key), storage.getItem(key));
-      storage.removeItem(key);
-    }
-  });
 }
 
 /** Resolve to true if signing out would discard unsaved changes, in this tab or another. */

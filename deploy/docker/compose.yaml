@@ -29,10 +29,8 @@ x-node: &node
       - >-
         from urllib.request import ProxyHandler, build_opener;
         build_opener(ProxyHandler({})).open('http://127.0.0.1:8080/readyz?for=dns', timeout=4)
-  env_file: [require-secret.env]
   environment:
-    # ASPEN_COOKIE is the old name of this variable.
-    ASPEN_CLUSTER_SECRET: ${ASPEN_CLUSTER_SECRET:-${ASPEN_COOKIE:-}}
+    ASPEN_CLUSTER_SECRET: ${ASPEN_CLUSTER_SECRET:?set ASPEN_CLUSTER_SECRET in .env, as described in docs/how-to/docker.md}
     # The first three nodes bootstrap the cluster. Any further nodes join it.
     ASPEN_AUTO_CLUSTER: "3"
     ASPEN_IROH_BOOTSTRAP_NODES: aspen-1:7300,aspen-2:7300,aspen-3:7300

@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
 
-import msgspec
 import pytest
 
 from aspen.apply import apply, validate
@@ -154,21 +153,7 @@ async def test_a_run_does_not_warn_of_its_temporary_settings(
     assert [text for text in report.warnings if reason in text] == []
 
 
-def answer_context(monkeypatch: Any, response: dict[str, Any] | None) -> None:
-    """Answer `GET /v1/apply-context` as an older node does. None stands for a node without the route."""
-    perform = NodeClient.perform
-
-    async def intercept(client: NodeClient, operation: Any, *arguments: Any, **options: Any) -> Any:
-        if operation.path != "/v1/apply-context":
-            return await perform(client, operation, *arguments, **options)
-        if response is None:
-            raise ClientError(404, "not_found", "no such route")
-        return msgspec.convert(response, arguments[0])
-
-    monkeypatch.setattr(NodeClient, "perform", intercept)
-
-
-@pytest.mark.parametrize("obstacle", ["a limited token", "no copy", "no context"])
+@pytest.mark.parametrize("obstacle", ["a limited token", "no copy"])
 async def test_a_run_warns_of_settings_that_its_plan_could_not_review(
     site: Site, monkeypatch: Any, obstacle: str
 ) -> None:
@@ -180,8 +165,6 @@ async def test_a_run_warns_of_settings_that_its_plan_could_not_review(
     if obstacle == "no copy":
         refuse = AsyncMock(side_effect=InputError("why"))
         monkeypatch.setattr("aspen.apply.scratch.ScratchCluster.load", refuse)
-    elif obstacle == "no context":
-        answer_context(monkeypatch, None)
     async with NodeClient(url_of(site.node), token=token) as client:
         report = await apply(client, site.path)
     assert sum("serves the same packets" in text for text in report.warnings) == 1
@@ -222,12 +205,6 @@ async def test_a_plan_knows_that_the_node_trusts_client_subnets(tmp_path: Path) 
         site.write(VIEW + ZONE + VARIANT, a=HEAD, inside="db 60 A 10.0.0.1")
         (warning,) = (await site.apply(dry_run=True)).new_warnings
         assert "resolvers share negative answers" in warning
-
-
-async def test_a_node_need_not_say_whether_it_trusts_client_subnets(site: Site, monkeypatch: Any) -> None:
-    answer_context(monkeypatch, {"alias_outside": False, "origins": [], "deleted_zones": {}})
-    site.write(VIEW + ZONE + VARIANT, a=HEAD, inside="db 60 A 10.0.0.1")
-    assert (await site.apply(dry_run=True)).new_warnings == []
 
 
 async def test_strict_refuses_only_new_warnings(site: Site) -> None:

@@ -232,7 +232,7 @@ MISTYPED = {
     f"kv get k --addr {'a' * 10_000}.test": "invalid node address",
     "kv get k --token 'a\nb'": "the token",
     f"kv get k --token {INVALID_UTF8}": "the token",
-    "kv put k v --once 'a\nb'": "Idempotency-Key",
+    "kv put k v --idempotency-key 'a\nb'": "Idempotency-Key",
 }
 
 

@@ -24,7 +24,7 @@ BASE_CONFIG = f'node_id = 1\ncookie = "{CLUSTER_SECRET}"\ndata_dir = "node"\n'
 
 def format_findings(findings) -> str:
     """Format one line per finding, and check that every problem and warning has a hint."""
-    assert all(f["do"] for f in findings if f["level"] in ("problem", "warning"))
+    assert all(f["hint"] for f in findings if f["level"] in ("problem", "warning"))
     return "".join("{level} {topic}: {says} → {do}\n".format(**f) for f in findings)
 
 
@@ -87,7 +87,7 @@ def test_settings_from_joining_are_used(doctor, tmp_path):
     assert "problem configuration" not in doctor(f'data_dir = "{joined.parent}"')
     shown = json.loads(aspen("config", "show", "aspen.toml", "--json").stdout)
     assert shown["node_id"] == {"value": 4, "source": str(joined)}
-    assert shown["cookie"] == {"value": "(secret)", "source": str(joined)}
+    assert shown["cluster_secret"] == {"value": "(secret)", "source": str(joined)}
     assert json.loads(aspen("config", "check", "aspen.toml", "--json").stdout)["still_needed"] == []
 
 
@@ -206,7 +206,7 @@ def test_services_with_bad_responses(outside, fake_node, monkeypatch):
 
 
 def test_nat_relay_must_accept_the_cluster_secret(doctor, tmp_path):
-    with running_relay(tmp_path / "log", ASPEN_COOKIE=CLUSTER_SECRET) as port:
+    with running_relay(tmp_path / "log", ASPEN_CLUSTER_SECRET=CLUSTER_SECRET) as port:
         toml = f'{BASE_CONFIG}iroh.relay_url = "http://127.0.0.1:{port}"'
         assert re.search("ok relay: .*accepts the cluster secret", doctor(toml))
         assert re.search(

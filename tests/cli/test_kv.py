@@ -51,8 +51,8 @@ def test_compare_and_swap_and_its_exit_code(kv):
 def test_increment_with_idempotency_key(kv):
     assert kv("incr", "n").stdout == "1\n"
     assert kv("incr", "n", "--json", "--", "-5").exit_code == 0
-    assert kv("incr", "n", "10", "--once", "cli-1").stdout == "6\n"
-    assert kv("incr", "n", "10", "--once", "cli-1").stdout == "6\n"
+    assert kv("incr", "n", "10", "--idempotency-key", "cli-1").stdout == "6\n"
+    assert kv("incr", "n", "10", "--idempotency-key", "cli-1").stdout == "6\n"
     kv("put", "t", "text")
     assert "not a decimal" in kv("incr", "t", code=Exit.FAILED).stderr
 
@@ -92,10 +92,10 @@ def test_failover_after_an_unknown_outcome(kv, addr, fake_node):
         kv(*write, *both)
     kv("lease", "revoke", kv("lease", "grant", "60", *both).stdout.strip(), *both)
     kv("get", "k", *both, code=Exit.NOT_FOUND)  # reads are safe to retry
-    assert kv("incr", "k", "--once", "several-1", *both).output == "1\n"
-    assert kv("incr", "k", "--once", "several-1", *both).output == "1\n"
-    kv("delete", "k", "--once", "several-2", *both)
-    kv("delete", "--prefix", "k", "--once", "several-3", *both, code=Exit.USAGE)
+    assert kv("incr", "k", "--idempotency-key", "several-1", *both).output == "1\n"
+    assert kv("incr", "k", "--idempotency-key", "several-1", *both).output == "1\n"
+    kv("delete", "k", "--idempotency-key", "several-2", *both)
+    kv("delete", "--prefix", "k", "--idempotency-key", "several-3", *both, code=Exit.USAGE)
 
 
 def test_scan_options(kv, monkeypatch):

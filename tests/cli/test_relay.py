@@ -25,7 +25,7 @@ from tests.support.waiting import eventually
     ],
 )
 def test_usage(monkeypatch, cookie, arguments, says):
-    monkeypatch.setenv("ASPEN_COOKIE", cookie)
+    monkeypatch.setenv("ASPEN_CLUSTER_SECRET", cookie)
     aspen("relay", *arguments.split(), code=2, says=says)
 
 

@@ -284,15 +284,6 @@ def test_mistakes_get_specific_errors(variant):
     sh("dig www.example.com --as 10.0.0.7 +tcp", 2, "admin API")
 
 
-@pytest.mark.parametrize(
-    "line", ["view list", "record get www.example.com..internal", "dig example.com --as 10.0.0.7"]
-)
-def test_node_without_views_is_named_as_the_cause(fake_node, line):
-    fake_node.documents["/openapi.json"] = {"paths": {}}
-    fake_node.problem = (422, {"error": "rule_broken", "reason": "the name has an empty label"})
-    sh(f"{line} --addr {fake_node.url}", 1, "has no views: upgrade all members")
-
-
 def test_risky_settings_and_records_warn_without_failing(variant):
     sh("zone configure example.com --update-acl 0.0.0.0/0", says="anybody can change")
     sh("record set *.example.com A 192.0.2.1")

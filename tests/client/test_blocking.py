@@ -197,7 +197,6 @@ def test_lost_blocks_like_a_threading_event(client, pool):
         with session.while_alive() as lost:
             assert not lost.is_set()
     assert waiter.result(WAIT_S) is True
-    assert client.run(session.lost.wait()) is True  # as programs for 0.4.0 do
     with pytest.raises(ClientUnavailable, match="lost"), session.while_alive():
         pytest.fail("the block was entered")
 

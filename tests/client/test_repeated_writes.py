@@ -33,7 +33,7 @@ async def nothing():
 
 
 @asynccontextmanager
-async def losing_responses(url, *, before=nothing, after=nothing, is_old=False, answers=0):
+async def losing_responses(url, *, before=nothing, after=nothing, answers=0):
     """Run a proxy that passes writes on to a node, between `before` and `after`, and loses the responses.
 
     Only the first `answers` writes are answered.
@@ -57,8 +57,6 @@ async def losing_responses(url, *, before=nothing, after=nothing, is_old=False, 
         return web.Response(status=response.status, body=content)
 
     async def handle(request):
-        if is_old and request.path == "/v1/idempotency":
-            return web.json_response({"error": "not_found", "reason": "no such route"}, status=404)
         return await asyncio.shield(forward(request, await request.read()))
 
     async with RawTestServer(handle) as server:
@@ -140,19 +138,10 @@ async def test_applied_write_succeeds_without_its_response(node):
     assert '{"already_applied": true}' in result.stdout.splitlines()  # The node logs there too.
 
 
-@pytest.mark.parametrize("obstacle", ["full table", "old node", "old member"])
-async def test_write_goes_ahead_without_its_key_and_is_not_repeated(node, monkeypatch, obstacle):
-    lines = [SET]
-    if obstacle == "full table":
-        monkeypatch.setattr("aspen.limits.format.KV_REQUESTS", 0)
-        lines.append("kv incr n")
-    elif obstacle == "old member":
-        node.level = 8
-    async with (
-        losing_responses(node.url, is_old=obstacle == "old node") as dying,
-        losing_responses(node.url) as spare,
-    ):
-        for line in lines:
+async def test_write_goes_ahead_without_its_key_and_is_not_repeated(node, monkeypatch):
+    monkeypatch.setattr("aspen.limits.format.KV_REQUESTS", 0)
+    async with losing_responses(node.url) as dying, losing_responses(node.url) as spare:
+        for line in (SET, "kv incr n"):
             await run(line, node)
             assert "--idempotency-key" not in (await run(line, dying, spare, code=5)).stderr
             assert (dying.keys[-1], spare.keys) == (None, [])

@@ -197,7 +197,7 @@ UNREADABLE = {
     "[server]\nx = 1": "no such setting: server",
     "node_id = ": "invalid TOML: Invalid value (at end of document)",
     "cluster_secret = 7391445": "cluster_secret: not a string",
-    'cluster_secret = "correct horse battery"\ncookie_file = "x"': "give cluster_secret or cluster_secret_file, not both",
+    'cluster_secret = "correct horse battery"\ncluster_secret_file = "x"': "give cluster_secret or cluster_secret_file, not both",
     "election_timeout_max_ms = 3600001": "election_timeout_max_ms: 3600001 is not an integer from 0 to 3600000",
     'control_backend = "paxos"': "control_backend: 'paxos' is not one of raft, deterministic",
     'profile = "wan"': "profile: 'wan' is not one of default, lan",
@@ -499,7 +499,7 @@ def test_secret_file_lists_current_and_accepted_secrets():
     file = Path("cookie").absolute()
     assert loaded.config.all_cluster_secrets == ("the cookie of now", "the cookie of old")
     assert loaded.config.admin_tokens == ("the token of now", "the token of old")
-    assert (loaded.origin("cookie"), loaded.validate()) == (f"cluster_secret_file {file}", [])
+    assert (loaded.origin("cluster_secret"), loaded.validate()) == (f"cluster_secret_file {file}", [])
     file.chmod(0o644)
     assert "other users on this machine can read" in str(loaded.validate())
     file.write_bytes("the cookie of now".encode("utf-8-sig"))
@@ -641,7 +641,6 @@ def test_check_uses_the_environment_and_flags_of_the_unit(unit_file, monkeypatch
     assert values == {
         "node_id": 2,
         "cluster_secret": "(secret)",
-        "cookie": "(secret)",
         "host": "127.0.0.1",
         **of_flags,
     }

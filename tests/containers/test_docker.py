@@ -60,8 +60,6 @@ def test_compose_up_in_another_shell(shell, compose, under_load):
         refusal = shell.attempt(without_secret + up)
         assert refusal.returncode != 0
         assert "set ASPEN_CLUSTER_SECRET in .env" in refusal.stderr
-        with_old_name = f"{IN_PROJECT}sed s/ASPEN_CLUSTER_SECRET/ASPEN_COOKIE/ .env > other.env\n"
-        shell.run(with_old_name + up)
     assert shell.run(list_containers) == containers
 
 

@@ -195,7 +195,7 @@ def test_configuration_takes_precedence_over_the_joined_file(tmp_path):
     loaded = load()
     loaded.validate()
     assert (loaded.config.node_id, loaded.config.cookie, loaded.config.peers) == (4, COOKIE, [peer])
-    assert loaded.origin("cookie") == loaded.origin("node_id") == str(file)
+    assert loaded.origin("cluster_secret") == loaded.origin("node_id") == str(file)
     config = load(ASPEN_COOKIE="changed-since-then", ASPEN_INIT="true").config
     assert (config.cookie, config.init) == ("changed-since-then", False)  # A joined node never bootstraps.
     with pytest.raises(ConfigError, match=f"node_id is 5, but this node joined as 4 .{file}"):

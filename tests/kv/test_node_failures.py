@@ -74,7 +74,7 @@ async def test_history_is_linearizable_and_watches_are_exactly_once(cluster, cli
     async def write_once() -> None:
         while not until.is_set():
             number = next(numbers)
-            await client.kv_put(b"w/%d" % (number % 100), b"w%d" % number, once=f"w{number}")
+            await client.kv_put(b"w/%d" % (number % 100), b"w%d" % number, idempotency_key=f"w{number}")
 
     async with asyncio.timeout(SECONDS + 120), asyncio.TaskGroup() as group:
         watchers = [group.create_task(collect_changes(client, first + 1)) for _ in range(3)]
@@ -83,7 +83,7 @@ async def test_history_is_linearizable_and_watches_are_exactly_once(cluster, cli
         await asyncio.to_thread(inject_faults, cluster, history)
         until.set()
         await asyncio.wait(clients)
-        await client.kv_put(END, END, once="end")
+        await client.kv_put(END, END, idempotency_key="end")
     seen, *others = (watcher.result() for watcher in watchers)
     assert others == [seen, seen]
     assert check_kv_history(history.told, seen, first) == []
@@ -120,7 +120,7 @@ async def test_counters_and_sessions_survive_a_failover(cluster, client):
         await client.kv_put(b"lease/kept", b"", lease=session.lease)
         start = time.monotonic()
         await client.kv_put(b"lease/ttl", b"", ttl_ms=4_500)
-        adding = asyncio.gather(*(counter.add(once=f"count-{n}") for n in range(40)))
+        adding = asyncio.gather(*(counter.add(idempotency_key=f"count-{n}") for n in range(40)))
         await asyncio.to_thread(leader.kill)
         assert (sorted(await adding), await counter.value()) == (list(range(1, 41)), 40)
 
@@ -137,12 +137,12 @@ async def test_unknown_outcome_is_retried_only_with_an_idempotency_key(cluster, 
     """Nothing commits while two of the three nodes are paused."""
     one, other = cluster.followers()
     with one.paused(), other.paused():
-        keyed = asyncio.create_task(client.kv_increment(b"once/keyed", once="keyed-1"))
+        keyed = asyncio.create_task(client.kv_increment(b"once/keyed", idempotency_key="keyed-1"))
         with pytest.raises(ClientOutcomeUnknown):
             await client.kv_increment(b"once/plain")
     assert ((await keyed).value, (await client.kv_get(b"once/keyed")).value) == (1, b"1")
     with pytest.raises(ClientError) as reused:
-        await client.kv_put(b"once/keyed", b"x", once="keyed-1")
+        await client.kv_put(b"once/keyed", b"x", idempotency_key="keyed-1")
     assert reused.value.code == "request_reused"
 
 

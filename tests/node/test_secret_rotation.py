@@ -33,7 +33,7 @@ def test_cluster_secret_is_rotated_under_load(tmp_path):
     cluster = Cluster(tmp_path, 3)
     for node in cluster:
         node.cookie = COOKIE
-    files = [give_secret_file(node, "cookie_file", COOKIE) for node in cluster]
+    files = [give_secret_file(node, "cluster_secret_file", COOKIE) for node in cluster]
     with started(cluster):
         with background_writes(cluster.nodes) as outcomes:
             for lines in ((COOKIE, NEW_COOKIE), (NEW_COOKIE, COOKIE)):

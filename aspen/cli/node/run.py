@@ -82,9 +82,8 @@ def run(
         Path | None,
         option("FILE", "File containing the cluster secret. Secrets on further lines are also accepted."),
     ] = None,
-    # Old names of settings, which `load_config` merges with the current ones.
+    # Another name for --cluster-secret. `load_config` merges the two.
     cookie: Annotated[str | None, option(hidden=True)] = None,
-    cookie_file: Annotated[Path | None, option(hidden=True)] = None,
     dns_port: Annotated[int | None, option(help="DNS port, UDP and TCP. [5300]")] = None,
     http_addr: Annotated[
         str | None,

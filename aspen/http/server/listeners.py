@@ -53,7 +53,7 @@ from aspen.http.server.service import (
 from aspen.identity import format_address
 from aspen.limits import HTTP_CONNECTIONS, TRACES_BURST, TRACES_PER_S
 from aspen.nameserver.sockets import bind_each, bind_tcp
-from aspen.operations import JSON, Operation, Permission
+from aspen.operations import JSON, NO_ADMIN_ROUTES, Operation, Permission
 from aspen.operations.pkarr import INVALID_ITEM_SEQUENCE, STORED_NODES
 from aspen.tcp.acceptor import Acceptor
 from aspen.tcp.pool import ConnectionPool
@@ -86,7 +86,7 @@ DASHBOARD_PATH: Final = "/ui"
 _POWERDNS_PATH: Final = re.compile(r"/api(/|$)")
 _ROOT_TEXT: Final = f"This is Aspen, a DNS and pkarr server. See {DOCUMENT_PATH} for the available routes.\n"
 _ADMIN_WRONG_LISTENER: Final = (
-    "admin routes aren't served at this address: use the node's admin_addr, or to serve them here, "
+    f"{NO_ADMIN_ROUTES}: use the node's admin_addr, or to serve them here, "
     "give the node an admin token and no admin_addr (see docs/how-to/production.md)"
 )
 _DOCUMENT_OPERATION: Final = Operation(
@@ -331,7 +331,7 @@ class Listener:
             response = _internal_error_response(
                 request.method, is_disconnected, error, path, trace.request_id
             )
-        if response.status == 404 and (resource is None or path_parameters == (path[1:],)):
+        if response.status in (404, 405) and (resource is None or path_parameters == (path[1:],)):
             # Either no route matched, or only the catch-all `/{key}` did.
             response = self._explain_not_found(request, path) or response
         if is_powerdns and response.status >= 400 and isinstance(response, web.Response):
@@ -352,7 +352,7 @@ class Listener:
                 return web.Response(status=302, headers={"Location": DASHBOARD_PATH.removeprefix("/") + "/"})
             return web.Response(text=_ROOT_TEXT)
         if _is_admin_path(self._all_routes, path):
-            return problem(404, "not_found", _ADMIN_WRONG_LISTENER)
+            return problem(404, "no_admin_routes", _ADMIN_WRONG_LISTENER)
         return None
 
     async def _handle(

@@ -101,8 +101,8 @@ class PacketMover:
         if not self._dry_run:
             return [Finding(Consequence.NOT_MOVED, reason) for reason in reasons]
         metrics = (await self._client.request("GET", "/metrics")).body.decode()
-        future_s = _gauge(metrics, "aspen_pkarr_future_seconds", limits.PKARR_FUTURE_MS // 1_000)
-        max_packets = _gauge(metrics, "aspen_pkarr_max_packets", limits.PKARR_MAX_PACKETS)
+        future_s = _gauge(metrics, "aspen_pkarr_future_seconds")
+        max_packets = _gauge(metrics, "aspen_pkarr_max_packets")
         reasons += _check_timestamps(self._published_us, report.total, future_s)
         reasons += _check_count(len(self._stored_keys), max_packets)
         unknown = "a dry run doesn't know the keys that the cluster denies, or the space that it has left"
@@ -232,10 +232,9 @@ def _check_count(count: int, max_packets: int) -> Iterator[str]:
         yield f"{count} packets don't fit, because pkarr.max_packets is {max_packets}"
 
 
-def _gauge(metrics: str, name: str, default: int) -> int:
-    """Return a setting from a node's metrics, or its default if the node is too old to export it."""
-    sample = re.search(rf"^{name} (\S+)", metrics, re.MULTILINE)
-    return int(float(sample[1])) if sample else default
+def _gauge(metrics: str, name: str) -> int:
+    """Return a setting from a node's metrics."""
+    return int(float(re.findall(rf"^{name} (\S+)", metrics, re.MULTILINE)[0]))
 
 
 def _is_transient(error: ClientError) -> bool:

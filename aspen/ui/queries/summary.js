@@ -171,7 +171,6 @@ export function summaryPanel({ signal, query }, groups, limit) {
 
   /** @param {Summary} summary */
   const draw = (summary) => {
-    if (!summary.errors) throw new Error("the node runs an older version than this page");
     update(notices, missingMembers(summary.members));
     results.hidden = !countReporting(summary.members);
     if (results.hidden) return;

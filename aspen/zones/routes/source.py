@@ -87,7 +87,7 @@ class ApplyContext(msgspec.Struct, frozen=True):
     """This node's pkarr origins that the caller may read. It generates names below them."""
     deleted_zones: dict[str, DeletedZone]
     """By name, the deleted primary zones that the history still has, and that the caller may read."""
-    trusts_subnets: bool = False
+    trusts_subnets: bool
     """True if this node lets some resolvers select views by EDNS Client Subnet."""
 
 

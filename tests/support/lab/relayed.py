@@ -78,7 +78,7 @@ def start_relay(host: Host, cookie: str):
     log = host.folder / "relay.log"
     cookie_file.touch(0o600)
     cookie_file.write_text(cookie)
-    options = ["--listen", "0.0.0.0:3340", "--cookie-file", str(cookie_file)]
+    options = ["--listen", "0.0.0.0:3340", "--cluster-secret-file", str(cookie_file)]
     relay = host.start(*ASPEN, "relay", *options, log=log)
 
     def listens() -> bool:

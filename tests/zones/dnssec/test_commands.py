@@ -131,7 +131,7 @@ async def steps(*command: str) -> str:
 
 
 async def test_undelegated_domain_skips_the_wait_for_caches(zone_node, parent):
-    check_parent = "dnssec", ZONE, "--look"
+    check_parent = "dnssec", ZONE, "--check-parent"
     assert await steps(*check_parent) == ""
     assert await steps("secure", ZONE, "--parent", parent.address) == "[settle] (join)"
     for parent.rcode in (NOERROR, SERVFAIL):

@@ -92,7 +92,7 @@ def test_all_nodes_and_transports_give_the_same_signed_answer(tmp_path):
 def test_keys_survive_worker_loss_secret_rotation_and_restart(tmp_path):
     cluster = Cluster(tmp_path, 1)
     (node,) = cluster
-    file = give_secret_file(node, "cookie_file", COOKIE)
+    file = give_secret_file(node, "cluster_secret_file", COOKIE)
 
     def stored_keys() -> dict[bytes, bytes]:
         settings = node.tables()["settings"]
