@@ -40,9 +40,6 @@ class _Applier:
     async def barrier(self, consistency: Consistency) -> None:
         pass
 
-    async def require_level(self, level: int, feature: str) -> None:
-        pass
-
     def freshness(self) -> Freshness:
         return Freshness(self._index, 1, 0)
 

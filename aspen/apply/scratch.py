@@ -83,9 +83,6 @@ class _MemoryProposer:
     async def barrier(self, consistency: Consistency) -> None:
         """The only replica is always current."""
 
-    async def require_level(self, level: int, feature: str) -> None:
-        """The only member has every feature."""
-
     def freshness(self) -> Freshness:
         return Freshness(self._index, leader_id=1, last_contact_ms=0)
 

@@ -1,10 +1,8 @@
 """The only place where a request waits for the cluster's feature level (see `aspen.state.level`).
 
-A new cluster starts at the first level, and rises a moment later. A request waits for that, but not for an
-upgrade: it doesn't wait at all if a member has announced a lower level.
-
-A member that has announced nothing may be starting, but it may also be down, or run the first release. The
-wait is therefore counted once for all requests, and starts again only when a member announces a level.
+A new cluster starts at the first level, and rises a moment later. So does one whose members have all just
+been upgraded. A request waits for that, but not for an operator. The wait is therefore counted once for
+all requests, and starts again only when a member announces a level.
 """
 
 from __future__ import annotations
@@ -17,8 +15,8 @@ from contextvars import copy_context
 from typing import Any
 
 from aspen import limits
-from aspen.errors import ProposalError
-from aspen.state.level import FIRST_LEVEL, MEMBER_LEVELS, cluster_level, level_too_low
+from aspen.errors import LevelTooLow, ProposalError
+from aspen.state.level import FIRST_LEVEL, MEMBER_LEVELS, cluster_level, describe_low_level
 from aspen.state.settings import LmdbSettings
 
 
@@ -38,13 +36,8 @@ class LevelGate:
             self._level = cluster_level(self._settings)
         return level <= self._level
 
-    def check(self, level: int, feature: str = "supports this change") -> None:
-        """Raise `LevelTooLow` unless the cluster has a level now."""
-        if not self.has(level):
-            raise level_too_low(self._settings, level, feature)
-
-    async def wait(self, level: int, limit_ms: int) -> None:
-        """Wait until the cluster has a level, or is unlikely to reach it soon."""
+    async def require(self, level: int) -> None:
+        """Wait until the cluster has a level. Raises `LevelTooLow` if it is unlikely to reach it soon."""
         while not self.has(level):
             announced = MEMBER_LEVELS.all(self._settings)
             if announced != self._announced:
@@ -52,9 +45,8 @@ class LevelGate:
                 self._announced_at_s = time.monotonic()
                 await self._update_now()
                 continue
-            has_older_member = any(member_level < level for member_level in announced.values())
-            if has_older_member or time.monotonic() >= self._announced_at_s + limit_ms / 1_000:
-                return
+            if time.monotonic() >= self._announced_at_s + limits.CLUSTER_LEVEL_WAIT_MS / 1_000:
+                raise LevelTooLow(describe_low_level(self._settings, level))
             await asyncio.sleep(limits.CLUSTER_LEVEL_FAST_CHECK_MS / 1_000)
 
     async def _update_now(self) -> None:

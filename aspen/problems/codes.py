@@ -44,6 +44,15 @@ NO_LEADER: Final = _define(
     "An election takes a few seconds. If this lasts, run `aspen peers` on each voter to check its "
     "connections.",
 )
+LEVEL_TOO_LOW: Final = _define(
+    "level_too_low",
+    "critical",
+    "cluster",
+    "Upgraded members can't accept changes",
+    "Upgrade or stop the members that run an old release. If those are down, make an upgraded member the "
+    "leader with `aspen cluster transfer-leader`.",
+    needs_leader=True,
+)
 MEMBER_UNREACHABLE: Final = _define(
     "member_unreachable",
     "critical",

@@ -30,7 +30,6 @@ class Survey(NamedTuple):
     problems: Sequence[Merged]
     names: Mapping[int, str]
     """The names of all members, by node ID."""
-    not_checked: Sequence[int] = ()
 
     def complete_list(self) -> ProblemList:
         return self.list_for(lambda _: Access.DETAILS, reads_cluster=True)
@@ -44,7 +43,7 @@ class Survey(NamedTuple):
                 listed.setdefault((problem.code, problem.subject), problem)
         return ProblemList(
             problems=tuple(sorted(listed.values(), key=_rank)),
-            not_checked=self._members(self.not_checked if reads_cluster else ()),
+            not_checked=(),
             is_filtered=not reads_cluster,
         )
 

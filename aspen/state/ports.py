@@ -58,7 +58,7 @@ class Proposer(Protocol):
         | a result | yes: it is on a majority of disks and visible to reads on this node | |
         | `CommandError`, `KeyValueStoreError` | no: the command is invalid or exceeds a limit | correct it |
         | `NoLeader`, `Overloaded`, `NoRoom` | no, and it never will be | retry, possibly on another node |
-        | `LevelTooLow` | no: a member's version can't apply it | upgrade that member |
+        | `LevelTooLow` | no: a member's version is too old | upgrade that member |
         | `OutcomeUnknown` | possibly, now or later | read before retrying, or use an idempotency key |
 
         Inside `acting_as`, a command that is lost with its leader is proposed to the next one.
@@ -70,13 +70,6 @@ class Proposer(Protocol):
         """Wait until a read of the local replica satisfies `consistency`.
 
         Raises `NoLeader`, `NotLeader`, `NotReady` or `Overloaded`.
-        """
-        ...
-
-    async def require_level(self, level: int, feature: str) -> None:
-        """Raise `LevelTooLow` unless all members support a feature level. In a new cluster, wait for that.
-
-        `feature` completes the message "… runs a version that …".
         """
         ...
 

@@ -2,9 +2,10 @@
 
     python tests/state/golden.py [NAME ...]
 
-The working tree writes each log. The earliest release that supports all of its commands is checked out from
-git, applies the log and computes the digests. Every later release must agree, so running this script can't
-hide a change to `apply`. A log that uses an unreleased feature level gets its digests from the working tree.
+The working tree writes each log. The release that the file names for it is checked out from git, applies the
+log and computes the digests. For a new log, that is the earliest release with the level that it requires.
+Every later release must agree, so running this script can't hide a change to `apply`. A log that uses an
+unreleased feature level gets its digests from the working tree.
 """
 
 import os
@@ -16,7 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.support import SUPPORT
-from tests.support.releases import Release, extract, releases_with
+from tests.support.releases import RELEASES, Release, extract, releases_with
 from tests.support.state.golden_log import WORKLOADS, Digests, Log
 
 FOLDER = Path(__file__).parent
@@ -55,13 +56,14 @@ def replay_with(release: Release, entries: Path) -> tuple[str, str]:
     return states, results
 
 
-def make(name: str, scratch: Path) -> Golden:
+def make(name: str, scratch: Path, recorded: Golden | None) -> Golden:
     entries = scratch / "entries"
     with entries.open("wb") as copy:
         log = Log(copy)
         WORKLOADS[name](log)
     own = log.finish()
-    releases = releases_with(level=log.level)
+    first = next((each for each in RELEASES if recorded and each.name == recorded.release), None)
+    releases = releases_with(level=log.level if first is None else first.level)
     if not releases:
         return Golden(UNRELEASED, own)
     made = {release.name: replay_with(release, entries) for release in releases}
@@ -77,7 +79,7 @@ def main(names: list[str]) -> None:
     made = {name: each for name, each in read_digests().items() if name in WORKLOADS}
     with tempfile.TemporaryDirectory() as scratch:
         for name in names or WORKLOADS:
-            made[name] = make(name, Path(scratch))
+            made[name] = make(name, Path(scratch), made.get(name))
             print(name, made[name].release)
             write_digests(made)
 

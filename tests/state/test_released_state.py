@@ -39,12 +39,9 @@ def test_every_digest_has_a_log():
 
 
 @pytest.mark.parametrize("kind", get_args(Command), ids=lambda kind: kind.__name__)
-def test_command_type_has_a_digest_of_its_release(kind):
-    releases = releases_with(level=LEVELS.get(kind, FIRST_LEVEL))
-    release = releases[0].name if releases else UNRELEASED
-    tags = {
-        tag for each in GOLDEN.values() if each.release == release for tag in each.digests.tags.split(",")
-    }
+def test_command_type_has_a_digest_of_a_release(kind):
+    makers = {release.name for release in releases_with(level=LEVELS.get(kind, FIRST_LEVEL))} or {UNRELEASED}
+    tags = {tag for each in GOLDEN.values() if each.release in makers for tag in each.digests.tags.split(",")}
     assert str(tag_of(kind)) in tags, "Add a golden log in which it succeeds: see docs/contributing.md."
 
 

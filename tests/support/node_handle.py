@@ -13,10 +13,8 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 from aspen.api import ZoneClient
-from aspen.errors import LevelTooLow
 from aspen.node import Node
 from aspen.state.commands import validate_command
-from aspen.state.level import LEVEL, LEVELS, level_too_low
 from aspen.state.packets.commands import PacketsFrom
 from aspen.state.zones.commands import ZoneAttributed
 from aspen.telemetry.tracing import CURRENT
@@ -65,8 +63,6 @@ class NodeHandle(Client):
         self.applied: list[Any] = []
         """The commands whose proposals have returned a result."""
         self.barriers: list[str] = []
-        self.level = LEVEL
-        """Commands that need a higher feature level are refused."""
         self.held: asyncio.Event | None = None
         """If set, proposals wait for this event."""
         self.failure: Exception | None = None
@@ -82,12 +78,10 @@ class NodeHandle(Client):
 
         self._watches = watches
         self._loop = asyncio.get_running_loop()
-        self._require_level = node.proposer.require_level
         self._submit = node.proposer.submit
         node.proposer.propose = self._on_propose
         node.proposer.submit = self._on_submit
         node.proposer.barrier = self._on_barrier
-        node.proposer.require_level = self._on_require_level
 
     @property
     def dns_address(self) -> tuple[str, int]:
@@ -175,8 +169,6 @@ class NodeHandle(Client):
 
     async def _propose_watched(self, command: Any) -> Any:
         validate_command(command)
-        if LEVELS.get(type(command), 1) > self.level:
-            raise LevelTooLow(f"the cluster is at {self.level}")
         self.commands.append(unwrapped(command))
         if self.held is not None:
             await self.held.wait()
@@ -184,11 +176,6 @@ class NodeHandle(Client):
         result = await (self.instead or self.propose)(command)
         self.applied.append(unwrapped(command))
         return result
-
-    async def _on_require_level(self, level: int, feature: str) -> None:
-        if level > self.level:
-            raise level_too_low(self.node.settings, level, feature)
-        await self._require_level(level, feature)
 
     async def _on_barrier(self, consistency: Any) -> None:
         await self.barrier(consistency)

@@ -50,8 +50,8 @@ from aspen.state.zones.commands import (
     ZoneUnsign,
 )
 from aspen.zones.draft.conflicts import CONFLICT, retry_conflicts
-from aspen.zones.draft.downgrade import propose_zone
 from aspen.zones.draft.proposing import check_editable
+from aspen.zones.draft.submit import propose_zone
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.signing.delegation import (
     child_ds_records,
@@ -225,7 +225,7 @@ class OfflineSigner(Signer):
         with zones.existing(apex) as zone:
             check_editable(zone)
             if policy.asks_for_nsec3:  # Reject bad parameters before anything changes.
-                await choose_nsec3param(self._proposer, zones, apex, policy)
+                choose_nsec3param(self._proposer, zones, apex, policy)
         await self._delegate_children()
 
     async def sign(self, policy: PolicyChange, change: KeyRingUpdate) -> None:

@@ -34,8 +34,8 @@ from aspen.state.zones.commands import (
     ZoneStatus,
 )
 from aspen.zones.draft.chunk_buffer import ChunkBuffer
-from aspen.zones.draft.downgrade import propose_change, propose_zone
 from aspen.zones.draft.proposing import check_result
+from aspen.zones.draft.submit import propose_change, propose_zone
 
 _CHUNK_ANNOTATIONS: Final = limits.ZONE_STAGE_RECORDS // 2
 """Annotations take longer to apply than records."""

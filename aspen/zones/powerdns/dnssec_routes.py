@@ -22,7 +22,7 @@ from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.powerdns import operations, representations
 from aspen.zones.powerdns.requests import PowerDnsKey, PowerDnsZone, decode_body
-from aspen.zones.signing.denial import parse_nsec3param, require_nsec3
+from aspen.zones.signing.denial import check_nsec3_name, parse_nsec3param
 
 
 class DnssecRoutes:
@@ -67,7 +67,7 @@ class DnssecRoutes:
     ) -> PowerDnsZone:
         """Return a request that has `nsec3param` only if the zone must be signed with it.
 
-        The zone may not exist yet. Raises `InputError`, `ZoneError.RuleBroken` or `LevelTooLow`.
+        The zone may not exist yet. Raises `InputError` or `ZoneError.RuleBroken`.
         """
         is_signed = self.stays_signed(apex)
         will_be_signed = is_signed if requested.dnssec is None else requested.dnssec
@@ -85,7 +85,7 @@ class DnssecRoutes:
             return requested if will_be_signed else without_field
         if not will_be_signed:
             raise InputError('only a signed zone can use NSEC3: send `nsec3param` with `"dnssec": true`')
-        await require_nsec3(self._dnssec_admin.changes.proposer, apex)
+        check_nsec3_name(apex)
         return requested
 
     async def set_signing(self, apex: bytes, requested: PowerDnsZone, *, is_resumed: bool) -> None:

@@ -43,7 +43,7 @@ from aspen.state.zones.commands import ChangeChannel, ZoneSecondaryStatus
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.secondary_access import SecondaryAccess
 from aspen.zones.backlog import WHOLE_TASK, zone_backlog
-from aspen.zones.draft.downgrade import propose_zone
+from aspen.zones.draft.submit import propose_zone
 from aspen.zones.primary.request import read_rcode
 
 log = structlog.get_logger("aspen.dns.notify")

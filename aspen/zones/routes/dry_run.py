@@ -78,7 +78,6 @@ class DryRunProposer:
     ) -> None:
         self.store = Overlay(store)
         self.barrier = real.barrier
-        self.require_level = real.require_level
         self.freshness = real.freshness
         self.uploads: dict[bytes, Upload] = {}
         self.delegating_layers: set[ZoneName] = set()

@@ -53,8 +53,8 @@ from aspen.state.zones.tables import (
 )
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.draft.conflicts import CONFLICT, ZoneLocks, is_conflict, repeat_after_conflicts
-from aspen.zones.draft.downgrade import propose_change
 from aspen.zones.draft.staging import Upload
+from aspen.zones.draft.submit import propose_change
 from aspen.zones.signing.incremental import ChangeSigner, dnssec_difference
 from aspen.zones.signing.progress import RunningJobs, ZoneProgress
 from aspen.zones.signing.variants import (

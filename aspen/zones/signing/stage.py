@@ -46,8 +46,8 @@ from aspen.state.zones.commands import (
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tables import ZoneTables
 from aspen.zones.draft.conflicts import CONFLICT, ZoneLocks, retry_conflicts
-from aspen.zones.draft.downgrade import propose_change
 from aspen.zones.draft.staging import Upload
+from aspen.zones.draft.submit import propose_change
 from aspen.zones.signing.incremental import ChangeSigner, Encryptor, KeyRingUpdate, KeyStore, SignedChange
 from aspen.zones.signing.job import Import
 from aspen.zones.signing.variants import SignedVariant, VariantDraft

@@ -49,8 +49,8 @@ from aspen.state.zones.variant_reader import VariantZone
 from aspen.state.zones.variant_table import NOT_OUR_ZONE
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.zones.draft.conflicts import ZoneLocks, is_conflict
-from aspen.zones.draft.downgrade import propose_change
 from aspen.zones.draft.draft import VariantPlan, ZoneDraft
+from aspen.zones.draft.submit import propose_change
 from aspen.zones.signing.placement import Placement
 from aspen.zones.signing.stage import SigningStage
 from aspen.zones.signing.variants import VariantDraft, fits_in_command, layer_changes

@@ -28,7 +28,7 @@ from aspen.raft.node.shell import Listeners
 from aspen.raft.node.writer import Retention
 from aspen.state.kv.commands import KvResult, KvSet
 from aspen.state.kv.reader import LmdbKv
-from aspen.state.level import DASHBOARDS
+from aspen.state.level import BASE_LEVEL, DASHBOARDS
 from aspen.state.machine import Machine
 from aspen.state.packets.table import LmdbPackets
 from aspen.state.settings import LmdbSettings
@@ -161,6 +161,7 @@ class Member:
         self.consensus.start(network, listeners, open_stream=network.opener(node_id))
         self.control, self.driver = self.consensus.control, self.consensus.driver
         self.proposer = ClusterProposer(self.consensus)
+        self.proposer.level_gate._level = BASE_LEVEL  # No task raises the level of these members.
         check = HashCheckRunner(hashes, self.proposer, self._reaches)
         self.compare_states = check.check
         self._stop_reports = start_task(check.keep_reporting(), "reports")

@@ -2,12 +2,9 @@
 
 from typing import Any
 
-from aspen import limits
-from aspen.cluster.level_gate import LevelGate
 from aspen.state.commands import Command, Result, encode_command, validate_command
 from aspen.state.machine import Machine
 from aspen.state.ports import Consistency, Freshness
-from aspen.state.settings import LmdbSettings
 from aspen.state.store.memory import MemoryStore
 from aspen.state.zones.reader import LmdbZones
 
@@ -40,11 +37,6 @@ class OneMember:
 
     async def barrier(self, consistency: Consistency) -> None:
         pass
-
-    async def require_level(self, level: int, feature: str) -> None:
-        gate = LevelGate(LmdbSettings(self.store))
-        await gate.wait(level, limits.CLUSTER_LEVEL_WAIT_MS)
-        gate.check(level, feature)
 
     def freshness(self) -> Freshness:
         return Freshness(self.index, 1, 0)

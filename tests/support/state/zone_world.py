@@ -16,7 +16,6 @@ from aspen.state.zones import commands as c
 from aspen.state.zones.commands import ChangeKind, RecordUpdate
 from aspen.state.zones.content import Content
 from aspen.state.zones.reader import LmdbZone, SharedSnapshotZones
-from aspen.zones.draft.downgrade import to_strict_update, with_lowest_ttls
 from tests.support.state.one_member import OneMember
 
 A = 1
@@ -91,19 +90,6 @@ class ZoneMember(OneMember):
     def bring_in(self, apex: str, *records: ZoneRecord) -> Any:
         assert self.stage(b"i" * 16, apex, [records])[0].status == "done"
         return self.do(c.ZoneActivate(b"i" * 16, 1))
-
-    def edit_at_level_1(self, *changes: RecordUpdate) -> Any:
-        """Edit `ZONE` at feature level 1. Return None if that level has no command for the edit."""
-        command = to_strict_update(c.ZoneEdit(n(ZONE), changes), self.zone(ZONE))
-        return command and self.do(command)
-
-    def import_at_level_1(self, *records: ZoneRecord) -> tuple[int, ...]:
-        """Import `ZONE` at feature level 1. Return the positions of records whose TTL differs from their
-        RRset's.
-        """
-        lowered, other_ttls = with_lowest_ttls(records)
-        self.bring_in(ZONE, *lowered)
-        return other_ttls
 
     def admit(self, command: Command) -> None:
         """Run the checks that a node runs before it proposes, raising the same errors."""
