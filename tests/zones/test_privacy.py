@@ -214,7 +214,7 @@ def test_naming_the_new_clients_needs_no_flag(line, leak):
 
 
 def test_entries_with_keys_name_no_networks():
-    sh(f"zone configure acl.lan {ACL} --query-acl 0.0.0.0/0#office --query-acl !10.0.0.0/8#office")
+    sh(f"zone configure acl.lan {ACL} --query-acl !10.0.0.0/8#office")
     sh("zone configure acl.lan --query-acl 127.0.1.0/24 --query-acl 127.0.3.0/24", code=1, says="--publish")
 
 
