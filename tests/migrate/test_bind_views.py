@@ -68,11 +68,11 @@ class Site:
     def aspen(self, *arguments, code=0):
         return aspen(*arguments, "--addr", self.url, code=code)
 
-    def migrate(self, *zones: str, replace: bool = False, ok: bool = True) -> dict:
+    def migrate(self, *zones: str, replace: bool = False, publish: bool = False, ok: bool = True) -> dict:
         async def run():
             server = await read_bind(self.folder / "named.conf", zones=zones)
             async with NodeClient(self.url) as client:
-                return await migrate(client, server, replace=replace)
+                return await migrate(client, server, replace=replace, publish=publish)
 
         report = asyncio.run(run())
         urgent = [each for each in report.findings if each.consequence.needs_action]
@@ -311,4 +311,4 @@ def test_dry_run_creates_no_view(empty_site):
 def test_single_view_is_replaced_only_on_request(empty_site):
     empty_site.aspen("migrate", "bind", empty_site.folder / "named.conf", "--view", "internal", code=1)
     assert "--replace" in by_name(empty_site.migrate(ok=False))[f"{SIGNED}."]["error"]
-    empty_site.migrate(replace=True)
+    empty_site.migrate(replace=True, publish=True)  # The zones lose the query ACL of the single view.
