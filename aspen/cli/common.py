@@ -118,8 +118,9 @@ class Output(Options):
         self.show(document, lambda: print_table(None, columns, rows))
 
     def note(self, text: str) -> None:
-        """Print a progress message to standard error, unless --json is set."""
+        """Print a summary or a progress message to standard error, unless --json is set."""
         if not self.as_json:
+            sys.stdout.flush()  # Keep the order if both streams go to one file.
             print(text, file=sys.stderr, flush=True)
 
 

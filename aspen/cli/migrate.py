@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from pathlib import Path
@@ -15,7 +14,7 @@ from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, print_table, printable, read_stdin
 from aspen.cli.dry_run import DryRun
 from aspen.cli.failures import Exit
-from aspen.cli.migrate_findings import action_lines, finding_lines, remark_lines, verdict
+from aspen.cli.migrate_findings import action_lines, remark_lines, verdict
 from aspen.cli.migrate_iroh import iroh_dns_server
 from aspen.cli.names import zone_argument
 from aspen.cli.ptr import Publish
@@ -227,16 +226,9 @@ def _run(
 
 def _print_report(report: MigrationReport) -> None:
     outcome = ["Dry run: nothing was changed."] if report.dry_run else _comparison_lines(report)
-    comparison = [*_difference_lines(report), *outcome]
-    if sys.stdout.isatty():
-        _print_lines(action_lines(report.findings))
-        _print_moved(report)
-        _print_lines(comparison)
-        _print_lines(remark_lines(report.findings))
-    else:  # Scripts expect the table's header on the first line, and the outcome on the last.
-        _print_moved(report)
-        _print_lines(finding_lines(report.findings))
-        _print_lines(comparison)
+    _print_lines(action_lines(report.findings))
+    _print_moved(report)
+    _print_lines([*_difference_lines(report), *outcome, *remark_lines(report.findings)])
 
 
 def _print_moved(report: MigrationReport) -> None:

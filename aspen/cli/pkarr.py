@@ -566,7 +566,5 @@ def _dig_command(
 
 
 def _show_key(output: Output, identity: Identity) -> None:
-    text = identity.z32  # When piped, print only the key, so that $(…) captures it.
-    if sys.stdout.isatty():
-        text += f"\nhexadecimal: {identity.endpoint_id.hex()}"
-    output.show({"public_key": identity.z32, "public_key_hex": identity.endpoint_id.hex()}, text)
+    output.show({"public_key": identity.z32, "public_key_hex": identity.endpoint_id.hex()}, identity.z32)
+    output.note(f"hexadecimal: {identity.endpoint_id.hex()}")

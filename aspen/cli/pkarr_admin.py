@@ -73,7 +73,7 @@ def list_packets(
     ] = None,
     consistency: Consistency = "consistent",
 ) -> None:
-    """List the stored packets, with their size and age. A terminal also shows their first records."""
+    """List the stored packets, with their size, age and first records."""
     import msgspec
 
     async def read_page(start: str | None, count: int, client: NodeCalls) -> PacketPage:
@@ -90,13 +90,14 @@ def list_packets(
         if nodes.as_json:
             document.add(msgspec.to_builtins(packets))
         else:
-            _print_packets(packets)
+            _print_packets(packets, header=is_first_page or sys.stdout.isatty())
 
     start = None if after is None else encode_key(parse_public_key(after))
     remaining = listing_limit(limit, on_terminal=PKARR_LIST_DEFAULT)
     document = JsonList("packets")
     packets: list[PacketSummary] = []
     scanned = 0
+    is_first_page = True
     with progress("keys searched:", total=None) as advance:
         while True:
             page = nodes.call(partial(read_page, start, remaining))
@@ -106,6 +107,7 @@ def list_packets(
                 packets += page.packets
             else:
                 show(page.packets)
+            is_first_page = False
             start = page.next_after
             remaining -= len(page.packets)
             if start is None or not remaining:
@@ -118,7 +120,7 @@ def list_packets(
         nodes.note(f"There may be more packets. Raise --limit, or continue with --after {page.next_after}")
 
 
-def _print_packets(packets: Sequence[PacketSummary]) -> None:
+def _print_packets(packets: Sequence[PacketSummary], *, header: bool) -> None:
     if packets and sys.stdout.isatty():
         for packet in packets:
             print(f"{packet.key}  {format_age(packet.age_ms)}, {packet.size_bytes} bytes, {packet.state}")
@@ -127,8 +129,11 @@ def _print_packets(packets: Sequence[PacketSummary]) -> None:
             if packet.has_more_records:
                 print("  ...")
         return
-    rows = [(each.key, format_age(each.age_ms), str(each.size_bytes), each.state) for each in packets]
-    print_table(None, ("key", "age", "bytes", "state"), rows, no_wrap=("key",))
+    rows = []
+    for packet in packets:
+        records = ", ".join((*packet.records, "...") if packet.has_more_records else packet.records)
+        rows.append((packet.key, format_age(packet.age_ms), str(packet.size_bytes), packet.state, records))
+    print_table(None, ("key", "age", "bytes", "state", "records"), rows, header=header)
 
 
 def remove_packet(nodes: Nodes, public_key: PublicKey) -> None:

@@ -7,7 +7,6 @@ writes an ALIAS, and `uncheck` replaces that with ordinary records, so that the 
 from __future__ import annotations
 
 import math
-import sys
 import time
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -456,7 +455,7 @@ async def read_check_status(services: Services, service: str, consistency: str) 
 def print_checked_addresses(output: Output, status: CheckStatus, addresses: Sequence[CheckedAddress]) -> None:
     rows = [
         (
-            address.address if sys.stdout.isatty() else address.id,
+            address.address,
             _describe_presence(address),
             f"{address.passes} of {len(status.voters)}",
             _format_since(address.since_ms),
@@ -464,10 +463,7 @@ def print_checked_addresses(output: Output, status: CheckStatus, addresses: Sequ
         )
         for address in addresses
     ]
-    if sys.stdout.isatty():  # The ID only repeats the address, and commands accept either.
-        print_table(None, ("address", "in DNS", "passes for", "since", "last failure"), rows)
-    else:
-        print_table(None, ("id", "in DNS", "passes for", "since", "last failure"), rows)
+    print_table(None, ("address", "in DNS", "passes for", "since", "last failure"), rows)
     if explanation := _explain_mode(status):
         output.note(explanation)
     if any(address.state != "pending" and not _has_majority_reported(address) for address in addresses):

@@ -1,6 +1,7 @@
 """Prints tables, and escapes stored data so that it is safe to print.
 
 In a pipe or a file, a table is plain text for `cut` and `awk`: one line per row, with tabs between the cells.
+Its title goes to standard error.
 
 On a terminal, tables look like rich's `SIMPLE_HEAD` tables. But rich takes about a millisecond to render a
 row, so `_print_wrapped` only lets it choose the column widths and render the header, using a table with one
@@ -73,7 +74,7 @@ def _table_width(widths: Sequence[int]) -> int:
 def _print_plain(title: str | None, rows: Sequence[_Row]) -> None:
     """Print tab-separated lines. A cell can't contain a tab, because `printable` has escaped it."""
     if title:
-        print(title)
+        print(title, file=sys.stderr)
     lines = ("\t".join(row).rstrip("\t") for row in rows)
     sys.stdout.writelines(f"{line}\n" for line in lines if line)
 

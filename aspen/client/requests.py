@@ -69,7 +69,6 @@ class Change(TypedDict):
     disabled: NotRequired[Sequence[str] | None]
     verbatim: NotRequired[bool]
     expected: NotRequired[ExpectedRRset | None]
-    was: NotRequired[ExpectedRRset | None]
 
 
 class RecordChanges(TypedDict):
@@ -106,7 +105,7 @@ class PolicyChange(TypedDict):
 
 
 class SigningStep(TypedDict):
-    step: NotRequired[Literal["check-parent", "ds-seen", "key-seen", "look", "resume", "rollover", "secure"]]
+    step: NotRequired[Literal["check-parent", "ds-seen", "key-seen", "resume", "rollover", "secure"]]
     policy: NotRequired[PolicyChange]
     role: NotRequired[Literal["csk", "ksk", "zsk"]]
 
@@ -200,9 +199,16 @@ class NodeRequest(TypedDict):
     timeout_ms: NotRequired[int]
 
 
+class RemoveRequest(TypedDict):
+    node_id: int
+    timeout_ms: NotRequired[int]
+    force: NotRequired[bool]
+
+
 class MembershipRequest(TypedDict):
     members: Sequence[int]
     timeout_ms: NotRequired[int]
+    force: NotRequired[bool]
 
 
 class TimeoutRequest(TypedDict):

@@ -585,7 +585,7 @@ def _worker_metrics(pids: Sequence[int]) -> Iterator[Metric]:
 
 def check_workers(heartbeats: WorkerHeartbeats, started: bool, now_ms: int) -> Check:
     """Check that the UDP worker processes are responsive."""
-    name = "workers"
+    name = "udp_workers"
     unresponsive = heartbeats.stuck_workers(now_ms)
     if unresponsive:
         worker_numbers = ", ".join(map(str, unresponsive))

@@ -16,6 +16,7 @@ from typing import Annotated, Final
 
 import msgspec
 from msgspec import msgpack
+from msgspec.structs import astuple
 
 from aspen.base.files import DECODE_ERRORS
 from aspen.errors import ControlPlaneError, HttpError
@@ -46,6 +47,12 @@ class _ResponseHeader(msgspec.Struct, frozen=True, array_like=True):
 
     refusal: str = ""
     size: Annotated[int, msgspec.Meta(ge=0, le=PROFILE_BYTES)] = 0
+
+
+class _SentProfile(Profile, frozen=True):
+    """A profile as members send it to each other."""
+
+    sampling_rounds: int = msgspec.field(name="looks")
 
 
 _TOO_LARGE: Final = "the profile is too large to send: use fewer seconds, or query that node directly"
@@ -123,7 +130,7 @@ class NodeProfiles(Part):
         except DECODE_ERRORS:
             raise ConnectionError("invalid profile request") from None
         try:
-            data = msgpack.encode(await self._profile_self(request.seconds))
+            data = msgpack.encode(_SentProfile(*astuple(await self._profile_self(request.seconds))))
             if len(data) <= PROFILE_BYTES:
                 header = _ResponseHeader(size=len(data))
             else:
@@ -147,7 +154,7 @@ async def _request_profile(stream: FrameStream, node_id: int, seconds: float) ->
         data = bytearray()
         while len(data) < header.size:
             data += await _receive_frame(stream)
-        return msgpack.decode(data, type=Profile)
+        return Profile(*astuple(msgpack.decode(data, type=_SentProfile)))
     except DECODE_ERRORS:
         raise ConnectionError("its response is not a valid profile") from None
 

@@ -51,7 +51,7 @@ def _action(
 INIT: Final = _action("init", "Bootstrap a cluster from this node and the listed members", "_InitRequest")
 ADD_LEARNER: Final = _action("add-learner", "Add a non-voting member", "_AddLearnerRequest")
 PROMOTE: Final = _action("promote", "Promote a learner to a voter", "_NodeRequest", has_node_ids=True)
-REMOVE: Final = _action("remove", "Remove a member", "_NodeRequest", has_node_ids=True)
+REMOVE: Final = _action("remove", "Remove a member", "_RemoveRequest", has_node_ids=True)
 CHANGE_MEMBERSHIP: Final = _action(
     "change-membership", "Replace the set of voters", "_MembershipRequest", has_node_ids=True
 )

@@ -92,10 +92,10 @@ def test_scan_pagination(fake_node):
 
 def test_cluster_status():
     text = run("cluster status")
-    assert "leader is node 1" in text
+    aspen("cluster", "status", says="leader is node 1")
     assert "voter, leader" in text
     rows = {row[0]: row[1:] for line in text.splitlines() if len(row := line.split()) > 4}
-    assert rows["2"] == ["voter", "y" * 52, "192.0.2.2:7300", "heard", "db-2", "0.2"]  # new columns go last
+    assert rows["2"] == ["voter", "y" * 52, "192.0.2.2:7300", "up", "db-2", "0.2"]  # new columns go last
     result = run("cluster status --json")
     assert {"node_id", "leader_id", "term", "commit_index", "applied_index", "members"} <= result.keys()
 

@@ -54,7 +54,7 @@ def test_membership_commands_send_the_request_and_print_the_status(line, body, f
     arguments = line.split()
     result = aspen("cluster", *arguments, "--addr", fake_node.url)
     assert fake_node.changes == [(arguments[0], body)]
-    assert "leader is node 1" in result.stdout
+    assert "leader is node 1" in result.stderr
     assert "voter, leader" in result.stdout
     as_json = json.loads(aspen("cluster", *arguments, "--json", "--addr", fake_node.url).stdout)
     assert [member["node_id"] for member in as_json["members"]] == [1, 2, 3]
@@ -115,7 +115,7 @@ def test_removing_a_healthy_member_asks_if_another_has_diverged(fake_node):
 def test_blocked_change_reports_the_reason(fake_node):
     fake_node.refusals = ["the members are unchanged: node 2 is silent"]
     result = aspen("cluster", "remove", "3", "--addr", fake_node.url)
-    assert (result.exit_code, result.stderr) == (0, "waiting up to 29 s: node 2 (db-2) is silent\n")
+    assert result.stderr.startswith("waiting up to 29 s: node 2 (db-2) is silent\nnode 2 · ")
     assert sum(body["timeout_ms"] for _, body in fake_node.changes) == CONTROL_MS
     fake_node.reset()
     fake_node.refusals = ["the members are unchanged: node 2 is silent"] * 2
@@ -166,30 +166,30 @@ def test_endpoint_id_is_never_truncated(columns, monkeypatch, at_terminal, fake_
 
 @pytest.mark.parametrize(
     ("states", "exit_code"),
-    [(["alike", "alike"], 0), (["alike", "differs", "silent"], 1), (["alike", "silent"], 4)],
+    [(["in_sync", "in_sync"], 0), (["in_sync", "differs", "down"], 1), (["in_sync", "down"], 4)],
 )
 def test_check_reports_diverged_members(states, exit_code, fake_node, monkeypatch):
     monkeypatch.setattr("aspen.limits.HASH_CHECK_PROGRESS_MS", 50)
     monkeypatch.setattr("aspen.limits.HASH_CHECK_UNREACHABLE_TIMEOUT_MS", OUTLASTS_STALL_MS)
-    members = [{"node_id": n, "state": each, "reached": each != "silent"} for n, each in enumerate(states, 1)]
+    members = [{"node_id": n, "state": each, "reached": each != "down"} for n, each in enumerate(states, 1)]
     for member in members:
         member["hash"] = f"{member['node_id']:064x}" if member["reached"] else None
-    fake_node.check = {"index": 77, "alike": set(states) == {"alike"}, "members": members}
+    fake_node.check = {"index": 77, "consistent": set(states) == {"in_sync"}, "members": members}
     result = aspen("cluster", "check", "--addr", fake_node.url, code=exit_code)
-    assert "index 77" in result.stdout
+    assert "index 77" in result.stderr
     for state in states:
-        assert state in result.stdout
+        assert state.replace("_", " ") in result.stdout
     monkeypatch.setattr("aspen.limits.HASH_CHECK_UNREACHABLE_TIMEOUT_MS", 90)
     as_json = aspen("cluster", "check", "--timeout", "2", "--json", "--addr", fake_node.url, code=exit_code)
     assert json.loads(as_json.stdout) == fake_node.check
     bodies = [body for _, body in fake_node.changes]
     assert max(body["timeout_ms"] for body in bodies) == 50
-    if "silent" in states:  # the command polls briefly and reports progress
+    if "down" in states:  # the command polls briefly and reports progress
         assert {name: body[name] for body in bodies for name in body if name != "timeout_ms"} == {"index": 77}
         assert "node 1 (db-1) has hashed its state" in result.stderr
-        assert f"waiting for node {len(states)} (db-{len(states)}), not reached" in result.stderr
+        assert f"waiting for node {len(states)} (db-{len(states)}), which is down" in result.stderr
     else:
-        assert (len(bodies), result.stderr) == (2, "")
+        assert (len(bodies), result.stderr) == (2, "state at index 77:\n")
 
 
 def test_join_errors_map_to_exit_codes(closed, monkeypatch):

@@ -268,9 +268,9 @@ def test_rejections_that_have_ended_are_no_problem(doctor, fake_node):
 @pytest.mark.parametrize(
     ("check", "hint"),
     [
-        ({"name": "replica", "hint": "wait"}, "fix the problem under `disk` first"),
+        ({"name": "replication", "hint": "wait"}, "fix the problem under `disk` first"),
         ({"name": "members", "hint": "the node's own advice"}, "the node's own advice"),
-        ({"name": "map"}, "restart the node"),
+        ({"name": "store_size"}, "restart the node"),
         ({"name": "certificate"}, ".*the leader's log"),
     ],
 )

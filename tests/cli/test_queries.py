@@ -59,7 +59,6 @@ def test_top_marks_estimates_and_fits_the_terminal(monkeypatch):
     )
     monkeypatch.setattr("aspen.client.calls.NodeCalls.queries_top", AsyncMock(return_value=top))
     assert on_terminal("queries", "top").splitlines() == [
-        "2,000 queries on 1 of 2 members since 1970-01-01 00:00:00 UTC",
         "",
         "Names                       Clients",
         "  ~1,500  75%  www.test.      2,000 100%  10.0.0.7 (pc.lan)",
@@ -73,14 +72,22 @@ def test_top_marks_estimates_and_fits_the_terminal(monkeypatch):
         "",
         "~ marks estimates: there were too many different entries to count them all.",
     ]
-    assert "names\t1500\testimate\twww.test.\n" in aspen("queries", "top", says="(ns2) is left out").stdout
+    piped = aspen("queries", "top", says="(ns2) is left out")
+    assert piped.stderr.startswith("2,000 queries on 1 of 2 members since 1970-01-01 00:00:00 UTC\n")
+    assert piped.stdout.splitlines()[1:] == [
+        "Names\t1500\testimate\twww.test.\t\t75%",
+        "Names\t20\testimate\t\\x1b.test.\t\t1%",
+        "Clients\t2000\texact\t10.0.0.7\t\t100%\tpc.lan.",
+        f"Failing names\t9\texact\t{long_name}\tREFUSED\t0%",
+        "Zones\t2000\texact\t(no zone)\t\t100%",
+    ]
 
 
 def test_top_names_a_member_that_has_restarted(monkeypatch):
     members = (BOTH[0], replace(BOTH[1], since_s=90, is_partial=True))
     top = TopQueries(window="5m", exact_per_s=300, members=members)
     monkeypatch.setattr("aspen.client.calls.NodeCalls.queries_top", AsyncMock(return_value=top))
-    (warning,) = aspen("queries", "top").stderr.splitlines()
+    _summary, warning = aspen("queries", "top").stderr.splitlines()
     assert "node 2 (ns2) started at 1970-01-01 00:01:30 UTC, so any earlier queries" in warning
 
 

@@ -40,7 +40,7 @@ async def test_every_member_shows_a_disk_fault_in_a_quiet_cluster(nodes, disks, 
     leader, failed, other = members = await three_voters(nodes)
     disks.fail(failed, fault)
     await eventually(lambda: all(faults_seen_by(node) == {failed.node_id: fault} for node in members))
-    assert [node.status_source.status().losses_borne for node in members] == [0, 0, 0]
+    assert [node.status_source.status().failure_tolerance for node in members] == [0, 0, 0]
     assert (await get(failed, "/readyz"))[0] == 503
     assert f"has a {fault} disk: 2 of 3 voters can write" in (await get(other, "/health"))[1]
     metrics = (await get(other, "/metrics"))[1]
@@ -49,7 +49,7 @@ async def test_every_member_shows_a_disk_fault_in_a_quiet_cluster(nodes, disks, 
     with pytest.raises(ControlPlaneError.Failed, match="unable to write to disk"):
         await leader.control.transfer_leader(failed.node_id)
     disks.heal()
-    await eventually(lambda: all(node.status_source.status().losses_borne == 1 for node in members))
+    await eventually(lambda: all(node.status_source.status().failure_tolerance == 1 for node in members))
 
 
 async def test_dns_answers_go_stale_during_a_disk_fault(nodes, disks):

@@ -142,7 +142,7 @@ async def repaired(node: Node, times: int = 1) -> None:
 
 
 def state_check(node: Node):
-    return next(check for check in node.health.health().checks if check.name == "state")
+    return next(check for check in node.health.health().checks if check.name == "data_integrity")
 
 
 async def states_become(members: list[Node], *states: str) -> None:
@@ -229,7 +229,7 @@ async def test_a_damaged_leader_stops_serving_and_returns(nodes, may_repair, siz
         await status_of(intact, "PUT", "/v1/kv/k", b"v")
     await repaired(victim)
     await answers_become(members, RIGHT)
-    assert (await intact.check(30_000)).alike
+    assert (await intact.check(30_000)).consistent
     assert (victim.store.data_dir / "damaged-store/data.mdb").exists()
     assert victim.consensus.first_index == 1
 
@@ -331,7 +331,7 @@ async def test_a_member_that_cannot_apply_is_repaired(nodes, may_repair):
     with three.store.environment.begin(write=True, db=three.store.tables["machine"]) as txn:
         txn.put(b"time_ms", b"?")
     await repaired(three)
-    assert (await one.check(30_000)).alike
+    assert (await one.check(30_000)).consistent
 
 
 async def test_a_single_node_that_cannot_apply_says_so(nodes):
@@ -376,7 +376,7 @@ async def test_a_single_node_stops_until_its_data_is_accepted(nodes, no_periodic
     node = await nodes.start("1", node_id=1, **SETTINGS)
     assert "aspen cluster restore" in state_check(node).reason
     assert await answer_of(node) == "SERVFAIL"
-    assert not (await node.check(30_000)).alike
+    assert not (await node.check(30_000)).consistent
     async with NodeClient(url_of(node)) as client:
         with pytest.raises(ClientError, match="--allow-damaged"):
             await anext(client.backup())
@@ -492,7 +492,7 @@ async def test_accepting_ends_a_bug_in_the_check_that_hits_all_members(
 ):
     members = await start_cluster(nodes, 3)
     may_repair.set()
-    assert (await members[0].check(30_000)).alike  # These scans must not count later.
+    assert (await members[0].check(30_000)).consistent  # These scans must not count later.
     monkeypatch.setattr("aspen.state.store.scan.row_checksum", lambda *_: 1)
     members[0].store.integrity.request_scan()
     await answers_become(members, "SERVFAIL")
@@ -503,7 +503,7 @@ async def test_accepting_ends_a_bug_in_the_check_that_hits_all_members(
     await settled(*members)
     for node in members:  # The bug is still there, but further writes and checks don't bring it back.
         assert await status_of(node, "PUT", f"/v1/kv/{node.node_id}", b"v") == 200
-        assert (await node.check(30_000)).alike
+        assert (await node.check(30_000)).consistent
     await states_become(members, "healthy", "healthy", "healthy")
     await answers_become(members, RIGHT)
 
@@ -535,7 +535,7 @@ async def test_check_repeats_for_a_member_that_missed_it(nodes, monkeypatch):
         missed = await one.check(0)
         await two.consensus.read_barrier()
     report = await one.check(30_000, missed.index)
-    assert report.alike
+    assert report.consistent
     assert report.index > missed.index
 
 
@@ -543,4 +543,4 @@ async def test_concurrent_checks_reach_every_member(nodes, monkeypatch):
     monkeypatch.setattr("aspen.cluster.hash_check.HASH_CHECK_REPEAT_MS", 50)
     members = await start_cluster(nodes, 3)
     reports = await asyncio.gather(*(node.check(30_000) for node in 2 * members))
-    assert all(report.alike for report in reports)
+    assert all(report.consistent for report in reports)

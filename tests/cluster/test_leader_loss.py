@@ -178,4 +178,8 @@ def test_minority_rejects_writes_serves_dns_and_reports_unhealthy(tmp_path):
         )
         wait_until(lambda: last.probe("/health").status == 503, "the outage outlasts an election")
         checks = {check["name"]: check["status"] for check in last.cli_json("health", code=1)["checks"]}
-        assert (checks["leader"], checks["writer"], checks["workers"]) == ("unhealthy", "healthy", "healthy")
+        assert (checks["leader"], checks["disk_writer"], checks["udp_workers"]) == (
+            "unhealthy",
+            "healthy",
+            "healthy",
+        )

@@ -50,10 +50,10 @@ async def test_failure_tolerance_drops_as_voters_fail(nodes):
     await soon(status_when(first, lambda status: all(member["name"] for member in status["members"])))
     for reachable, (tolerance, summary, unreachable) in zip(range(5, 0, -1), LOSSES, strict=True):
         status, reason = await soon(
-            status_when(first, lambda status, n=reachable: status["voters_heard"] == n)
+            status_when(first, lambda status, n=reachable: status["voters_reachable"] == n)
         )
-        assert (status["losses_borne"], status["outlook"]) == (tolerance, summary)
-        assert [member["heard"] for member in status["members"]] == [
+        assert (status["failure_tolerance"], status["quorum_summary"]) == (tolerance, summary)
+        assert [member["reachable"] for member in status["members"]] == [
             number < reachable for number in range(5)
         ]
         assert reason.endswith(f"{unreachable}, {summary}") if unreachable else not reason
@@ -63,13 +63,13 @@ async def test_failure_tolerance_drops_as_voters_fail(nodes):
 async def test_unreachable_learner_does_not_affect_quorum(nodes):
     await add_absent_learner(node := await nodes.bootstrap("1"))
     status, reason = await status_when(node)
-    assert (status["voters_heard"], status["losses_borne"]) == (1, 0)
+    assert (status["voters_reachable"], status["failure_tolerance"]) == (1, 0)
     assert reason == "node 2 is unreachable: 1 of 1 voters is reachable, one more failure stops all writes"
 
 
 async def test_node_without_a_cluster_reports_no_unreachable_members(nodes):
     status, reason = await status_when(await nodes.start("1", node_id=1, cookie="a cookie of no cluster"))
-    assert (reason, status["members"], status["losses_borne"]) == ("", [], 0)
+    assert (reason, status["members"], status["failure_tolerance"]) == ("", [], 0)
 
 
 @pytest.mark.parametrize(

@@ -87,7 +87,7 @@ def test_resizing_from_1_to_3_to_5_to_3_under_load(tmp_path, stranger):
             serving = nodes[2:]
             assert change(nodes[3], "change-membership", 3, 4, 5) == dict.fromkeys((3, 4, 5), "voter")
             wait_written()
-        assert nodes[2].cli_json("cluster", "check")["alike"] is True
+        assert nodes[2].cli_json("cluster", "check")["consistent"] is True
         for node in serving:
             assert acknowledged <= node.tables()["kv"].keys()
         for node in removed:
@@ -164,7 +164,7 @@ def test_bootstrap_by_command_and_divergence_check(tmp_path):
         assert two.cli_json("cluster", "snapshot")["node_id"] == 2
         assert two.cli_json("cluster", "remove", "9", code=3)["error"] == "unknown_node"
         answer = two.cli_json("cluster", "check")
-        assert answer["alike"] is True
+        assert answer["consistent"] is True
         assert len({member["hash"] for member in answer["members"]}) == 1
 
         corrupted = cluster.followers()[0]
@@ -182,7 +182,7 @@ def test_bootstrap_by_command_and_divergence_check(tmp_path):
         corrupted.request("POST", "/v1/cluster/check", b"{}", timeout_s=40)
         wait_until(lambda: "store_repaired" in corrupted.log(), "it has repaired itself")
         wait_settled(*cluster)
-        assert corrupted.cli_json("cluster", "check")["alike"] is True
+        assert corrupted.cli_json("cluster", "check")["consistent"] is True
         assert corrupted.request("GET", "/v1/kv/key-2").body == one.request("GET", "/v1/kv/key-2").body
 
 
@@ -219,7 +219,7 @@ def test_voter_removed_while_down_rejoins_with_a_new_identity(tmp_path):
             wait_until(lambda: member.roles() == THREE_VOTERS, "the node is a voter again", 60)
             wait_settled(away)
             (folder,) = away.data_dir.glob("removed-*")
-            assert away.status_field("former_data") == str(folder)
+            assert away.status_field("old_data_dir") == str(folder)
             assert (folder / "identity.key").read_text() == key
             assert (away.data_dir / "identity.key").read_text() != key
             with closing(Store.open(folder, read_only=True)) as former, former.read() as txn:

@@ -29,7 +29,7 @@ async def test_hashes_match_under_write_load(tmp_path):
         reports = [await member.compare_states(PATIENT_MS) for member in members.values()]
         await load
     for report in reports:
-        assert report.alike
+        assert report.consistent
         assert [member.node_id for member in report.members] == [1, 2, 3]
     assert len({report.index for report in reports}) == 3
 
@@ -58,15 +58,15 @@ async def test_majority_decides_and_leader_breaks_ties(turn_clock, members):
     one, two, _ = members.values()
     fill(one.store, {b"k": bytes(24) + b"w"})
     report = await one.compare_states(PATIENT_MS)
-    assert (report.alike, states(report)) == (False, ["differs", "alike", "alike"])
+    assert (report.consistent, states(report)) == (False, ["differs", "in_sync", "in_sync"])
     one.network.cut = {3}
     index = (await one.compare_states(0)).index
     async with asyncio.timeout(30):
-        while "silent" in states(report := await one.compare_states(1, index))[:2]:
+        while "no_hash_yet" in states(report := await one.compare_states(1, index))[:2]:
             pass
-    assert states(report) == ["alike", "differs", "silent"]
+    assert states(report) == ["in_sync", "differs", "down"]
     await one.control.transfer_leader(2)
-    assert states(await one.compare_states(0, index)) == ["differs", "alike", "silent"]
+    assert states(await one.compare_states(0, index)) == ["differs", "in_sync", "down"]
     asked = asyncio.ensure_future(two.compare_states(3_600_000, index))
     await asyncio.sleep(0)
     turn_clock(HASH_CHECK_UNREACHABLE_TIMEOUT_MS / 1000)
@@ -81,7 +81,7 @@ async def test_no_match_without_a_cluster_or_a_report(tmp_path):
     await member.stop()
     async with cluster(tmp_path, 1) as members:
         report = await members[1].compare_states(0, index=1)
-    assert (report.alike, report.members[0].hash) == (False, None)
+    assert (report.consistent, report.members[0].hash) == (False, None)
 
 
 # --- components ---------------------------------------------------------------------------------

@@ -83,7 +83,7 @@ async def test_unreachable_voter_is_replaced_by_a_spare(start, fast_replacement)
         lambda: plan() and (plan().node_id, plan().by) == (stopped.node_id, 0), "no spare is available"
     )
     replacement = plan()
-    assert "a new node can replace it after " in replacement.says
+    assert "a new node can replace it after " in replacement.message
     await eventually(lambda: time.time() > replacement.at_s + 1, "the replacement deadline has passed")
     assert stopped.node_id in voters(replica)  # A node configured as a learner is never promoted.
     newcomer = await start(4, 3)

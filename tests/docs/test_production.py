@@ -78,7 +78,7 @@ def test_production_guide(request, site):
     assert not any("warning" in output for output in on_each(nodes, start))
     wait_consistent(first)
     verified = first.block(verify)
-    assert verified.count("alike") == 3
+    assert verified.count("in sync") == 3
     assert "0 problems" in verified
 
     first.block(f"touch -d '16 days ago' {BACKUPS}/aspen-20000101T030000Z.backup")
@@ -227,7 +227,7 @@ def check_troubleshooting(node: Machine, client: Machine, token: str, blocks: li
     wait_consistent(node)
     verified = node.block(verify)
     assert ", ready\n" in verified
-    assert verified.count("alike") == 3
+    assert verified.count("in sync") == 3
 
 
 def check_replacement(nodes: list[Machine], replacement: Machine, client: Machine, blocks: list[str]) -> None:
@@ -240,13 +240,13 @@ def check_replacement(nodes: list[Machine], replacement: Machine, client: Machin
         return sorted(member["role"] for member in members)
 
     failed.systemctl("stop aspen.service")
-    wait_until(lambda: "silent" in first.block("aspen cluster status"), "the failure is noticed", 60, 0.5)
+    wait_until(lambda: "\tdown\t" in first.block("aspen cluster status"), "the failure is noticed", 60, 0.5)
     first.block(remove)
     issue_ticket, join = add.splitlines()
     replacement.block(fill_placeholders(join, ticket=first.block(issue_ticket)))
     wait_until(lambda: roles() == ["voter"] * 3, "the new node is a voter", 60, 0.2)
     wait_consistent(first)
-    assert replacement.block(verify).count("alike") == 3
+    assert replacement.block(verify).count("in sync") == 3
     assert "ns1.example.net" in client.block(f"dig @{REPLACEMENT} +short example.com NS")
 
     failed.block(delete_data)
@@ -267,5 +267,5 @@ def check_restore(nodes: list[Machine], blocks: list[str]) -> None:
     for node in others:
         node.block("systemctl start aspen.service")
     wait_consistent(first)
-    assert first.block(verify).count("alike") == 3
+    assert first.block(verify).count("in sync") == 3
     assert others[0].block("aspen kv get kept") == "yes"

@@ -133,7 +133,7 @@ def test_secrets_are_rotated(request, production):
     secrets = first.run("sort /etc/aspen/aspen.env").split()
     assert secrets == [f"ASPEN_ADMIN_TOKEN={NEW_TOKEN}", f"ASPEN_CLUSTER_SECRET={NEW_SECRET}"]
     check_members, try_old_token = fill_placeholders(check, old_token=old_token).splitlines()
-    assert first.run(check_members).count("alike") == 3
+    assert first.run(check_members).count("in sync") == 3
     assert "not valid on this node" in first.run(f"! {try_old_token} 2>&1")
     first.run("aspen record set www.example.com A 192.0.2.80")
     assert "RRSIG" in client.run("dig @192.0.2.1 +dnssec +noall +answer www.example.com")

@@ -56,7 +56,7 @@ def run_lifecycle(
     ticket, join, check = grow.splitlines()
     join = fill_placeholders(join, ticket=one.run(ticket).strip())
     newcomer = four.start(join, "promoted: node 4 is one of 4 voters")
-    assert one.run(check).count("alike") == 4
+    assert one.run(check).count("in sync") == 4
     one.run(shrink)
     newcomer.wait_for_output("removed")
     assert voters(one) == [1, 2, 3]

@@ -139,8 +139,8 @@ def test_every_route_leads_to_its_request_fields(document):
         for content in operation.get("requestBody", {}).get("content", {}).values():
             if schema := content.get("schema", {}).get("$ref", "").rpartition("/")[2]:
                 text = "".join(page.about(heading, f"`{schema}`") for heading in page.with_model(route))
-                for name, field in document["components"]["schemas"][schema]["properties"].items():
-                    assert field.get("deprecated") or f"\n| `{name}` |" in text, (route, name)
+                for name in document["components"]["schemas"][schema]["properties"]:
+                    assert f"\n| `{name}` |" in text, (route, name)
 
 
 def test_every_route_leads_to_exactly_its_responses(document):

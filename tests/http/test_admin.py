@@ -34,7 +34,6 @@ async def test_a_loopback_listener_serves_admin_routes(empty_node):
         "addresses": addresses,
     }
     assert member == local_node | {
-        "heard": True,
         "reachable": True,
         "disk_fault": "",
         "diverged": False,
@@ -136,7 +135,7 @@ async def test_same_origin_requests_to_loopback_hosts_are_allowed(empty_node):
 async def test_health_endpoints_reflect_the_checks(nodes):
     nodes.fake_health()
     node = await nodes.start()
-    healthy = ("writer", "healthy", "")
+    healthy = ("disk_writer", "healthy", "")
     dead = {"alive": False, "answers": False}
     no_leader = ("leader", "degraded", "no leader is known")
     full = ("disk", "unhealthy", "the disk is full")
@@ -200,8 +199,8 @@ async def test_control_requests_are_forwarded_and_return_the_status(empty_node):
     assert before <= snapshot["applied_index"] <= after
     for body in ({"timeout_ms": 5}, b""):
         report = (await empty_node.post("/v1/cluster/check", body)).json
-        assert (report["index"], report["alike"]) == (42, False)
-        assert report["members"][1] == {"node_id": 2, "state": "silent", "hash": None, "reached": True}
+        assert (report["index"], report["consistent"]) == (42, False)
+        assert report["members"][1] == {"node_id": 2, "state": "no_hash_yet", "hash": None, "reached": True}
     assert changes == [("check", 5, 0), ("check", HASH_CHECK_TIMEOUT_MS, 0)]
 
 

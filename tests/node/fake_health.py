@@ -33,16 +33,16 @@ def verdict(name: str, **facts) -> str:
     stalled = {node_id: Currency(state) for node_id, state in fact("stalled", {}).items()}
     reachability = status.compute_reachability(changing, fact("heard", ()), {}, fact("disks", {}), stalled)
     check = {
-        "writer": lambda: health.check_writer(shell),
-        "workers": lambda: dns.check_workers(pulses, fact("started", True), fact("at_ms", 0)),
+        "disk_writer": lambda: health.check_writer(shell),
+        "udp_workers": lambda: dns.check_workers(pulses, fact("started", True), fact("at_ms", 0)),
         "membership": lambda: health.check_membership(member),
         "leader": lambda: health.check_leader(member),
         "members": lambda: status.check_members(reachability, fact("auto_cluster", 0)),
-        "replica": lambda: health.check_replica(
+        "replication": lambda: health.check_replica(
             Currency(fact("currency", "current")), fact("for_ms", 0), fact("max_stale_ms", 60_000)
         ),
         "disk": lambda: health.check_disk(None, driver),
-        "map": lambda: health.check_map(fact("store")),
+        "store_size": lambda: health.check_map(fact("store")),
         "certificate": lambda: tls.check_certificate(Part(bundle=bundle), NOW_S),
         "signatures": lambda: check_signatures(zones, NOW_S, fact("locked", ()), fact("failed", 0)),
         "clock": lambda: clock.check_clock(fact("ahead_ms")),

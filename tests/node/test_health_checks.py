@@ -22,14 +22,14 @@ SHOWN_MS = 1_000 + limits.DNS_WORKER_DEGRADED_MS
 SILENT = "UDP workers not responding: "
 NO_LEADER = "no leader is known"
 CASES = {
-    "writer": [
+    "disk_writer": [
         ({}, WELL),
         ({"busy_ms": limits.WRITER_STUCK_MS}, WELL),
         ({"busy_ms": limits.WRITER_STUCK_MS + 1}, "unhealthy: * 60 s: the disk is not responding"),
         ({"alive": False}, "unhealthy: * has exited"),
         ({"failure": StorageError("fsync failed")}, "unhealthy: * fsync failed"),
     ],
-    "workers": [
+    "udp_workers": [
         ({"at_ms": 1_000_000}, WELL),
         ({"started": False}, "degraded: the UDP workers are starting"),
         ({"pulses": SECOND_STANDS, "at_ms": 11_000}, f"degraded: {SILENT}1 (of 2)"),
@@ -67,7 +67,7 @@ CASES = {
         ({"heard": {1, 2, 3, 4, 5}, "auto_cluster": 5}, WELL),
         ({"heard": {1, 2, 3, 4, 5}, "auto_cluster": 7}, "degraded: the cluster has only 5 of 7 voters *"),
     ],
-    "replica": [
+    "replication": [
         ({"for_ms": 60_000}, WELL),
         ({"currency": "behind"}, "degraded: this node has not caught up with the cluster"),
         ({"currency": "no_contact"}, "degraded: this node has no contact with a leader"),
@@ -106,9 +106,9 @@ def test_health_check_result(name, facts, says):
 
 def test_map_usage_of_a_real_store(tmp_path):
     with opened(tmp_path, 2 * 1_048_576) as store:
-        assert verdict("map", store=store) == WELL
+        assert verdict("store_size", store=store) == WELL
         put(store, b"big", bytes(1_800_000), "settings")
-        assert verdict("map", store=store).startswith("degraded")
+        assert verdict("store_size", store=store).startswith("degraded")
 
 
 async def test_low_disk_space_and_descriptors(tmp_path, monkeypatch):
@@ -127,7 +127,9 @@ async def test_low_disk_space_and_descriptors(tmp_path, monkeypatch):
     async with real_node(tmp_path) as node:
         for free_blocks, files, status in [*cases, (0, 100, "unhealthy")]:
             found = await checks(free_blocks, files)
-            assert (found["disk"]["status"], found["files"]["status"]) == (status, status)
-            assert found["files"]["reason"] == f"{files} of 100 file descriptors are in use" * (files >= 80)
+            assert (found["disk"]["status"], found["open_files"]["status"]) == (status, status)
+            assert found["open_files"]["reason"] == f"{files} of 100 file descriptors are in use" * (
+                files >= 80
+            )
         found = await checks(1_000, 100, most_files=resource.RLIM_INFINITY)
-        assert (found["files"]["status"], found["certificate"]["status"]) == ("healthy", "healthy")
+        assert (found["open_files"]["status"], found["certificate"]["status"]) == ("healthy", "healthy")

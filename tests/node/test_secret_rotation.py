@@ -133,11 +133,11 @@ def test_identity_keys_rotate_online_and_old_keys_are_rejected(cluster, tmp_path
         assert set(outcomes) - {"outcome_unknown"} == {"written"}
         rotation = json.loads(completed.stdout)
         key_file = node.data_dir / "identity.key"
-        assert (rotation["node_id"], rotation["was"]) == (node.node_id, node.identity.z32)
-        assert Identity.load(key_file).z32 == rotation["becomes"] != rotation["was"]
+        assert (rotation["node_id"], rotation["old_endpoint_id"]) == (node.node_id, node.identity.z32)
+        assert Identity.load(key_file).z32 == rotation["new_endpoint_id"] != rotation["old_endpoint_id"]
         assert key_file.stat().st_mode & 0o777 == 0o600
         assert not (node.data_dir / "identity.key.next").exists()
-        wait_for_new_key(cluster, node, rotation["becomes"])
+        wait_for_new_key(cluster, node, rotation["new_endpoint_id"])
 
     # The new key is announced but has not replaced the old file yet. The next start must adopt it.
     node = second if second in cluster.followers() else first
@@ -145,10 +145,10 @@ def test_identity_keys_rotate_online_and_old_keys_are_rejected(cluster, tmp_path
     assert result.status == 200, result.body
     node.kill()  # just before or after its own restart; both must work
     node.start()
-    wait_for_new_key(cluster, node, result.json["becomes"])
+    wait_for_new_key(cluster, node, result.json["new_endpoint_id"])
 
     thief = NodeProcess(first.node_id, tmp_path / "thief", identity=first.identity)  # uses the original key
-    thief.peers = [f"{leader.node_id}@{rotation['becomes']}@{leader.host}:{leader.quic_port}"]
+    thief.peers = [f"{leader.node_id}@{rotation['new_endpoint_id']}@{leader.host}:{leader.quic_port}"]
     before = refusals(leader, "removed")
     with thief:
         wait_until(lambda: refusals(leader, "removed") > before, "the old key is rejected", 40)

@@ -181,7 +181,7 @@ def test_production_guide(site):
         shell(site.client, f"curl -sS --fail --oauth2-bearer {monitor} '{url(node)}/v1/problems?fail=true'")
         site.client.block("aspen queries top", ASPEN_ADDR=url(node), ASPEN_TOKEN=operator)
     checked = shell(site.nodes[2], block_with("production.md", "aspen doctor"))
-    assert checked.count("alike") == 3
+    assert checked.count("in sync") == 3
     assert "0 problems" in checked
 
 
@@ -320,7 +320,7 @@ def test_cluster_returns_after_a_reboot_and_after_a_crash_of_all_machines(site):
 def test_lost_machine_is_replaced(site):
     site.nodes.pop().close()
     status = ("aspen", "cluster", "status")
-    wait_until(lambda: "silent" in site.first.run(*status).stdout, "the loss is noticed", 60, 1)
+    wait_until(lambda: "\tdown\t" in site.first.run(*status).stdout, "the loss is noticed", 60, 1)
     shell(site.first, block_with("membership.md", "aspen cluster remove 192.0.2.3"))
     site.nodes.append(site.new_server(5))
     add_member(site, site.nodes[-1])

@@ -226,7 +226,7 @@ def test_node_reports_its_locked_store(tmp_path):
         assert locked_bytes(node.data_dir / "state-1", node.pid) > 0
         assert b"aspen_store_locked_bytes 0" not in node.request("GET", "/metrics").body
         checks = {check["name"]: check["status"] for check in node.request("GET", "/health").json["checks"]}
-        assert checks["memory"] == "healthy"
+        assert checks["locked_memory"] == "healthy"
 
 
 MEMINFO = {"proc/meminfo": "MemTotal: 9000 kB\nMemAvailable: 8000 kB\n"}

@@ -50,7 +50,7 @@ def break_notify(broken_apex: bytes) -> Iterator[list[bytes]]:
 
 async def tasks_reason(handle: Any) -> str:
     checks = (await handle.get_json("/health"))["checks"]
-    return next(check["reason"] for check in checks if check["name"] == "tasks")
+    return next(check["reason"] for check in checks if check["name"] == "background_work")
 
 
 async def wait_overdue(handle: Any, task: str, item: str, reason: str = REASON) -> None:

@@ -29,7 +29,7 @@ async def test_profile_samples_busy_threads_only(tmp_path):
     threads = [threading.Thread(target=act, args=(stop,)) for act in (burn, sleep_until)]
     async with real_node(tmp_path) as node:
         at_once = await Client(node.http.address).post(PROFILE, {"seconds": 1e-9}, Connection="close")
-        assert at_once.json["looks"] == 0
+        assert at_once.json["sampling_rounds"] == 0
         for thread in threads:
             thread.start()
         try:
@@ -43,7 +43,7 @@ async def test_profile_samples_busy_threads_only(tmp_path):
     assert 0.5 <= profile["seconds"] < 60
     assert profile["samples"] == sum(profile["stacks"].values()) == sum(profile["parts"].values()) > 0
     names = {each["name"].rpartition(":")[2]: each for each in profile["functions"]}
-    assert names["burn"]["total"] >= names["burn"]["own"] > 0.25 * profile["looks"]
+    assert names["burn"]["total"] >= names["burn"]["own"] > 0.25 * profile["sampling_rounds"]
     assert names["burn"]["place"].endswith(f"test_profiler.py:{burn.__code__.co_firstlineno}")
     assert "sleep_until" not in names
     assert any(stack.endswith(":burn") for stack in profile["stacks"])

@@ -54,7 +54,8 @@ def dig(
         str | None, option("--as-key KEY", "Like --as, for a client that signs with this TSIG key.")
     ] = None,
     explain: Annotated[
-        bool, option("--explain", "With --as, print the steps that led to the answer. [on a terminal]")
+        bool,
+        option("--explain", "With --as, print the steps to the answer even if comments are off."),
     ] = False,
 ) -> None:
     """Send a DNS query to a node.
@@ -158,10 +159,8 @@ def _query_as(
         has_comments = "comments" in options.enabled
         if has_comments:
             print(f";; {describe_views(answer)}")
-        if explain or (has_comments and sys.stdout.isatty()):
+        if explain or has_comments:
             sys.stdout.writelines(f"{line}\n" for line in format_steps(answer))
-        elif has_comments and any(step["kind"] in ("rule", "resolver") for step in answer.steps):
-            nodes.note("the query was forwarded to another server: add --explain to see why")
         sys.stdout.writelines(f"{line}\n" for line in format_response(response, options))
         if "stats" in options.enabled:
             print(f";; MSG SIZE  rcvd: {len(answer.response)}")

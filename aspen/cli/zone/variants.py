@@ -41,7 +41,7 @@ def diff(
     if rrsets or nodes.as_json:
         nodes.show_table({"records": rrsets}, ("name", "type", view, "zone"), [*map(_diff_row, rrsets)])
     else:
-        print(f"{name} has the same records as the zone")
+        nodes.note(f"{name} has the same records as the zone")
 
 
 def _diff_row(rrset: responses.UserRRset) -> tuple[str, str, str, str]:

@@ -18,7 +18,7 @@ const MAX_ZONES = 10;
 const TITLES = {
   address_checks: "Addresses may not fail over.",
   aliases: "An ALIAS is failing.",
-  tasks: "Background work is overdue.",
+  background_work: "Background work is overdue.",
 };
 
 /** @param {string[]} names */
@@ -38,7 +38,7 @@ function healthWarnings(names) {
  * @returns {Promise<Finding[]>}
  */
 async function readFindings(zone, signal) {
-  if (!failingChecks(["aliases", "tasks"]).length) return [];
+  if (!failingChecks(["aliases", "background_work"]).length) return [];
   const report = await json(zoneRoute(zone, "/check?overdue=true&consistency=stale"), { signal });
   return report.findings;
 }
@@ -106,7 +106,7 @@ export function serviceWarnings(readAliases, signal) {
     const aliases = readAliases();
     const zones = [...new Set(aliases.map(({ zone }) => zone))];
     // If there are too many zones to query, the health check stands in for the remaining ones.
-    const checks = zones.length > MAX_ZONES ? Object.keys(TITLES) : ["address_checks", "tasks"];
+    const checks = zones.length > MAX_ZONES ? Object.keys(TITLES) : ["address_checks", "background_work"];
     const warnings = healthWarnings(checks);
     for (const zone of zones.slice(0, MAX_ZONES)) {
       const names = new Set(aliases.filter((alias) => alias.zone === zone).map(({ name }) => name));

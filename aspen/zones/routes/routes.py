@@ -387,7 +387,7 @@ class ZoneRoutes:
     async def secure(self, call: Call, apex: bytes, body: types.SigningStep) -> SigningStatus:
         if body.step == "rollover":
             return await self._dnssec_admin.roll_over(apex, Role[body.role.upper()])
-        if body.step in ("check-parent", "look"):
+        if body.step == "check-parent":
             return await self._dnssec_admin.check_parent(apex)
         if body.step == "resume":
             return await self._dnssec_admin.resume(apex, body.policy)

@@ -155,7 +155,7 @@ class FakeNode:
         return web.json_response({"records": records, "more": more})
 
     async def _status(self, _request: web.Request) -> web.StreamResponse:
-        members = [{**member, "heard": member["node_id"] not in self.silent} for member in MEMBERS]
+        members = [{**member, "reachable": member["node_id"] not in self.silent} for member in MEMBERS]
         for member in members:
             if member["node_id"] in self.disk_faults:
                 member["disk_fault"] = self.disk_faults[member["node_id"]]
@@ -176,7 +176,7 @@ class FakeNode:
 
 MEMBERS = [
     {"node_id": n, "endpoint_id": "y" * 52, "role": "voter", "addresses": [f"192.0.2.{n}:7300"]}
-    | {"name": f"db-{n}", "version": f"0.{n}"}
+    | {"name": f"db-{n}", "version": f"0.{n}", "reachable": True, "disk_fault": "", "diverged": False}
     for n in (1, 2, 3)
 ]
 STATUS = {"node_id": 2, "leader_id": 1, "term": 7, "commit_index": 41, "applied_index": 40}

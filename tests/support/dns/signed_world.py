@@ -224,7 +224,7 @@ class SignedWorld(OneMember):
         return ChainStatuses(self.zones)
 
     def problems(self) -> list[str]:
-        """Return the codes of the problems that the health check `chains` reports."""
+        """Return the codes of the problems that the health check `dnssec_chain_of_trust` reports."""
         check = check_chains(self.chains(), self._security.chains.warnings)
         return [problem.code.name for problem in check.problems]
 

@@ -125,7 +125,7 @@ class RefreshingLeader(Leader):
     def health_reason(self, later_ms: int = 0) -> str | None:
         """Return the reason why the health check is degraded, if it is."""
         check = check_secondary_zones(self.zones, self.time_ms + later_ms)
-        assert (check.name, check.status.name == "DEGRADED") == ("followed", bool(check.reason))
+        assert (check.name, check.status.name == "DEGRADED") == ("secondary_zones", bool(check.reason))
         return check.reason
 
     async def run_until(self, condition: Callable[[], Any]) -> None:

@@ -44,7 +44,7 @@ def record_membership_changes(handle: NodeHandle) -> list[tuple[Any, ...]]:
 
     async def check(*args: int) -> CheckReport:
         changes.append(("check", *args))
-        return CheckReport(42, False, (MemberCheck(1, "alike", "ab"), MemberCheck(2, "silent", None)))
+        return CheckReport(42, False, (MemberCheck(1, "in_sync", "ab"), MemberCheck(2, "no_hash_yet", None)))
 
     for name in ("add_learner", "promote", "remove", "change_membership", "transfer_leader"):
         setattr(handle.node.control, name, partial(note, name.replace("_", "-")))

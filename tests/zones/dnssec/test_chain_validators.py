@@ -123,7 +123,8 @@ class Site:
 
     def health_says_bogus(self) -> bool:
         return any(
-            check.name == "chains" and ZONE in check.reason for check in self.node.health.health().checks
+            check.name == "dnssec_chain_of_trust" and ZONE in check.reason
+            for check in self.node.health.health().checks
         )
 
     async def _has_caught_up(self) -> bool:

@@ -116,7 +116,7 @@ async def test_every_change_can_be_undone_and_redone(zone_node, signed, tmp_path
         await change(zone_node)
         changed = await content(zone_node)
         (entry,) = await log(zone_node, "limit=1")
-        assert (changed != first, entry["way"]) == (True, way)
+        assert (changed != first, entry["source"]) == (True, way)
         for which, expected in (({"serial": entry["serial"]}, first), ({}, changed), ({}, first)):
             assert (await undo(zone_node, **which)).status == 200
             assert await content(zone_node) == expected

@@ -205,7 +205,7 @@ async def test_an_expired_zone_is_servfail_until_a_primary_is_back(turn_clock, s
     async def ask(condition: Any, rrtype: str = "TXT", name: str = f"www.{ZONE}") -> dns.message.Message:
         """Wait until the zone's status satisfies `condition`, and then query it."""
         await eventually(
-            lambda: secondary.get_json(PATH), "a new status", until=lambda zone: condition(zone["follows"])
+            lambda: secondary.get_json(PATH), "a new status", until=lambda zone: condition(zone["secondary"])
         )
         query = dns.message.make_query(name, rrtype, use_edns=0)
         return await exchange(secondary.dns_address[1], query.to_wire(), tcp=True)

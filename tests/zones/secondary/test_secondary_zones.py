@@ -88,7 +88,7 @@ def test_secondary_zone_stays_in_sync_across_a_failover(cluster, server_class, t
         primary.wait_serial(1)
         response = call(node, "POST", "/primaries", {"primaries": [primary.address], "replace": True})
         assert (response.status, response.json.get("serial")) == (200, 1), response
-        assert response.json["follows"]["primaries"] == [primary.address]
+        assert response.json["secondary"]["primaries"] == [primary.address]
         allow_transfers(node)
         for serial in range(2, 21):
             records -= set(rng.sample(sorted(records), rng.randrange(5)))
@@ -109,11 +109,11 @@ def test_secondary_zone_stays_in_sync_across_a_failover(cluster, server_class, t
     assert refused.status == 422
     assert f"on its primary {HOST}:{primary.port}" in refused.json["reason"]
     metrics = cluster.leader().request("GET", "/metrics").body.decode()
-    assert f'aspen_zones_followed_age_seconds{{primaries="{primary.address}",zone="{ZONE}"}} ' in metrics
+    assert f'aspen_secondary_zones_age_seconds{{primaries="{primary.address}",zone="{ZONE}"}} ' in metrics
     assert transfer_types(*cluster).count("IXFR") > max(
         earlier, 3 * transfer_types(*cluster).count("AXFR")
     ), transfer_types(*cluster)
-    assert call(node, "DELETE", "/primaries").json["follows"] is None
+    assert call(node, "DELETE", "/primaries").json["secondary"] is None
     cluster.wait_same_state()
 
 
