@@ -190,7 +190,7 @@ def test_write_with_a_revision_precondition(node_machine):
 def test_keys_migrate_from_etcd(request, node_machine):
     script = only_block(request)
     node_machine.start("etcd --data-dir /var/lib/etcd", "ready to serve client requests")
-    assert "the input has no keys" in node_machine.run(script, code=2)
+    assert "the input has no keys" in node_machine.run(f"exec 2>&1\n{script}", code=2)
     node_machine.run("etcdctl put /here/one 1 && etcdctl put there 'and more' && etcdctl put nothing ''")
     lease = node_machine.run("etcdctl lease grant 600").split()[1]
     node_machine.run(f"etcdctl put --lease={lease} /services/one 192.0.2.1")
