@@ -1,12 +1,14 @@
 """`export` and `apply` reproduce random clusters, survive interruptions, and reveal nothing on the way."""
 
 import random
+import tomllib
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+import tomli_w
 
 from aspen.apply import apply, export
 from aspen.client import NodeClient
@@ -163,11 +165,10 @@ def still_followed(before: set[Sight], allowed: set[Sight]) -> set[Sight]:
 
 def allow_unsigning(file: Path) -> None:
     """An export omits `dnssec` for an unsigned zone, which stops a run against a cluster that signs it."""
-    tables = file.read_text().split("\n\n")
-    for number, table in enumerate(tables):
-        if "[zones." in table and "dnssec" not in table:
-            tables[number] = f"{table.rstrip()}\ndnssec = false"
-    file.write_text("\n\n".join(tables))
+    document = tomllib.loads(file.read_text())
+    for zone in document["zones"].values():
+        zone.setdefault("dnssec", False)
+    file.write_text(tomli_w.dumps(document))
 
 
 async def is_disabled_but_delegated(site: Site, child: str) -> bool:
