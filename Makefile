@@ -52,11 +52,11 @@ ARGS ?=
 # ASPEN_DEV_MAKE tells `aspen dev` which target started it, so that its hints can suggest make commands.
 run: export ASPEN_DEV_MAKE := run
 run: $(VENV)/.installed
-	$(BIN)/aspen dev --data-dir .aspen-run $(ARGS)
+	$(BIN)/aspen dev $(if $(findstring -data-dir,$(ARGS)),,--data-dir .aspen-run) $(ARGS)
 
 cluster: export ASPEN_DEV_MAKE := cluster
 cluster: $(VENV)/.installed
-	$(BIN)/aspen dev --nodes 3 $(ARGS)
+	$(BIN)/aspen dev $(if $(findstring -nodes,$(ARGS)),,--nodes 3) $(ARGS)
 
 # A separate virtual environment with the wheel, installed the way users install it. With PINNED=1, its dependencies
 # have the versions in constraints.txt instead of the newest ones.

@@ -66,6 +66,10 @@ class ExitCodeError(AspenError):
         self.code = code
 
 
+def already_exists(what: str, command: str) -> ExitCodeError:
+    return ExitCodeError(Exit.FAILED, f"{what} already exists: to change it, use `{command}`", code="exists")
+
+
 @contextmanager
 def report_errors(*, as_json: bool) -> Iterator[None]:
     """Exit with a message and an exit code if the block raises an expected error. Bugs propagate."""

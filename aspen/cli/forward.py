@@ -7,8 +7,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
 from aspen import limits
-from aspen.cli.command import Group, argument, option
+from aspen.cli.command import Group, IfAbsent, argument, option
 from aspen.cli.common import Nodes, WritingNodes, warn
+from aspen.cli.failures import already_exists
 from aspen.cli.names import domains_argument
 from aspen.errors import ClientError, ClientNotFound, InputError
 
@@ -19,7 +20,6 @@ if TYPE_CHECKING:
 app = Group(
     "Forward certain domains to their own servers.\n\n"
     "Rules apply to the clients in dns_server.forward_for. Among zones and rules, the longest suffix wins.",
-    aliases={"add": ["set"], "create": ["set"]},
 )
 
 Domain = Annotated[
@@ -35,9 +35,10 @@ def set_forward(
     servers: Annotated[
         list[str], option("--to ADDRESS", "A server, as ADDRESS[:PORT]. Repeatable, in order of preference.")
     ],
-    views: Annotated[
-        list[str] | None, option("--view VIEW", "Only this view's clients have the rule.")
-    ] = None,
+    view: Annotated[
+        str, option("--view VIEW", "Only this view's clients have the rule.", show_default=False)
+    ] = "",
+    if_absent: IfAbsent = False,
 ) -> None:
     """Forward a domain and all names under it.
 
@@ -45,12 +46,11 @@ def set_forward(
     A network such as 10.32.0.0/20 gets a rule for each of its reverse zones.
     """
     addresses = " ".join(servers).replace(",", " ").split()
-    view = _single_view(views) or ""
     suffixes = domains_argument(suffix)
 
     async def set_all(zones: NodeZones) -> list[responses.ForwardDetails]:
-        if len(suffixes) > 1:
-            await _require_room(zones, suffixes, view)
+        if len(suffixes) > 1 or if_absent:
+            await _check_new_rules(zones, suffixes, view, if_absent)
         return [await zones.set_forward(each, addresses, view=view) for each in suffixes]
 
     rules = nodes.call_zones(set_all)
@@ -59,10 +59,12 @@ def set_forward(
         warn(warning)
 
 
-async def _require_room(zones: NodeZones, suffixes: Sequence[str], view: str) -> None:
-    """Refuse a network before any of its rules is stored, unless all of them fit."""
+async def _check_new_rules(zones: NodeZones, suffixes: Sequence[str], view: str, if_absent: bool) -> None:
+    """Refuse the rules before any of them is stored, unless all of them can be."""
     existing = {(rule["suffix"], rule["view"]) for rule in await zones.forwards()}
-    wanted = {(f"{suffix}.", view) for suffix in suffixes}
+    wanted = {(f"{suffix.lower()}.", view.lower()) for suffix in suffixes}
+    if if_absent and (taken := existing & wanted):
+        raise already_exists(f"a rule for {min(taken)[0]}", "aspen forward set")
     if len(existing | wanted) > limits.FORWARD_RULE_COUNT:
         raise InputError(
             f"the network needs {len(wanted - existing)} more rules, but the cluster has {len(existing)} "
@@ -85,13 +87,12 @@ def list_forwards(nodes: Nodes) -> None:
 def delete(
     nodes: WritingNodes,
     suffix: Domain,
-    views: Annotated[
-        list[str] | None,
+    view: Annotated[
+        str | None,
         option("--view VIEW", "The rule's view, or '' for all clients, if the domain has several rules."),
     ] = None,
 ) -> None:
     """Delete a rule, or the rules of a network. Exits 3 if there is none."""
-    view = _single_view(views)
     suffixes = domains_argument(suffix)
     if len(suffixes) > 1:
         rules = nodes.call_zones(lambda zones: _delete_network(zones, suffixes, view))
@@ -122,13 +123,6 @@ async def _delete_network(
 def _show_rules(nodes: Nodes, action: str, rules: Sequence[responses.ForwardRule], *, as_list: bool) -> None:
     lines = (f"{action} {_describe(rule)} to {', '.join(rule['servers'])}" for rule in rules)
     nodes.show({"rules": rules} if as_list else rules[0], "\n".join(lines))
-
-
-def _single_view(views: list[str] | None) -> str | None:
-    """Reject a repeated --view. Zone commands accept one, so users would expect every value to count."""
-    if views and len(views) > 1:
-        raise InputError("each view has its own rule: run the command once for each --view")
-    return views[0] if views else None
 
 
 def _describe(rule: responses.ForwardRule) -> str:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated
 
-from aspen.cli.command import Group, argument, option
+from aspen.cli.command import Group, IfAbsent, argument, option
 from aspen.cli.common import Nodes, WritingNodes, warn
+from aspen.cli.failures import already_exists
 from aspen.cli.names import resource_argument
 
 if TYPE_CHECKING:
@@ -34,8 +35,11 @@ def set_grant(
         option("RESOURCE", "Grant read and write access. Same values as --read.", parser=resource_argument),
     ] = None,
     admin: Annotated[bool, option("--admin", "Grant full access, as with the admin token.")] = False,
+    if_absent: IfAbsent = False,
 ) -> None:
     """Set the permissions of a user or group, replacing its earlier grant."""
+    if if_absent and any(each["subject"] == subject for each in nodes.call(lambda client: client.grants())):
+        raise already_exists(f"a grant for {subject}", "aspen grant set")
     grant = nodes.call(
         lambda client: client.grant_put(subject, read=read or [], write=write or [], admin=admin)
     )

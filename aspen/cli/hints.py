@@ -1,4 +1,4 @@
-"""Explains an unknown command or option. This module is imported only after such an error.
+"""Resolves or explains an unknown command or option. This module is imported only if there is one.
 
 Most unknown words are not typos, but the habits of another tool. They are looked up in `spellings.py` first.
 "Did you mean" comes last and is strict, because a similar word often means the opposite: `set` and `get`,
@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator, Sequence
 from difflib import SequenceMatcher
 from typing import Any, Final
 
-from aspen.cli.spellings import COMMAND_HINTS, OPTION_HINTS, SYNONYMS
+from aspen.cli.spellings import COMMAND_HINTS, GROUP_VERBS, OPTION_HINTS, SYNONYMS
 from aspen.cli.table import printable
 
 _TYPO_SIMILARITY: Final = 0.75
@@ -22,13 +22,22 @@ _CONNECTION_OPTIONS: Final = frozenset({"addr", "token", "consistency", "idempot
 _MAX_LISTED_OPTIONS: Final = 5
 
 
+def synonyms_of(ctx: Any, verb: str) -> list[str]:
+    """Return the group's commands that mean the same as `verb`, each with the options that it then needs."""
+    row = next((row for row in SYNONYMS if verb in row), (verb,))
+    own = GROUP_VERBS.get(" ".join([*_command_path(ctx), row[0]]))
+    if own is not None:
+        return [own] if own else []
+    return [name for name in ctx.command.commands if name in row]
+
+
 def unknown_command(ctx: Any, args: Sequence[str]) -> str:
     """Return the error message for a group whose arguments don't start with one of its commands."""
     name = args[0]
     commands = list(ctx.command.commands)
     hint = (
         command_hint(ctx, args)
-        or _synonym_hint(ctx, name, commands)
+        or _ambiguity_hint(ctx, name)
         or _subcommand_hint(ctx, name)
         or _typo_hint(name, commands)
         or f"The commands are: {', '.join(commands)}."
@@ -114,13 +123,9 @@ def _is_group(command: Any) -> bool:
     return hasattr(command, "commands")
 
 
-def _synonym_hint(ctx: Any, name: str, commands: Collection[str]) -> str:
-    """Name the group's own word for a common verb, such as `delete` for `rm`."""
-    for synonyms in SYNONYMS:
-        matches = [command for command in synonyms if command in commands]
-        if name in synonyms and matches:
-            return f"Use `{ctx.command_path} {matches[0]}`."
-    return ""
+def _ambiguity_hint(ctx: Any, verb: str) -> str:
+    paths = [f"`{ctx.command_path} {name}`" for name in synonyms_of(ctx, verb)]
+    return f"Use {' or '.join(paths)}, which are different commands." if paths else ""
 
 
 def _subcommand_hint(ctx: Any, name: str) -> str:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from aspen.client.calls import NodeCalls
     from aspen.operations.notifications import Destination
 
-app = Group("Send problems and recoveries by mail, chat, push or webhook.", aliases={"delete": ["remove"]})
+app = Group("Send problems and recoveries by mail, chat, push or webhook.")
 
 
 @app.command(example="aspen notifications add ntfys://ntfy.example.com/dns --name phone")

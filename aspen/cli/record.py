@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from aspen.client import requests, responses
     from aspen.client.zones import NodeZones
 
-app = Group("Show and change DNS records.", aliases={"add": ["set", "--add"]})
+app = Group("Show and change DNS records.")
 
 Owner = Annotated[
     str,

@@ -1,7 +1,7 @@
-"""What users of etcdctl, consul, pdnsutil, knotc, keymgr and rndc type, and what to tell them.
+"""The words that users bring from other tools, such as etcdctl, consul, pdnsutil, knotc, keymgr and rndc.
 
-`hints.py` consults these tables only for commands and options that don't exist. In a key, `|` separates the
-alternatives for one word. To make a spelling work instead, add an alias to its `Group`.
+These tables are consulted only for commands and options that don't exist. A synonym of a verb runs the
+command. Everything else gets a hint from `hints.py`. In a key, `|` separates the alternatives for one word.
 """
 
 from __future__ import annotations
@@ -10,13 +10,38 @@ from typing import Final
 
 SYNONYMS: Final = (
     ("list", "ls", "scan"),
-    ("delete", "remove", "revoke", "del", "rm", "destroy", "drop"),
-    ("show", "get", "status", "info", "describe", "inspect", "read", "cat"),
-    ("create", "add", "register", "grant", "new", "generate"),
-    ("configure", "set", "put", "update", "edit", "modify", "write", "replace"),
+    ("show", "get", "status", "info", "describe", "inspect"),
+    ("create", "add", "new"),
+    ("set", "put", "configure", "update", "modify"),
+    ("delete", "remove", "rm", "del"),
+    ("copy", "cp"),
     ("check", "verify", "validate", "lint"),
 )
-"""Verbs with the same meaning. For an unknown verb, the hint names the first one that the group has."""
+"""Verbs with the same meaning. Each of them runs the command that its group has in the same row."""
+
+GROUP_VERBS: Final = {
+    # These groups have a verb of their own. It is no synonym elsewhere: `zone revoke` must not delete a zone.
+    "cluster list": "status",
+    "config delete": "unset",
+    "grant delete": "revoke",
+    "kv lease create": "grant",
+    "kv lease delete": "revoke",
+    "kv lease timetolive": "show",
+    "service create": "register",
+    "service show": "list",
+    "token delete": "revoke",
+    # To create something never replaces what exists, although `set` would.
+    "forward create": "set --if-absent",
+    "grant create": "set --if-absent",
+    "kv create": "put --if-revision 0",
+    "record create": "set --add",
+    "view create": "set --if-absent",
+    # `config show` and `pkarr show` read files, and `service check` writes.
+    "config show": "list",
+    "pkarr show": "resolve",
+    "service check": "",
+}
+"""Maps a group and the first verb of a row to what the row's synonyms run there instead, if anything."""
 
 _STATUS: Final = "Use `aspen cluster status`, which shows the leader and the members."
 _HEALTH: Final = "Use `aspen health` for a node's health checks, or `aspen doctor` for a diagnosis."
@@ -33,7 +58,11 @@ _RUN: Final = "Use `aspen node run`, or `aspen dev` for a local test cluster."
 _STOP: Final = "Stop a node with SIGTERM or `systemctl stop aspen`."
 _RELOAD: Final = (
     "Changes to zones take effect at once, and `aspen zone import ZONE FILE` loads a zone file. "
-    "To apply new settings, restart the node."
+    "To change a setting, use `aspen config set NAME VALUE`, or edit its file and restart the node."
+)
+_CONFIGURE: Final = (
+    "Use `aspen config set NAME VALUE` for the settings that members share. For the others, edit the "
+    "configuration file, run `aspen config check`, and restart the node."
 )
 _LOGS: Final = "A node logs to standard error. Under systemd, use `journalctl -fu aspen`."
 _TOKENS: Final = (
@@ -60,7 +89,9 @@ _UNSECURE: Final = "Use `aspen zone unsecure ZONE`."
 _ROLLOVER: Final = "Use `aspen zone rollover ZONE`. Aspen generates, publishes and retires the keys itself."
 _SECONDARY: Final = "Use `aspen zone secondary ZONE --primary ADDRESS`."
 _REFRESH: Final = "Use `aspen zone retransfer ZONE`."
-_NOTIFY: Final = "Every change sends NOTIFY. Set the targets with `aspen zone configure --notify`."
+_NOTIFY: Final = (
+    "Every change sends NOTIFY. Set the targets with `aspen zone configure ZONE --notify ADDRESS`."
+)
 _NO_FLUSH: Final = "There is nothing to flush: every change to a zone is stored and served at once."
 _ZONE_SETTINGS: Final = "Use `aspen zone configure ZONE` to change settings, and `aspen zone show ZONE`."
 _METRICS: Final = "Use `aspen queries top` or `aspen cluster status`. A node serves its metrics at /metrics."
@@ -74,7 +105,7 @@ _DIG: Final = "Use `aspen dig NAME TYPE`."
 COMMAND_HINTS: Final = {
     # Members
     "status|info|members|member|nodes|leader|endpoint|operator|raft": _STATUS,
-    "cluster members|member|nodes|peers|list-peers|list|ls|leader": _STATUS,
+    "cluster members|member|nodes|peers|list-peers|leader": _STATUS,
     "node list|ls|status|info|show|members": _STATUS,
     "catalog nodes|datacenters": _STATUS,
     "endpoint|cluster|node health": _HEALTH,
@@ -88,7 +119,8 @@ COMMAND_HINTS: Final = {
     "member|members|node promote": "Use `aspen cluster promote NODE`.",
     "cluster member|members promote": "Use `aspen cluster promote NODE`.",
     "leave|force-leave": _REMOVE_MEMBER,
-    "member|members|node|cluster remove|rm|delete|leave|force-leave|remove-peer": _REMOVE_MEMBER,
+    "member|members|node remove|rm|delete": _REMOVE_MEMBER,
+    "member|members|node|cluster leave|force-leave|remove-peer": _REMOVE_MEMBER,
     "cluster member|members remove": _REMOVE_MEMBER,
     "operator raft remove-peer": _REMOVE_MEMBER,
     "move-leader": _TRANSFER_LEADER,
@@ -122,14 +154,9 @@ COMMAND_HINTS: Final = {
     "querylog|dnstop": "Use `aspen queries watch` or `aspen queries top`.",
     "stats|zone-stats|metrics": _METRICS,
     "validate|conf-check": "Use `aspen config check`.",
-    "conf-read|conf-list|conf-get|conf-export": "Use `aspen config show`.",
-    "config list": "Use `aspen config show`.",
-    "conf-begin|conf-set|conf-unset|conf-commit|conf-import": (
-        "Edit the configuration file, run `aspen config check`, and restart the node."
-    ),
-    "config set|write|edit|delete": (
-        "Edit the configuration file, run `aspen config check`, and restart the node."
-    ),
+    "conf-read|conf-list|conf-get|conf-export": "Use `aspen config list`, or `aspen config show` for a file.",
+    "conf-begin|conf-set|conf-unset|conf-commit|conf-import": _CONFIGURE,
+    "config write|edit|add": _CONFIGURE,
     "completion": "Use `aspen --install-completion` or `aspen --show-completion`.",
     # Access control
     "acl|auth|user|role|login|logout": _TOKENS,
@@ -141,7 +168,7 @@ COMMAND_HINTS: Final = {
     # Services
     "services|catalog": _LIST_SERVICES,
     "health service|checks|state": _LIST_SERVICES,
-    "service health|status|show|get|info|instances": _LIST_SERVICES,
+    "service health|instances": _LIST_SERVICES,
     "services register": "Use `aspen service register NAME --address ADDRESS --port PORT`.",
     "deregister": "Use `aspen service remove NAME ID`.",
     "service|services deregister|unregister": "Use `aspen service remove NAME ID`.",
@@ -151,6 +178,9 @@ COMMAND_HINTS: Final = {
     "service maint|maintenance|disable|enable": _DRAIN,
     "connect|intention|peering": "Aspen has no service mesh. For service discovery, see `aspen service`.",
     "event|exec": "Write a key with `aspen kv put`, and react to it with `aspen kv watch`.",
+    "pkarr add|create|set|put|update": (
+        "Use `aspen pkarr publish --key FILE RECORD`, which replaces all records."
+    ),
     # Keys, without the name of their group
     "put|set": "Use `aspen kv put KEY VALUE`. For a DNS record, use `aspen record set NAME TYPE DATA`.",
     "get": "Use `aspen kv get KEY`, or `aspen kv scan PREFIX` for several keys.",
@@ -186,14 +216,13 @@ COMMAND_HINTS: Final = {
     "zone load|clear": _IMPORT_ZONE,
     "add-record|replace-rrset|zone-set": _SET_RECORD,
     "rrset add|replace": _SET_RECORD,
-    "record create|new": _SET_RECORD,
     "zone add-record": _SET_RECORD,
     "delete-rrset|zone-unset": _DELETE_RECORD,
     "rrset delete": _DELETE_RECORD,
     "edit-zone|zone-begin|zone-commit|zone-abort|zone-diff|nsupdate": _EDIT_ZONE,
     "freeze|thaw|zone-freeze|zone-thaw": _EDIT_ZONE,
     "zone edit|freeze|thaw": _EDIT_ZONE,
-    "zone history|diff": "Use `aspen zone log ZONE`.",
+    "zone history": "Use `aspen zone log ZONE`.",
     "zone rollback|revert": "Use `aspen zone undo ZONE`.",
     "zone enable|disable": "Use `aspen zone configure ZONE` with --enable or --disable.",
     "modzone|set-meta|get-meta|add-meta|metadata": _ZONE_SETTINGS,
@@ -208,9 +237,9 @@ COMMAND_HINTS: Final = {
     "zone refresh|retrieve": _REFRESH,
     "notify|zone-notify": _NOTIFY,
     "zone notify": _NOTIFY,
-    "list-member-zones|set-catalog": "Use `aspen zone catalog`.",
+    "list-member-zones|set-catalog": "Use `aspen zone catalog NAME`.",
     "tsig|tsigkey|generate-tsig-key|import-tsig-key|tsig-keygen": "Use `aspen zone key add NAME`.",
-    "zone tsig": "Use `aspen zone key`.",
+    "zone tsig": "Use `aspen zone key add NAME` or `aspen zone key list`.",
     "list-tsig-keys|tsig-list": "Use `aspen zone key list`.",
     "tsigkey list": "Use `aspen zone key list`.",
     "delete-tsig-key|tsig-delete": "Use `aspen zone key remove NAME`.",

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated
 
-from aspen.cli.command import Group, argument, option
+from aspen.cli.command import Group, IfAbsent, argument, option
 from aspen.cli.common import Nodes, WritingNodes, print_table, warn
+from aspen.cli.failures import already_exists
 from aspen.cli.names import view_argument, with_view
 from aspen.cli.ptr import Publish
 
@@ -16,7 +17,6 @@ app = Group(
     "Manage views for split-horizon DNS.\n\n"
     "A view is a named set of clients. To change what they see, add ..VIEW to a zone or record name, as in "
     "`aspen record set www.example.com..internal A 10.0.0.5`.",
-    aliases={"add": ["set"], "create": ["set"]},
 )
 
 Name = Annotated[str, argument("VIEW", "Name of the view, such as internal.", parser=view_argument)]
@@ -41,6 +41,7 @@ def set_view(
         option("--secondary ADDRESS", "Transfers and updates from this address use the view. Repeatable."),
     ] = None,
     publish: Publish = False,
+    if_absent: IfAbsent = False,
 ) -> None:
     """Create or change a view.
 
@@ -49,6 +50,8 @@ def set_view(
     If a client is in several views, the longest network wins. Networks never select the view of a zone
     transfer or a dynamic update.
     """
+    if if_absent and any(view["name"] == name for view in nodes.call_zones(lambda zones: zones.views())):
+        raise already_exists(f"the view {name}", "aspen view set")
     view = nodes.call_zones(
         lambda zones: zones.set_view(
             name,

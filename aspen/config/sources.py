@@ -22,6 +22,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from aspen.base.decoding import NotText, decode_text
+from aspen.base.durations import parse_duration
 from aspen.base.files import describe_os_error, read_bounded
 from aspen.config.cluster import TIMINGS, ClusterBootstrapConfig, check, setting_types
 from aspen.config.joined import JOINED_FILE, JOINED_SETTINGS, with_joined
@@ -396,6 +397,11 @@ def convert_value(path: str, value: Any, *, is_text: bool = False) -> Any:
     items = value if isinstance(value, list) else [value]
     if any(isinstance(item, str) and len(item) > CONFIG_TEXT_CHARS for item in items):
         raise ConfigError(f"{path}: a string is longer than {CONFIG_TEXT_CHARS} characters")
+    if isinstance(value, str) and path.endswith(("_secs", "_ms")):
+        try:
+            value = parse_duration(value, "ms" if path.endswith("_ms") else "s", whole=True)
+        except ValueError as error:
+            raise ConfigError(f"{path}: {error}") from None
     try:
         return msgspec.convert(value, setting_type, strict=not is_text)
     except msgspec.ValidationError:

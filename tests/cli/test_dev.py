@@ -78,7 +78,7 @@ def test_port_conflict_suggests_a_command(use, protocol, tmp_path, monkeypatch, 
     port = allocate_port_ranges()[use]
     with socket.socket(type=socket.SOCK_DGRAM if protocol == "UDP" else socket.SOCK_STREAM) as taken:
         taken.bind(("127.0.0.1", port))
-        (free,) = re.findall(rf"^{protocol} port {port} of node 1 .*: add --{use}-port (\d+)$", refused())
+        (free,) = re.findall(rf"^{protocol} port {port} of node 1 .*: use --{use}-port (\d+)$", refused())
         for each in (int(free), int(free) + 1):
             socket.create_server(("127.0.0.1", each)).close()
         monkeypatch.setenv("ASPEN_DEV_MAKE", "cluster")
@@ -115,11 +115,11 @@ def test_another_address_needs_a_token_and_forwards_only_on_request(tmp_path):
         ("--host=192.0.2.77", "not an address of this machine"),
         ("--forward-for=10.0.0.0/8", "--forward-for requires --resolver"),
         ("--forward-for=0.0.0.0/0 --resolver=127.0.0.3", "open resolver"),
-        ("--forward-for=10.0.0.0/8 --resolver=127.0.0.1:5301 --dns-port=5300", "would loop"),
+        ("--forward-for=10.0.0.0/8 --resolver=127.0.0.1:5301", "would loop"),
     ],
 )
 def test_bad_network_options_start_nothing(tmp_path, options, says):
-    aspen(*dev(tmp_path / "dev", 2), *options.split(), code=Exit.USAGE, says=says)
+    aspen(*dev(tmp_path / "dev", 2, dns=5300), *options.split(), code=Exit.USAGE, says=says)
     assert not (tmp_path / "dev").exists()
 
 

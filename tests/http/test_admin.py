@@ -48,10 +48,9 @@ async def test_a_loopback_listener_serves_admin_routes(empty_node):
 
 async def test_a_listener_open_to_the_network_serves_no_admin_routes(nodes):
     node = await nodes.start(http_addr=ALL_INTERFACES)
-    for request in (("GET", STATUS), ("GET", "/v1/kv/a"), ("PUT", "/v1/kv/a", b"x"), ("GET", "/ui/")):
-        response = await node.request(*request)
-        assert (response.error, "admin_addr" in response.json["reason"]) == ((404, "not_found"), True)
-    assert (await node.post("/v1/cluster/init", b"")).status in (404, 405)
+    for method, path in product(("GET", "PUT", "POST", "DELETE", "PATCH"), (STATUS, "/v1/kv/a", "/ui/")):
+        response = await node.request(method, path)
+        assert (response.error, "admin_addr" in response.json["reason"]) == ((404, "no_admin_routes"), True)
     assert "admin_addr" not in (await node.get("/v2")).json["reason"]
     assert ((await node.get("/healthz")).status, node.admin_address) == (200, None)
 

@@ -23,9 +23,9 @@ async def https_node(nodes):
 @pytest.mark.parametrize(
     ("options", "without_token", "with_token"),
     [
-        ({"host": "::1"}, (404, "not_found"), 404),
+        ({"host": "::1"}, (404, "no_admin_routes"), 404),
         ({"admin_token": TOKEN}, (401, "unauthorized"), 200),
-        ({"admin_token": TOKEN, "admin_addr": "127.0.0.1:0"}, (404, "not_found"), 404),
+        ({"admin_token": TOKEN, "admin_addr": "127.0.0.1:0"}, (404, "no_admin_routes"), 404),
     ],
 )
 async def test_admin_routes_over_https_require_a_token(nodes, options, without_token, with_token):

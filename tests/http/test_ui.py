@@ -86,8 +86,8 @@ async def test_dashboard_is_loopback_only_without_a_token(nodes, empty_node):
         (empty_node, "aspen.example", (403, "forbidden_host")),
         (admin, "localhost", None),
         (admin, "aspen.example", (403, "forbidden_host")),
-        (public, "localhost", (404, "not_found")),
-        (non_admin, "localhost", (404, "not_found")),
+        (public, "localhost", (404, "no_admin_routes")),
+        (non_admin, "localhost", (404, "no_admin_routes")),
     ):
         page = await client.get("/ui/", Host=host)
         assert page.error == error if error else page.status == 200

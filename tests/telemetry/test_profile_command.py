@@ -20,7 +20,8 @@ pytestmark = pytest.mark.slow
 
 
 def profile(node: NodeProcess, options: str, code: int = 0) -> str:
-    result = aspen("cluster", "profile", "--addr", node.addr, "--seconds", 0.5, *options.split(), code=code)
+    options += "" if "--seconds" in options else " --seconds 0.5"
+    result = aspen("cluster", "profile", "--addr", node.addr, *options.split(), code=code)
     return result.stderr if code else result.stdout
 
 

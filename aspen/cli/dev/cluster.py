@@ -306,7 +306,7 @@ def _suggest_free_port(service: str, nodes: list[DevNode]) -> str:
         other_args = re.sub(rf"--{service}-port[ =]+\S+", "", os.environ.get("ARGS", ""))
         arguments = " ".join([*other_args.split(), option])
         return f"run make {target} ARGS={shlex.quote(arguments)}"
-    return f"add {option}"
+    return f"use {option}"
 
 
 def _find_free_range(service: str, nodes: list[DevNode]) -> int | None:

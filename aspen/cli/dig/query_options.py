@@ -88,6 +88,7 @@ class QueryOptions:
         self.output_words: list[str] = []
         """The given options that affect only the text output."""
         self._split_chars: int | None = None
+        self._with_value: set[str] = set()
         for word in words:
             try:
                 self._apply(word)
@@ -116,6 +117,10 @@ class QueryOptions:
         value = text if equals else None
         is_on = not keyword.lower().startswith("no")
         name = _full_name(keyword.lower().removeprefix("no"))
+        if value is not None:
+            if name in self._with_value:
+                raise InputError(f"+{name} takes one value, but was given twice")
+            self._with_value.add(name)
         if name in _OUTPUT_OPTIONS:
             self.output_words.append(word)
         if name in _ALWAYS_ON or name in _ALWAYS_OFF:

@@ -63,17 +63,7 @@ def input_bytes(text: str) -> bytes:
     return os.fsencode(text)
 
 
-app = Group(
-    "Read and write the replicated key-value store.",
-    aliases={
-        "cp": ["copy"],
-        "del": ["delete"],
-        "list": ["scan"],
-        "ls": ["scan"],
-        "rm": ["delete"],
-        "set": ["put"],
-    },
-)
+app = Group("Read and write the replicated key-value store.")
 
 Key = Annotated[str, argument("KEY", "The key, up to 500 bytes.")]
 Value = Annotated[str, argument("VALUE|-", "The value, up to 1 MiB, or - for standard input.")]
@@ -625,7 +615,6 @@ def _open_input(file: str) -> AbstractContextManager[IO[bytes]]:
 
 lease_app = Group(
     "Manage leases. When a lease expires or is revoked, its keys are deleted.",
-    aliases={"ls": ["list"], "timetolive": ["show"]},
 )
 app.add_group("lease", lease_app)
 
