@@ -74,6 +74,7 @@ from aspen.telemetry.logs import register_secrets
 log = structlog.get_logger("aspen.join")
 
 RECORD_FILE: Final = "founding.json"
+_REFUSAL_FILE: Final = "init-refused"
 _LEARNED_SOURCE: Final = "told"
 """The address book's name for addresses passed on by other nodes."""
 _STUCK_AFTER_MS: Final = 3 * limits.BOOTSTRAP_PROPOSAL_TIMEOUT_MS
@@ -214,31 +215,30 @@ class ClusterSearch:
 
     def __init__(self, endpoint: Endpoint) -> None:
         self._endpoint = endpoint
-        self._cluster_id = NO_CLUSTER
+        self._is_found = False
         self._callers: set[SocketAddress] = set()
         self._probes = Tasks()
         self._deadline_ms = _now_ms() + limits.INIT_SEARCH_MS
 
-    async def run(self) -> bytes:
-        """Return the ID of the cluster, or `NO_CLUSTER` if none has appeared in time."""
+    async def run(self) -> bool:
+        """Return True if a cluster has appeared in time."""
         endpoint = self._endpoint
         channel = endpoint.serve(
             Service(alpn=ALPN_BOOTSTRAP, hello=clusterless_hello_factory(), admit=self._admit)
         )
         endpoint.on_caller = self._on_caller
         try:
-            while self._cluster_id == NO_CLUSTER and _now_ms() < self._deadline_ms:
+            while not self._is_found and _now_ms() < self._deadline_ms:
                 for endpoint_id in endpoint.address_book.peers():
                     channel.dial(endpoint_id)
                 await asyncio.sleep(limits.NET_RECONNECT_MIN_MS / 1000)
         finally:
             endpoint.on_caller = lambda _: None
             await self._probes.stop()
-        return self._cluster_id
+        return self._is_found
 
     def _admit(self, peer: AuthenticatedPeer) -> None:
-        if peer.cluster_id != NO_CLUSTER:
-            self._cluster_id = peer.cluster_id
+        self._is_found |= peer.cluster_id != NO_CLUSTER
 
     def _on_caller(self, address: SocketAddress) -> None:
         if address not in self._callers and len(self._callers) < limits.LOOKUP_PROBES:
@@ -252,20 +252,28 @@ class ClusterSearch:
 
 
 async def _refuse_second_cluster(config: ClusterBootstrapConfig, identity: Identity) -> None:
-    """Raise `ConfigError` if a cluster with this node's secret turns up."""
+    """Raise `ConfigError` if a cluster with this node's secret turns up, or did at an earlier start.
+
+    A supervisor may restart the node until, for once, no member calls. So the refusal is stored, together
+    with the gossip topic, which stands for the secret.
+    """
     iroh = config.iroh
     has_discovery = iroh.enable_mdns or iroh.bootstrap_nodes or iroh.dns_discovery is not None
     if not config.quic_port and not has_discovery:
         return  # No member knows where to call this node, and it can't find one.
-    async with _discovering(config, identity, None, report=lambda _: None) as peering:
-        cluster_id = await ClusterSearch(peering.endpoint).run()
-    if cluster_id != NO_CLUSTER:
-        raise ConfigError(
-            f"init would create a second cluster, because cluster {cluster_id.hex()} is running with this "
-            "cluster secret. If this node was a member and has lost its data, remove init from its settings, "
-            "run `aspen cluster remove` on a member, and join with a ticket from `aspen cluster ticket`. "
-            "For a separate cluster, use another cluster secret"
-        )
+    file = config.data_path / _REFUSAL_FILE
+    topic = b"".join(gossip_topics(config))
+    if not file.exists() or read_bounded(file, limits.STATE_FILE_BYTES) != topic:
+        async with _discovering(config, identity, None, report=lambda _: None) as peering:
+            if not await ClusterSearch(peering.endpoint).run():
+                return
+        replace_file(file, topic)
+    raise ConfigError(
+        "init would create a second cluster, because this node has found one with its cluster secret. If it "
+        "was a member and has lost its data, remove init from its settings, run `aspen cluster remove` on a "
+        "member, and join with a ticket from `aspen cluster ticket`. For a separate cluster, use another "
+        f"cluster secret. If the other cluster is gone for good, delete {file}"
+    )
 
 
 def _read_record(file: Path) -> BootstrapRecord:

@@ -34,7 +34,7 @@ async def test_init_is_refused_when_a_member_calls(nodes, request, node_id):
     port = free_port()
     member = await cluster_without_its_founder(nodes, port)
     request.getfixturevalue("patient_search")
-    with pytest.raises(ConfigError, match=f"cluster {member.consensus.cluster_id.hex()} is running"):
+    with pytest.raises(ConfigError, match="second cluster"):
         await nodes.start("founder", init=True, node_id=node_id, cookie=COOKIE, quic_port=port)
     assert read_joined(nodes.base / "founder") is None
 
@@ -56,3 +56,17 @@ async def test_callers_without_the_secret_do_not_prevent_init(nodes):
     node = await nodes.start("founder", init=True, cookie="the-secret-of-another-cluster", quic_port=port)
     await eventually(lambda: voters(node) == (1,))
     assert node.consensus.cluster_id != member.consensus.cluster_id
+
+
+async def test_the_refusal_lasts_until_the_secret_changes(nodes):
+    member = await nodes.bootstrap("member")
+    iroh = IrohConfig(enable_mdns=False, bootstrap_nodes=[format_address(member.quic_address)])
+    with pytest.MonkeyPatch.context() as patched:
+        set_limit(patched, "INIT_SEARCH_MS", OUTLASTS_STALL_MS)
+        with pytest.raises(ConfigError, match="second cluster"):
+            await nodes.start("wiped", init=True, cookie=COOKIE, iroh=iroh)
+    await member.shutdown()
+    with pytest.raises(ConfigError, match="init-refused"):
+        await nodes.start("wiped", init=True, cookie=COOKIE, iroh=iroh)
+    node = await nodes.start("wiped", init=True, cookie="the-secret-of-another-cluster", iroh=iroh)
+    await eventually(lambda: voters(node) == (1,))
