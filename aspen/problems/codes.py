@@ -133,7 +133,7 @@ STORE_DAMAGED: Final = _define(
     "store_damaged",
     "critical",
     "member",
-    "The store of {subject} fails its own check",
+    "The data of {subject} is damaged, and it knows of no good copy",
     "It has stopped serving. Test its disk and memory. Start any other members, restore a backup with "
     "`aspen cluster restore`, or serve the data as it is with `aspen cluster accept-damage` on that node.",
 )

@@ -360,6 +360,7 @@ async def test_the_quarantine_outlasts_the_good_copy_and_ends_without_a_quorum(n
 
     victim = await nodes.start("3", node_id=3, **SETTINGS)
     assert await answer_of(victim) == "SERVFAIL"
+    assert [problem.code.name for problem in state_check(victim).problems] == ["store_damaged"]
     assert await accept_damage(victim)
     await answers_become([victim], WRONG if spoil is flip_bit else RIGHT)
     assert await status_of(victim, "GET", "/readyz?for=dns") == 200
