@@ -27,7 +27,7 @@ def children_by_parent(zones: Collection[ZoneDescription]) -> dict[bytes, list[Z
 def check_delegations(
     zone: ZoneDescription, children: Collection[ZoneDescription], served: Collection[str] = ()
 ) -> None:
-    """Set the zone's error or add to its findings. `served` are the zones that only the cluster has."""
+    """Set the zone's error or add to its findings. `served` are the cluster's own zones and origins."""
     if not (zone.signing_keys and children):
         return
     cuts = {record.owner for record in zone.records if record.rrtype == NS} - {zone.apex}
@@ -37,7 +37,7 @@ def check_delegations(
             continue  # Its delegation belongs in the variants, and not in the public zone.
         is_delegated = not cuts.isdisjoint((child.apex, *_ancestors(child.apex)))
         if not is_delegated and child.name in served:
-            message = f"Aspen adds a delegation for the cluster's zone {child.name}"
+            message = f"Aspen adds a delegation for {child.name}, which the cluster serves"
             zone.findings.append(Finding(Consequence.DIFFERENT_ANSWERS, message))
         elif not is_delegated:
             zone.error = (

@@ -111,11 +111,14 @@ async def find_undelegated(zones: LmdbZones, origins: Collection[bytes], zone: Z
         if delegates(zone, child):
             return False
         info = zones.info(child)
-        if info is not None and not (info.settings.enabled and zone.settings.enabled):
+        if info is None:
+            if not zone.settings.enabled and child in origins_below(zones, apex):
+                return False  # It gets its delegation once the zone is enabled.
+        elif not (info.settings.enabled and zone.settings.enabled):
             return False  # It gets its delegation once both zones are enabled.
-        if info is not None and not placement.exists_throughout(info.settings, zone.settings):
+        elif not placement.exists_throughout(info.settings, zone.settings):
             return False
-        if info is not None and not placement.exist_together(info.settings, zone.settings):
+        elif not placement.exist_together(info.settings, zone.settings):
             return False  # The zone's views are empty. It gets the delegation once a client needs that.
         return not any(layer.apex == apex and layer.view for layer in placement.of(child).layers)
 

@@ -3,6 +3,7 @@
 import pytest
 
 from aspen.client import NodeClient
+from aspen.client.zones import NodeZones
 from aspen.errors import ClientError
 from tests.support.dns.validators import ask, delv
 from tests.support.mixed_settings import Members
@@ -83,6 +84,15 @@ async def test_origin_below_a_signed_zone_is_added_renamed_and_removed(site):
     assert await site.verdict("web.service.old.example.com") == DENIED
     assert await site.verdict("www.example.com") == SECURE
     assert b"old" not in (await site.http.send("GET", f"/v1/zones/{ZONE}/export")).body
+
+
+async def test_zone_that_is_signed_while_disabled_delegates_an_origin_once_enabled(site):
+    zones = NodeZones(site.client)
+    await site.set_origins("aspen.example.com")
+    await zones.configure(ZONE, {"enabled": False})
+    await site.sign()
+    await zones.configure(ZONE, {"enabled": True})
+    assert await site.verdict("web.service.aspen.example.com") == INSECURE
 
 
 @with_and_without_workers
